@@ -27,9 +27,9 @@ pub mod translate;
 
 pub use auth::login::PendingLogin;
 pub use broker_compat::PublishBatch;
-pub use channels::check_channel_count;
 pub use channels::metadata::ChannelUpdate;
 pub use context::RetainedChannels;
+pub use context::check_channel_count;
 pub use context::suspended::CommandSlot;
 pub use context::task::{BlockingTask, ClientTask};
 pub use context::{
@@ -57,10 +57,10 @@ pub use tasks::Tasks;
 pub use hubbub_paging::delivery::metrics::register as register_delivery_metrics;
 pub use hubbub_services::NewRequest;
 
+use context::check_permissions;
 use hubbub_auth::Visibility;
 use hubbub_shared::Op;
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
+use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// Authorizes and runs a command.
@@ -190,38 +190,6 @@ fn redact(outcome: Outcome, server: &Server, caller: &Caller) -> Outcome {
         // Lists that are gathered from peers are filtered when they are merged.
         Outcome::Deferred => Outcome::Deferred,
     }
-}
-
-/// Checks that the caller has the permissions that the command's
-/// [`CommandSpec`](hubbub_shared::protocol::command::CommandSpec) requires.
-fn check_permissions(server: &Server, caller: &Caller, command: &Command<'_>) -> Result<()> {
-    let access = &server.access;
-    let login = caller.login.as_deref();
-    let (permission, kind) = match command.spec.required_access {
-        RequiredAccess::Public => return Ok(()),
-        RequiredAccess::Admin => return access.require_admin(login, command.spec.name),
-        RequiredAccess::AnyPermission => return access.require_any_permission(login),
-        RequiredAccess::Read(kind) => (Permission::Read, kind),
-        RequiredAccess::Write(kind) => (Permission::Write, kind),
-    };
-
-    for arg in command.spec.subject_args(kind) {
-        let words = match arg.kind {
-            ArgKind::Words | ArgKind::JsonOnly => command.words(arg.name)?,
-            _ => command.text(arg.name)?.into_iter().collect(),
-        };
-        check_channel_count(words.len(), server.hub.limits.max_subscriptions)?;
-        for word in words {
-            // A client name may be qualified with a server, as in `bob@alpha`.
-            let name = if kind == SubjectKind::Person {
-                word.split('@').next().unwrap_or_default()
-            } else {
-                &word
-            };
-            caller.authorize(permission, kind, name, access)?;
-        }
-    }
-    Ok(())
 }
 
 /// Checks the connection quota. Also charges the rate limit if the command stores content or sends

@@ -7,10 +7,8 @@
 pub mod cache_scan;
 pub mod history;
 pub mod lists;
-pub(crate) mod procedure;
+pub mod procedure;
 pub(crate) mod responses;
-
-pub use procedure::Rpc;
 
 use self::cache_scan::{CacheScan, PAGE_CHANNELS};
 use self::lists::Listing;
@@ -90,7 +88,7 @@ pub enum PeerRequest {
     },
     /// A barrier. The response confirms that all earlier frames were processed.
     Sync,
-    /// Calls the [`Rpc`] with this name. The second field is its argument, as JSON.
+    /// Calls the [`procedure`] with this name. The second field is its argument, as JSON.
     Call(String, String),
     /// A list request whose rows are filtered by a principal's ACLs.
     Filtered(Principal, Box<PeerRequest>),

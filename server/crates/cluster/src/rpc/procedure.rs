@@ -1,9 +1,8 @@
 //! Remote procedures that the layers above the cluster define.
 
-use super::{PeerRequest, responses};
-use crate::ClusterView;
-use crate::peers::peer::Peer;
-use crate::view::into_remote_servers;
+use super::PeerRequest;
+use super::responses::{self, CallHandler};
+use crate::view::{ClusterView, into_remote_servers};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use hubbub_hub::{Now, TurnContext};
@@ -14,9 +13,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Serves a [`PeerRequest::Call`], given its sender, its ID and its argument as JSON.
-pub(crate) type CallHandler = Box<dyn Fn(Arc<Peer>, u64, &str, &mut TurnContext) + Send + Sync>;
 
 /// A procedure that every server offers to its peers. It returns whether it has succeeded.
 pub struct Rpc {

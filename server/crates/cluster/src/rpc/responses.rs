@@ -19,6 +19,9 @@ use std::time::Instant;
 /// low enough that adding the largest possible response cannot overflow the peer's outbox.
 const CONGESTION_THRESHOLD: usize = 4 << 20;
 
+/// Serves a [`PeerRequest::Call`], given its sender, its ID and its argument as JSON.
+pub(crate) type CallHandler = Box<dyn Fn(Arc<Peer>, u64, &str, &mut TurnContext) + Send + Sync>;
+
 /// The large responses that are pending for one peer.
 #[derive(Default)]
 pub struct ResponseQueue {

@@ -6,8 +6,8 @@ pub(crate) mod transfer;
 
 use super::Server;
 use super::context::{
-    Call, Caller, Outcome, RequestContext, Result, gather_list, parse_time, reply_after_sync,
-    run_bulk_read, run_incrementally,
+    Call, Caller, Outcome, RequestContext, Result, check_channel_count, gather_list, parse_time,
+    reply_after_sync, run_bulk_read, run_incrementally,
 };
 use super::groups::{self, parse_consumer_config};
 use super::replay::{ReplayMode, ReplayStart, replay};
@@ -20,7 +20,7 @@ use hubbub_shared::names::{ClientName, Pattern, quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{MAX_COMMAND_CHANNELS, MAX_NAME_BYTES};
+use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::protocol::reply::{Reply, SubscribedReply};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -40,19 +40,6 @@ fn parse_patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
     }
     check_channel_count(words.len(), max)?;
     words.iter().map(|word| Pattern::parse(word)).collect()
-}
-
-/// Fails with `too-many` if `count` exceeds `max` or [`MAX_COMMAND_CHANNELS`]. Call this before
-/// authorizing the individual channels.
-pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
-    let max = max.min(MAX_COMMAND_CHANNELS);
-    if count > max {
-        return Err(ProtocolError::new(
-            Code::TooMany,
-            format!("one command may name at most {max} channels"),
-        ));
-    }
-    Ok(())
 }
 
 impl super::Server {

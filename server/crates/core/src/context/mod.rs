@@ -42,11 +42,11 @@ use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    Limits, MAX_DIRECT_BYTES_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY,
-    MAX_ROUTE_TESTS_PER_HOUR, MAX_TOKENS_PER_DAY,
+    Limits, MAX_COMMAND_CHANNELS, MAX_DIRECT_BYTES_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY,
+    MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_ROUTE_TESTS_PER_HOUR, MAX_TOKENS_PER_DAY,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Database;
@@ -892,4 +892,53 @@ pub(super) fn payload<'a>(command: &Command<'a>, name: &str) -> Option<Payload<'
         Value::Text(text) => Payload::Text(text),
         Value::Json(raw) => Payload::Json(raw),
     })
+}
+
+/// Checks that the caller has the permissions that the command's
+/// [`CommandSpec`](hubbub_shared::protocol::command::CommandSpec) requires.
+pub(crate) fn check_permissions(
+    server: &Server,
+    caller: &Caller,
+    command: &Command<'_>,
+) -> Result<()> {
+    let access = &server.access;
+    let login = caller.login.as_deref();
+    let (permission, kind) = match command.spec.required_access {
+        RequiredAccess::Public => return Ok(()),
+        RequiredAccess::Admin => return access.require_admin(login, command.spec.name),
+        RequiredAccess::AnyPermission => return access.require_any_permission(login),
+        RequiredAccess::Read(kind) => (Permission::Read, kind),
+        RequiredAccess::Write(kind) => (Permission::Write, kind),
+    };
+
+    for arg in command.spec.subject_args(kind) {
+        let words = match arg.kind {
+            ArgKind::Words | ArgKind::JsonOnly => command.words(arg.name)?,
+            _ => command.text(arg.name)?.into_iter().collect(),
+        };
+        check_channel_count(words.len(), server.hub.limits.max_subscriptions)?;
+        for word in words {
+            // A client name may be qualified with a server, as in `bob@alpha`.
+            let name = if kind == SubjectKind::Person {
+                word.split('@').next().unwrap_or_default()
+            } else {
+                &word
+            };
+            caller.authorize(permission, kind, name, access)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails with `too-many` if `count` exceeds `max` or [`MAX_COMMAND_CHANNELS`]. Call this before
+/// authorizing the individual channels.
+pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
+    let max = max.min(MAX_COMMAND_CHANNELS);
+    if count > max {
+        return Err(ProtocolError::new(
+            Code::TooMany,
+            format!("one command may name at most {max} channels"),
+        ));
+    }
+    Ok(())
 }

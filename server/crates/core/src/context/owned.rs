@@ -156,7 +156,7 @@ impl OwnedCall {
             let access = &self.server.access;
             access.validate_login(login, None, clock::unix_ms())?;
         }
-        crate::check_permissions(&self.server, &self.caller, &self.command())
+        super::check_permissions(&self.server, &self.caller, &self.command())
     }
 
     /// Writes a change that the caller has made to the audit log.
