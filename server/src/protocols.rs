@@ -21,14 +21,18 @@ pub struct Protocols {
     server: Arc<Server>,
     data_dir: PathBuf,
     http_context: Arc<HttpContext>,
-    attachments: Arc<Attachments>,
     mqtt: Arc<hubbub_mqtt::Mqtt>,
     nats: Arc<hubbub_nats::Nats>,
 }
 
 impl Protocols {
-    /// Creates the protocol state. Protocols that store files put them in `data_dir`.
-    pub fn new(server: &Arc<Server>, web: &WebConfig, data_dir: &Path) -> Protocols {
+    /// Loads the protocols' state and starts their background tasks. Protocols that store files put
+    /// them in `data_dir`. Fails with `storage` if the database cannot be read.
+    pub async fn start(
+        server: &Arc<Server>,
+        web: &WebConfig,
+        data_dir: &Path,
+    ) -> Result<Protocols, ProtocolError> {
         let mut budget = web.max_attachment_bytes;
         if server.store.is_in_memory {
             // Attachments must not fill an in-memory database.
@@ -36,8 +40,9 @@ impl Protocols {
         }
         let attachments = Arc::new(Attachments::new(&server.engine, budget));
         let files = (budget > 0 && server.has_shared_database()).then(|| attachments.clone());
+        rt::spawn(async move { attachments.run_cleanup().await });
 
-        let mqtt = hubbub_mqtt::Mqtt::new(server);
+        let mqtt = hubbub_mqtt::Mqtt::start(server).await?;
         let nats = hubbub_nats::Nats::start(server);
         let websocket_protocols = vec![
             ("mqtt", hubbub_mqtt::factory(&mqtt, true)),
@@ -54,24 +59,13 @@ impl Protocols {
             websocket_protocols,
         };
 
-        Protocols {
+        Ok(Protocols {
             server: server.clone(),
             data_dir: data_dir.to_owned(),
             http_context: http_context.into(),
-            attachments,
             mqtt,
             nats,
-        }
-    }
-
-    /// Loads stored protocol state and starts the background tasks.
-    ///
-    /// # Errors
-    /// Returns a `storage` error if the database cannot be read.
-    pub async fn start(&self) -> Result<(), ProtocolError> {
-        let attachments = self.attachments.clone();
-        rt::spawn(async move { attachments.run_cleanup().await });
-        self.mqtt.start().await
+        })
     }
 
     /// Loads the state that changed while the server was joining the cluster. Call this after

@@ -132,7 +132,9 @@ impl Protocol for ToyProtocol {
 fn serve() -> [SocketAddr; 2] {
     let server = hubbub_test_core::server(hubbub_test_core::config("alpha"));
     let writer = server.writer.clone();
-    let native = Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port();
+    let web = WebConfig::default();
+    let protocols = futures::executor::block_on(Protocols::start(&server, &web, Path::new("")));
+    let native = protocols.expect("the database is readable").client_port();
     let toy = Port {
         format: &NETSTRINGS,
         detectors: Vec::new(),

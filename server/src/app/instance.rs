@@ -118,9 +118,7 @@ impl Instance {
         let tasks = Tasks::start(&server)
             .await
             .context("cannot load the stored state")?;
-        let protocols = Protocols::new(&server, &config.web, &resources.data_dir);
-        protocols
-            .start()
+        let protocols = Protocols::start(&server, &config.web, &resources.data_dir)
             .await
             .context("cannot load the MQTT state")?;
         Ok(Instance {

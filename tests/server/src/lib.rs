@@ -65,8 +65,12 @@ impl Hub {
         config.limits = limits;
         config.local.client_addr = addr;
         let server = hubbub_test_core::server(config);
+        let web = WebConfig::default();
+        let protocols = protocols::Protocols::start(&server, &web, Path::new(""));
         let port = Arc::new(
-            protocols::Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port(),
+            futures::executor::block_on(protocols)
+                .unwrap()
+                .client_port(),
         );
         let accept_task = Some(task::spawn(listener.run(port, server.writer.clone())));
         Hub {

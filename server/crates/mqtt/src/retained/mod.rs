@@ -32,7 +32,6 @@ use hubbub_core::{RetainedChannels, Server};
 use hubbub_engine::{Engine, Hint, POLL_INTERVAL, Poller, Rpc};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::Message;
@@ -46,7 +45,7 @@ use index::Search;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
 use std::future::Future;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a QoS 0 update is buffered after an idle period.
@@ -79,8 +78,8 @@ pub(super) struct RetainedStore {
     wake: Event,
     /// Notified when an update is no longer staged.
     unstaged: Event,
-    /// Makes the peers save their buffered updates. Remains unset if the server has no database.
-    barrier: OnceLock<Rpc>,
+    /// Makes the peers save their buffered updates.
+    barrier: Rpc,
 }
 
 #[derive(Default)]
@@ -120,8 +119,6 @@ impl Completion for StagedUpdate {
         state.staged.remove(&update.number);
         if let Some(error) = failure {
             state.reject(&update, error);
-        } else if store.barrier.get().is_none() {
-            state.cache.commit(&update.channel, update.number, 0);
         } else {
             state.awaited.push(update);
             state.save_within(Duration::ZERO, clock::now());
@@ -186,28 +183,23 @@ impl RetainedStore {
             state: Mutex::default(),
             wake: Event::new(),
             unstaged: Event::new(),
-            barrier: OnceLock::new(),
+            barrier: Rpc::new("mqtt-retained", &server.cluster, &server.writer),
         })
     }
 
     /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
-    pub(super) async fn start(
-        self: &Arc<Self>,
-        engine: &Engine,
-        writer: &Arc<Writer>,
-    ) -> Result<(), ProtocolError> {
+    pub(super) async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
         let mut task = SyncTask {
             retained: self.clone(),
-            engine: engine.clone(),
+            engine: self.server.engine.clone(),
             cursor: FeedCursor::default(),
             has_expired: false,
         };
         task.refresh().await?;
 
         let this = self.clone();
-        let barrier = Rpc::new("mqtt-retained", &self.server.cluster, writer);
-        barrier.serve(move |(), _| this.clone().flush_staged().map(|()| true));
-        let _ = self.barrier.set(barrier);
+        self.barrier
+            .serve(move |(), _| this.clone().flush_staged().map(|()| true));
         let _ = self.server.retained_channels.set(self.clone());
         rt::spawn(task.run());
         Ok(())
@@ -223,7 +215,7 @@ impl RetainedStore {
     /// Returns `true` if the live copy of `message` has reached every local subscription that will
     /// receive it.
     pub(super) fn is_settled(&self, message: &RetainedMessage) -> bool {
-        self.barrier.get().is_none() || self.state.lock().is_settled(message.seen_at)
+        self.state.lock().is_settled(message.seen_at)
     }
 
     /// Checks that `owner` may retain a message.
@@ -269,9 +261,7 @@ impl RetainedStore {
         let message = to_retained(message, owner);
         let mut state = self.state.lock();
         let deletes_uncached = message.is_none() && state.cache.messages.get(&channel).is_none();
-        if self.barrier.get().is_none() {
-            state.cache.put_stored(&channel, message);
-        } else if !deletes_uncached || state.cache.unsaved().len() < MAX_UNCACHED_DELETIONS {
+        if !deletes_uncached || state.cache.unsaved().len() < MAX_UNCACHED_DELETIONS {
             let now = clock::now();
             let is_large = is_large(message.as_deref());
             state.cache.replace(&channel, message, now);
@@ -310,14 +300,9 @@ impl RetainedStore {
     /// Waits until the peers have saved the updates that they have accepted so far, unless they
     /// have databases of their own. Gives up on a peer that does not respond.
     async fn flush_peers(&self) {
-        if let Some(barrier) = self
-            .barrier
-            .get()
-            .filter(|_| self.server.has_shared_database())
-        {
-            barrier
-                .call_all(&(), self.server.cluster.peer_timeout / 4)
-                .await;
+        if self.server.has_shared_database() {
+            let timeout = self.server.cluster.peer_timeout / 4;
+            self.barrier.call_all(&(), timeout).await;
         }
     }
 
@@ -334,7 +319,7 @@ impl RetainedStore {
         client: &Arc<Client>,
         stored_messages: impl Future + Send + 'static,
     ) {
-        if self.barrier.get().is_none() || self.state.lock().reads_failing {
+        if self.state.lock().reads_failing {
             return;
         }
 

@@ -59,7 +59,7 @@ impl PublishHook for Mqtt {
             any_connected |= is_local || session.connected_server.is_some();
         }
         if any_connected {
-            self.backend().engine.hints.broadcast(Hint::Sessions);
+            self.server.engine.hints.broadcast(Hint::Sessions);
         }
         offline_count + self.dispatch(batch, targets, None, turn)
     }
@@ -71,7 +71,7 @@ impl PublishHook for Mqtt {
         turn: &mut TurnContext,
     ) {
         // Without a shared database, the sending peer has no record of this server's sessions.
-        let ungrouped = ungrouped && !self.has_shared_database;
+        let ungrouped = ungrouped && !self.server.has_shared_database();
         if !self.has_targets.load(Ordering::Acquire) || !ungrouped && groups.is_empty() {
             return;
         }

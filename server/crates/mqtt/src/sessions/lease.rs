@@ -10,8 +10,8 @@
 //! Every periodic refresh renews the lease, so publishers have to wait only if their server has
 //! stalled.
 
+use super::Mqtt;
 use super::index::StoredSession;
-use super::{Backend, Mqtt};
 use futures::future::join_all;
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_runtime::rt;
@@ -29,13 +29,13 @@ impl Mqtt {
     /// If a peer fails or times out, the `changed` sessions are pushed to it directly. Otherwise,
     /// that peer would acknowledge messages without delivering them to those sessions.
     pub(super) async fn await_peers(&self, changed: &[Arc<StoredSession>]) {
-        let Backend {
+        let Mqtt {
             sync_rpc, push_rpc, ..
-        } = self.backend();
+        } = self;
         let expiry = clock::now() + INDEX_LEASE;
         let update = |peer: Arc<str>| async move {
             let is_synced = sync_rpc.call(peer.clone(), (), self.timeout()).await == Some(true);
-            if is_synced || !self.has_shared_database {
+            if is_synced || !self.server.has_shared_database() {
                 return;
             }
             // A push does not need the database, so any live peer replies promptly.

@@ -34,10 +34,9 @@ use super::retained::RetainedStore;
 use super::session::{MESSAGE_COST, Outbound, Session, SessionState};
 use futures::future::{FutureExt, ready};
 use hubbub_core::Server;
-use hubbub_engine::{Engine, Hint, Rpc, await_commits};
+use hubbub_engine::{Hint, Rpc, await_commits};
 use hubbub_hub::quota::{Tenant, Tier, exceeded};
 use hubbub_hub::{Client, CloseReason, LogLimit, Now, TurnContext};
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::SubjectKind;
@@ -49,8 +48,8 @@ use hubbub_store::repository::mqtt::sessions::{
 use hubbub_store::{Error, Sql};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// The maximum number of attempts to claim a session under contention.
@@ -60,8 +59,6 @@ const ATTACH_ATTEMPTS: usize = 3;
 pub struct Mqtt {
     pub(super) server: Arc<Server>,
     pub(super) retained: Arc<RetainedStore>,
-    /// Whether the other servers of the cluster (the peers) use the same database.
-    has_shared_database: bool,
     /// The sessions connected to this server. No other lock is acquired while this one is held.
     connected: Mutex<HashMap<SessionKey, Arc<Session>>>,
     /// The number of connections that are claiming a stored session.
@@ -74,17 +71,6 @@ pub struct Mqtt {
     /// one atomic load per batch.
     has_targets: AtomicBool,
     buffer: Arc<WriteBuffer>,
-    /// Set by [`Mqtt::start`] if the server has a database. Otherwise, no session is persistent.
-    backend: OnceLock<Backend>,
-    log_limit: Mutex<LogLimit>,
-}
-
-/// The database, and the RPCs to the peers, on which persistent sessions rely.
-struct Backend {
-    /// Access to the database. If the cluster does not share one, it holds only this server's
-    /// sessions.
-    engine: Engine,
-    writer: Arc<Writer>,
     /// Makes a peer commit its write buffer and refresh its index. Fails if the peer cannot read
     /// the database.
     sync_rpc: Rpc,
@@ -92,6 +78,7 @@ struct Backend {
     push_rpc: Rpc,
     /// During a database outage, sends a session's messages to the peer that it is connected to.
     relay_rpc: Rpc,
+    log_limit: Mutex<LogLimit>,
 }
 
 /// The session parameters from a client's `CONNECT`.
@@ -123,76 +110,56 @@ pub(super) struct OpenedSession {
 }
 
 impl Mqtt {
-    pub fn new(server: &Arc<Server>) -> Arc<Mqtt> {
-        Arc::new(Mqtt {
+    /// Loads the stored state and starts the background tasks. Call this before the first peer or
+    /// client connects. Fails with `storage` if the database cannot be read.
+    pub async fn start(server: &Arc<Server>) -> Result<Arc<Mqtt>, ProtocolError> {
+        let rpc = |name| Rpc::new(name, &server.cluster, &server.writer);
+        let mqtt = Arc::new(Mqtt {
             server: server.clone(),
             retained: RetainedStore::new(server),
-            has_shared_database: server.has_shared_database(),
             connected: Mutex::default(),
             opening: AtomicUsize::new(0),
             index: RwLock::default(),
             index_expiry: Mutex::default(),
             has_targets: AtomicBool::new(false),
             buffer: Arc::default(),
-            backend: OnceLock::new(),
+            sync_rpc: rpc("mqtt-sessions"),
+            push_rpc: rpc("mqtt-push"),
+            relay_rpc: rpc("mqtt-relay"),
             log_limit: Mutex::default(),
-        })
-    }
-
-    /// Loads the stored state and starts the background tasks. Call this before accepting clients.
-    ///
-    /// # Errors
-    /// Returns a `storage` error if the database cannot be read.
-    pub async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
-        let engine = self.server.engine.clone();
-        let writer = &self.server.writer;
-        self.retained.start(&engine, writer).await?;
-
-        let cluster = &self.server.cluster;
-        let buffer = self.buffer.clone();
-        let this = self.clone();
-        let receiver = self.clone();
-        let backend = self.backend.get_or_init(|| Backend {
-            engine,
-            writer: writer.clone(),
-            sync_rpc: Rpc::new("mqtt-sessions", cluster, writer),
-            push_rpc: Rpc::new("mqtt-push", cluster, writer),
-            relay_rpc: Rpc::new("mqtt-relay", cluster, writer),
         });
-        backend
-            .sync_rpc
+
+        let buffer = mqtt.buffer.clone();
+        mqtt.sync_rpc
             .serve(move |(), _| buffer.sync().map(|result| result.is_ok()));
-        backend.push_rpc.serve(move |row, turn| {
-            receiver.receive_session(row, turn);
+        let this = mqtt.clone();
+        mqtt.push_rpc.serve(move |row, turn| {
+            this.receive_session(row, turn);
             ready(true)
         });
-        backend
-            .relay_rpc
+        let this = mqtt.clone();
+        mqtt.relay_rpc
             .serve(move |request, turn| this.receive_relayed(request, turn));
 
-        self.start_sync().await?;
-        self.backend().engine.store.set_commit_hook(self.clone());
-        let _ = self.server.hub.publish_hook.set(self.clone());
-        Ok(())
+        mqtt.retained.start().await?;
+        mqtt.start_sync().await?;
+        server.store.set_commit_hook(mqtt.clone());
+        let _ = server.hub.publish_hook.set(mqtt.clone());
+        Ok(mqtt)
     }
 
     /// Refreshes the session index and starts processing delayed wills and redeliveries. Call this
     /// after connecting to the peers.
     pub async fn on_peers_connected(self: &Arc<Self>) {
-        let Some(backend) = self.backend.get() else {
-            return;
-        };
         // Peers could not notify this server of session changes before it was connected to them.
         let _ = self.buffer.sync().await;
-        self.start_timers(backend);
+        self.start_timers();
         rt::spawn(self.clone().run_redelivery());
     }
 
     /// Detaches all connected sessions and flushes the write-behind buffers.
     pub async fn flush(&self) {
-        let Some(Backend { writer, .. }) = self.backend.get() else {
-            return;
-        };
+        let writer = &self.server.writer;
         let mut turn = TurnContext::new(Now::read());
         let connected: Vec<_> = self.connected.lock().values().cloned().collect();
         for session in connected {
@@ -246,7 +213,7 @@ impl Mqtt {
             self.close_taken_over(old, turn);
         }
         let was_persistent = stored.is_some() || old.is_some_and(|old| old.is_persistent());
-        Ok(self.backend.get().is_some() && (request.expiry_s > 0 || was_persistent))
+        Ok(request.expiry_s > 0 || was_persistent)
     }
 
     /// Opens a session that ends with its connection.
@@ -267,7 +234,7 @@ impl Mqtt {
         &self,
         mut request: SessionRequest,
     ) -> Result<OpenedSession, ProtocolError> {
-        let backend = self.backend();
+        let server = &self.server;
         self.opening.fetch_add(1, Ordering::Relaxed);
         let attached = self.attach(&request).await;
 
@@ -276,7 +243,7 @@ impl Mqtt {
             if self.connected_session(old.key).is_none() {
                 let mut turn = TurnContext::new(Now::read());
                 self.restore_will(&old, will, &mut turn);
-                let _ = backend.writer.submit(turn);
+                let _ = server.writer.submit(turn);
             }
         }
 
@@ -295,7 +262,7 @@ impl Mqtt {
                 // handler found nothing to detach.
                 self.detach(&opened.session, &mut turn);
             }
-            let _ = backend.writer.submit(turn);
+            let _ = server.writer.submit(turn);
             opened
         });
         self.opening.fetch_sub(1, Ordering::Relaxed);
@@ -303,7 +270,7 @@ impl Mqtt {
 
         // Wait for all servers to apply the takeover. Before it responds, the server that had the
         // previous connection closes that connection and commits the session's queue.
-        backend.engine.hints.broadcast(Hint::Sessions);
+        server.engine.hints.broadcast(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
         let current_token = self
             .stored_session(opened.session.key)
@@ -321,8 +288,7 @@ impl Mqtt {
 
         if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
             let tenant = opened.session.client.tenant().id;
-            (opened.backlog, opened.position) = backend
-                .engine
+            (opened.backlog, opened.position) = server
                 .store
                 .query(tenant, move |sql| read_queue(sql, fence, 0))
                 .await?;
@@ -348,7 +314,7 @@ impl Mqtt {
         session.register_filters(turn);
         if session.is_persistent() {
             // Peers may have queued more messages since the backlog was read.
-            self.backend().engine.hints.notify_local(&Hint::Sessions);
+            self.server.engine.hints.notify_local(&Hint::Sessions);
         }
         session
     }
@@ -375,7 +341,7 @@ impl Mqtt {
     /// This covers the durable messages and session queue entries that have been committed or
     /// submitted so far.
     async fn await_stored_messages(self: Arc<Self>) {
-        let store = &self.backend().engine.store;
+        let store = &self.server.store;
         // Transactions complete in order, so an empty one waits for all earlier ones.
         let _ = store.transact_without_fsync(|_| Ok(())).await;
         await_commits(store, &self.server.hub).await;
@@ -395,12 +361,6 @@ impl Mqtt {
             .read()
             .usage
             .check(owner, bytes, capacity, "persistent sessions")
-    }
-
-    fn backend(&self) -> &Backend {
-        self.backend
-            .get()
-            .expect("stored sessions require a started server")
     }
 
     fn connected_session(&self, key: SessionKey) -> Option<Arc<Session>> {
@@ -446,7 +406,7 @@ impl Mqtt {
                     .check_not_revoked(&old.login.principal, clock::unix_ms())
                     .is_err()
             };
-            let store = &self.backend().engine.store;
+            let store = &self.server.store;
             let claim = AttachRequest {
                 identity: identity.clone(),
                 is_clean: request.clean_start || stored.as_ref().is_some_and(is_revoked),

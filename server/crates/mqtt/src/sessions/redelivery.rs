@@ -11,7 +11,7 @@ use super::super::quota;
 use super::super::session::{MESSAGE_COST, Session};
 use super::buffer::{Redelivery, SessionWrite};
 use super::timers::CLAIM_LIMITS;
-use super::{Backend, Mqtt, record};
+use super::{Mqtt, record};
 use crate::codec::message::{self, MessageAttributes};
 use hubbub_engine::Hint;
 use hubbub_hub::{AcceptedBatch, Item, MessageBatch, Now, Principal, TurnContext};
@@ -49,7 +49,7 @@ impl Mqtt {
     /// that they are redelivered.
     pub(super) fn queue_redelivery(&self, session: &Session, turn: &mut TurnContext) {
         let entries = session.take_redeliverable();
-        if entries.is_empty() || self.backend.get().is_none() {
+        if entries.is_empty() {
             return;
         }
         turn.consume_budget(entries.iter().map(QueueEntry::bytes).sum());
@@ -84,7 +84,7 @@ impl Mqtt {
     /// Wakes this server's consumer of the redelivery queue, so that it checks for new jobs
     /// immediately.
     pub(super) fn wake_redelivery(&self) {
-        self.backend()
+        self.server
             .engine
             .hints
             .notify_local(&Hint::NamedQueue(redeliveries::QUEUE.to_owned()));
@@ -92,7 +92,8 @@ impl Mqtt {
 
     /// Consumes the redelivery queue until the server drains.
     pub(super) async fn run_redelivery(self: Arc<Self>) {
-        let Backend { engine, writer, .. } = self.backend();
+        let engine = &self.server.engine;
+        let writer = &self.server.writer;
         let consumer = engine.queue(redeliveries::QUEUE).consumer();
         loop {
             let jobs = consumer.claim(CLAIM_LIMITS).await;
@@ -188,7 +189,7 @@ impl Mqtt {
             });
         match outcome {
             Some(outcome) => outcome,
-            None if self.has_shared_database
+            None if self.server.has_shared_database()
                 && self.server.cluster.may_have_unknown_interest(turn.now) =>
             {
                 Outcome::Unreachable

@@ -63,7 +63,7 @@ impl Mqtt {
                 entries: entries.collect(),
                 is_publisher_waiting: hold.is_some(),
             };
-            let reply = self.backend().relay_rpc.call(peer, request, self.timeout());
+            let reply = self.relay_rpc.call(peer, request, self.timeout());
             let hold = hold.as_ref().and_then(AckHold::fork);
             rt::spawn(async move {
                 if let (Some(true), Some(hold)) = (reply.await, hold) {

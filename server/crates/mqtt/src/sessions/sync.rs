@@ -138,8 +138,8 @@ impl SyncTask {
     async fn run(mut self) {
         let mqtt = self.mqtt.clone();
         let buffer = &mqtt.buffer;
-        let backend = mqtt.backend();
-        let mut poller = Poller::new(&backend.engine, Hint::Sessions);
+        let server = &mqtt.server;
+        let mut poller = Poller::new(&server.engine, Hint::Sessions);
         let mut trigger = Some(RefreshTrigger::Poll);
         loop {
             let woken = select(buffer.listen(), mqtt.server.access.changed.listen());
@@ -152,7 +152,7 @@ impl SyncTask {
                 if let Some(session) = mqtt.connected_session(key) {
                     session.save_if_due(self.is_failing, &mut turn);
                 }
-                backend.writer.yield_if_needed(&mut turn).await;
+                server.writer.yield_if_needed(&mut turn).await;
             }
             self.commit_buffer(is_awaited).await;
 
@@ -188,7 +188,7 @@ impl SyncTask {
     /// Commits the buffer if it is due or `is_forced`.
     async fn commit_buffer(&mut self, is_forced: bool) {
         let mqtt = self.mqtt.clone();
-        let engine = &mqtt.backend().engine;
+        let engine = &mqtt.server.engine;
         let mut transactions = mqtt.buffer.take_writes((!is_forced).then(clock::now));
         while let Some(writes) = transactions.pop_front() {
             // Writes for connected sessions skip the fsync. They still survive a process crash,
@@ -278,10 +278,10 @@ impl SyncTask {
             }
         }
 
-        let backend = self.mqtt.backend();
-        let _ = backend.writer.submit(turn);
+        let server = &self.mqtt.server;
+        let _ = server.writer.submit(turn);
         if should_notify_peers {
-            backend.engine.hints.broadcast(Hint::Sessions);
+            server.engine.hints.broadcast(Hint::Sessions);
         }
     }
 
@@ -329,7 +329,7 @@ impl SyncTask {
         let retries: Vec<_> = retries.collect();
         self.is_failing = !retries.is_empty();
         mqtt.buffer.retry(retries, clock::now() + POLL_INTERVAL);
-        let _ = mqtt.backend().writer.submit(turn);
+        let _ = mqtt.server.writer.submit(turn);
     }
 
     /// Sends the withheld `SUBACK` and `UNSUBACK` packets once the peers have applied the changes.
@@ -361,26 +361,25 @@ impl SyncTask {
                 &mut turn,
             );
         }
-        let _ = self.mqtt.backend().writer.submit(turn);
+        let _ = self.mqtt.server.writer.submit(turn);
     }
 
     /// Applies changed sessions to the index, and loads newly queued messages into connected
     /// sessions.
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let mqtt = self.mqtt.clone();
-        let backend = mqtt.backend();
+        let server = &mqtt.server;
         let since = self.cursor;
         let origin = mqtt.server.hub.origin.clone();
-        let expiry = mqtt.has_shared_database.then(|| clock::now() + INDEX_LEASE);
-        let read = backend
-            .engine
-            .store
-            .query(Tenant::default().id, move |sql| {
-                Ok((
-                    sessions::changes(sql, since)?,
-                    session_queue::backlogs(sql, &origin)?,
-                ))
-            });
+        let expiry = server
+            .has_shared_database()
+            .then(|| clock::now() + INDEX_LEASE);
+        let read = server.store.query(Tenant::default().id, move |sql| {
+            Ok((
+                sessions::changes(sql, since)?,
+                session_queue::backlogs(sql, &origin)?,
+            ))
+        });
         let (changes, backlogs) = read
             .await
             .inspect_err(|error| self.reject_subscriptions(error))?;
@@ -407,7 +406,7 @@ impl SyncTask {
         };
         for key in deleted.into_iter().filter(|key| !present.contains(key)) {
             self.apply(key, None, changes.cursor.version, &mut turn);
-            backend.writer.yield_if_needed(&mut turn).await;
+            server.writer.yield_if_needed(&mut turn).await;
         }
         for SessionUpdate {
             session: mut row,
@@ -440,7 +439,7 @@ impl SyncTask {
                     self.apply(key, Some(stored), changes.cursor.version, &mut turn);
                 }
             }
-            backend.writer.yield_if_needed(&mut turn).await;
+            server.writer.yield_if_needed(&mut turn).await;
         }
 
         self.cursor = changes.cursor;
@@ -463,7 +462,7 @@ impl SyncTask {
                 turn.record_push(&session.client, session.client.outbox.overflow());
             }
         }
-        let _ = backend.writer.submit(turn);
+        let _ = server.writer.submit(turn);
 
         // Read the messages that were queued for connected sessions since their last load.
         let queue_reads = backlogs.into_iter().filter_map(|backlog| {
@@ -479,8 +478,7 @@ impl SyncTask {
             let fence = session.fence?;
             let tenant = session.client.tenant().id;
             Some((
-                backend
-                    .engine
+                server
                     .store
                     .query(tenant, move |sql| read_queue(sql, fence, cursor)),
                 session,
@@ -491,7 +489,7 @@ impl SyncTask {
             let (entries, position) = read.await?;
             let mut turn = TurnContext::new(Now::read());
             session.load_stored(entries, position.max(last_queued), &mut turn);
-            let _ = backend.writer.submit(turn);
+            let _ = server.writer.submit(turn);
         }
         Ok(())
     }
@@ -544,7 +542,7 @@ impl SyncTask {
         let mut stored = self.mqtt.decode_session(key, row, turn);
         stored.proxy = ClientName::parse(&stored.name)
             .ok()
-            .filter(|_| !self.mqtt.has_shared_database)
+            .filter(|_| !self.mqtt.server.has_shared_database())
             .map(|name| {
                 let proxy = self.mqtt.server.hub.clients.detached(
                     name,

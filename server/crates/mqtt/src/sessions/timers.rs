@@ -2,8 +2,8 @@
 //!
 //! Each timer is a job in a durable queue, so any server can claim it.
 
+use super::Mqtt;
 use super::record::{PendingWill, Will};
-use super::{Backend, Mqtt};
 use crate::codec::message::{self, MessageAttributes};
 use futures::future::join_all;
 use hubbub_core::{Caller, PublishFuture};
@@ -29,13 +29,14 @@ pub(super) const CLAIM_LIMITS: ClaimLimits = ClaimLimits {
 };
 
 impl Mqtt {
-    pub(super) fn start_timers(self: &Arc<Self>, backend: &Backend) {
-        rt::spawn(expire_sessions(backend.engine.clone()));
+    pub(super) fn start_timers(self: &Arc<Self>) {
+        rt::spawn(expire_sessions(self.server.engine.clone()));
         rt::spawn(self.clone().publish_delayed_wills());
     }
 
     async fn publish_delayed_wills(self: Arc<Self>) {
-        let Backend { engine, writer, .. } = self.backend();
+        let engine = &self.server.engine;
+        let writer = &self.server.writer;
         let consumer = engine.queue(sessions::WILLS).consumer();
         loop {
             let jobs = consumer.claim(CLAIM_LIMITS).await;
