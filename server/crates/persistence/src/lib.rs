@@ -109,7 +109,7 @@ pub trait CommitHook: Send + Sync {
 pub type Callback = Box<dyn FnOnce(&Hub, &mut TurnContext) + Send>;
 
 /// A closure that runs on the reader thread.
-type ReadOp = Box<dyn FnOnce(&mut dyn Reader) -> Callback + Send>;
+type ReadOp = Box<dyn FnOnce(&mut dyn Reader) + Send>;
 
 /// Restores the hub's channels from the database and applies the `--keep` retention rules to them.
 /// Must be called before clients are accepted.
@@ -239,7 +239,7 @@ impl Store {
             in_doubt: Vec::new(),
             timer: rt::LazyTimer::default(),
             next_flush_round: clock::now(),
-            callbacks: callbacks.clone(),
+            callbacks,
         };
 
         let reader_shared = shared.clone();
@@ -250,7 +250,7 @@ impl Store {
                     continue;
                 };
                 reader.set_expiry(history_writer::expiry(&reader_hub));
-                let _ = callbacks.send_blocking(vec![read(&mut *reader)]);
+                read(&mut *reader);
             }
             Ok(())
         };
@@ -345,11 +345,7 @@ impl Store {
     }
 
     /// Runs `read` on the reader thread, which serves tenants round-robin.
-    fn read_for(
-        &self,
-        tenant: u64,
-        read: impl FnOnce(&mut dyn Reader) -> Callback + Send + 'static,
-    ) {
+    fn read_for(&self, tenant: u64, read: impl FnOnce(&mut dyn Reader) + Send + 'static) {
         let key = (
             Flow {
                 caller: tenant,

@@ -116,7 +116,6 @@ impl Store {
                 });
                 let _ = sender.send(result);
             }
-            Box::new(|_, _| {})
         });
         receiver
     }
