@@ -142,7 +142,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Unretain => call.spawn(mqtt::unretain),
         Op::Sessions => call.spawn(mqtt::sessions),
         Op::Discard => call.spawn(mqtt::discard),
-        Op::Import => call.spawn(channels::transfer::import),
+        Op::Import => call.spawn(channels::import::import),
         Op::Schedule => call.spawn(schedules::schedule),
         Op::Schedules => call.queue(|call| call.spawn(schedules::schedules)),
         Op::Cancel => call.spawn(schedules::cancel),

@@ -5,18 +5,18 @@
 //! Results return to the async executor as [`Callback`]s.
 
 pub mod acl;
-mod archive;
 mod flush;
 mod health;
 mod history_writer;
+mod messages;
 mod people;
 mod retention_policy;
 mod transaction;
 
-pub use archive::{import, message_id, timestamp_and_hlc, to_message};
 pub use flush::FlushScope;
 pub use health::{READ_TIMEOUT, read_error};
 pub use history_writer::to_stored_record;
+pub use messages::{import, message_id, timestamp_and_hlc, to_message};
 pub use retention_policy::{
     RetentionPolicy, from_stored_retention, stored_rules, to_stored_retention,
 };

@@ -1,8 +1,8 @@
 //! The `subscribe`, `unsubscribe` and `who` commands.
 
+pub(crate) mod import;
 pub(crate) mod list;
 pub(crate) mod metadata;
-pub(crate) mod transfer;
 
 use super::Server;
 use super::context::{
