@@ -55,7 +55,7 @@ impl Incoming {
     /// Fails if the object is malformed, or is neither a reply nor an event.
     pub fn parse(json: &[u8]) -> Result<Incoming, serde_json::Error> {
         #[derive(Deserialize)]
-        struct Envelope {
+        struct TopLevel {
             re: Option<Box<RawValue>>,
             ok: Option<Box<RawValue>>,
             error: Option<ProtocolError>,
@@ -71,9 +71,9 @@ impl Incoming {
             return message.map(|message| Incoming::Event(Event::Message(message)));
         }
 
-        let envelope: Envelope = serde_json::from_slice(json)?;
-        let Some(event) = envelope.event else {
-            let result = match (envelope.ok, envelope.error) {
+        let object: TopLevel = serde_json::from_slice(json)?;
+        let Some(event) = object.event else {
+            let result = match (object.ok, object.error) {
                 (Some(ok), None) => Ok(ok),
                 (_, Some(error)) => Err(error),
                 (None, None) => {
@@ -81,7 +81,7 @@ impl Incoming {
                 }
             };
             return Ok(Incoming::Reply {
-                re: envelope.re,
+                re: object.re,
                 result,
             });
         };

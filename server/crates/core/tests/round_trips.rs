@@ -122,7 +122,7 @@ proptest! {
         prop_assert_eq!(will.to_bytes(), bytes.as_slice());
         prop_assert_eq!((&will.headers, &will.reply), (&message.headers, &message.reply));
 
-        let sender = inbox::Envelope { from: "ann".into(), at_ms: 0, stored: None };
+        let sender = inbox::OfflineEnvelope { from: "ann".into(), at_ms: 0, stored: None };
         let job = Job {
             lease: Lease { job: 1, fence: 1 },
             key: None,
@@ -134,7 +134,7 @@ proptest! {
             metadata: envelope::encode(&sender, message.item()),
             payload: bytes,
         };
-        let (_, queued) = envelope::decode::<inbox::Envelope>(&job)?;
+        let (_, queued) = envelope::decode::<inbox::OfflineEnvelope>(&job)?;
         prop_assert_eq!(queued.item(), message.item());
     }
 }

@@ -18,7 +18,7 @@ use hubbub_shared::encoding::DirectRef;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::envelope;
-use hubbub_store::repository::inbox::{self, Envelope};
+use hubbub_store::repository::inbox::{self, OfflineEnvelope};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -203,7 +203,7 @@ async fn send(
     let is_queued = can_receive(&client, account)
         && jobs.iter().all(|job| match envelope::decode(job) {
             Ok((
-                Envelope {
+                OfflineEnvelope {
                     from,
                     at_ms,
                     stored,

@@ -22,11 +22,11 @@ use std::time::Duration;
 const PAGE_SIZE: usize = 1_000;
 
 /// A scheduled message.
-pub type Schedule = Timer<Envelope>;
+pub type Schedule = Timer<ScheduleEnvelope>;
 
 /// The metadata of a scheduled message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Envelope {
+pub struct ScheduleEnvelope {
     /// The schedule's ID. The message receives a new ID when it is published.
     pub id: MessageId,
     /// The key chosen by the sender, if any.
@@ -68,7 +68,12 @@ impl Sender {
 impl Schedule {
     /// Creates a schedule. `scope` separates the sender's keys from those of other senders. If the
     /// envelope has no key, its ID serves as the key.
-    pub fn new(scope: &str, channel: &str, envelope: Envelope, message: Message<'_>) -> Schedule {
+    pub fn new(
+        scope: &str,
+        channel: &str,
+        envelope: ScheduleEnvelope,
+        message: Message<'_>,
+    ) -> Schedule {
         let key = envelope
             .key
             .clone()

@@ -75,13 +75,13 @@ fn schedule_format_is_stable() {
         r#"{"Address":"192.0.2.7"}"#,
     ] {
         let fields = r#""id":"VeuDAW8000Kk","key":"k","at_ms":2,"created_ms":1,"from":"bob""#;
-        check_round_trip::<schedules::Envelope>(&format!(r#"{fields},"sender":{sender}"#));
+        check_round_trip::<schedules::ScheduleEnvelope>(&format!(r#"{fields},"sender":{sender}"#));
     }
 }
 
 #[test]
 fn offline_message_format_is_stable() {
-    check_round_trip::<inbox::Envelope>(r#""from":"bob","at_ms":1798283229910"#);
+    check_round_trip::<inbox::OfflineEnvelope>(r#""from":"bob","at_ms":1798283229910"#);
 }
 
 #[test]

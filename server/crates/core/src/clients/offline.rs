@@ -13,7 +13,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Message;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::inbox::{self, Envelope, Usage};
+use hubbub_store::repository::inbox::{self, OfflineEnvelope, Usage};
 use hubbub_store::repository::{lock_hub, queue};
 
 /// Maximum payload size, in bytes.
@@ -69,7 +69,7 @@ pub(super) fn store(
     let sender = server.tenant_of(caller);
     let capacity = hub.limits.max_memory / MEMORY_DIVISOR;
     let message = (
-        Envelope {
+        OfflineEnvelope {
             from: caller.name.to_string(),
             at_ms: now.unix_ms,
             stored: direct.stored.clone(),
@@ -134,7 +134,7 @@ pub(super) fn store(
 }
 
 /// Returns the key and the message that stand in for the copies that an inbox cannot hold.
-fn overflow_note(copy: &Envelope) -> (String, (Envelope, Message<'static>)) {
+fn overflow_note(copy: &OfflineEnvelope) -> (String, (OfflineEnvelope, Message<'static>)) {
     let channel = copy.stored.as_ref().map_or("", |stored| &stored.channel);
     let text = format!("(I have sent more than your inbox holds; see: history {channel})");
     let note = Item::new(Payload::Text(&text)).to_message();

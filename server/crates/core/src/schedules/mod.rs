@@ -12,7 +12,7 @@ use super::publish::{PublishFuture, parse_message};
 use chrono::DateTime;
 use hubbub_auth::records::Token;
 use hubbub_auth::{AccessControl, Visibility};
-use hubbub_engine::schedules::{Envelope, Schedule, Schedules, Sender, scoped_key};
+use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, Schedules, Sender, scoped_key};
 use hubbub_hub::quota::{Tenant, network};
 use hubbub_hub::{ANONYMOUS_PREFIX, Principal, Timestamp, TurnContext, check_size};
 use hubbub_shared::message::id::MessageId;
@@ -93,7 +93,7 @@ async fn store_schedule(
         Principal::Anonymous => Sender::Address(client.ip()),
         principal => Sender::Principal(principal.clone()),
     };
-    let envelope = Envelope {
+    let envelope = ScheduleEnvelope {
         id,
         key,
         at_ms,
@@ -294,7 +294,7 @@ async fn list(
 }
 
 fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
-    let Envelope {
+    let ScheduleEnvelope {
         id,
         key,
         at_ms,
@@ -424,7 +424,7 @@ impl CancelRequest {
         key: Option<String>,
         id: Option<MessageId>,
         channel: Option<String>,
-    ) -> Result<Option<Envelope>> {
+    ) -> Result<Option<ScheduleEnvelope>> {
         let mut found = match key {
             Some(key) => self.schedules.by_key(key, self.tenant).await?,
             None => None,
@@ -465,7 +465,7 @@ impl CancelRequest {
     /// to its channel.
     fn authorize(&self, schedule: &Schedule) -> Result<()> {
         let access = &self.access;
-        let Envelope { sender, from, .. } = &schedule.value;
+        let ScheduleEnvelope { sender, from, .. } = &schedule.value;
         let login = access.login(self.principal.clone());
         access.authorize(
             Some(&login),
@@ -510,7 +510,7 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
         let access = &self.access;
-        let Envelope { sender, from, .. } = &schedule.value;
+        let ScheduleEnvelope { sender, from, .. } = &schedule.value;
         check_not_revoked(sender, access)?;
         let login = access.login(sender_principal(sender));
         let caller = Caller::deferred(

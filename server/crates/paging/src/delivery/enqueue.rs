@@ -213,7 +213,7 @@ pub fn enqueue_report(
 ) -> Result<(), Error> {
     let at_ms = repository::now_ms(sql)?;
     let key = failing.map_or_else(|| digest(&[text]), |id| format!("route-{id}"));
-    let envelope = inbox::Envelope {
+    let envelope = inbox::OfflineEnvelope {
         from: HUB_SENDER.to_owned(),
         at_ms,
         stored: None,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// The [`envelope`] of an offline direct message.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Envelope {
+pub struct OfflineEnvelope {
     /// The sender's display name.
     pub from: String,
     /// The send time, in milliseconds since the Unix epoch.
@@ -79,7 +79,7 @@ pub fn push(
     inbox: QueueId,
     sender: u64,
     key: Option<&str>,
-    (envelope, message): &(Envelope, Message<'_>),
+    (envelope, message): &(OfflineEnvelope, Message<'_>),
 ) -> Result<(), Error> {
     let owner = owner(sender);
     let metadata = &envelope::encode(envelope, message.item());
