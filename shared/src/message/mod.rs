@@ -1,6 +1,6 @@
 //! Messages as sent by publishers: a payload, headers and a reply channel.
 //!
-//! [`Message`] can own its contents and is used for storage and queues. [`Item`] borrows them, for
+//! [`ItemBuf`] can own its contents and is used for storage and queues. [`Item`] borrows them, for
 //! fan-out and history.
 
 pub mod alert;
@@ -24,14 +24,14 @@ use std::borrow::Cow;
 /// It does not consume a sequence number, so it leaves no gap in its channel.
 pub const TRANSIENT_SEQ: u64 = 0;
 
-/// A message without the metadata that the hub assigns on acceptance. `Message<'static>` owns its
+/// A message without the metadata that the hub assigns on acceptance. `ItemBuf<'static>` owns its
 /// contents.
 ///
 /// Serde writes the payload as [text](Payload::to_text). The server stores MQTT will messages in
 /// that form.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Serialized", into = "Serialized")]
-pub struct Message<'a> {
+pub struct ItemBuf<'a> {
     /// The message body.
     pub payload: PayloadBuf<'a>,
     /// The headers set by the publisher.
@@ -40,7 +40,7 @@ pub struct Message<'a> {
     pub reply: Option<Cow<'a, str>>,
 }
 
-/// A borrowed [`Message`], used as an element of a batch.
+/// A borrowed [`ItemBuf`], used as an element of a batch.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Item<'a> {
     /// The message body.
@@ -51,7 +51,7 @@ pub struct Item<'a> {
     pub reply: Option<Cow<'a, str>>,
 }
 
-impl<'a> Message<'a> {
+impl<'a> ItemBuf<'a> {
     /// Creates a message from raw bytes.
     ///
     /// The payload is binary if `headers` contains [`BASE64`] or `bytes` is not UTF-8, in which
@@ -61,7 +61,7 @@ impl<'a> Message<'a> {
         bytes: &'a [u8],
         mut headers: Headers<'a>,
         reply: Option<Cow<'a, str>>,
-    ) -> Message<'a> {
+    ) -> ItemBuf<'a> {
         let payload = if headers.is_base64() {
             Payload::Bytes(bytes)
         } else {
@@ -75,14 +75,14 @@ impl<'a> Message<'a> {
             }
             payload
         };
-        Message {
+        ItemBuf {
             payload: payload.into(),
             headers,
             reply,
         }
     }
 
-    /// Returns the bytes that were published. The inverse of [`Message::from_bytes`].
+    /// Returns the bytes that were published. The inverse of [`ItemBuf::from_bytes`].
     pub fn to_bytes(&self) -> Cow<'_, [u8]> {
         let headers = if self.headers.is_base64() {
             self.headers.as_json()
@@ -111,9 +111,9 @@ impl<'a> Message<'a> {
     }
 
     /// Converts to an owned message, copying any borrowed data.
-    pub fn into_owned(self) -> Message<'static> {
+    pub fn into_owned(self) -> ItemBuf<'static> {
         let reply = self.reply.map(|reply| reply.into_owned().into());
-        Message {
+        ItemBuf {
             payload: self.payload.into_owned(),
             headers: self.headers.into_owned(),
             reply,
@@ -146,11 +146,11 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Copies the item into an owned [`Message`].
-    pub fn to_message(&self) -> Message<'static> {
+    /// Copies the item into an owned [`ItemBuf`].
+    pub fn to_message(&self) -> ItemBuf<'static> {
         let payload = self.payload.into();
         let headers = Headers::trusted(self.headers);
-        Message {
+        ItemBuf {
             payload,
             headers,
             reply: self.reply.clone(),
@@ -196,13 +196,13 @@ struct Serialized {
     reply: Option<String>,
 }
 
-impl From<Message<'_>> for Serialized {
+impl From<ItemBuf<'_>> for Serialized {
     fn from(
-        Message {
+        ItemBuf {
             payload,
             headers,
             reply,
-        }: Message<'_>,
+        }: ItemBuf<'_>,
     ) -> Serialized {
         let headers = headers.as_json().map(Into::into);
         let reply = reply.map(Into::into);
@@ -214,7 +214,7 @@ impl From<Message<'_>> for Serialized {
     }
 }
 
-impl From<Serialized> for Message<'_> {
+impl From<Serialized> for ItemBuf<'_> {
     fn from(
         Serialized {
             payload,
@@ -224,7 +224,7 @@ impl From<Serialized> for Message<'_> {
     ) -> Self {
         let headers = Headers::trusted(headers);
         let reply = reply.map(Into::into);
-        Message {
+        ItemBuf {
             payload: PayloadBuf::Text(payload.into()),
             headers,
             reply,

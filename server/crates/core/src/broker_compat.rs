@@ -11,7 +11,7 @@ use crate::translate::NameSyntax;
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
 use hubbub_hub::{Client, CommitReceipt, Item, PublishOutcome, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::reply::{Done, Reply};
@@ -25,7 +25,7 @@ pub struct PublishBatch<'b> {
     /// The channel's name in the client's protocol.
     pub name: Cow<'b, str>,
     /// The accumulated messages. The protocol clears them after it has acknowledged them.
-    pub messages: Vec<Message<'b>>,
+    pub messages: Vec<ItemBuf<'b>>,
     /// Changes to the publisher's MQTT session, which the next [`PublishBatch::publish`] commits
     /// together with the messages.
     pub session: Option<(Fence, Vec<Change>)>,
@@ -97,9 +97,9 @@ impl<'b> PublishBatch<'b> {
 
         let items: &[Item<'_>] = match &self.messages[..] {
             [only] => &[only.item()],
-            all => &all.iter().map(Message::item).collect::<Vec<_>>(),
+            all => &all.iter().map(ItemBuf::item).collect::<Vec<_>>(),
         };
-        let is_borrowed = |message: &Message<'_>| {
+        let is_borrowed = |message: &ItemBuf<'_>| {
             matches!(
                 message.payload,
                 PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_))

@@ -6,7 +6,7 @@ use hubbub_auth::records::Role;
 use hubbub_hub::quota::{Tenant, Tier};
 use hubbub_hub::{AccountId, Credential, Principal};
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::{account_key, direct_channel, other_participant};
 use hubbub_shared::names::{ChannelName, ClientName, Pattern};
 use hubbub_shared::protocol::access::{Rule, Subject};
@@ -117,7 +117,7 @@ proptest! {
         let json = headers.as_json().expect("at least one header");
         prop_assert_eq!(serde_json::from_str::<BTreeMap<String, String>>(json)?, entries);
 
-        let message = Message::from_bytes(&bytes, headers, reply.map(Into::into)).into_owned();
+        let message = ItemBuf::from_bytes(&bytes, headers, reply.map(Into::into)).into_owned();
         let will = through_json(&message);
         prop_assert_eq!(will.to_bytes(), bytes.as_slice());
         prop_assert_eq!((&will.headers, &will.reply), (&message.headers, &message.reply));

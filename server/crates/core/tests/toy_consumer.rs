@@ -10,7 +10,7 @@ use hubbub_engine::history::{ForwardRead, read_before};
 use hubbub_hub::{Now, Principal, Retention, TurnContext};
 use hubbub_persistence::RetentionPolicy;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::{Code, clock};
 use hubbub_store::repository::history;
@@ -33,7 +33,7 @@ fn start() -> Arc<Server> {
 const END: MessageId = MessageId::durable(u64::MAX);
 
 /// Reads the first page of matching messages after an HLC value.
-fn read_after(engine: &Engine, filter: &str, hlc: u64) -> Vec<(MessageId, Message<'static>)> {
+fn read_after(engine: &Engine, filter: &str, hlc: u64) -> Vec<(MessageId, ItemBuf<'static>)> {
     let read = ForwardRead::new(Pattern::parse(filter).unwrap(), hlc);
     let page = block_on(engine.store.query(0, move |sql| read.records(sql))).unwrap();
     page.iter()
@@ -68,7 +68,7 @@ fn task_publishes_and_reads_history_in_both_directions() {
     let name = ClientName::parse("task").unwrap();
     let login = server.access.login(Principal::Anonymous);
     let caller = Caller::deferred(name, login.into(), &server.access, 0).unwrap();
-    let publish = |channel: &str, message: &Message<'_>| {
+    let publish = |channel: &str, message: &ItemBuf<'_>| {
         let mut turn = TurnContext::new(Now::read());
         let receipt = server.publish_message(&caller, channel, message, None, &mut turn);
         block_on(server.writer.finish_turn(turn));
@@ -76,7 +76,7 @@ fn task_publishes_and_reads_history_in_both_directions() {
     };
 
     let sent = [&b"first"[..], b"\xff\0", b"third", b"fourth"].map(|bytes| {
-        let message = Message::from_bytes(
+        let message = ItemBuf::from_bytes(
             bytes,
             Headers::parse(r#"{"title":"cat"}"#).unwrap(),
             Some("r".into()),

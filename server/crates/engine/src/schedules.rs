@@ -6,7 +6,7 @@
 use super::{Engine, Queue, Timer};
 use hubbub_hub::Principal;
 use hubbub_hub::quota::{Tenant, exceeded, memory, network};
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
@@ -72,7 +72,7 @@ impl Schedule {
         scope: &str,
         channel: &str,
         envelope: ScheduleEnvelope,
-        message: Message<'_>,
+        message: ItemBuf<'_>,
     ) -> Schedule {
         let key = envelope
             .key

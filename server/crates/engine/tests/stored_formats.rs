@@ -87,7 +87,7 @@ fn offline_message_format_is_stable() {
 #[test]
 fn mqtt_will_format_is_stable() {
     let stored = r#"{"payload":"/w==","headers":"{\"encoding\":\"base64\"}","reply":"r"}"#;
-    let message: hubbub_shared::message::Message<'_> = serde_json::from_str(stored).unwrap();
+    let message: hubbub_shared::message::ItemBuf<'_> = serde_json::from_str(stored).unwrap();
     assert_eq!(
         (&*message.to_bytes(), message.reply.as_deref()),
         (&b"\xff"[..], Some("r"))

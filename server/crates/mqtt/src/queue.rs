@@ -8,7 +8,7 @@ use super::codec::packet::{PUBACK, PUBCOMP, PUBREC, reason};
 use super::session::is_live_only;
 use super::sessions::hold::AckHold;
 use hubbub_hub::Item;
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -36,7 +36,7 @@ pub(super) struct QueueEntry {
     pub id: EntryId,
     pub delivery: Delivery,
     /// The channel and content, or `None` if the message will not be sent again.
-    pub message: Option<Box<(String, Message<'static>)>>,
+    pub message: Option<Box<(String, ItemBuf<'static>)>>,
     /// The group, if the subscription is shared.
     pub group: Option<Box<SharedGroup>>,
     /// Whether the client has sent `PUBREC`, so that only `PUBREL` and `PUBCOMP` remain.

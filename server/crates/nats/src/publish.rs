@@ -15,7 +15,7 @@ use hubbub_core::translate::SUBJECTS;
 use hubbub_core::{Call, NewRequest, PublishBatch, Server};
 use hubbub_hub::{Handler, TurnContext, check_size};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::time::Duration;
@@ -72,7 +72,7 @@ impl Connection {
             .reply
             .map(|reply| SUBJECTS.valid_channel(reply))
             .transpose()?;
-        let message = Message::from_bytes(
+        let message = ItemBuf::from_bytes(
             publish.payload,
             decode::parse_headers(publish.headers.unwrap_or_default())?,
             reply,
@@ -84,7 +84,7 @@ impl Connection {
             &server.hub.limits,
         )?;
 
-        let is_same_kind = |first: &Message<'_>| first.reply.is_some() == message.reply.is_some();
+        let is_same_kind = |first: &ItemBuf<'_>| first.reply.is_some() == message.reply.is_some();
         if !batch.accepts(subject) || !batch.messages.first().is_some_and(is_same_kind) {
             self.flush(batch, server, turn);
             if has_empty_token(subject) {
@@ -126,7 +126,7 @@ impl Connection {
     fn try_handle_internally(
         &self,
         subject: &str,
-        message: &Message<'_>,
+        message: &ItemBuf<'_>,
         server: &Server,
         turn: &mut TurnContext,
     ) -> bool {

@@ -1,6 +1,6 @@
 //! The content of a delivery, and its rendering as plain text.
 
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY, parse_priority};
 use hubbub_shared::protocol::delivery::DeliveryReason;
@@ -37,7 +37,7 @@ pub struct Notification {
     /// The publish time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     /// The payload and headers. For an alert, these are from the message that opened it.
-    pub message: Message<'static>,
+    pub message: ItemBuf<'static>,
     pub kind: Kind,
     /// The number of other messages that were collapsed into this notification.
     pub more: u64,
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn binary_payloads_are_described() {
-        let message = Message::from_bytes(b"\xff\xfe\x01", Headers::default(), None);
+        let message = ItemBuf::from_bytes(b"\xff\xfe\x01", Headers::default(), None);
         let notification = Notification {
             message,
             ..crate::tests::message("")

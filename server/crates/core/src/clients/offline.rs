@@ -10,7 +10,7 @@ use hubbub_paging::delivery::job::message_job_key;
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::inbox::{self, OfflineEnvelope, Usage};
@@ -134,7 +134,7 @@ pub(super) fn store(
 }
 
 /// Returns the key and the message that stand in for the copies that an inbox cannot hold.
-fn overflow_note(copy: &OfflineEnvelope) -> (String, (OfflineEnvelope, Message<'static>)) {
+fn overflow_note(copy: &OfflineEnvelope) -> (String, (OfflineEnvelope, ItemBuf<'static>)) {
     let channel = copy.stored.as_ref().map_or("", |stored| &stored.channel);
     let text = format!("(I have sent more than your inbox holds; see: history {channel})");
     let note = Item::new(Payload::Text(&text)).to_message();

@@ -15,7 +15,7 @@ use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
-use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
@@ -198,7 +198,7 @@ async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let command = &call.command();
     let text = command.required("text")?;
     let headers = open_headers(&call.caller, command)?;
-    let message = Message {
+    let message = ItemBuf {
         payload: Payload::Text(&text).into(),
         headers,
         reply: None,
@@ -384,7 +384,7 @@ impl Server {
             by.name,
             transition::payload(alert).to_text()
         );
-        let message = Message {
+        let message = ItemBuf {
             payload: Payload::Text(&text).into(),
             headers,
             reply: None,

@@ -5,7 +5,7 @@
 use super::heartbeats::check_reuse;
 use crate::context::{Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_hub::{Login, Principal};
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::monitors::{self, Monitor};
@@ -69,7 +69,7 @@ pub fn publish_ping(
     ctx: RequestContext<'_>,
     channel: &str,
     owner: Option<Principal>,
-    message: &Message<'_>,
+    message: &ItemBuf<'_>,
 ) -> Result<Outcome> {
     let owner = owner.map(|owner| act_as(&ctx, owner)).transpose()?;
     let sender = owner.as_ref().unwrap_or(ctx.caller);

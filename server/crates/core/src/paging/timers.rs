@@ -14,7 +14,7 @@ use hubbub_paging::delivery::Wakeups;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
-use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::ClientName;
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::monitors::{self, Monitor};
@@ -30,7 +30,7 @@ const TIME_BUDGET: Duration = Duration::from_millis(20);
 pub(super) struct TimerMessage {
     channel: String,
     from: ClientName,
-    message: Message<'static>,
+    message: ItemBuf<'static>,
     precondition: Precondition,
 }
 
@@ -144,7 +144,7 @@ fn reopening(alert: &Alert) -> TimerMessage {
     TimerMessage {
         channel: alert.channel.clone(),
         from: ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay()),
-        message: Message {
+        message: ItemBuf {
             payload: transition::payload(alert).to_buf(),
             headers,
             reply: None,
@@ -183,7 +183,7 @@ fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
         } else {
             ClientName::hub()
         },
-        message: Message {
+        message: ItemBuf {
             payload: Payload::Text(&text).to_buf(),
             headers,
             reply: None,

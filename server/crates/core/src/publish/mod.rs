@@ -29,7 +29,7 @@ use hubbub_hub::{
 };
 use hubbub_services::GatherTargets;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, strip_hash, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
@@ -431,7 +431,7 @@ impl Server {
         &self,
         caller: &Caller,
         channel: &str,
-        message: &Message<'_>,
+        message: &ItemBuf<'_>,
         job: Option<Lease>,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture, ProtocolError> {
@@ -734,12 +734,12 @@ pub fn publish_one(
 pub(super) fn parse_message<'a>(
     caller: &Caller,
     command: &Command<'a>,
-) -> Result<Message<'a>, ProtocolError> {
+) -> Result<ItemBuf<'a>, ProtocolError> {
     let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
     let headers = parse_headers(caller, command)?;
     let reply = command.text("reply")?;
     reply.as_deref().map(validate_channel_name).transpose()?;
-    Ok(Message {
+    Ok(ItemBuf {
         payload: payload.into(),
         headers,
         reply,

@@ -93,7 +93,7 @@ pub fn is_printable(c: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::message::{Message, unpack};
+    use hubbub_shared::message::{ItemBuf, unpack};
     use proptest::prelude::*;
 
     proptest! {
@@ -113,7 +113,7 @@ mod tests {
             for (name, value) in &expected {
                 headers.append_user_header(name, value).expect("within the header limit");
             }
-            let message = Message::from_bytes(&payload, headers.headers, None);
+            let message = ItemBuf::from_bytes(&payload, headers.headers, None);
             let mut unpacked = Vec::new();
             let item = message.item();
             prop_assert!(item.headers.is_some_and(|json| Headers::parse(json).is_ok()));

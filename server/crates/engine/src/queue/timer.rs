@@ -1,6 +1,6 @@
 //! Durable timers: queue jobs with a key and a due time. Each fires on one server.
 
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_store::Error;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{Job, NewJob};
@@ -24,7 +24,7 @@ pub struct Timer<T> {
     pub due_ms: i64,
     /// The metadata stored in the envelope.
     pub value: T,
-    pub message: Message<'static>,
+    pub message: ItemBuf<'static>,
 }
 
 impl<T: Serialize + DeserializeOwned> Timer<T> {

@@ -9,7 +9,7 @@ use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::Session;
 use hubbub_core::{Call, RequestContext};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::{Headers, Message, alert};
+use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Value;
@@ -128,7 +128,7 @@ impl Session {
         let output = body.peek(max_bytes + char::MAX.len_utf8()).await?;
         let output = String::from_utf8_lossy(&output);
         let text = signal.text(output[..output.floor_char_boundary(max_bytes)].trim());
-        let message = Message {
+        let message = ItemBuf {
             payload: Payload::Text(&text).into(),
             headers,
             reply: None,

@@ -14,7 +14,7 @@ use hubbub_hub::{Format, Item};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::headers::MQTT_ATTEMPTS;
-use hubbub_shared::message::{Headers, Message, TRANSIENT_SEQ, unpack};
+use hubbub_shared::message::{Headers, ItemBuf, TRANSIENT_SEQ, unpack};
 use hubbub_shared::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -56,7 +56,7 @@ fn qos_without_properties(headers: &str) -> Option<u8> {
 pub(crate) fn to_hub_message<'a>(
     incoming: &decode::ApplicationMessage<'a>,
     now_ms: Option<i64>,
-) -> Result<Message<'a>, ProtocolError> {
+) -> Result<ItemBuf<'a>, ProtocolError> {
     if incoming
         .properties
         .0
@@ -69,7 +69,7 @@ pub(crate) fn to_hub_message<'a>(
             text @ Payload::Text(_) => (text, QOS_ONLY_HEADERS[qos]),
             binary => (binary, BINARY_QOS_ONLY_HEADERS[qos]),
         };
-        return Ok(Message {
+        return Ok(ItemBuf {
             payload: payload.into(),
             headers: Headers::trusted(Some(headers)),
             reply: None,
@@ -100,7 +100,7 @@ pub(crate) fn to_hub_message<'a>(
         }
     }
 
-    let mut message = Message::from_bytes(incoming.payload, headers.headers, reply);
+    let mut message = ItemBuf::from_bytes(incoming.payload, headers.headers, reply);
     if let Some(now_ms) = now_ms {
         set_expiry(
             &mut message,
@@ -112,7 +112,7 @@ pub(crate) fn to_hub_message<'a>(
 }
 
 /// Sets a message to expire `seconds` after `now_ms`. As in Mosquitto, 0 means never.
-pub(crate) fn set_expiry(message: &mut Message<'_>, seconds: Option<u32>, now_ms: i64) {
+pub(crate) fn set_expiry(message: &mut ItemBuf<'_>, seconds: Option<u32>, now_ms: i64) {
     if let Some(seconds @ 1..) = seconds {
         message.headers.append(
             EXPIRES_HEADER,
@@ -122,7 +122,7 @@ pub(crate) fn set_expiry(message: &mut Message<'_>, seconds: Option<u32>, now_ms
 }
 
 /// Marks a message as a redelivery and records its number of failed attempts.
-pub(crate) fn set_attempts(message: &mut Message<'_>, attempts: u8) {
+pub(crate) fn set_attempts(message: &mut ItemBuf<'_>, attempts: u8) {
     message
         .headers
         .set(MQTT_ATTEMPTS, itoa::Buffer::new().format(attempts));

@@ -5,7 +5,7 @@ use super::index::{ChannelMap, index_bytes};
 use crate::codec::message::MessageAttributes;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::clock;
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_store::repository::mqtt::retained::Retained;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::time::Instant;
 const OVERHEAD_BYTES: usize = 128;
 
 pub(crate) struct RetainedMessage {
-    pub content: Message<'static>,
+    pub content: ItemBuf<'static>,
     /// The expiry time in milliseconds since the Unix epoch, or `i64::MAX` for none.
     pub expires_ms: i64,
     pub(super) owner: Tenant,
@@ -25,7 +25,7 @@ pub(crate) struct RetainedMessage {
 
 impl RetainedMessage {
     /// Wraps a message that is charged to `owner`.
-    pub(super) fn new(content: Message<'static>, owner: Tenant) -> Arc<RetainedMessage> {
+    pub(super) fn new(content: ItemBuf<'static>, owner: Tenant) -> Arc<RetainedMessage> {
         Arc::new(RetainedMessage {
             expires_ms: MessageAttributes::from_headers(content.headers.as_json()).expires_ms,
             content,
@@ -48,7 +48,7 @@ impl RetainedMessage {
 }
 
 /// Returns the bytes that a message counts against its owner's quota.
-pub(super) fn charged_bytes(channel: &str, message: &Message<'_>) -> usize {
+pub(super) fn charged_bytes(channel: &str, message: &ItemBuf<'_>) -> usize {
     OVERHEAD_BYTES + index_bytes(channel) + channel.len() + message.byte_len()
 }
 
@@ -234,7 +234,7 @@ mod tests {
 
     fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
         Some(RetainedMessage::new(
-            Message::from_bytes(text.as_bytes(), Headers::default(), None),
+            ItemBuf::from_bytes(text.as_bytes(), Headers::default(), None),
             Tenant::default(),
         ))
     }

@@ -34,7 +34,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{Pattern, is_system_channel};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -226,7 +226,7 @@ impl RetainedStore {
         &self,
         owner: Tenant,
         channel: &str,
-        message: &Message<'_>,
+        message: &ItemBuf<'_>,
     ) -> Result<(), ProtocolError> {
         // Even read-only clients may publish to inboxes, which must not let them store data.
         if is_system_channel(channel) {
@@ -256,7 +256,7 @@ impl RetainedStore {
 
     /// Retains a message that has passed [`RetainedStore::check`], saving it in the background. An
     /// empty payload deletes the retained message.
-    pub(super) fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
+    pub(super) fn set(&self, owner: Tenant, channel: &str, message: ItemBuf<'_>) {
         let channel = Arc::from(channel);
         let message = to_retained(message, owner);
         let mut state = self.state.lock();
@@ -279,7 +279,7 @@ impl RetainedStore {
         self: &Arc<Self>,
         owner: Tenant,
         channel: &str,
-        message: Message<'_>,
+        message: ItemBuf<'_>,
         publisher: PendingCommand,
     ) -> CommitReceipt {
         let channel = Arc::from(channel);
@@ -430,7 +430,7 @@ impl RetainedChannels for RetainedStore {
 }
 
 /// Converts a message to a cache entry. Returns `None` for an empty payload, which is a deletion.
-fn to_retained(message: Message<'_>, owner: Tenant) -> Option<Arc<RetainedMessage>> {
+fn to_retained(message: ItemBuf<'_>, owner: Tenant) -> Option<Arc<RetainedMessage>> {
     (!message.payload.get().is_empty()).then(|| RetainedMessage::new(message.into_owned(), owner))
 }
 

@@ -24,7 +24,7 @@ fn task() -> SyncTask {
 
 fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
     to_retained(
-        Message::from_bytes(text.as_bytes(), Headers::default(), None),
+        ItemBuf::from_bytes(text.as_bytes(), Headers::default(), None),
         Tenant::default(),
     )
 }

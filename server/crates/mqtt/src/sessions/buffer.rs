@@ -12,7 +12,7 @@ use event_listener::{Event, EventListener};
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Item, Login, PendingCommand};
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ pub(crate) struct Redelivery {
 /// Consecutive messages of one channel, to be queued for a set of persistent subscriptions.
 pub(crate) struct EnqueueBatch {
     pub channel: String,
-    pub messages: Vec<(MessageId, MessageAttributes, Message<'static>)>,
+    pub messages: Vec<(MessageId, MessageAttributes, ItemBuf<'static>)>,
     pub targets: Vec<Target>,
     /// Set if the publisher's acknowledgment is withheld until the commit.
     pub hold: Option<AckHold>,

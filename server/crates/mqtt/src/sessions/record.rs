@@ -5,7 +5,7 @@ use crate::filter::TopicFilter;
 use crate::queue::{EntryId, QueueEntry, SharedGroup};
 use hubbub_hub::Principal;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_store::repository::mqtt::sessions::Subscription;
 use hubbub_store::repository::queue::{Job, NewJob};
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ impl fmt::Display for SessionKey {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Will {
     pub channel: String,
-    pub message: Message<'static>,
+    pub message: ItemBuf<'static>,
     /// The will delay interval in seconds.
     pub delay_s: u32,
     /// The message expiry interval in seconds.
@@ -134,7 +134,7 @@ impl<'a> EncodedJob<'a> {
     pub(crate) fn new(
         id: EntryId,
         delivery: Delivery,
-        content: Option<(&'a str, &'a Message<'a>, Cow<'a, [u8]>)>,
+        content: Option<(&'a str, &'a ItemBuf<'a>, Cow<'a, [u8]>)>,
         group: Option<&SharedGroup>,
         token: Option<i64>,
     ) -> EncodedJob<'a> {
@@ -257,7 +257,7 @@ fn decode_entry(job: &Job, metadata: JobMetadata<'_>) -> Option<QueueEntry> {
         ..QueueEntry::default()
     };
     if !is_released {
-        let message = Message::from_bytes(&job.payload, Headers::trusted(headers), reply);
+        let message = ItemBuf::from_bytes(&job.payload, Headers::trusted(headers), reply);
         entry.message = Some(Box::new((job.channel.clone()?, message.into_owned())));
     }
     Some(entry)

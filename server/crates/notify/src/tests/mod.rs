@@ -9,7 +9,7 @@ use crate::transport::TransportOptions;
 use crate::{
     Alert, Context, Kind, Network, Notification, Outcome, Sender, Settings, Target, VapidKey,
 };
-use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) fn message(text: &str) -> Notification {
         channel: Some("ops".into()),
         from: "bob".into(),
         at_ms: 1_700_000_000_000,
-        message: Message::from_bytes(text.as_bytes(), Headers::default(), None).into_owned(),
+        message: ItemBuf::from_bytes(text.as_bytes(), Headers::default(), None).into_owned(),
         kind: Kind::Message,
         more: 0,
         hops: 2,

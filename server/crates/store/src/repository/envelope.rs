@@ -7,7 +7,7 @@
 use super::queue::Job;
 use crate::{Error, ErrorKind};
 use hubbub_shared::encoding::{Payload, PayloadKind};
-use hubbub_shared::message::{Headers, Item, Message};
+use hubbub_shared::message::{Headers, Item, ItemBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -48,7 +48,7 @@ pub fn update<T: Serialize + DeserializeOwned>(
 }
 
 /// Decodes a job's envelope and message. Fails with [`ErrorKind::Corrupt`] if the job is malformed.
-pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error> {
+pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, ItemBuf<'_>), Error> {
     let corrupt = |reason: String| {
         Error::new(
             ErrorKind::Corrupt,
@@ -65,7 +65,7 @@ pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error>
         .ok_or_else(|| corrupt("the text payload is not valid UTF-8".into()))?;
     Ok((
         envelope,
-        Message {
+        ItemBuf {
             payload: payload.into(),
             headers: Headers::trusted(headers),
             reply,

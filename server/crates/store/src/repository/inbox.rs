@@ -6,7 +6,7 @@
 use super::envelope;
 use super::queue::{self, NewJob, QueueId};
 use crate::{Error, Sql};
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::event::StoredDirect;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +79,7 @@ pub fn push(
     inbox: QueueId,
     sender: u64,
     key: Option<&str>,
-    (envelope, message): &(OfflineEnvelope, Message<'_>),
+    (envelope, message): &(OfflineEnvelope, ItemBuf<'_>),
 ) -> Result<(), Error> {
     let owner = owner(sender);
     let metadata = &envelope::encode(envelope, message.item());

@@ -6,7 +6,7 @@ use crate::delivery::Routes;
 use crate::delivery::job::{self, AlertNotice, Delivery, Subject, alert_job_key};
 use crate::delivery::route::{Path, Route, authorize_ack};
 use hubbub_notify::{Kind, Notification};
-use hubbub_shared::message::Message;
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::overlap;
 use hubbub_shared::protocol::conversation::NotifyLevel;
@@ -191,7 +191,7 @@ fn decide(
     route: &Route,
     job: &Job,
     delivery: &Delivery,
-    message: &Message<'_>,
+    message: &ItemBuf<'_>,
 ) -> Result<Decision, Error> {
     let table = recorder.table;
     let channel = delivery.source(job);
@@ -244,7 +244,7 @@ fn find_path<'a, 'b: 'a>(
     route: &'a Route,
     job: &Job,
     delivery: &Delivery,
-    message: &Message<'_>,
+    message: &ItemBuf<'_>,
 ) -> Result<Path<'a>, Option<String>> {
     let channel = delivery.source(job);
     let access = recorder.access;
@@ -363,7 +363,7 @@ fn ack_token(
 fn to_notification(
     job: &Job,
     delivery: Delivery,
-    message: Message<'_>,
+    message: ItemBuf<'_>,
     ack_token: Option<String>,
 ) -> Notification {
     let channel = delivery.source(job).map(str::to_owned);

@@ -7,7 +7,7 @@ use crate::repository::feed::{self, Changes, FeedCursor};
 use crate::repository::lock_hub;
 use crate::{Error, Param, Reader, Row, Sql, ToParam};
 use hubbub_shared::clock;
-use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::message::{Headers, ItemBuf};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::time::Instant;
@@ -21,7 +21,7 @@ pub struct Retained {
     pub owner: String,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
-    pub message: Message<'static>,
+    pub message: ItemBuf<'static>,
 }
 
 /// A change to one channel's retained message.
@@ -277,7 +277,7 @@ fn write(
 fn decode(row: &Row) -> Result<Retained, Error> {
     let headers: Option<&str> = row.get(2)?;
     let reply: Option<&str> = row.get(3)?;
-    let message = Message::from_bytes(
+    let message = ItemBuf::from_bytes(
         row.get(4)?,
         Headers::trusted(headers),
         reply.map(Into::into),
