@@ -7,6 +7,7 @@
 use super::context::{OwnedCall, Result, SqlResult, parse_time};
 use hubbub_cluster::rpc::history::message_bytes;
 use hubbub_cluster::rpc::lists::truncate_rows;
+use hubbub_engine::ALL_CHANNELS;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::is_direct_channel;
@@ -30,12 +31,9 @@ pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
         call.authorize(Permission::Read, channel)?;
     }
 
-    let conversations = &server.conversations;
-    match request.channel() {
-        // Older matches remain useful if the newest messages cannot be saved.
-        Some(name) => drop(conversations.flush_channels(vec![name.to_owned()]).await),
-        None => conversations.flush().await,
-    }
+    let channel = request.channel().unwrap_or(ALL_CHANNELS).to_owned();
+    // Older matches remain useful if the newest messages cannot be saved.
+    let _ = server.conversations.flush_channels(vec![channel]).await;
 
     // The reply must fit into the client's outbox.
     let max_bytes = server.hub.limits.max_queue / 4;

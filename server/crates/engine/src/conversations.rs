@@ -13,7 +13,7 @@ use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
-use hubbub_persistence::{FlushScope, Store, to_message};
+use hubbub_persistence::{ALL_CHANNELS, Store, to_message};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
@@ -70,22 +70,17 @@ impl Conversations {
         *self.version.lock().await = cursor.await?.version;
 
         let store = self.store.clone();
-        let flush = move |scope: FlushScope, _: &mut TurnContext| flush_local(&store, &scope);
+        let flush =
+            move |patterns: Vec<String>, _: &mut TurnContext| flush_local(&store, &patterns);
         self.flushes.serve(flush);
         self.amendments
             .start(self, |this, _| async move { this.apply_amendments().await });
         Ok(())
     }
 
-    /// Makes all servers save the messages that they have accepted so far. Some may remain unsaved
-    /// if a server is unreachable or overloaded.
-    pub async fn flush(&self) {
-        self.flush_all_servers(FlushScope::All).await;
-    }
-
     /// Makes all servers save the messages that they have accepted for `channels`, ahead of any
     /// backlog. This costs nothing on a server that has no such messages. A pattern among the
-    /// channels has the effect of [`Conversations::flush`].
+    /// channels also flushes the backlog, as far as time allows.
     ///
     /// # Errors
     /// `storage` if a server fails to save them in time. A peer that does not respond is not an
@@ -93,7 +88,7 @@ impl Conversations {
     pub async fn flush_channels(&self, channels: Vec<String>) -> Result<(), ProtocolError> {
         let flushes = channels
             .chunks(MAX_FLUSH_NAMES)
-            .map(|names| self.flush_all_servers(FlushScope::Matching(names.to_vec())));
+            .map(|names| self.flush_all_servers(names.to_vec()));
         if join_all(flushes).await.contains(&false) {
             let message = "the newest messages are not in the database yet; try again";
             return Err(ProtocolError::new(Code::Storage, message));
@@ -107,11 +102,11 @@ impl Conversations {
         let _ = self.amendments.propagate(self.apply_amendments()).await;
     }
 
-    /// Returns `false` if a server reports that it has not saved all messages in `scope`.
-    async fn flush_all_servers(&self, scope: FlushScope) -> bool {
-        let timeout = flush_timeout(&scope) + RESPONSE_MARGIN;
-        let peers = self.flushes.call_all(&scope, timeout);
-        futures::join!(flush_local(&self.store, &scope), peers) == (true, true)
+    /// Returns `false` if a server reports that it has not saved all messages in `patterns`.
+    async fn flush_all_servers(&self, patterns: Vec<String>) -> bool {
+        let timeout = flush_timeout(&patterns) + RESPONSE_MARGIN;
+        let peers = self.flushes.call_all(&patterns, timeout);
+        futures::join!(flush_local(&self.store, &patterns), peers) == (true, true)
     }
 
     async fn apply_amendments(&self) -> Result<(), ProtocolError> {
@@ -169,15 +164,16 @@ impl Conversations {
 }
 
 /// Flushes this server's messages. Resolves to `false` if that fails or times out.
-fn flush_local(store: &Store, scope: &FlushScope) -> impl Future<Output = bool> + Send + use<> {
-    let deadline = clock::now() + flush_timeout(scope);
-    rt::timeout_at(deadline, store.flush(scope)).map(|is_saved| is_saved == Some(true))
+fn flush_local(store: &Store, patterns: &[String]) -> impl Future<Output = bool> + Send + use<> {
+    let deadline = clock::now() + flush_timeout(patterns);
+    rt::timeout_at(deadline, store.flush(patterns)).map(|is_saved| is_saved == Some(true))
 }
 
-fn flush_timeout(scope: &FlushScope) -> Duration {
-    match scope {
-        FlushScope::All => FULL_FLUSH_TIMEOUT,
-        FlushScope::Matching(_) => FLUSH_TIMEOUT,
+fn flush_timeout(patterns: &[String]) -> Duration {
+    if patterns == [ALL_CHANNELS] {
+        FULL_FLUSH_TIMEOUT
+    } else {
+        FLUSH_TIMEOUT
     }
 }
 

@@ -15,7 +15,7 @@ pub use acl_sync::AclSync;
 pub use follower::{Follower, Poller, RefreshTrigger};
 pub use hubbub_cluster::peers::hints::Hint;
 pub use hubbub_cluster::rpc::procedure::Rpc;
-pub use hubbub_persistence::{CommitHook, FlushScope, WriteOp};
+pub use hubbub_persistence::{ALL_CHANNELS, CommitHook, WriteOp};
 pub use inbox::Inboxes;
 pub use queue::group_job::{Envelope, Failure, GroupJob};
 pub use queue::timer::Timer;

@@ -13,7 +13,7 @@ mod people;
 mod retention_policy;
 mod transaction;
 
-pub use flush::FlushScope;
+pub use flush::ALL_CHANNELS;
 pub use health::{READ_TIMEOUT, read_error};
 pub use history_writer::to_stored_record;
 pub use messages::{import, message_id, timestamp_and_hlc, to_message};

@@ -4,7 +4,7 @@ use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_cluster::rpc::PeerRequest;
-use hubbub_engine::{FlushScope, POLL_INTERVAL};
+use hubbub_engine::{ALL_CHANNELS, POLL_INTERVAL};
 use hubbub_hub::Principal;
 use hubbub_hub::groups::{GroupDefinition, GroupKey};
 use hubbub_runtime::rt;
@@ -157,7 +157,7 @@ impl CreateGroups {
 
         if !backfills.is_empty() {
             rt::sleep(BACKFILL_DELAY).await;
-            engine.store.flush(&FlushScope::All).await;
+            engine.store.flush(&[ALL_CHANNELS.into()]).await;
         }
         for backfill in backfills {
             // If this fails, the maintenance task of any server resumes the backfill.

@@ -10,7 +10,6 @@ use futures::channel::oneshot;
 use hubbub_hub::Channel;
 use hubbub_shared::clock;
 use hubbub_store::Error;
-use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::future::Future;
 use std::sync::Arc;
@@ -21,14 +20,8 @@ const MAX_ROUND: Duration = Duration::from_millis(200);
 /// The pause after a round, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 3;
 
-/// The channels that [`Store::flush`] saves.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum FlushScope {
-    All,
-    /// Channel names and patterns. A wildcard also has the effect of [`FlushScope::All`], because
-    /// the backlog of changed channels has no index by name.
-    Matching(Vec<String>),
-}
+/// The pattern with which [`Store::flush`] saves all channels.
+pub const ALL_CHANNELS: &str = ">";
 
 /// A waiting call of [`Store::flush`].
 pub(super) struct FlushRequest {
@@ -43,17 +36,12 @@ impl Store {
     /// Saves the buffered messages of non-durable channels. Resolves to `true` once all that were
     /// accepted before the call are in the database.
     ///
-    /// Named channels are saved ahead of all others, however long that takes. The others are given
-    /// one round. The result is `false` if that is not enough, or if the database fails.
-    pub fn flush(&self, scope: &FlushScope) -> impl Future<Output = bool> + Send + use<> {
-        let (names, includes_backlog) = match scope {
-            FlushScope::All => (&[][..], true),
-            FlushScope::Matching(names) => {
-                let has_wildcard = names.iter().any(|name| name.contains(['*', '>']));
-                (&names[..], has_wildcard)
-            }
-        };
-        let channels: Vec<_> = names
+    /// Named channels are saved ahead of all others, however long that takes. Any wildcard selects
+    /// all others, because the backlog has no index by name. They are given one round. The result is
+    /// `false` if that is not enough, or if the database fails.
+    pub fn flush(&self, patterns: &[String]) -> impl Future<Output = bool> + Send + use<> {
+        let includes_backlog = patterns.iter().any(|pattern| pattern.contains(['*', '>']));
+        let channels: Vec<_> = patterns
             .iter()
             .filter_map(|name| self.hub.channels.find(name))
             .filter(|channel| channel.has_unsaved())

@@ -11,7 +11,7 @@ use dispatcher::{Dispatcher, LEASE_DURATION, RENEWAL_INTERVAL};
 use futures::channel::oneshot;
 use futures::future::{join_all, pending};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_engine::{ClaimOutcome, Consumer, Engine, FlushScope, POLL_INTERVAL, Poller};
+use hubbub_engine::{ALL_CHANNELS, ClaimOutcome, Consumer, Engine, POLL_INTERVAL, Poller};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
@@ -198,7 +198,7 @@ impl TaskContext {
                     // Flush buffered messages, because a new group's backfill reads only from the
                     // database.
                     if status.needs_maintenance {
-                        store.flush(&FlushScope::All).await;
+                        store.flush(&[ALL_CHANNELS.into()]).await;
                     }
                 }
                 for hint in due.into_iter().map(Hint::Queue) {
