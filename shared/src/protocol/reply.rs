@@ -114,6 +114,13 @@ impl Reply {
     ) -> serde_json::Result<Reply> {
         let mut parsed = Err(serde::de::Error::custom("no reply is expected"));
         for kind in kinds {
+            // `Done` fits any object, so it would hide a malformed reply of another kind.
+            if kinds.len() > 1 && matches!(kind, ReplyKind::Done) {
+                let fields: serde_json::Map<_, _> = serde_json::from_str(json)?;
+                if fields.keys().any(|key| key != "warning") {
+                    continue;
+                }
+            }
             parsed = parsed.or_else(|_| kind.parse(json));
         }
 
@@ -918,4 +925,16 @@ pub struct StatsReply {
     /// Whether all counters but those of clients and peers are withheld, and therefore 0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub redacted: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_reply_is_not_a_confirmation() {
+        let parse = |json| Reply::parse(&[ReplyKind::Route, ReplyKind::Done], json, |_| "");
+        assert!(matches!(parse(r#"{"warning":"x"}"#), Ok(Reply::Done(_))));
+        assert!(parse(r#"{"route":1}"#).is_err());
+    }
 }
