@@ -21,17 +21,20 @@ pub(crate) fn rank(query: &str, items: &[&str]) -> Vec<usize> {
     config.normalize = false;
     config.prefer_prefix = true;
     let mut matcher = Matcher::new(config);
-    let needle = Utf32String::from(query.chars().map(to_lower_case).collect::<String>());
+    let query: String = query.chars().map(to_lower_case).collect();
+    let needle = Utf32String::from(query.as_str());
 
     let mut scored = Vec::new();
     for (index, item) in items.iter().enumerate() {
         // The matcher folds case too, but misses lowercase variants such as the final sigma.
         let fold = |c: char| if c.is_ascii() { c } else { to_lower_case(c) };
         let item: String = item.chars().take(MAX_ITEM_CHARS).map(fold).collect();
+        let name = item.trim_start_matches(['#', '@']);
+        let is_prefix = name.to_ascii_lowercase().starts_with(&query);
         let item = Utf32String::from(item);
         if let Some(score) = matcher.fuzzy_match(item.slice(..), needle.slice(..)) {
             let is_exact = item.len() == needle.len();
-            scored.push((Reverse((is_exact, score)), index));
+            scored.push((Reverse((is_exact, is_prefix, score)), index));
         }
     }
     scored.sort_unstable();
@@ -174,6 +177,7 @@ mod tests {
             ("ops", "ops.deploy", "dev-ops"),
             ("ops", "dev-ops", "stopsign"),
             ("ops", "#ops", "devops"),
+            ("a", "@alice", "@bob (Bob Allen)"),
             ("bd", "build.deploy", "embedded"),
             ("bd", "build-deploy", "abide"),
             ("dep", "ops.deploy", "dxexpx"),
