@@ -18,6 +18,10 @@ use std::time::Duration;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes per read, enough for a header without large extensions.
 const READ_SIZE: usize = 256;
+/// The start of a version 2 header, and its command for health checks (section 2.2 of the
+/// specification).
+const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+const V2_LOCAL: u8 = 0x20;
 
 /// The proxies that send the PROXY protocol.
 #[derive(Default)]
@@ -110,6 +114,11 @@ async fn read_header(socket: &Socket) -> io::Result<Header> {
 
 /// Parses the header at the start of `bytes`. Returns `None` if it is incomplete.
 fn parse(bytes: &[u8]) -> Result<Option<Header>, proxy_header::Error> {
+    // The specification ignores the address family of a health check, but the library does not.
+    if let Some(&[V2_LOCAL, _, high, low, ..]) = bytes.strip_prefix(V2_SIGNATURE) {
+        let len = V2_SIGNATURE.len() + 4 + usize::from(u16::from_be_bytes([high, low]));
+        return Ok((bytes.len() >= len).then_some(Header { len, source: None }));
+    }
     match ProxyHeader::parse(bytes, ParseConfig::default()) {
         Ok((header, len)) => {
             let source = header.proxied_address().map(|addrs| addrs.source);
@@ -128,8 +137,6 @@ mod tests {
     use proptest::prelude::*;
     use std::net::Ipv6Addr;
 
-    const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-    const V2_LOCAL: u8 = 0x20;
     const V2_PROXY: u8 = 0x21;
     const V2_TCP4: u8 = 0x11;
     const V2_TCP6: u8 = 0x21;
@@ -158,6 +165,7 @@ mod tests {
             (v2(V2_PROXY, V2_TCP6, &tcp6), from_v6),
             (v2(V2_PROXY, 0, &[]), None),
             (v2(V2_LOCAL, V2_TCP4, &tcp4), None),
+            (v2(V2_LOCAL, V2_TCP4, &[]), None),
         ] {
             for len in 0..header.len() {
                 assert_eq!(parse(&header[..len]), Ok(None));
