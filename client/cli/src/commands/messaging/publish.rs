@@ -160,7 +160,10 @@ impl NotificationArgs {
         let headers = [
             ("title", self.title.clone()),
             ("priority", self.priority.clone()),
-            ("tags", joined(&self.tags, ",")),
+            (
+                "tags",
+                joined(&self.tags, ",").filter(|tags| !tags.is_empty()),
+            ),
             ("click", self.click.clone()),
             ("icon", self.icon.clone()),
             (
