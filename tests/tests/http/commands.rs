@@ -51,6 +51,12 @@ fn invalid_command_is_rejected_with_explanation() {
         ("GET /v1/subscribe", "", 40000, "/v1/connect"),
         ("GET /v1/publish?channel=ops&data=x", "", 40500, "POST"),
         ("GET /v1/topic?channel=ops&topic=x", "", 40500, "POST"),
+        (
+            "GET /v1/topic",
+            r#"{"channel":"ops","topic":"x"}"#,
+            40500,
+            "POST",
+        ),
         ("GET /v1/history", "", 40000, "channel"),
         ("GET /v1/history?channel=ops&last=3", "", 40000, "limit"),
         ("POST /v1/history", "[]", 40024, "object"),

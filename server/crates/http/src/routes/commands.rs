@@ -3,7 +3,6 @@
 
 use crate::error::HttpError;
 use crate::request::Request;
-use hubbub_shared::Op;
 use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::protocol::command::{
     ArgKind, COMMANDS, Command, CommandSpec, Encodings, MAX_ARGS, Semantics, Value,
@@ -84,16 +83,6 @@ impl<'a> Arguments<'a> {
                         HttpError::new(40000, message)
                     })?;
                 query_values[index] = Some(value);
-            }
-            // `topic` and `welcome` are read-only unless their second argument sets a new text.
-            if request.method == "GET"
-                && matches!(spec.op, Op::Topic | Op::Welcome)
-                && query_values[1].is_some()
-            {
-                return Err(HttpError::new(
-                    40500,
-                    format!("send a POST request to change the {}", spec.name),
-                ));
             }
             return Ok(Arguments::Query(query_values));
         }

@@ -739,6 +739,16 @@ impl Session {
     ) -> Result<Response, HttpError> {
         let arguments = Arguments::parse(spec, request, body)?;
         let command = &arguments.to_command(spec)?;
+        // `topic` and `welcome` are read-only unless their second argument sets a new text.
+        if request.method == "GET"
+            && matches!(spec.op, Op::Topic | Op::Welcome)
+            && command.values[1].is_some()
+        {
+            return Err(HttpError::new(
+                40500,
+                format!("send a POST request to change the {}", spec.name),
+            ));
+        }
         self.execute(None, |server, caller, turn| match spec.op {
             Op::Publish => {
                 hubbub_core::publish_one(server, caller, command, DeliveryScope::Cluster, turn)
