@@ -209,6 +209,28 @@ fn drain_waits_for_in_flight_requests() {
 }
 
 #[test]
+fn drain_ends_with_the_last_replay() {
+    let mut hub = hub::builder().args(["--drain-deadline", "10m"]).start();
+    let mut writer = hub.client(Encoding::Json);
+    writer.call("create ops keep=1d").ok();
+    // More than the socket buffers hold, so that the replay has to wait for the reader.
+    let publish = format!("publish ops {}", "x".repeat(50_000));
+    for _ in 0..400 {
+        writer.call(&publish).ok();
+    }
+    let mut reader = hub.client(Encoding::Json);
+    reader.send("subscribe ops since=all");
+    reader.socket().expect_line();
+
+    hub.terminate();
+    writer.expect_close("draining");
+    drop(writer);
+    while reader.socket().line().is_some() {}
+    drop(reader);
+    assert_eq!(hub.wait_exit().code(), Some(0));
+}
+
+#[test]
 fn pending_request_fails_at_drain_deadline() {
     let (mut hub, mut worker, _, mut caller) = drain_with_pending_request("1s");
     assert_eq!(caller.reply("the request").code(), "draining");

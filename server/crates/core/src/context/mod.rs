@@ -674,9 +674,6 @@ fn suspend_until<T>(
     let mut finish = Some(finish);
     Outcome::Suspended(Box::new(move |ctx| {
         let value = poll()?;
-        // During a graceful shutdown, the server watches this counter to detect that a reply has
-        // been sent.
-        ctx.server.hub.counters.deferred_replies.add(1);
         Some(finish.take()?(ctx, value))
     }))
 }

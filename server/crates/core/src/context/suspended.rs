@@ -123,6 +123,9 @@ impl CommandSlot {
             return self.suspend(&client, command, turn);
         };
 
+        // During a graceful shutdown, the server watches this counter to detect that a reply has
+        // been sent.
+        server.hub.counters.deferred_replies.add(1);
         // The command may have been a login.
         caller.refresh();
         match result {
