@@ -59,6 +59,8 @@ async fn serve(
         .transpose()
         .context("cannot watch the database")?;
     let data_dir = resources.data_dir.clone();
+    // From here on, deliveries may be in flight, so a signal must not kill the process.
+    let signals = signals::register().context("cannot register signal handlers")?;
     let mut instance =
         Instance::start(&config, resources)
             .await
@@ -71,7 +73,7 @@ async fn serve(
     let server = instance.server.clone();
 
     rt::spawn(signals::watch(
-        signals::register().context("cannot register signal handlers")?,
+        signals,
         server.clone(),
         config.drain_deadline,
         reloader,
