@@ -6,9 +6,8 @@ use crate::connection::send_buffer::UnackedSegment;
 use crate::events::Delivery;
 use crate::queue::queue;
 use futures::{FutureExt, StreamExt};
-use hubbub_shared::Op;
-use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::{Op, clock};
 use std::collections::VecDeque;
 use std::time::Duration;
 

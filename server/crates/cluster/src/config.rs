@@ -1,15 +1,30 @@
 //! The settings of a cluster.
 
+use hubbub_hub::Now;
+use hubbub_net::tls::TlsAcceptor;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
+use uuid::Uuid;
 
 /// The default of `--peer-timeout`. It is about a hundred times a typical round trip between
 /// machines.
 pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum length of a secret. Sixteen random letters are enough to resist brute force.
 pub const MIN_SECRET_CHARS: usize = 16;
+
+/// What a [`crate::ClusterView`] knows about its own server. See there for the fields.
+pub struct LocalServer {
+    pub name: String,
+    pub id: Uuid,
+    pub started: Now,
+    pub client_addr: SocketAddr,
+    pub nats_addr: Option<SocketAddr>,
+    pub tls: Option<Arc<TlsAcceptor>>,
+    pub peer_timeout: Duration,
+}
 
 /// The cluster to join and how to discover its servers.
 #[derive(Debug, Clone)]

@@ -24,6 +24,7 @@ pub mod rpc;
 pub mod server_manager;
 pub mod view;
 
+pub use config::LocalServer;
 pub use membership::member::{Load, Member};
 pub use peers::peer::Peer;
-pub use view::{ClusterView, LocalServer};
+pub use view::ClusterView;

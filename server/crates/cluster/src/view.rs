@@ -3,6 +3,7 @@
 
 use super::Peer;
 use super::balancer::{Balancer, PeerLoad, Placement};
+use super::config::LocalServer;
 use super::membership::member::{Load, Member, origin};
 use super::membership::{State, Traffic};
 use super::peers::Peers;
@@ -31,17 +32,6 @@ pub struct MemberStatus {
     pub load: Load,
     /// When this entry was copied from the membership.
     pub updated: Now,
-}
-
-/// What a [`ClusterView`] knows about its own server. See there for the fields.
-pub struct LocalServer {
-    pub name: String,
-    pub id: Uuid,
-    pub started: Now,
-    pub client_addr: SocketAddr,
-    pub nats_addr: Option<SocketAddr>,
-    pub tls: Option<Arc<TlsAcceptor>>,
-    pub peer_timeout: Duration,
 }
 
 /// The servers of the cluster, as far as this server knows them.

@@ -1,7 +1,7 @@
 //! A thread that watches PostgreSQL for two things: messages that applications publish through SQL,
 //! which wait in the `incoming` table, and changes in the status of database replication.
 
-use crate::Server;
+use crate::context::Server;
 use crate::publish::incoming::PublishIncoming;
 use hubbub_hub::Now;
 use hubbub_shared::clock;

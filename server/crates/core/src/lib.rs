@@ -37,8 +37,6 @@ pub use context::{
     ServerConfig, reply_done, run_bulk_read, spawn_then, validate_short_text,
 };
 pub use database_watcher::watch_database;
-pub use groups::create::group_definition;
-pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 pub use history::reader::check_database;
 pub use paging::links::{LinkedAlert, acknowledge_link};
 pub use paging::pings::publish_ping;

@@ -1,9 +1,9 @@
 //! The background tasks that run for the lifetime of the server.
 
+use crate::context::{Result, Server};
 use crate::groups::tasks::GroupTasks;
 use crate::paging::timer_tasks;
 use crate::schedules::scheduler;
-use crate::{Result, Server};
 use futures::channel::oneshot;
 use hubbub_hub::{Now, SysEvent, TurnContext};
 use hubbub_paging::delivery;

@@ -20,7 +20,7 @@ use self::snapshot::Snapshot;
 use self::tables::{ClientRow, ClosedRow, Table};
 use super::link::frame::{self, Control, Frame, MAX_ROWS, Row};
 use super::rpc::responses::{self, CallHandler};
-use crate::LocalServer;
+use crate::config::LocalServer;
 use event_listener::Event;
 use hubbub_auth::AccessControl;
 use hubbub_hub::dedup::PublishReceipt;

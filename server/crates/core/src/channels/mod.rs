@@ -4,13 +4,12 @@ pub(crate) mod import;
 pub(crate) mod list;
 pub(crate) mod metadata;
 
-use super::Server;
-use super::context::{
-    Call, Caller, Outcome, RequestContext, Result, check_channel_count, gather_list, parse_time,
-    reply_after_sync, run_bulk_read, run_incrementally,
-};
 use super::groups::{self, parse_consumer_config};
 use super::replay::{ReplayMode, ReplayStart, replay};
+use crate::context::{
+    Call, Caller, Outcome, RequestContext, Result, Server, check_channel_count, gather_list,
+    parse_time, reply_after_sync, run_bulk_read, run_incrementally,
+};
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::lists::{self, ENTRY_COST};
 use hubbub_hub::{Client, ConsumerConfig, Since, Subscription, TurnContext};

@@ -37,7 +37,7 @@ type GroupRows = (Vec<Group>, Vec<Backfill>);
 
 /// Converts a database row. An unparsable owner is replaced by the operator, so that no other
 /// principal gains access.
-pub fn group_definition(
+pub(crate) fn group_definition(
     Group {
         queue,
         name,

@@ -22,11 +22,11 @@ use std::collections::HashSet;
 /// The quotas on a group's dead letters. Each entry is the name of a usage counter and its limit,
 /// in bytes per 30 days.
 #[derive(Clone, Default)]
-pub struct DeadLetterQuotas(Vec<(String, u64)>);
+pub(crate) struct DeadLetterQuotas(Vec<(String, u64)>);
 
 /// The result of [`DeadLetterQuotas::stage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StageOutcome {
+pub(crate) enum StageOutcome {
     /// The job is queued for publishing.
     Queued,
     /// The job exceeded a quota, and was deleted.
@@ -38,7 +38,7 @@ pub enum StageOutcome {
 
 impl DeadLetterQuotas {
     /// Moves a leased job to the staging queue, if it fits the quotas.
-    pub fn stage(
+    pub(crate) fn stage(
         &self,
         sql: &mut dyn Sql,
         lease: Lease,
@@ -66,7 +66,7 @@ impl DeadLetterQuotas {
 impl Server {
     /// Returns the owner that a group's usage is charged to, or `None` if the group has no owner or
     /// belongs to an admin.
-    pub fn charged_owner(&self, group: &ConsumerGroup) -> Option<Principal> {
+    pub(crate) fn charged_owner(&self, group: &ConsumerGroup) -> Option<Principal> {
         group.owner().filter(|owner| {
             !self
                 .access
@@ -82,7 +82,7 @@ impl Server {
     ///   creates another durable channel.
     /// - Groups with the same name share a dead-letter channel. Each owner is limited to a share of
     ///   that channel's retention, so that it cannot evict the dead letters of the other owners.
-    pub fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {
+    pub(crate) fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {
         let (pattern, name) = &group.key;
         let Some(owner) = self.charged_owner(group) else {
             return DeadLetterQuotas::default();
@@ -123,7 +123,11 @@ impl Server {
     ///
     /// # Errors
     /// `internal` if the job is corrupt. Other errors are temporary.
-    pub fn publish_dead_letter(&self, job: &Job, turn: &mut TurnContext) -> Result<PublishFuture> {
+    pub(crate) fn publish_dead_letter(
+        &self,
+        job: &Job,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
         let (
             Ok((
                 Envelope {

@@ -1,7 +1,7 @@
 //! Tasks that claim the due timers of alerts and heartbeat monitors. They run on every server.
 
 use super::timers::TimerMessage;
-use crate::{Result, Server};
+use crate::context::{Result, Server};
 use futures::future::join_all;
 use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;

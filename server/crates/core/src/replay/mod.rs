@@ -18,10 +18,9 @@ pub(crate) mod latest;
 pub(crate) mod memory_pages;
 
 use self::memory_pages::MemoryPages;
-use super::Server;
 use super::channels::subscribe_reply;
-use super::context::{Outcome, RequestContext, Result, run_incrementally};
 use super::history::reader::{self, DATABASE_SOURCE, MergedPage};
+use crate::context::{Outcome, RequestContext, Result, Server, run_incrementally};
 use hubbub_cluster::rpc::history::{HistoryPage, message_bytes, resume_hlc};
 use hubbub_engine::history::ForwardRead;
 use hubbub_hub::quota::memory;

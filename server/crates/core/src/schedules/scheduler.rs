@@ -6,7 +6,7 @@
 //! transaction, so the message is published exactly once. Any other message is published again if
 //! the server fails between those steps.
 
-use crate::Server;
+use crate::context::Server;
 use futures::future::{Either, select};
 use hubbub_engine::schedules::Schedule;
 use hubbub_engine::{Consumer, POLL_INTERVAL};

@@ -8,7 +8,8 @@
 //! A retried job returns to the queue with a delay and may then be claimed by any server. The
 //! choice between retrying and dead-lettering is made in [`hubbub_hub::groups`].
 
-use crate::{DeadLetterQuotas, Server, StageOutcome};
+use crate::context::Server;
+use crate::groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 use futures::future::{Either, FutureExt, select};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
 use hubbub_engine::{Envelope, Failure};

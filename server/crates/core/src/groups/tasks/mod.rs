@@ -6,7 +6,8 @@
 mod dispatcher;
 mod quota;
 
-use crate::{Result, Server, group_definition};
+use crate::context::{Result, Server};
+use crate::groups::create::group_definition;
 use dispatcher::{Dispatcher, LEASE_DURATION, RENEWAL_INTERVAL};
 use futures::channel::oneshot;
 use futures::future::{join_all, pending};

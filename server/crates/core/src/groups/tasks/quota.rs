@@ -8,7 +8,8 @@
 //! not evict too many.
 
 use super::TaskContext;
-use crate::{Result, StageOutcome};
+use crate::context::Result;
+use crate::groups::dead_letters::StageOutcome;
 use hubbub_engine::{Failure, Hint, POLL_INTERVAL};
 use hubbub_hub::groups::{ConsumerGroup, GroupId};
 use hubbub_hub::quota::Tenant;
