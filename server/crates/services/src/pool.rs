@@ -91,7 +91,7 @@ struct Queue {
 }
 
 impl WorkerPool {
-    /// Creates a pool with one thread.
+    /// Creates a pool that starts up to `max_threads` threads, and at least one, on demand.
     pub fn new(priority: Priority, max_threads: usize) -> Self {
         let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
         let queue = Queue {
