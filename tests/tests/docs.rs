@@ -1,8 +1,5 @@
 //! Runs the documentation's examples against a real hub, and checks its links.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)]
-
 use hubbub_tests::prerequisite::program;
 use hubbub_tests::process::binaries;
 use hubbub_tests::{Encoding, Hub, Program, wait};

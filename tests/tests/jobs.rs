@@ -2,8 +2,6 @@
 //!
 //! The workers are raw clients or `hubbub sub --exec`, and connect to a single server or a cluster.
 
-#![allow(clippy::unwrap_used)]
-
 use hubbub_tests::{Client, Cluster, Encoding, Event, Hub, Program, Storage, on_every_store, wait};
 use rustix::process::Signal;
 use std::collections::BTreeSet;

@@ -4,9 +4,6 @@
 //! `tests/interop/install` installs them, and `tests/interop/paging` holds the scripts that drive
 //! them.
 
-#![cfg(feature = "system")]
-#![allow(clippy::unwrap_used)]
-
 use hubbub_tests::client::http;
 use hubbub_tests::process::third_party::{install_dir, program, python};
 use hubbub_tests::{Hub, Program, Socket, hub, load, port, wait};

@@ -1,7 +1,5 @@
 //! Tests for running several unconfigured servers on one machine: their default names, ports and
 //! data directories, how `status` and `shutdown` find them, and cleanup after a crash.
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)]
 
 use hubbub_tests::process::{binaries, program};
 use hubbub_tests::{Cluster, Encoding, Program, prerequisite, wait};

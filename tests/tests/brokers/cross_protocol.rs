@@ -2,8 +2,8 @@
 //!
 //! In NATS traffic, `|` stands for CRLF.
 
-use crate::LISTENER_ARGS;
-use crate::wire::{NO_PROPERTIES, PUBLISH_QOS_0, QOS_0, QOS_1, RETAIN};
+use crate::brokers::LISTENER_ARGS;
+use crate::brokers::wire::{NO_PROPERTIES, PUBLISH_QOS_0, QOS_0, QOS_1, RETAIN};
 use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
 use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::{Cluster, Encoding, Hub, Storage, wait};

@@ -1,8 +1,10 @@
 //! Differential tests: a script must print the same output against the hub and against the
 //! reference broker (mosquitto or nats-server).
 
-use crate::LISTENER_ARGS;
-use crate::wire::{ANONYMOUS_V3_CONNECT, CONNACK, CONNECT, PUBLISH_QOS_1_RETAINED, SUCCESS};
+use crate::brokers::LISTENER_ARGS;
+use crate::brokers::wire::{
+    ANONYMOUS_V3_CONNECT, CONNACK, CONNECT, PUBLISH_QOS_1_RETAINED, SUCCESS,
+};
 use hubbub_tests::client::brokers::{Mqtt, packet, text};
 use hubbub_tests::process::third_party::{program, python};
 use hubbub_tests::{Hub, Program, Socket, port, wait};

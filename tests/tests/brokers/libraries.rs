@@ -4,7 +4,7 @@
 //! Each client prints one line per step. Some lines prompt the test to act, for example to kill a
 //! server.
 
-use crate::LISTENER_ARGS;
+use crate::brokers::LISTENER_ARGS;
 use async_nats::service::ServiceExt;
 use async_nats::{ConnectErrorKind, ConnectOptions, Event, HeaderMap};
 use futures::StreamExt;

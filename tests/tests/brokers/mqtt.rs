@@ -1,7 +1,7 @@
 //! MQTT behavior that client libraries hide: flow control, retransmission, timeouts and WebSocket
 //! framing.
 
-use crate::wire::{
+use crate::brokers::wire::{
     ANONYMOUS_V3_CONNECT, CONNACK, CONNECT, DISCONNECT, DUP, KEEP_ALIVE_TIMEOUT, NO_PROPERTIES,
     NO_RETAIN, PACKET_TOO_LARGE, PUBACK, PUBCOMP, PUBLISH_QOS_0, PUBLISH_QOS_0_RETAINED,
     PUBLISH_QOS_1, PUBLISH_QOS_1_RETAINED, PUBLISH_QOS_2, PUBREC, PUBREL, QOS_0, QOS_1,

@@ -1,7 +1,7 @@
 //! Tests that Unicode channel names are handled consistently by all protocols.
 
-use crate::LISTENER_ARGS;
-use crate::wire::{
+use crate::brokers::LISTENER_ARGS;
+use crate::brokers::wire::{
     CONNACK, CONNECT, MIN_ERROR_CODE, NO_RETAIN, NOT_AUTHORIZED, PUBLISH_QOS_1, QOS_0, SUCCESS,
 };
 use hubbub_tests::client::brokers::{Connect, Mqtt, Nats, packet, text};

@@ -2,7 +2,7 @@
 //!
 //! In the protocol text that these tests send and expect, `|` stands for CRLF.
 
-use crate::LISTENER_ARGS;
+use crate::brokers::LISTENER_ARGS;
 use hubbub_tests::client::brokers::Nats;
 use hubbub_tests::process::third_party::python;
 use hubbub_tests::{Cluster, Encoding, Hub, Socket, hub};

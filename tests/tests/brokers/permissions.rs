@@ -1,7 +1,7 @@
 //! ACL enforcement for MQTT and NATS clients.
 
-use crate::LISTENER_ARGS;
-use crate::wire::{
+use crate::brokers::LISTENER_ARGS;
+use crate::brokers::wire::{
     DISCONNECT, NO_MATCHING_SUBSCRIBERS, NO_RETAIN, NOT_AUTHORIZED, QOS_0, QOS_1, RETAIN, SUCCESS,
 };
 use hubbub_tests::client::brokers::{Connect, Nats};

@@ -4,7 +4,7 @@
 //! To provoke a race, one test delays live messages with a database commit, and the other routes
 //! them through a second server.
 
-use crate::wire::{DISCONNECT, MIN_ERROR_CODE, QOS_1, RETAIN};
+use crate::brokers::wire::{DISCONNECT, MIN_ERROR_CODE, QOS_1, RETAIN};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::{Cluster, Hub};
 use std::sync::Arc;

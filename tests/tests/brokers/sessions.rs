@@ -1,6 +1,6 @@
 //! Persistent MQTT sessions and retained messages across reconnects, restarts and servers.
 
-use crate::wire::{
+use crate::brokers::wire::{
     DISCONNECT, DUP, MIN_ERROR_CODE, NO_RETAIN, PUBACK, PUBCOMP, PUBLISH_QOS_1_RETAINED,
     PUBLISH_QOS_2, PUBREC, PUBREL, QOS_0, QOS_1, QOS_2, RECEIVE_MAXIMUM, RETAIN,
     SERVER_SHUTTING_DOWN, SESSION_TAKEN_OVER, SUCCESS, id_without_properties,

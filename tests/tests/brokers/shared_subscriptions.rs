@@ -3,7 +3,7 @@
 //! A shared subscription is MQTT's equivalent of a NATS queue group. Its subscribers are the
 //! *members*.
 
-use crate::wire::{
+use crate::brokers::wire::{
     NO_RETAIN, PUBACK, PUBLISH_QOS_2, PUBREC, QOS_0, QOS_1, QOS_2, RECEIVE_MAXIMUM,
     UNSPECIFIED_ERROR, id_without_properties,
 };

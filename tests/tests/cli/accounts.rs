@@ -1,6 +1,6 @@
 //! `hubbub login` and the admin subcommands, with piped input and in a real terminal.
 
-use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_USAGE};
+use crate::cli::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub, wait};
 use std::path::Path;

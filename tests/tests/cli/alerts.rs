@@ -1,6 +1,6 @@
 //! Alerts, routes, silences and heartbeat monitors.
 
-use crate::{EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
+use crate::cli::{EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
 use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

@@ -1,6 +1,6 @@
 //! Tests the counts that `hubbub bench` reports. Its timings are not checked.
 
-use crate::{EXIT_REJECTED, EXIT_USAGE};
+use crate::cli::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, Program, hubbub};
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! Search, edits, read markers, direct conversations, invitations and private channels.
 
-use crate::EXIT_REJECTED;
-use crate::accounts::{PASSWORD, run_as_operator, run_as_user};
+use crate::cli::EXIT_REJECTED;
+use crate::cli::accounts::{PASSWORD, run_as_operator, run_as_user};
 use hubbub_tests::{Hub, Program, Terminal, hubbub, wait};
 
 /// Returns the lines of a listing without their first `columns` words, such as the ID and the time.

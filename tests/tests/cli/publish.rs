@@ -1,7 +1,7 @@
 //! Tests for `hubbub pub`, which publishes to a channel, and `hubbub msg`, which sends a direct
 //! message.
 
-use crate::{EXIT_REJECTED, EXIT_USAGE};
+use crate::cli::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, Program, hubbub};
 use serde_json::json;
 use std::collections::BTreeSet;

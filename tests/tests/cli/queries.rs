@@ -1,6 +1,6 @@
 //! Query subcommands and their text and JSON output.
 
-use crate::EXIT_REJECTED;
+use crate::cli::EXIT_REJECTED;
 use hubbub_tests::{Client, Encoding, Hub, hubbub};
 use serde_json::{Value, json};
 

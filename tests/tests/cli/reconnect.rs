@@ -1,6 +1,6 @@
 //! The behavior of `hubbub` when its connection is lost and restored.
 
-use crate::EXIT_NO_CONNECTION;
+use crate::cli::EXIT_NO_CONNECTION;
 use hubbub_tests::{Encoding, Program, hub, hubbub};
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests that `hubbub sub` misses no messages when it replays history (`--since`), continues from a
 //! saved cursor (`--resume`), or loses its server.
 
-use crate::EXIT_USAGE;
+use crate::cli::EXIT_USAGE;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, settle, wait};
 use std::collections::HashMap;

@@ -1,6 +1,6 @@
 //! Scheduled messages: `hubbub pub --at`, `hubbub pub --in` and `hubbub schedules`.
 
-use crate::{EXIT_REJECTED, EXIT_USAGE};
+use crate::cli::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, hubbub};
 
 #[test]

@@ -1,6 +1,6 @@
 //! `hubbub serve`, which exposes a shell command as a service.
 
-use crate::{EXIT_REJECTED, EXIT_TIMEOUT};
+use crate::cli::{EXIT_REJECTED, EXIT_TIMEOUT};
 use hubbub_tests::{Encoding, Hub, Program, hubbub};
 use rustix::process::Signal;
 

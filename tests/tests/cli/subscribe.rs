@@ -1,6 +1,6 @@
 //! `hubbub sub`: output formats, exit conditions, groups and `--exec`.
 
-use crate::{EXIT_SIGINT, EXIT_USAGE};
+use crate::cli::{EXIT_SIGINT, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{Value, json};
 

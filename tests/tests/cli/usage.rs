@@ -1,6 +1,6 @@
 //! Help output, and the exit codes for usage errors, rejections, connection failures and timeouts.
 
-use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
+use crate::cli::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{ClosedPort, Encoding, Finished, Hub, Program, hub, hubbub};
 use std::net::TcpListener;

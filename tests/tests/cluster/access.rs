@@ -101,7 +101,7 @@ fn kick_closes_connections_on_every_server() {
     let mut admin = cluster.hub(0).operator();
     for name in ["guest", "guest@beta"] {
         let mut guest = cluster.named(1, Encoding::Json, "guest");
-        crate::wait_resolvable(&cluster, "guest@beta");
+        crate::cluster::wait_resolvable(&cluster, "guest@beta");
         admin.call(&format!("kick {name} too loud")).ok();
         assert!(guest.expect_close("not-allowed").contains("too loud"));
     }

@@ -1,6 +1,6 @@
 //! Direct messages, lists and history give the same results on every server.
 
-use crate::wait_resolvable;
+use crate::cluster::wait_resolvable;
 use hubbub_shared::protocol::limits::MAX_JSON_DEPTH;
 use hubbub_tests::cluster::{NAMES, missing};
 use hubbub_tests::{Client, Cluster, Encoding, in_every_encoding, wait};

@@ -1,6 +1,6 @@
 //! Editing and deleting messages.
 
-use crate::fixture::{Team, publish, text, texts};
+use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::environment::receiver::{Receiver, Response};
 use hubbub_tests::{Encoding, Storage, on_every_store, wait};

@@ -1,6 +1,6 @@
 //! One person's day with a desktop browser, a phone and a terminal, on two servers.
 
-use crate::fixture::{Team, publish, text, texts};
+use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_tests::process::third_party::{PYTHON_ARGS, program, script};
 use hubbub_tests::{Backend, Hub, Program, Terminal, load, wait};
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Direct messages between accounts.
 
-use crate::fixture::{Team, text, texts};
+use crate::conversations::fixture::{Team, text, texts};
 use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::{Client, Storage, on_every_store};
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Deleted text is gone from derived messages, from every table and from SQLite's files.
 
-use crate::fixture::{Team, publish, text, texts};
+use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_tests::client::brokers::{self, Connect};
 use hubbub_tests::environment::receiver::{Receiver, Response};
 use hubbub_tests::environment::storage::Backend;

@@ -1,6 +1,6 @@
 //! Invitations, the role that they grant, display names, and the warnings of `deny`.
 
-use crate::fixture::{Team, text};
+use crate::conversations::fixture::{Team, text};
 use hubbub_tests::{Backend, Client, Encoding, Storage, on_every_store, wait};
 use serde_json::{Value, json};
 

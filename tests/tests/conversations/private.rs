@@ -1,6 +1,6 @@
 //! Private channels: who may use them, and that no wildcard exposes them.
 
-use crate::fixture::{Team, publish, server, text, texts};
+use crate::conversations::fixture::{Team, publish, server, text, texts};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::{Backend, Client, Storage, on_every_store, wait};

@@ -1,6 +1,6 @@
 //! Full-text search and the index of mentions.
 
-use crate::fixture::{Team, publish, text, texts};
+use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::search::{self, Query, Words};
 use hubbub_store::repository::{channels, retention};

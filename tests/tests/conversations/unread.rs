@@ -1,6 +1,6 @@
 //! Read markers, unread counts and scrollback.
 
-use crate::fixture::{Team, publish, server, text, texts};
+use crate::conversations::fixture::{Team, publish, server, text, texts};
 use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::{Backend, Client, Encoding, Storage, on_every_store, wait};
 use serde_json::{Value, json};

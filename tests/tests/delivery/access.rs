@@ -1,6 +1,6 @@
 //! Who may manage routes and alerts, and what happens when accounts and tokens go away.
 
-use crate::fixture::{Fixture, NOTHING, device, text};
+use crate::delivery::fixture::{Fixture, NOTHING, device, text};
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Client, Encoding, Storage, hub, on_every_store};
 use serde_json::json;

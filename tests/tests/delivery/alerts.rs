@@ -1,6 +1,6 @@
 //! The life of an alert, and the ways to open one.
 
-use crate::fixture::{Fixture, server, summary, text};
+use crate::delivery::fixture::{Fixture, server, summary, text};
 use hubbub_shared::protocol::limits::{MAX_ALERTS_PER_TENANT, MAX_SILENCES_PER_TENANT};
 use hubbub_tests::client::brokers::{self, Connect, Nats};
 use hubbub_tests::cluster::wait_converged;

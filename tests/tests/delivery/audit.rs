@@ -1,6 +1,6 @@
 //! Every change to paging or access names its account, and does not silently outlast its rights.
 
-use crate::fixture::{Fixture, NOTHING, summary, text};
+use crate::delivery::fixture::{Fixture, NOTHING, summary, text};
 use hubbub_tests::{Hub, Storage, hub, on_every_store, wait};
 use serde_json::{Value, json};
 

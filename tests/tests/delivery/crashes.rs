@@ -1,6 +1,6 @@
 //! No notification is lost when the server that is responsible for it stops.
 
-use crate::fixture::Fixture;
+use crate::delivery::fixture::Fixture;
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Storage, on_every_store};
 

@@ -1,6 +1,6 @@
 //! Heartbeat monitors.
 
-use crate::fixture::{Fixture, NOTHING, Webhook, summary};
+use crate::delivery::fixture::{Fixture, NOTHING, Webhook, summary};
 use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! What an admin creates is never under the control of somebody who claimed the name first.
 
-use crate::fixture::Fixture;
+use crate::delivery::fixture::Fixture;
 use hubbub_tests::{Client, hub};
 use serde_json::json;
 

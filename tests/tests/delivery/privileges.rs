@@ -1,6 +1,6 @@
 //! Nobody can grant themselves a right, or escape a limit by making the hub write for them.
 
-use crate::fixture::{Fixture, text};
+use crate::delivery::fixture::{Fixture, text};
 use hubbub_tests::{Client, Storage, hub, on_every_store};
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! Routes from channels to webhooks: retries, failures, backlogs and loops.
 
-use crate::fixture::{Fixture, NOTHING, summary, text};
+use crate::delivery::fixture::{Fixture, NOTHING, summary, text};
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::json;

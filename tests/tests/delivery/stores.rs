@@ -1,6 +1,6 @@
 //! Delivery when the database is unavailable, is replaced, or does not exist.
 
-use crate::fixture::{Fixture, advance_time, summary};
+use crate::delivery::fixture::{Fixture, advance_time, summary};
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::process::binaries;
 use hubbub_tests::{Backend, Cluster, Program, hub};

@@ -3,8 +3,8 @@
 //! The clients publish, subscribe, provide and call services, request lists, and reconnect when
 //! they lose their server. All of their traffic is passed to the checker.
 
-use crate::guarantees::Checker;
-use crate::history::{Entry, Fault, Time};
+use crate::faults::guarantees::Checker;
+use crate::faults::history::{Entry, Fault, Time};
 use fastrand::Rng;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};

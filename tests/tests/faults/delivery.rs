@@ -4,11 +4,11 @@
 //! Each message has a sequence number, `seq`, which is consecutive per channel and origin. The
 //! origin is the server process that accepted the message.
 
-use crate::guarantees::{
+use crate::faults::guarantees::{
     CLOSING_AFTER_QUEUED_DATA, CLUSTER_DELIVERY, GROUP_AT_MOST_ONCE, LOSS_DETECTABLE,
     NO_DUPLICATES, ORDER, SEQ_CONTIGUOUS, SEQ_UNIQUE, SUBSCRIBER_COUNT, Violations,
 };
-use crate::history::{CONVERGENCE_TIME, Conn, Entry, History, Time};
+use crate::faults::history::{CONVERGENCE_TIME, Conn, Entry, History, Time};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Checks the `$sys.client.*` and `$sys.server.*` events that each subscriber (a watcher) receives.
 //! They must be consistent with each other and eventually match the actual state.
 
-use crate::guarantees::{CLOSED_ONCE, CLUSTER_EVENTS, Violations};
-use crate::history::{Entry, History, Time};
+use crate::faults::guarantees::{CLOSED_ONCE, CLUSTER_EVENTS, Violations};
+use crate::faults::history::{Entry, History, Time};
 use serde_json::Value;
 use std::collections::HashMap;
 
@@ -143,7 +143,7 @@ impl Watcher {
         &mut self,
         event: &str,
         data: &Value,
-    ) -> Option<(crate::guarantees::Guarantee, &'static str)> {
+    ) -> Option<(crate::faults::guarantees::Guarantee, &'static str)> {
         let id = |key: &str| data[key].as_str().unwrap_or_default().to_owned();
         match event {
             "client.opened" => (self.clients.insert(id("client_id"), true) == Some(true))

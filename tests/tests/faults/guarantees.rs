@@ -1,10 +1,10 @@
 //! The guarantees under test, quoted verbatim from the documentation, and the checker that reports
 //! violations of them.
 
-use crate::delivery::DeliveryChecker;
-use crate::events::EventChecker;
-use crate::history::{Entry, History, Time};
-use crate::replies::ReplyChecker;
+use crate::faults::delivery::DeliveryChecker;
+use crate::faults::events::EventChecker;
+use crate::faults::history::{Entry, History, Time};
+use crate::faults::replies::ReplyChecker;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Generates a fault schedule from a seed and injects it into real servers.
 
-use crate::clients::FaultLog;
-use crate::history::{Entry, Fault, Time};
+use crate::faults::clients::FaultLog;
+use crate::faults::history::{Entry, Fault, Time};
 use fastrand::Rng;
 use hubbub_tests::{Cluster, Network};
 use std::time::Duration;

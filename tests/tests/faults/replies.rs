@@ -1,13 +1,13 @@
 //! Checks replies and disconnects: every command gets exactly one timely reply, and every close
 //! carries a reason.
 
-use crate::delivery::DeliveryChecker;
-use crate::guarantees::{
+use crate::faults::delivery::DeliveryChecker;
+use crate::faults::guarantees::{
     CLOSING_AFTER_QUEUED_DATA, CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY_DELAY,
     CLOSING_SUGGESTS_PEERS, DRAIN_COMPLETES_REQUESTS, Guarantee, LIST_DEADLINE, ONE_REPLY,
     REQUEST_DEADLINE, REQUEST_FAILOVER, SUBSCRIBE_DEADLINE, Violations,
 };
-use crate::history::{Conn, Entry, Fault, History, Time};
+use crate::faults::history::{Conn, Entry, Fault, History, Time};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

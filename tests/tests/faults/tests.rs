@@ -1,9 +1,9 @@
 //! Tests of the checker: it must detect every kind of violation in handwritten histories, and none
 //! in valid ones.
 
-use crate::guarantees::{self, Checker, Guarantee};
-use crate::history::{Entry, Fault, Time};
-use crate::lists::{View, differences};
+use crate::faults::guarantees::{self, Checker, Guarantee};
+use crate::faults::history::{Entry, Fault, Time};
+use crate::faults::lists::{View, differences};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -390,7 +390,10 @@ fn diverging_lists_are_detected() {
 #[test]
 fn quotations_match_documentation() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    for guarantee in guarantees::ALL.iter().chain(crate::durable::checker::ALL) {
+    for guarantee in guarantees::ALL
+        .iter()
+        .chain(crate::faults::durable::checker::ALL)
+    {
         let text = std::fs::read_to_string(docs.join(guarantee.document)).unwrap();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(

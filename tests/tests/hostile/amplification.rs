@@ -1,7 +1,7 @@
 //! Amplification attacks: huge numbers of subscriptions, channels and requests, and wide fan-out.
 //! Also covers look-alike names and token guessing.
 
-use crate::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
+use crate::hostile::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
 use hubbub_tests::{Client, Encoding, Hub, hub, wait};
 use serde_json::json;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Leak checks: after heavy client churn, memory, descriptors, threads and table sizes return to
 //! their baseline.
 
-use crate::raise_descriptor_limit;
+use crate::hostile::raise_descriptor_limit;
 use hubbub_tests::{Client, Encoding, Hub, hub, wait};
 
 /// Connects a few clients, creates every kind of per-client state, and disconnects them.

@@ -1,6 +1,6 @@
 //! Connection floods, resets, the client limit, and dead TCP peers.
 
-use crate::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
+use crate::hostile::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
 use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 //! CPU-heavy requests must not delay other clients.
 
-use crate::{MEMORY_SLACK, run_attack};
+use crate::hostile::{MEMORY_SLACK, run_attack};
 use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
 use serde_json::json;
 use std::time::Instant;
@@ -90,7 +90,7 @@ fn heavy_request_flood_leaves_capacity_for_others() {
 #[test]
 fn connections_from_one_host_share_request_quota() {
     wait::allow_long_operations();
-    crate::raise_descriptor_limit();
+    crate::hostile::raise_descriptor_limit();
     let hub = hub::builder()
         .args(["--workers", "1", "--legacy", "blob=127.0.0.1:0"])
         .start();

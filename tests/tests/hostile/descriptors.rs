@@ -1,6 +1,6 @@
 //! Exhaustion of file descriptors and disk space.
 
-use crate::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
+use crate::hostile::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::process::binaries;
 use hubbub_tests::{Encoding, Socket, hub, wait};

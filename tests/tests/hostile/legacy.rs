@@ -1,7 +1,7 @@
 //! Attacks on the listeners for the legacy protocols: random bytes, false length prefixes, trickled
 //! input, resets and too many clients. Clients on the regular port must be unaffected.
 
-use crate::{MEMORY_SLACK, run_attack};
+use crate::hostile::{MEMORY_SLACK, run_attack};
 use hubbub_tests::{Hub, Socket, hub, noise, wait};
 
 const PROTOCOLS: [&str; 3] = ["blob", "fleet", "points"];
@@ -43,7 +43,7 @@ fn random_input_affects_only_its_own_connection() {
 
 #[test]
 fn declared_blob_length_is_not_preallocated() {
-    crate::raise_descriptor_limit();
+    crate::hostile::raise_descriptor_limit();
     let hub = with_legacy(&[]);
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let incomplete: Vec<Socket> = (0..400)
@@ -77,7 +77,7 @@ fn trickled_input_does_not_reset_idle_timeout() {
 
 #[test]
 fn reset_storm_leaks_no_clients() {
-    crate::raise_descriptor_limit();
+    crate::hostile::raise_descriptor_limit();
     let hub = with_legacy(&[]);
     run_attack(&hub, MEMORY_SLACK, |hub| {
         for _ in 0..300 {

@@ -1,7 +1,7 @@
 //! Malformed input: unterminated lines, false length prefixes, deep and wide JSON, and random
 //! bytes.
 
-use crate::{MEMORY_SLACK, run_attack};
+use crate::hostile::{MEMORY_SLACK, run_attack};
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ fn unterminated_line_closes_connection_at_limit() {
 
 #[test]
 fn declared_frame_length_is_not_preallocated() {
-    crate::raise_descriptor_limit();
+    crate::hostile::raise_descriptor_limit();
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         // Preallocating these frames would take 400 MiB.
@@ -67,7 +67,7 @@ fn declared_frame_length_is_not_preallocated() {
 
 #[test]
 fn partial_lines_use_memory_proportional_to_input() {
-    crate::raise_descriptor_limit();
+    crate::hostile::raise_descriptor_limit();
     let hub = Hub::start();
     const BYTES_PER_CLIENT: u64 = 60_000;
     const CLIENTS: u64 = 300;

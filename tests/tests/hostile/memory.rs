@@ -3,7 +3,7 @@
 //! Clients that use a lot of memory are denied more, while other clients are still served. A
 //! client's memory is released when it disconnects.
 
-use crate::{MEMORY_SLACK, raise_descriptor_limit};
+use crate::hostile::{MEMORY_SLACK, raise_descriptor_limit};
 use hubbub_tests::{Canary, Client, Encoding, Hub, hub, load, wait};
 use serde_json::{Value, json};
 

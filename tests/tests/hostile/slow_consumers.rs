@@ -1,7 +1,7 @@
 //! Slow consumers: their queues are bounded, they are disconnected with a reason, and other clients
 //! are unaffected.
 
-use crate::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
+use crate::hostile::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
 use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

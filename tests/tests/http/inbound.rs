@@ -1,6 +1,6 @@
 //! Inbound webhooks in the formats of Alertmanager, Grafana, PagerDuty and Slack.
 
-use crate::alerts::{FOREIGN_HOST, add_ann, alerts, last_message};
+use crate::http::alerts::{FOREIGN_HOST, add_ann, alerts, last_message};
 use hubbub_tests::client::http::request_on;
 use hubbub_tests::{Backend, Hub};
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! The Prometheus endpoint, `/metrics`.
 
-use crate::alerts::as_operator;
+use crate::http::alerts::as_operator;
 use hubbub_tests::{Encoding, Hub};
 
 #[test]

@@ -1,6 +1,6 @@
 //! The ping URLs of heartbeat monitors.
 
-use crate::alerts::{FOREIGN_HOST, add_ann, alerts, as_operator, last_message};
+use crate::http::alerts::{FOREIGN_HOST, add_ann, alerts, as_operator, last_message};
 use hubbub_tests::client::http::request_on;
 use hubbub_tests::{Hub, wait};
 

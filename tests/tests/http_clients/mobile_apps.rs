@@ -3,7 +3,7 @@
 //!
 //! The apps fail silently on unexpected responses: they miss messages or reconnect in a loop.
 
-use crate::hub_with_accounts;
+use crate::http_clients::hub_with_accounts;
 use hubbub_tests::{Cluster, Encoding, Hub, Socket, hub};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -8,7 +8,7 @@ use std::net::TcpListener;
 #[test]
 fn legacy_listeners_are_off_by_default() {
     assert_eq!(Hub::start().ready()["legacy"], serde_json::json!({}));
-    let hub = crate::with_legacy("blob");
+    let hub = crate::legacy::with_legacy("blob");
     let addr = hub.ready()["legacy"]["blob"].as_str().unwrap().to_owned();
     assert_eq!(addr, hub.legacy_addr("blob").to_string());
     hub.wait_for_log(&addr);
@@ -29,7 +29,7 @@ fn port_conflict_error_identifies_process_using_port() {
         "{stderr}"
     );
 
-    let first = crate::with_legacy("blob");
+    let first = crate::legacy::with_legacy("blob");
     let listener = format!("blob={}", first.legacy_addr("blob"));
     let run_dir = first.run_dir().to_owned();
     let second = builder()
@@ -62,7 +62,7 @@ fn public_listener_requires_insecure_flag() {
 
 #[test]
 fn legacy_clients_cannot_receive_direct_messages() {
-    let hub = crate::with_legacy("blob");
+    let hub = crate::legacy::with_legacy("blob");
     let mut blob = hub.legacy("blob");
     let mut ann = hub.client(Encoding::Text);
     let name = hubbub_tests::wait::until("the client to be listed", || {

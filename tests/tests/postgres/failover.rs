@@ -1,8 +1,8 @@
 //! Failure of the PostgreSQL primary or its replica.
 
-use crate::library::library_client;
-use crate::ordering::assert_same_history;
-use crate::{
+use crate::cluster::library::library_client;
+use crate::postgres::ordering::assert_same_history;
+use crate::postgres::{
     Load, LoadGuard, history, keyed_publish, publish_with_retry, start_cluster, subscriber,
     wait_for_durability, with_postgres,
 };

@@ -1,6 +1,6 @@
 //! Dropped connections, a slow or full database, and a server that hangs in a transaction.
 
-use crate::{
+use crate::postgres::{
     history, keyed_publish, publish_with_retry, subscriber, wait_for_durability, with_postgres,
 };
 use hubbub_tests::environment::postgres::{self, Postgres};

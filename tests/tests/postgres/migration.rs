@@ -1,6 +1,6 @@
 //! `hubbubd migrate` between SQLite and PostgreSQL, in both directions.
 
-use crate::{history, publish_with_retry, subscriber, with_postgres};
+use crate::postgres::{history, publish_with_retry, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::process::binaries;

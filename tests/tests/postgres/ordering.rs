@@ -1,8 +1,8 @@
 //! A durable channel has a single order across all servers, and every subscriber receives all of
 //! its messages.
 
-use crate::library::{TimedStream, library_client};
-use crate::{Load, LoadGuard, history, publish_with_retry, start_cluster};
+use crate::cluster::library::{TimedStream, library_client};
+use crate::postgres::{Load, LoadGuard, history, publish_with_retry, start_cluster};
 use futures::executor::block_on;
 use hubbub_client::Delivery;
 use hubbub_tests::Encoding;

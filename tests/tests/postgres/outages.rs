@@ -1,8 +1,8 @@
 //! Reads and subscriptions while the database is unavailable, and after it was restored from a
 //! backup.
 
-use crate::library::{TimedStream, library_client};
-use crate::{publish_with_retry, wait_for_durability, with_postgres};
+use crate::cluster::library::{TimedStream, library_client};
+use crate::postgres::{publish_with_retry, wait_for_durability, with_postgres};
 use futures::executor::block_on;
 use hubbub_client::Delivery;
 use hubbub_tests::environment::postgres::{self, Postgres};

@@ -1,6 +1,6 @@
 //! Accounts, schedules, jobs and channels are stored in the database and outlive any single server.
 
-use crate::{publish_with_retry, subscriber, with_postgres};
+use crate::postgres::{publish_with_retry, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
 use hubbub_tests::{Encoding, Hub, hub, wait};
 
@@ -97,7 +97,7 @@ fn database_url_is_reported_without_password() {
         log.contains("does not exist") && !log.contains("sesame"),
         "{log}"
     );
-    let checked = crate::migration::hubbubd(["check", "--store", &url]);
+    let checked = crate::postgres::migration::hubbubd(["check", "--store", &url]);
     assert!(
         checked.ok().contains("hubbub:***@") && !checked.ok().contains("sesame"),
         "{checked:?}"

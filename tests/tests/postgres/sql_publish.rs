@@ -1,6 +1,6 @@
 //! Publishing from an application's own transaction with the SQL function `hubbub_publish`.
 
-use crate::{history, start_cluster, subscriber, with_postgres};
+use crate::postgres::{history, start_cluster, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
 use hubbub_tests::{Encoding, Program, hub};
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Clients cannot forge the hub's headers, the hub's name or the names of other people.
 
-use crate::fixture::{PASSWORD, add_admin, create_token, login};
+use crate::safety::fixture::{PASSWORD, add_admin, create_token, login};
 use hubbub_shared::message::headers::RESERVED;
 use hubbub_shared::protocol::limits::MAX_HEADERS;
 use hubbub_tests::client::brokers::Nats;

@@ -1,6 +1,6 @@
 //! A rule, a route or a ban means the same after it has been stored as when it was authorized.
 
-use crate::fixture::{add_account, add_admin, create_token, login};
+use crate::safety::fixture::{add_account, add_admin, create_token, login};
 use hubbub_tests::{Hub, Storage, on_every_store};
 
 on_every_store!(channel_named_like_a_person_stays_a_channel);

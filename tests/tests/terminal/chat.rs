@@ -1,6 +1,6 @@
 //! Chatting in the terminal UI: channels, direct messages and slash commands.
 
-use crate::support::{
+use crate::terminal::support::{
     MEMBER_LIST_COLUMN, MESSAGES_COLUMN, MESSAGES_WIDTH, SIDEBAR_WIDTH, start_user, text_client,
     wait_for_conversation, wait_for_header, wait_for_sidebar_entry, wait_for_status,
 };

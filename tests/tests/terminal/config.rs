@@ -1,7 +1,7 @@
 //! The `terminal.toml` configuration file, and state that persists between sessions.
 
-use crate::EXIT_USAGE;
-use crate::support::{
+use crate::terminal::EXIT_USAGE;
+use crate::terminal::support::{
     BuilderExt, ENTER_ALTERNATE_SCREEN, home_with_config, ops_terminal, wait_for_conversation,
     wait_for_sidebar_entry, wait_for_status, wait_for_subscribers,
 };

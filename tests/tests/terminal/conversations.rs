@@ -1,6 +1,6 @@
 //! Conversations that the hub stores: unread counts, scrollback, search, amendments and people.
 
-use crate::support::{
+use crate::terminal::support::{
     BuilderExt, home_with_config, ops_terminal, wait_for_conversation, wait_for_header,
     wait_for_sidebar_entry, wait_for_status,
 };

@@ -4,8 +4,8 @@
 //! Each attack is sent as text, as JSON, as a channel topic, as a direct message and as a welcome
 //! text, which is the profile text that `/whois` shows.
 
-use crate::attack_corpus::{attacks, find_leaks, is_hidden, truncate};
-use crate::support::{BuilderExt, home_with_config, ops_terminal};
+use crate::terminal::attack_corpus::{attacks, find_leaks, is_hidden, truncate};
+use crate::terminal::support::{BuilderExt, home_with_config, ops_terminal};
 use hubbub_tests::{Client, Encoding, Hub, Terminal, wait};
 use serde_json::{Value, json};
 use std::ops::Range;

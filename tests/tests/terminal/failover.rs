@@ -1,6 +1,6 @@
 //! The UI during server failures: notices, failover, and preserving unsent input (*drafts*).
 
-use crate::support::{
+use crate::terminal::support::{
     BuilderExt, MESSAGES_COLUMN, MESSAGES_WIDTH, ops_terminal, status_line, text_client,
     wait_for_conversation, wait_for_sidebar_entry, wait_for_status, wait_for_subscribers,
 };

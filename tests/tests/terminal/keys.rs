@@ -1,6 +1,6 @@
 //! Key bindings, mouse input and pasting.
 
-use crate::support::{
+use crate::terminal::support::{
     BuilderExt, home_with_config, ops_terminal, start_user, text_client, wait_for_conversation,
     wait_for_sidebar_entry, wait_for_status,
 };

@@ -1,6 +1,6 @@
 //! Screen snapshots at several sizes, overlays, colors, and the screenshot in the documentation.
 
-use crate::support::{
+use crate::terminal::support::{
     BuilderExt, ops_terminal, row_text, text_client, wait_for_conversation, wait_for_header,
     wait_for_sidebar_entry, wait_for_status, wait_for_subscribers,
 };

@@ -1,10 +1,10 @@
 //! Startup failures, restoring the terminal on exit, and extreme screen sizes.
 
-use crate::support::{
+use crate::terminal::support::{
     ENTER_ALTERNATE_SCREEN, ops_terminal, start_user, text_client, wait_for_conversation,
     wait_for_status,
 };
-use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED};
+use crate::terminal::{EXIT_NO_CONNECTION, EXIT_REJECTED};
 use hubbub_tests::{Encoding, Hub, Terminal, hub};
 use rustix::process::Signal;
 

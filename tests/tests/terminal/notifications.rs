@@ -1,6 +1,6 @@
 //! The bell, the window title, focus tracking and the away status.
 
-use crate::support::{
+use crate::terminal::support::{
     home_with_config, ops_terminal, text_client, wait_for_conversation, wait_for_sidebar_entry,
     wait_for_status,
 };
@@ -195,7 +195,7 @@ fn away_status_lasts_until_next_key() {
     bob.type_text("b");
     wait_for_welcome("welcome: ask me anything");
     bob.wait_for("the away status to be cleared", |screen| {
-        (!crate::support::status_line(screen).contains("at lunch")).then_some(())
+        (!crate::terminal::support::status_line(screen).contains("at lunch")).then_some(())
     });
     bob.wait_for_input("› b");
 }

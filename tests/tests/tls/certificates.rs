@@ -1,7 +1,9 @@
 //! Self-signed, CA-issued and client certificates, including reloads and invalid files.
 
-use crate::authority::Authority;
-use crate::{certificate_args, exchange, exchange_text, fingerprint, self_signed_hub, session};
+use crate::tls::authority::Authority;
+use crate::tls::{
+    certificate_args, exchange, exchange_text, fingerprint, self_signed_hub, session,
+};
 use futures::executor::block_on;
 use hubbub_client::{Error, Options};
 use hubbub_tests::{Encoding, hub, wait};
@@ -61,7 +63,7 @@ fn pinned_fingerprint_survives_reissue_but_not_key_change() {
     let (certificate, key) = Authority::new(dir.path(), "other").issue("impostor", &["localhost"]);
     let chain = [
         fs::read(&certificate).unwrap(),
-        fs::read(crate::self_signed_certificate(&reissued)).unwrap(),
+        fs::read(crate::tls::self_signed_certificate(&reissued)).unwrap(),
     ];
     fs::write(&certificate, chain.concat()).unwrap();
     let impostor = hub::builder()
@@ -129,7 +131,7 @@ fn client_certificate_is_optional_but_verified() {
     let unknown_ca = Authority::new(dir.path(), "theirs");
     let roots = dir.path().join("ours.pem");
     let hub = self_signed_hub(["--tls-client-ca", roots.to_str().unwrap()]);
-    let server_certificate = crate::self_signed_certificate(&hub);
+    let server_certificate = crate::tls::self_signed_certificate(&hub);
     let (certificate, key) = trusted_ca.issue("ann", &[]);
     let trusted_session = session(&server_certificate, Some((&certificate, &key)));
     assert!(exchange(hub.addr(), trusted_session, b"close\n").ends_with(b"ok bye\n"));
@@ -175,7 +177,7 @@ fn client_certificate_cannot_set_password_or_access_recreated_account() {
     let (certificate, key) = authority.issue("ann", &[]);
     let replies = || {
         let session = session(
-            &crate::self_signed_certificate(&hub),
+            &crate::tls::self_signed_certificate(&hub),
             Some((&certificate, &key)),
         );
         String::from_utf8(exchange(

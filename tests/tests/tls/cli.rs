@@ -1,8 +1,8 @@
 //! Certificate handling in the `hubbub` CLI: trust on first use, and rejection of changed
 //! certificates.
 
-use crate::authority::Authority;
-use crate::{certificate_args, fingerprint, self_signed_hub};
+use crate::tls::authority::Authority;
+use crate::tls::{certificate_args, fingerprint, self_signed_hub};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Finished, Hub, Program, Terminal, hub};
 use std::io::{self, Write};

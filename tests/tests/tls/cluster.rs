@@ -1,7 +1,7 @@
 //! Tests that a TLS client fails over only to TLS servers, and trusts the certificate fingerprints
 //! that the first server advertises for its peers.
 
-use crate::fingerprint;
+use crate::tls::fingerprint;
 use futures::executor::{block_on, block_on_stream};
 use hubbub_client::{Event, Options};
 use hubbub_tests::cluster::wait_converged;

@@ -1,6 +1,6 @@
 //! Every protocol on the client port works over TLS, alongside plaintext clients.
 
-use crate::{exchange, exchange_text, self_signed_certificate, self_signed_hub, session};
+use crate::tls::{exchange, exchange_text, self_signed_certificate, self_signed_hub, session};
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Encoding, Hub, Program, Socket, hub, prerequisite};

@@ -1,6 +1,6 @@
 //! TLS under load, with slow consumers and with hostile clients.
 
-use crate::{fingerprint, self_signed_certificate, self_signed_hub, session};
+use crate::tls::{fingerprint, self_signed_certificate, self_signed_hub, session};
 use futures::StreamExt;
 use futures::executor::block_on;
 use futures::future::join_all;

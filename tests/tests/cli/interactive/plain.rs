@@ -1,6 +1,6 @@
 //! The line mode (`hubbub --plain`) in a real pseudo-terminal.
 
-use crate::EXIT_USAGE;
+use crate::cli::EXIT_USAGE;
 use hubbub_tests::terminal::Builder;
 use hubbub_tests::{Encoding, Hub, Program, Terminal, hub, wait};
 use serde_json::json;

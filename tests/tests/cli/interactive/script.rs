@@ -1,6 +1,6 @@
 //! Interactive commands piped into `hubbub` from a script.
 
-use crate::EXIT_REJECTED;
+use crate::cli::EXIT_REJECTED;
 use hubbub_tests::{Encoding, Hub, Program};
 
 #[test]

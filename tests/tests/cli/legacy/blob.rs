@@ -1,7 +1,7 @@
 //! `hubbub legacy blob`: the client for the legacy protocol named `blob`, and the commands that
 //! start and stop a server for it.
 
-use crate::{EXIT_REJECTED, EXIT_USAGE};
+use crate::cli::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::process::{Process, binaries};
 use hubbub_tests::{Finished, Hub, Program, hub, wait};

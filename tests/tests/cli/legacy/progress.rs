@@ -1,6 +1,6 @@
 //! Redrawing of progress bars in narrow terminals and after a resize.
 
-use crate::EXIT_SIGINT;
+use crate::cli::EXIT_SIGINT;
 use hubbub_tests::process::binaries;
 use hubbub_tests::terminal::Builder;
 use hubbub_tests::{Terminal, hub, wait};

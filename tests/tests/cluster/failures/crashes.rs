@@ -1,7 +1,7 @@
 //! How peers and clients handle a server that crashes or hangs.
 
-use crate::library::library_client;
-use crate::{SequenceTracker, report_time, wait_resolvable};
+use crate::cluster::library::library_client;
+use crate::cluster::{SequenceTracker, report_time, wait_resolvable};
 use hubbub_client::Delivery;
 use hubbub_tests::cluster::{NAMES, missing, view};
 use hubbub_tests::{Client, Cluster, Encoding, Program, wait};
@@ -260,7 +260,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
         }
     }
 
-    let server_events: Vec<String> = crate::sys_events(&mut watcher);
+    let server_events: Vec<String> = crate::cluster::sys_events(&mut watcher);
     if expect_dead {
         assert_eq!(
             server_events,

@@ -1,6 +1,6 @@
 //! Network partitions and packet loss, simulated with network namespaces and firewall rules.
 
-use crate::{SequenceTracker, report_time, sys_events};
+use crate::cluster::{SequenceTracker, report_time, sys_events};
 use hubbub_tests::cluster::{NAMES, view, wait_converged};
 use hubbub_tests::{Client, Encoding, Hub, Network, wait};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Graceful shutdown and rolling restarts while clients publish and subscribe.
 
-use crate::library::{LibraryClient, TimedStream, library_client};
-use crate::report_time;
+use crate::cluster::library::{LibraryClient, TimedStream, library_client};
+use crate::cluster::report_time;
 use futures::executor::block_on;
 use hubbub_client::{Client, Delivery};
 use hubbub_tests::{Cluster, Encoding, wait};

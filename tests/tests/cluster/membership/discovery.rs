@@ -1,6 +1,6 @@
 //! Peer discovery, separation of clusters, and name conflicts.
 
-use crate::{report_time, sys_events};
+use crate::cluster::{report_time, sys_events};
 use hubbub_tests::cluster::{NAMES, view, wait_converged};
 use hubbub_tests::wait::DEFAULT_TIMEOUT;
 use hubbub_tests::{ClosedPort, Cluster, Encoding, hub, port};

@@ -1,6 +1,6 @@
 //! Unauthenticated traffic on the peer port gets no response and does not affect the cluster.
 
-use crate::{report_time, sys_events};
+use crate::cluster::{report_time, sys_events};
 use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::{Canary, Cluster, Encoding, Socket, hub, noise, wait};
 use std::collections::VecDeque;

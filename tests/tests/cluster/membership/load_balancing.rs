@@ -1,6 +1,6 @@
 //! New clients that accept redirects are balanced across servers.
 
-use crate::library::library_client;
+use crate::cluster::library::library_client;
 use futures::executor::block_on;
 use hubbub_client::Options;
 use hubbub_tests::{Client, Cluster, Encoding, wait};

@@ -1,6 +1,6 @@
 //! Peer authentication with the cluster secret, and secret rotation.
 
-use crate::sys_events;
+use crate::cluster::sys_events;
 use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::{Cluster, Encoding, hub, wait};
 use std::os::unix::fs::PermissionsExt;

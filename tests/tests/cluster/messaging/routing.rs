@@ -186,7 +186,7 @@ fn order_per_publisher_is_preserved_on_every_server() {
             });
         }
     });
-    crate::report_time("30,000 messages to 7 readers", started.elapsed());
+    crate::cluster::report_time("30,000 messages to 7 readers", started.elapsed());
 }
 
 #[test]

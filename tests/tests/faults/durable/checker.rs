@@ -4,8 +4,8 @@
 //! client may observe an item before the hub acknowledges it. The test runs in rounds of faults and
 //! recovery; to bound memory, items are dropped after [`RETAINED_ROUNDS`] rounds.
 
-use crate::guarantees::{Guarantee, Violations, define_guarantees};
-use crate::history::Time;
+use crate::faults::guarantees::{Guarantee, Violations, define_guarantees};
+use crate::faults::history::Time;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 define_guarantees! {

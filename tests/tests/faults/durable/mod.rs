@@ -10,7 +10,7 @@ mod rig;
 mod tests;
 mod workload;
 
-use crate::env_number;
+use crate::faults::env_number;
 use checker::{DurabilityChecker, KINDS, Observation};
 use fastrand::Rng;
 use hubbub_tests::environment::storage::Backend;

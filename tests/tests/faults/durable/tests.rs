@@ -2,8 +2,8 @@
 //! histories, and none in valid ones.
 
 use super::checker::{self, DurabilityChecker, KINDS, Kind, Observation, RETAINED_ROUNDS};
-use crate::guarantees::Guarantee;
-use crate::history::Time;
+use crate::faults::guarantees::Guarantee;
+use crate::faults::history::Time;
 use std::collections::BTreeSet;
 
 /// Histories that violate exactly one guarantee, in the syntax of [`parse_observations`].

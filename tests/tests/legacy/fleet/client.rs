@@ -5,7 +5,7 @@
 //! subprocess, the *writer*, that writes files. No test may leave a directory or process behind.
 
 use super::coordinator::Watcher;
-use crate::{
+use crate::legacy::{
     EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_SIGTERM, EXIT_USAGE, with_legacy,
 };
 use hubbub_shared::legacy::fleet::{Report, Status};

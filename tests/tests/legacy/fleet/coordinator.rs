@@ -4,7 +4,7 @@
 //! The hub coordinates clients that benchmark their disks. A *run* lasts until its last client has
 //! disconnected, and ends with a report. `get_cid` requests a client ID, and `hb` is a heartbeat.
 
-use crate::{with_legacy, with_legacy_options};
+use crate::legacy::{with_legacy, with_legacy_options};
 use hubbub_shared::Encoding;
 use hubbub_shared::legacy::fleet::{ALL_CHANNELS, Report, Status};
 use hubbub_tests::{Client, Cluster, Hub, Socket, wait};

@@ -2,7 +2,7 @@
 //! directory or process behind.
 
 use super::client::{ScratchDir, children_of};
-use crate::{EXIT_SIGINT, EXIT_USAGE};
+use crate::legacy::{EXIT_SIGINT, EXIT_USAGE};
 use hubbub_shared::legacy::fleet::Report;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Program, wait};

@@ -2,7 +2,7 @@
 //! library's module and the `hubbub persistent` command.
 
 use super::{Connection, FORMATS, Format};
-use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED};
+use crate::legacy::{EXIT_NO_CONNECTION, EXIT_REJECTED};
 use futures::executor::block_on;
 use hubbub_client::legacy::persistent::{Error, Options};
 use hubbub_tests::{Hub, hubbub};

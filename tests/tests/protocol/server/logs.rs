@@ -127,7 +127,8 @@ fn server_survives_broken_log_pipe() {
 
     let data = dir.path().join("data");
     assert_eq!(
-        crate::server::options::run(&["shutdown", "--data-dir", data.to_str().unwrap()]).0,
+        crate::protocol::server::options::run(&["shutdown", "--data-dir", data.to_str().unwrap()])
+            .0,
         Some(0)
     );
     shell.wait().unwrap();

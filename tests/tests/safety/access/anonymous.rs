@@ -1,6 +1,6 @@
 //! Once a hub has an account, anonymous clients need an explicit ACL rule for any access.
 
-use crate::fixture::{add_account, add_admin, login};
+use crate::safety::fixture::{add_account, add_admin, login};
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::environment::postgres;
 use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, hubbub, wait};

@@ -1,6 +1,6 @@
 //! Tests that data which a caller may not read has no effect on the replies that it receives.
 
-use crate::fixture::{add_admin, create_token, login, pipeline};
+use crate::safety::fixture::{add_admin, create_token, login, pipeline};
 use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, RequiredAccess};
 use hubbub_tests::{Client, Encoding, Hub, Storage, hubbub, on_every_store, wait};
 use serde_json::{Value, json};

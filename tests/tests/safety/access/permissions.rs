@@ -1,7 +1,7 @@
 //! Tests that read and write permissions allow only reading and publishing, and cannot be used to
 //! interfere with other accounts.
 
-use crate::fixture::{
+use crate::safety::fixture::{
     add_account, add_admin, create_token, history, login, pipeline, proxied_request,
 };
 use hubbub_shared::protocol::limits::{

@@ -1,7 +1,7 @@
 //! Revoking an account or a credential invalidates everything derived from it: tokens, connections,
 //! schedules and MQTT sessions.
 
-use crate::fixture::{
+use crate::safety::fixture::{
     PASSWORD, add_account, add_admin, create_token, history, login, proxied_request, try_login,
 };
 use hubbub_tests::client::brokers::Connect;

@@ -1,6 +1,6 @@
 //! One account or anonymous address cannot exhaust a shared resource, directly or through a proxy.
 
-use crate::fixture::{PASSWORD, create_token, pipeline, try_login as login};
+use crate::safety::fixture::{PASSWORD, create_token, pipeline, try_login as login};
 use hubbub_shared::protocol::limits::{MAX_GROUPS_PER_CHANNEL, MAX_TOKENS_PER_DAY};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::client::http::{head, request_on};

@@ -1,6 +1,6 @@
 //! Tests that one account cannot take a shared resource away from the others.
 
-use crate::fixture::{PASSWORD, add_admin, create_token, history, login, try_login};
+use crate::safety::fixture::{PASSWORD, add_admin, create_token, history, login, try_login};
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::client::http;
 use hubbub_tests::{Cluster, Hub, Storage, on_every_store};

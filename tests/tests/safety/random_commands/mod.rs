@@ -4,7 +4,7 @@
 
 mod generator;
 
-use crate::fixture::{PASSWORD, add_admin, create_token, login, try_login};
+use crate::safety::fixture::{PASSWORD, add_admin, create_token, login, try_login};
 use generator::Generator;
 use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::{Client, Hub, Socket, Storage, cluster, on_every_store, wait};

@@ -1,7 +1,7 @@
 //! A server does not start if its accounts or ACL rules are missing or corrupt, and its data files
 //! are private.
 
-use crate::fixture::{PASSWORD, add_admin, create_token, login, try_login};
+use crate::safety::fixture::{PASSWORD, add_admin, create_token, login, try_login};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::hub::{self, Builder};
 use hubbub_tests::{Encoding, Hub, Storage, on_every_store};

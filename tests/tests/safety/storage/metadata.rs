@@ -1,7 +1,7 @@
 //! Channel metadata changes are committed before the reply, and the database is authoritative for
 //! every server.
 
-use crate::fixture::{add_account, add_admin, create_token, history, login};
+use crate::safety::fixture::{add_account, add_admin, create_token, history, login};
 use hubbub_store::repository::channels::{self, Metadata};
 use hubbub_store::{Durability, WriteIntent};
 use hubbub_tests::environment::storage::Backend;

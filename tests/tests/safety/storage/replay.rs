@@ -1,7 +1,7 @@
 //! Tests that a replay loses no messages, either when it switches to live delivery or when it is
 //! larger than the subscriber's outbox (`--max-queue`).
 
-use crate::fixture::{add_account, add_admin};
+use crate::safety::fixture::{add_account, add_admin};
 use hubbub_shared::message::id::MessageId;
 use hubbub_tests::environment::storage::Storage;
 use hubbub_tests::process::program::hubbub_command;

@@ -1,6 +1,6 @@
 //! Only an explicit command or a stored retention policy deletes data.
 
-use crate::fixture::{add_account, add_admin, history, login, pipeline};
+use crate::safety::fixture::{add_account, add_admin, history, login, pipeline};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::{Client, Cluster, Hub, Storage, hub, on_every_store, settle, wait};
 

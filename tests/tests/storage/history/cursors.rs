@@ -341,7 +341,7 @@ fn gap_is_reported_when_in_memory_messages_expire() {
     let [seen, _] = ["seen", "old"]
         .map(|text| parse_id(&bob.call(&format!("publish ops {text}")).json()["id"]));
     wait::until("the expiry", || {
-        crate::history::restart::history_texts(&mut bob, "ops")
+        crate::storage::history::restart::history_texts(&mut bob, "ops")
             .is_empty()
             .then_some(())
     });

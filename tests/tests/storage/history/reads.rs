@@ -1,6 +1,6 @@
 //! Reading and replaying channel history, and the limits on its size.
 
-use crate::history::restart::history_texts;
+use crate::storage::history::restart::history_texts;
 use hubbub_tests::transcript::play;
 use hubbub_tests::{Encoding, Hub, Storage, hub, on_every_store, settle};
 use serde_json::{Value, json};

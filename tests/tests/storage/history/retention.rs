@@ -501,12 +501,12 @@ fn server_applies_retention_options(storage: &Storage) {
         [r#"true "1h/1.0MiB""#, r#"false "1s/4.0MiB/10000msgs""#]
     );
     wait::until("the message to expire", || {
-        crate::history::restart::history_texts(&mut client, "ops")
+        crate::storage::history::restart::history_texts(&mut client, "ops")
             .is_empty()
             .then_some(())
     });
     assert_eq!(
-        crate::history::restart::history_texts(&mut client, "audit"),
+        crate::storage::history::restart::history_texts(&mut client, "audit"),
         ["x"]
     );
 

@@ -1,7 +1,7 @@
 //! Schedules are stored in the database, independent of any server, and can be replaced or canceled
 //! by key.
 
-use crate::history::restart::history_texts;
+use crate::storage::history::restart::history_texts;
 use hubbub_tests::{Client, Cluster, Encoding, Hub, Storage, hubbub, on_every_store, wait};
 use serde_json::{Value, json};
 

@@ -1,7 +1,5 @@
 //! HTTP requests, streams and WebSockets, as used by ntfy clients, browsers and curl.
 
-#![allow(clippy::unwrap_used)]
-
 mod alerts;
 mod attachments;
 mod browsers;

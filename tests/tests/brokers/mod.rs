@@ -1,9 +1,6 @@
 //! MQTT and NATS against a real server: with raw sockets, with third-party client libraries, and in
 //! comparison with mosquitto and nats-server.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)]
-
 mod cross_protocol;
 #[cfg(feature = "system")]
 mod differential;

@@ -1,9 +1,6 @@
 //! Tests of durability across restarts, crashes and storage failures, with real processes and
 //! databases.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)]
-
 mod access;
 mod attachments;
 mod backup;

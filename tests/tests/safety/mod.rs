@@ -1,9 +1,6 @@
 //! Regression tests for data loss and for the guarantees in SECURITY.md, with one module per class
 //! of defect.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)]
-
 mod access;
 mod commands;
 mod fixture;

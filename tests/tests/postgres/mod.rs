@@ -2,13 +2,6 @@
 //!
 //! Behavior common to all stores is tested in the `storage` suite.
 
-#![cfg(feature = "system")]
-#![allow(clippy::unwrap_used)]
-
-#[allow(dead_code)]
-#[path = "../cluster/library.rs"]
-mod library;
-
 mod failover;
 mod faults;
 mod migration;

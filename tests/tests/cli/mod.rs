@@ -1,8 +1,6 @@
 //! End-to-end tests of the `hubbub` command: its subcommands, text and JSON output, exit codes and
 //! line mode.
 
-#![allow(clippy::unwrap_used)]
-
 mod accounts;
 mod alerts;
 mod bench;

@@ -4,9 +4,6 @@
 //! empty, its target has received everything that it ever will, which is how the tests prove that
 //! something was not sent. Rules that depend on time are tested in `tests/simulation`.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)]
-
 mod access;
 mod alerts;
 mod audit;

@@ -1,12 +1,10 @@
 //! Clusters of real servers: discovery, cross-server messaging, and behavior under crashes, hangs,
 //! restarts and network partitions.
 
-#![allow(clippy::unwrap_used)]
-
 mod access;
 mod channel_deletion;
 mod failures;
-mod library;
+pub(crate) mod library;
 mod link_congestion;
 mod membership;
 mod messaging;

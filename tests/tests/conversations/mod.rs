@@ -1,8 +1,6 @@
 //! What a person's devices share: conversations, direct messages, search, edits and deletions, and
 //! the invitations and private channels with which a team starts.
 
-#![allow(clippy::unwrap_used)]
-
 mod amendments;
 #[cfg(feature = "system")]
 mod devices;

@@ -3,9 +3,6 @@
 //! Each test checks that an attack is rejected with a specific error and that the hub's memory
 //! stays bounded. Meanwhile, a well-behaved client (the canary) must see no loss or long delay.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
-
 mod amplification;
 mod brokers;
 mod churn;

@@ -1,7 +1,5 @@
 //! End-to-end tests of the full-screen terminal UI in a pseudo-terminal.
 
-#![allow(clippy::unwrap_used)]
-
 mod attack_corpus;
 mod chat;
 mod config;

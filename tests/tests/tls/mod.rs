@@ -1,8 +1,5 @@
 //! TLS on the client port of a real `hubbubd`: protocols, certificates, trust and hostile clients.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)]
-
 mod authority;
 mod certificates;
 mod cli;

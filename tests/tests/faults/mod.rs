@@ -4,8 +4,6 @@
 //! `HUBBUB_FAULTS_MINUTES` sets the duration of the run. The tests in this file cover live traffic
 //! between servers; [`durable`] covers state in the database.
 
-#![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
-
 mod clients;
 mod delivery;
 mod durable;

@@ -1,8 +1,5 @@
 //! Byte-level tests of the legacy protocols against the real `hubbubd`.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
-
 mod access;
 mod blob;
 mod fleet;

@@ -3,9 +3,6 @@
 //! `tests/interop/install` installs them, and `tests/interop` holds the scripts that drive the
 //! libraries.
 
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
-#![allow(clippy::unwrap_used)]
-
 #[cfg(feature = "system")]
 mod browsers;
 #[cfg(feature = "system")]
