@@ -384,3 +384,36 @@ fn suites_start_no_third_party_program_directly() {
         }
     }
 }
+
+#[test]
+fn architecture_names_existing_files_and_functions() {
+    let root = workspace_root();
+    let resolve = |path: &str| {
+        let abbreviated = root
+            .join("server/crates")
+            .join(path.replacen('/', "/src/", 1));
+        let found = [root.join(path), abbreviated]
+            .into_iter()
+            .find(|path| path.exists());
+        found.unwrap_or_else(|| panic!("{path} does not exist"))
+    };
+    for line in std::fs::read_to_string(root.join("ARCHITECTURE.md"))
+        .unwrap()
+        .lines()
+    {
+        let spans: Vec<_> = line.split('`').skip(1).step_by(2).collect();
+        for path in spans.iter().filter(|span| span.contains('/')) {
+            resolve(path);
+        }
+        if line.contains("? |")
+            && let [path, function] = spans[..]
+        {
+            let name = function.rsplit("::").next().unwrap();
+            let source = std::fs::read_to_string(resolve(path)).unwrap();
+            assert!(
+                source.contains(&format!("fn {name}")),
+                "{path} has no {function}"
+            );
+        }
+    }
+}
