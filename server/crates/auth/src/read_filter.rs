@@ -10,8 +10,7 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The cost of one authorization (roughly two microseconds), in units of the work budget of a turn
-/// (one scheduling slice of a connection).
+/// The cost of one authorization (roughly two microseconds), in units of the work budget of a turn.
 pub const AUTHORIZATION_COST: usize = 512;
 
 /// Flags that record whether all channels matching the pattern are readable. One of them is ORed

@@ -2,8 +2,6 @@
 //!
 //! A [`Session`] parses one client's commands and batches its publishes. It also handles the
 //! greeting, the idle timeout and heartbeats.
-//!
-//! A *turn* is one scheduling slice of the connection.
 
 mod idempotency;
 

@@ -1,9 +1,8 @@
 //! Writes the queued output of all connections to their sockets.
 //!
-//! A *turn* is one scheduling slice of a connection. Its output is queued in each recipient's
-//! *outbox*, and written later in a *flush cycle*. A cycle covers all turns that ran since the
-//! previous cycle, so messages from several publishers to one recipient are coalesced into a single
-//! write.
+//! A turn's output is queued in each recipient's *outbox*, and written later in a *flush cycle*. A
+//! cycle covers all turns that ran since the previous cycle, so messages from several publishers to
+//! one recipient are coalesced into a single write.
 //!
 //! Output normally goes through the priority queue. Large fan-outs go to a separate bulk queue,
 //! where they cannot delay short replies. If a stream would block, a dedicated task drains that

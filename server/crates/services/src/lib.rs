@@ -47,7 +47,7 @@ const REQUEST_OVERHEAD: u64 = 768;
 const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
 /// The cost of completing or reassigning one pending reply, which takes roughly 2 µs. It is charged
-/// to the work budget of the current turn (one scheduling slice of a task).
+/// to the work budget of the current turn.
 const PENDING_REPLY_COST: usize = 512;
 /// The cost of removing a provider from one service, which takes up to 1 µs.
 const WITHDRAW_COST: usize = 256;

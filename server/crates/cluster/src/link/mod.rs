@@ -36,8 +36,7 @@ const READ_SIZE: usize = 256 << 10;
 const LARGE_READ_SIZE: usize = 1 << 20;
 /// How long [`send_backlog`] sleeps while too much data is queued for the peer.
 const CONGESTION_BACKOFF: Duration = Duration::from_millis(5);
-/// The maximum number of frame bytes processed in one turn (one scheduling slice of the link's
-/// task). This is a few milliseconds of work.
+/// The maximum number of frame bytes processed in one turn. This is a few milliseconds of work.
 const MAX_BYTES_PER_TURN: usize = 4 << 20;
 
 /// Connects to the server at `addr`, performs the handshake and runs the link until it closes. `to`

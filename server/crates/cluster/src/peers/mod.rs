@@ -49,7 +49,7 @@ use uuid::Uuid;
 const MAX_GAP_NOTICES: usize = 10_000;
 
 /// The cost of sending or applying one row, which takes roughly two microseconds. It is charged to
-/// the work budget of the current turn (one scheduling slice of a task).
+/// the work budget of the current turn.
 pub(crate) const ROW_COST: usize = 512;
 
 /// The peers that have an active link.

@@ -18,8 +18,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The cost of visiting one list entry. It is charged to the work budget of the current turn (one
-/// scheduling slice of a connection).
+/// The cost of visiting one list entry. It is charged to the work budget of the current turn.
 pub const ENTRY_COST: usize = 64;
 
 /// The budget cost of one service row, which includes computing quantiles from histograms.

@@ -88,8 +88,8 @@ pub(crate) fn handle_request(
     }
 }
 
-/// Sends pending responses until the link is congested or the current turn (one scheduling slice)
-/// has used up its work budget. Returns `true` if work remains.
+/// Sends pending responses until the link is congested or the current turn has used up its work
+/// budget. Returns `true` if work remains.
 pub(crate) fn send_pending(
     hub: &Hub,
     services: &Services,

@@ -24,8 +24,8 @@ use hubbub_shared::protocol::reply::{Reply, SubscribedReply};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Number of subscriptions that are added before checking whether the turn (one scheduling slice of
-/// a connection) has used up its work budget.
+/// Number of subscriptions that are added before checking whether the turn has used up its work
+/// budget.
 const SUBSCRIBE_CHUNK: usize = 32;
 /// The measured cost of adding one subscription, in units of a turn's work budget.
 const SUBSCRIBE_COST: usize = 512;

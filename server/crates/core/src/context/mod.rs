@@ -1,7 +1,7 @@
 //! The context in which commands run, and helpers for commands that cannot reply immediately.
 //!
-//! Such a command can spread its work over several turns (the scheduling slices of a connection),
-//! wait for a task, or send a request to peers and gather their responses.
+//! Such a command can spread its work over several turns, wait for a task, or send a request to
+//! peers and gather their responses.
 
 mod owned;
 mod read_queue;

@@ -1,5 +1,4 @@
-//! Suspension and resumption of commands that span several turns (the scheduling slices of a
-//! connection).
+//! Suspension and resumption of commands that span several turns.
 
 use super::{Caller, Continuation, Outcome, RequestContext, Server};
 use hubbub_hub::{Client, PendingCommand, TurnContext};

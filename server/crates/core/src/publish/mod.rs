@@ -568,9 +568,9 @@ impl Server {
             &renewed
         };
 
-        // A turn (one scheduling slice of a connection) has a work budget, but authorization does
-        // not consume it. Count this publish as a command instead, because the elapsed time is
-        // charged to the budget after every few commands.
+        // A turn has a work budget, but authorization does not consume it. Count this publish as a
+        // command instead, because the elapsed time is charged to the budget after every few
+        // commands.
         turn.record_command();
         let Messages {
             items,

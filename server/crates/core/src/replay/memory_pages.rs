@@ -29,8 +29,8 @@ pub(crate) struct MemoryPages {
 }
 
 impl MemoryPages {
-    /// Returns the next page after `hlc`, or `None` if the turn (one scheduling slice of a
-    /// connection) has used up its budget. In that case, call this again with the same arguments.
+    /// Returns the next page after `hlc`, or `None` if the turn has used up its budget. In that
+    /// case, call this again with the same arguments.
     ///
     /// If the page's `until` is `None`, it is the last page. It then includes every message that
     /// was published before the page was first requested.

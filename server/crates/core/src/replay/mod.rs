@@ -228,7 +228,7 @@ impl Replay {
     /// yield.
     fn resume(&mut self, mut ctx: RequestContext<'_>) -> Option<Result<Outcome>> {
         let client = ctx.caller.client.clone()?;
-        // Permissions may have changed since the last turn (one scheduling slice of a connection).
+        // Permissions may have changed since the last turn.
         let result = ctx
             .server
             .authorize_subscribe(&client, &self.subscriptions)

@@ -136,8 +136,8 @@ impl Session {
         }
     }
 
-    /// Runs `work` in a turn (one scheduling slice of the connection). Then waits until any output
-    /// that `work` queued for other clients has been flushed.
+    /// Runs `work` in a turn. Then waits until any output that `work` queued for other clients has
+    /// been flushed.
     ///
     /// Fails without running `work` if the client is closed.
     pub(super) async fn run_turn<T>(

@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 const MAX_CACHED_MATCHES: usize = 8;
 
 /// Cost of publishing a batch to a channel without subscribers (about 0.5 µs with warm caches).
-/// Costs are in work units, and count against the budget of the current turn (scheduling slice).
+/// Costs are in work units, and count against the budget of the current turn.
 const PUBLISH_COST: usize = 128;
 /// Estimated cost of comparing a channel with one pattern, in work units.
 const PATTERN_COMPARE_COST: usize = 64;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Estimated cost of delivering one job (about 5 µs). Costs are in work units, and count against
-/// the budget of the current turn (scheduling slice).
+/// the budget of the current turn.
 const DELIVERY_COST: usize = 1_280;
 /// Estimated cost of completing a delivery, in work units (about 1 µs).
 const COMPLETION_COST: usize = 256;

@@ -25,7 +25,7 @@ use std::sync::Arc;
 type ClientKeys = HashSet<u64, foldhash::fast::RandomState>;
 
 /// Cost of skipping a receiver. Costs are in work units, and count against the budget of the
-/// current turn (scheduling slice).
+/// current turn.
 const SKIP_COST: usize = 64;
 /// Skipping this many group members costs as much as one delivery.
 const SKIPS_PER_DELIVERY: usize = 8;

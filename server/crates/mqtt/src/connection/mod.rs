@@ -83,7 +83,7 @@ pub(super) struct Connection {
 }
 
 /// A `SUBSCRIBE` or `UNSUBSCRIBE` in progress. It may have thousands of filters, so it can span
-/// several turns (scheduling slices of the connection).
+/// several turns.
 struct FilterRequest {
     /// `SUBACK` or `UNSUBACK`.
     ack_type: u8,
