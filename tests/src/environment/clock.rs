@@ -14,7 +14,7 @@ pub struct Clock {
 
 impl Clock {
     /// Creates a clock. libfaketime is a [`prerequisite`].
-    pub fn new() -> Clock {
+    pub fn start() -> Clock {
         let architectures = fs::read_dir("/usr/lib")
             .into_iter()
             .flatten()

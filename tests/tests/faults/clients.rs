@@ -493,7 +493,7 @@ impl Clients {
             // is then the first subscriber of its channels.
             Role::SlowSubscriber if server == 0 => vec![subscribe("room.1"), subscribe("join.>")],
             Role::SlowSubscriber => vec![subscribe("room.1")],
-            Role::GroupMember if server % 2 == 0 => vec![member("jobs.a")],
+            Role::GroupMember if server.is_multiple_of(2) => vec![member("jobs.a")],
             Role::GroupMember => vec![member("jobs.*")],
             Role::Watcher => vec![subscribe("$sys.client.*"), subscribe("$sys.server.*")],
             Role::Provider if server == 0 => vec![json!({"op": "serve", "service": "far"})],

@@ -165,13 +165,27 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
 
 /// Returns `true` if every form of a command depends on state that all servers share.
 fn needs_shared_database(op: Op) -> bool {
-    match op {
-        Op::Create | Op::Delete | Op::Import | Op::Group | Op::Private | Op::Members => true,
-        Op::Conversations | Op::Edit | Op::Redact | Op::Search => true,
-        Op::Schedule | Op::Schedules | Op::Cancel => true,
-        Op::Route | Op::PushKey | Op::Alert | Op::Silence | Op::Heartbeat => true,
-        _ => false,
-    }
+    matches!(
+        op,
+        Op::Create
+            | Op::Delete
+            | Op::Import
+            | Op::Group
+            | Op::Private
+            | Op::Members
+            | Op::Conversations
+            | Op::Edit
+            | Op::Redact
+            | Op::Search
+            | Op::Schedule
+            | Op::Schedules
+            | Op::Cancel
+            | Op::Route
+            | Op::PushKey
+            | Op::Alert
+            | Op::Silence
+            | Op::Heartbeat
+    )
 }
 
 /// Applies [`Visibility::redact`] to a command's reply, now or when the command completes.

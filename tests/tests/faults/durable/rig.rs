@@ -93,7 +93,7 @@ pub(super) struct Rig {
 impl Rig {
     /// Starts the database and the servers.
     pub(super) fn start(store: Backend, has_skew: bool, recorder: &Recorder) -> Rig {
-        let clocks = has_skew.then(|| std::array::from_fn(|_| Clock::new()));
+        let clocks = has_skew.then(|| std::array::from_fn(|_| Clock::start()));
         let postgres = match store {
             Backend::Sqlite => None,
             Backend::Postgres => {

@@ -420,9 +420,7 @@ impl ClientRow {
             .iter()
             .find(|(_, chunk_mb, file_mb)| (*chunk_mb, *file_mb) == (self.chunk_mb, self.file_mb));
         let total = runtime.mul_f64(settings.map_or(1.0, |(fraction, ..)| *fraction));
-        let elapsed = self
-            .started
-            .map_or(Duration::ZERO, |started| clock::since(started));
+        let elapsed = self.started.map_or(Duration::ZERO, clock::since);
         let progress = if self.status.is_some() {
             1.0
         } else {

@@ -16,7 +16,6 @@ impl App {
         let commands = CommandInfo::all();
         let (line, cursor) = self.active().draft.cursor_line();
         let line = line.to_owned();
-        let cursor = cursor;
         self.fetch_names(arg_type_at_cursor(&line, cursor, &commands));
         let menu = self.build_menu(&line, cursor, &commands);
         let is_pending = menu.is_none() && self.is_fetching_names();
