@@ -272,11 +272,12 @@ fn invalid_names_and_versions_are_rejected() {
 #[test]
 fn protocol_version_ranges_must_overlap() {
     let (a, b) = pair();
+    let [oldest, newest] = PROTOCOL_VERSIONS;
     for (range, code) in [
-        ([1, 9], None),
-        ([0, 3], None),
-        ([4, 5], Some(RejectCode::VersionMismatch)),
-        ([1, 2], Some(RejectCode::VersionMismatch)),
+        ([0, newest + 1], None),
+        ([0, oldest], None),
+        ([newest + 1, newest + 2], Some(RejectCode::VersionMismatch)),
+        ([0, oldest - 1], Some(RejectCode::VersionMismatch)),
     ] {
         let hello = Hello {
             protocol: range,
