@@ -44,7 +44,11 @@ impl Call<'_> {
     where
         F: Future<Output = Result<Reply>> + Send + 'static,
     {
-        let future = operation(OwnedCall::new(&self)?);
+        let call = OwnedCall::new(&self)?;
+        for (raw, _) in call.arguments.iter().flatten() {
+            self.turn.consume_budget(raw.len());
+        }
+        let future = operation(call);
         run_async(self.into(), future, |_, reply| Ok(Outcome::Reply(reply)))
     }
 
