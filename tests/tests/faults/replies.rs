@@ -43,7 +43,7 @@ pub(crate) struct ReplyChecker {
     /// as `(connection, id, close time)`.
     unacked_publishes: Vec<(usize, u64, Time)>,
     providers: HashMap<usize, Provider>,
-    /// The `id` and the arrival time of each connection's latest reply.
+    /// The highest `id` that has been answered on each connection, and the time of that reply.
     latest_replies: HashMap<usize, (u64, Time)>,
 }
 
@@ -124,7 +124,10 @@ impl ReplyChecker {
         };
 
         let id = object["re"].as_u64().unwrap_or_default();
-        self.latest_replies.insert(conn, (id, at));
+        let latest = self.latest_replies.entry(conn).or_insert((id, at));
+        if id > latest.0 {
+            *latest = (id, at);
+        }
 
         let server = history.conns[&conn].server;
         let op = pending.command["op"].as_str().unwrap_or_default();

@@ -109,6 +109,18 @@ const INVALID: &[(Guarantee, &str)] = &[
     ),
     (
         guarantees::DRAIN_COMPLETES_REQUESTS,
+        r#"1 > {"op":"ping","id":7}
+           1 > {"op":"ping","id":8}
+           1 > {"op":"ping","id":9}
+           1 < {"re":9,"ok":{}}
+           wait 3
+           fault Drain 0
+           1 < {"re":7,"ok":{}}
+           1 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}
+           end 1"#,
+    ),
+    (
+        guarantees::DRAIN_COMPLETES_REQUESTS,
         r#"1 > {"op":"ping","id":9}
            wait 3
            fault Drain 0
