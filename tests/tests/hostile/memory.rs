@@ -4,7 +4,7 @@
 //! client's memory is released when it disconnects.
 
 use crate::hostile::{MEMORY_SLACK, raise_descriptor_limit};
-use hubbub_tests::{Canary, Client, Encoding, Hub, hub, load, wait};
+use hubbub_tests::{Canary, Client, Encoding, Hub, hub, wait};
 use serde_json::{Value, json};
 
 const LIMIT: u64 = 192 << 20;
@@ -128,7 +128,7 @@ fn hoard_channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
         let channel = format!("a.a.a.a.a.a.a.a.r{round}.{n}");
         json!({"op": "publish", "channel": channel, "data": payload})
     };
-    let rejections = count_rejections(&mut writer, (0..load::scaled(100_000)).map(publish));
+    let rejections = count_rejections(&mut writer, (0..100_000).map(publish));
     (vec![reader, writer], rejections)
 }
 
@@ -164,8 +164,11 @@ fn memory_stays_below_limit_and_is_released_after_attacks() {
         }
     }
 
-    // Exclude the code, which is several times larger in a debug build.
-    let peak = hub.process().peak_rss() - hub.process().file_rss();
+    let mut peak = hub.process().peak_rss();
+    if cfg!(debug_assertions) {
+        // The limit does not allow for unoptimized code, which is several times larger.
+        peak -= hub.process().file_rss();
+    }
     assert!(peak < LIMIT, "peak RSS was {} MiB", peak >> 20);
     assert!(rejections > 0);
 
