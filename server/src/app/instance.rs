@@ -26,7 +26,7 @@ use uuid::Uuid;
 /// the errors to the clients.
 const DRAIN_CLOSE_MARGIN: Duration = Duration::from_millis(500);
 
-/// What the process has chosen or opened for an [`Instance`].
+/// The database, identity and other resources with which an [`Instance`] starts.
 pub struct Resources {
     /// The server's name, which is unique in its cluster.
     pub name: String,

@@ -15,7 +15,7 @@ pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum length of a secret. Sixteen random letters are enough to resist brute force.
 pub const MIN_SECRET_CHARS: usize = 16;
 
-/// What a [`crate::ClusterView`] knows about its own server. See there for the fields.
+/// The identity, addresses and settings of this server. [`crate::ClusterView`] describes each field.
 pub struct LocalServer {
     pub name: String,
     pub id: Uuid,

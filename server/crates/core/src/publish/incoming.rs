@@ -1,5 +1,5 @@
 //! Publishes the messages that applications insert into PostgreSQL with the SQL function
-//! `hubbub_publish`. [`crate::app::database_watcher`] detects them.
+//! `hubbub_publish`. [`crate::database_watcher`] detects them.
 //!
 //! One transaction locks the channels, removes the oldest messages from the `incoming` table and
 //! appends them to the history. Each message is therefore published exactly once and in order, even
