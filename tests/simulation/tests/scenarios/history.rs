@@ -11,6 +11,9 @@ simulate!(
     flood_of_public_channels_spares_private_channel_of_their_owner,
     retry_after_a_failed_commit_stores_the_message_once,
     messages_expire_with_time_but_not_with_a_wrong_clock,
+    queue_group_receives_a_message_whose_commit_was_not_confirmed,
+    ordered_publish_does_not_overtake_a_failed_one,
+    late_flush_does_not_bring_back_a_deleted_channel,
 );
 
 fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
@@ -152,5 +155,55 @@ fn channel_that_is_queued_twice_is_saved_once(world: &World) {
     assert_eq!(
         world.sql("SELECT messages FROM channel WHERE name = 'ops'"),
         ["3"]
+    );
+}
+
+fn queue_group_receives_a_message_whose_commit_was_not_confirmed(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("create log keep=1d");
+    let mut member = f.subscriber("log group=workers");
+
+    world.set_database_fault(Some(DatabaseFault::LosesConfirmations));
+    assert_eq!(f.operator.call("publish log stored").code(), "storage");
+    world.set_database_fault(None);
+    assert_eq!(member.message().get("data"), "stored");
+    world.advance(3 * SECOND);
+    member.assert_no_events();
+}
+
+fn ordered_publish_does_not_overtake_a_failed_one(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("create log keep=1d");
+    let mut publisher = f.hub.client(Encoding::Json);
+    let ordered = || json!({"op": "hello", "ordered": true});
+    let publish = |text| json!({"op": "publish", "channel": "log", "data": text, "once": text});
+    publisher.call_json(ordered()).ok();
+
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    assert_eq!(publisher.call_json(publish("first")).code(), "storage");
+    world.set_database_fault(None);
+    world.advance(3 * SECOND);
+    assert_eq!(publisher.call_json(publish("second")).code(), "storage");
+
+    for command in [ordered(), publish("first"), publish("second")] {
+        publisher.call_json(command).ok();
+    }
+    assert_eq!(history_texts(&mut f.operator, "log"), ["first", "second"]);
+}
+
+fn late_flush_does_not_bring_back_a_deleted_channel(world: &World) {
+    let mut alpha = Fixture::start(world.hub());
+    let mut beta = Fixture::start(world.hub_named("beta"));
+    alpha.run("create ops");
+
+    beta.hub.stall_database(20 * SECOND);
+    beta.run("publish ops unsaved");
+    world.partition();
+    alpha.run("delete ops");
+    // The writer flushes the message before the server has applied the deletion.
+    world.advance(MINUTE);
+    assert_eq!(
+        world.sql("SELECT message FROM history WHERE channel = 'ops'"),
+        NOTHING
     );
 }

@@ -13,6 +13,8 @@ simulate!(
     connected_sessions_receive_messages_during_database_outage,
     message_held_only_in_memory_is_not_acknowledged,
     session_expires_on_time_across_a_crash,
+    unsubscribe_survives_a_crash,
+    released_packet_id_can_be_reused_after_a_crash,
 );
 
 /// A client with a persistent session.
@@ -34,10 +36,17 @@ const UNSPECIFIED_ERROR: u8 = 0x80;
 // The first byte of each packet type (MQTT 5.0 §2.1).
 const PUBLISH: u8 = 0x30;
 const PUBACK: u8 = 0x40;
+const PUBREC: u8 = 0x50;
+const PUBREL: u8 = 0x62;
+const PUBCOMP: u8 = 0x70;
+const UNSUBSCRIBE: u8 = 0xA2;
+const UNSUBACK: u8 = 0xB0;
 
 // The flags of a `PUBLISH`.
 const RETAIN: u8 = 0x01;
 const QOS_1: u8 = 0x02;
+const QOS_2: u8 = 0x04;
+const DUPLICATE: u8 = 0x08;
 
 fn client(hub: &Hub) -> Mqtt {
     Connect::default().connect_on(hub.socket())
@@ -230,4 +239,41 @@ fn session_expires_on_time_across_a_crash(world: &World) {
     assert!(APP.connect_on(hub.socket()).session_present);
     world.fast_forward(10 * SECOND);
     assert!(!OFFLINE.connect_on(hub.socket()).session_present);
+}
+
+fn unsubscribe_survives_a_crash(world: &World) {
+    let hub = world.hub().start();
+    let mut app = APP.connect_on(hub.socket());
+    app.subscribe("old", 1);
+    app.subscribe("current", 1);
+    // Packet ID 1, and no properties.
+    app.socket
+        .send(packet(UNSUBSCRIBE, &[&[0, 1, 0], &text("old")]));
+    app.expect(UNSUBACK);
+    hub.kill();
+
+    let hub = world.hub().start();
+    let mut app = APP.connect_on(hub.socket());
+    for topic in ["old", "current"] {
+        client(&hub).publish(topic, "news", false);
+    }
+    assert_eq!(app.receive_and_ack(), "current news");
+}
+
+fn released_packet_id_can_be_reused_after_a_crash(world: &World) {
+    for payload in ["before", "after"] {
+        let hub = world.hub().start();
+        let mut subscriber = client(&hub);
+        subscriber.subscribe("a", 0);
+        let mut app = APP.connect_on(hub.socket());
+        // Packet ID 1, and no properties. A duplicate is dropped if its ID is still in use.
+        let parts = [&text("a")[..], &[0, 1, 0], payload.as_bytes()];
+        app.socket.send(packet(PUBLISH | DUPLICATE | QOS_2, &parts));
+        app.expect(PUBREC);
+        world.advance(3 * SECOND);
+        app.socket.send(packet(PUBREL, &[&[0, 1]]));
+        app.expect(PUBCOMP);
+        assert_eq!(subscriber.message().text, format!("a {payload}"));
+        hub.kill();
+    }
 }

@@ -16,7 +16,7 @@ const SQLITE_ONLY: &[&str] = &[
     "UPDATE deleted_position",
     "SELECT durable_seq",
 ];
-/// The same for PostgreSQL.
+/// Fragments that identify the statements that only PostgreSQL runs.
 const POSTGRES_ONLY: &[&str] = &[
     "/postgres/",
     "tsvector",
