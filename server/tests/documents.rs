@@ -79,11 +79,10 @@ fn commands_table_is_up_to_date() {
             .iter()
             .map(|alias| format!("`{alias}`"))
             .collect();
-        let json_args = spec
-            .args
-            .iter()
-            .filter(|_| spec.encodings != Encodings::TextOnly);
-        let arguments: Vec<_> = json_args.map(format_argument).collect();
+        let arguments = match spec.encodings {
+            Encodings::TextOnly => Vec::new(),
+            _ => spec.args.iter().map(format_argument).collect(),
+        };
         let aliases = aliases.join(", ");
         let arguments = arguments.join(", ");
         table += &format!(

@@ -109,12 +109,10 @@ impl Protocol for ToyProtocol {
                 return unread.len();
             };
             let start = consumed + colon + 1;
-            let Some(body) = unread
-                .get(start..start + length)
-                .filter(|_| unread.len() > start + length)
-            else {
+            if unread.len() <= start + length {
                 break;
-            };
+            }
+            let body = &unread[start..start + length];
             if let Err(error) = self.execute(&String::from_utf8_lossy(body), turn) {
                 self.server.hub.send_error(&self.client, None, &error, turn);
             }

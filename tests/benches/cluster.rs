@@ -453,7 +453,9 @@ impl BenchCluster {
                 .recv_timeout(next.saturating_duration_since(Instant::now()))
             {
                 let from = event.object["data"].as_u64().map(|index| index as usize);
-                if let Some(from) = from.filter(|_| event.object["channel"] == "probe") {
+                if let Some(from) = from
+                    && event.object["channel"] == "probe"
+                {
                     reached.insert((from, event.index));
                 }
                 if reached.len() == pair_count {

@@ -56,8 +56,8 @@ fn parse_listeners(text: &str) -> ParseResult<Listeners> {
             }
         }
     }
-    for protocol in LEGACY_PROTOCOLS.iter().filter(|_| all) {
-        if !is_listed(&listeners, protocol.name) {
+    for protocol in &LEGACY_PROTOCOLS {
+        if all && !is_listed(&listeners, protocol.name) {
             listeners.push((protocol, protocol.addr()));
         }
     }

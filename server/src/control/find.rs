@@ -78,10 +78,10 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
 pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
     let db_dir_of = |server: &RunFile| {
         let file = Path::new(server.ready.database.as_deref().unwrap_or_default());
-        file.parent()
-            .filter(|_| file.is_absolute())
-            .unwrap_or(&server.data_dir)
-            .to_owned()
+        match file.parent() {
+            Some(dir) if file.is_absolute() => dir.to_owned(),
+            _ => server.data_dir.clone(),
+        }
     };
     let pid_file = match find(selector)? {
         Target::Several(mut running)

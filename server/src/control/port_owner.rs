@@ -12,17 +12,17 @@ pub fn describe_port_owner(addr: SocketAddr) -> Option<String> {
     };
     let entries = tcp().into_iter().chain(tcp6()).flatten();
     let sockets: Vec<u64> = entries.filter(listening).map(|entry| entry.inode).collect();
+    if sockets.is_empty() {
+        return None;
+    }
+
     let owns_socket = |process: &Process| {
         let files = process.fd().into_iter().flatten().flatten();
         files
             .into_iter()
             .any(|file| matches!(file.target, FDTarget::Socket(inode) if sockets.contains(&inode)))
     };
-    let process = all_processes()
-        .ok()?
-        .flatten()
-        .filter(|_| !sockets.is_empty())
-        .find(owns_socket)?;
+    let process = all_processes().ok()?.flatten().find(owns_socket)?;
     if process.pid.unsigned_abs() == std::process::id() {
         return Some("another listener of this server".to_owned());
     }

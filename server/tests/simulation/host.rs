@@ -241,7 +241,7 @@ impl World {
         for effect in effects {
             self.apply_effect(host, effect, now, &mut turn);
         }
-        if let Some(process) = self.process(host).filter(|_| members_changed) {
+        if members_changed && let Some(process) = self.process(host) {
             process
                 .server
                 .cluster

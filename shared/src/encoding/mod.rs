@@ -555,7 +555,7 @@ mod tests {
                 reply: extra,
             };
             for encoding in Encoding::ALL {
-                let (mut whole, mut spliced) = (Vec::new(), Vec::new());
+                let mut whole = Vec::new(); let mut spliced = Vec::new();
                 encoding.push_message(&message, &mut whole);
                 if let Some(payload) = encoding.verbatim_payload(payload) {
                     let at = encoding.push_without_payload(&message, payload.len(), &mut spliced);

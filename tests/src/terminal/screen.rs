@@ -170,7 +170,7 @@ impl SharedView {
         let mut view = self.view();
         loop {
             let is_complete = !view.xterm().in_synchronized_update || view.closed;
-            if let Some(value) = is_complete.then(|| check(&view)).flatten() {
+            if is_complete && let Some(value) = check(&view) {
                 return Some(value);
             }
             let remaining = deadline.saturating_duration_since(Instant::now());

@@ -284,7 +284,9 @@ impl Model {
     ) -> Vec<MessageId> {
         let mut ids = Vec::new();
         let mut next = Some(MessageId::durable(u64::MAX));
-        while let Some(before) = next.filter(|_| ids.len() < COMPARED) {
+        while let Some(before) = next
+            && ids.len() < COMPARED
+        {
             let query = Query {
                 words: &Words::parse(text).unwrap(),
                 from,

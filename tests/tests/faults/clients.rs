@@ -410,11 +410,7 @@ impl Clients {
 
     /// Closes a client's connection, either gracefully or with a reset.
     fn disconnect(&mut self, index: usize, gracefully: bool) {
-        if let Some(connection) = self.clients[index]
-            .connection
-            .as_ref()
-            .filter(|_| !gracefully)
-        {
+        if !gracefully && let Some(connection) = &self.clients[index].connection {
             let _ =
                 rustix::net::sockopt::set_socket_linger(&connection.stream, Some(Duration::ZERO));
         }

@@ -293,9 +293,10 @@ impl DeliveryChecker {
                     .iter()
                     .filter(|subscriber| subscriber.client.closed.is_none())
                 {
-                    let group = subscriber
-                        .group
-                        .filter(|_| subscriber.subscription_count == 0);
+                    let group = match subscriber.subscription_count {
+                        0 => subscriber.group,
+                        _ => None,
+                    };
                     let is_received = groups
                         .entry(group.map(|(name, _)| name).ok_or(subscriber.conn))
                         .or_default();

@@ -258,7 +258,8 @@ fn parse_entries(line: &str) -> Vec<Entry> {
             }
         }
         "publish" => {
-            let (id, seq) = (number(1), number(2));
+            let id = number(1);
+            let seq = number(2);
             let command = json!({"op": "publish", "channel": "room", "data": words[1], "id": id});
             let object = json!({"re": id, "ok": {"origin": "a-1", "seq": seq, "subscribers": 1}});
             return vec![

@@ -73,7 +73,8 @@ fn heavy_request_flood_leaves_capacity_for_others() {
         // One caller may fill only half of the server's request slots, so the rest of the flood is
         // rejected. A few more are accepted as earlier requests complete.
         let rejected = (0..11_000 - 8_500)
-            .filter(|_| flood.expect_line().contains(r#""code":"too-many""#))
+            .map(|_| flood.expect_line())
+            .filter(|line| line.contains(r#""code":"too-many""#))
             .count();
         assert!(rejected > 2_200, "only {rejected} were rejected");
         println!(

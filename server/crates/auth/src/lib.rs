@@ -448,16 +448,19 @@ impl AccessControl {
         if permission == Permission::Write {
             // A client may publish to inboxes if it has at least one read permission, so that it
             // can reply to the messages it receives.
-            return match prefix.filter(|_| segments.next().is_some()) {
-                Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
-                Some("inbox") => Err(ProtocolError::denied(
+            let is_inbox = prefix == Some("inbox") && segments.next().is_some();
+            return if is_inbox && self.has_any_permission(login, Some(Permission::Read)) {
+                Ok(())
+            } else if is_inbox {
+                Err(ProtocolError::denied(
                     DenialReason::LoginRequired,
                     "permission denied: cannot publish to inboxes; log in first",
-                )),
-                _ => not_allowed(
+                ))
+            } else {
+                not_allowed(
                     "channels that start with $ are reserved; only $inbox channels accept \
                      publishes",
-                ),
+                )
             };
         }
 
@@ -704,7 +707,9 @@ impl AccessControl {
                 .collect::<Vec<_>>()
         };
         let mut rules: Vec<_> = names.iter().flat_map(lookup).collect();
-        if let Some(member) = grantee.filter(|_| is_member) {
+        if let Some(member) = grantee
+            && is_member
+        {
             rules.extend(cache.member_rules.iter().map(|rule| {
                 let is_shared = cache.rules_of(EVERYONE).contains(rule);
                 let grantee = if is_shared { EVERYONE } else { member };

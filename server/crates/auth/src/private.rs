@@ -13,13 +13,14 @@ impl AclCache {
     /// Returns `true` if `subject` is a private channel, and the caller is neither one of its
     /// members nor an admin.
     pub(super) fn is_outsider(&self, login: Option<&Login>, subject: &Subject) -> bool {
-        let channel = self
-            .private_channel(&subject.pattern)
-            .filter(|_| subject.kind == SubjectKind::Channel);
-        channel.is_some_and(|channel| {
-            let account = login.and_then(Login::account);
-            !account.is_some_and(|name| channel.has_member(name)) && !self.has_admin_role(login)
-        })
+        subject.kind == SubjectKind::Channel
+            && self
+                .private_channel(&subject.pattern)
+                .is_some_and(|channel| {
+                    let account = login.and_then(Login::account);
+                    !account.is_some_and(|name| channel.has_member(name))
+                        && !self.has_admin_role(login)
+                })
     }
 }
 

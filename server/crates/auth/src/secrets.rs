@@ -140,10 +140,8 @@ mod tests {
 
     #[test]
     fn tokens_are_unique_and_identified_by_hash() {
-        let (token, other) = (
-            new_token().expect("random token"),
-            new_token().expect("random token"),
-        );
+        let token = new_token().expect("random token");
+        let other = new_token().expect("random token");
         assert!(token.starts_with("tk_") && token.len() == 32 && token != other);
         let hash = hash_token(&token);
         assert!(

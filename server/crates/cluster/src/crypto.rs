@@ -390,7 +390,9 @@ mod tests {
 
     #[test]
     fn first_key_encrypts_and_any_key_decrypts() {
-        let (old, both, new) = (ring(&["old"]), ring(&["new", "old"]), ring(&["new"]));
+        let old = ring(&["old"]);
+        let both = ring(&["new", "old"]);
+        let new = ring(&["new"]);
         let sealed = old.seal_message([1; 24], b"link", b"hello");
         assert_eq!(sealed.len(), 5 + SEAL_OVERHEAD);
         assert_eq!(both.open_message(b"link", &sealed), Some(b"hello".to_vec()));
@@ -518,7 +520,7 @@ mod tests {
     proptest! {
         #[test]
         fn window_matches_set_model(steps in prop::collection::vec(0u64..3000, 1..400)) {
-            let (mut filter, mut seen) = (ReplayFilter::default(), BTreeSet::new());
+            let mut filter = ReplayFilter::default(); let mut seen = BTreeSet::new();
             for sequence in steps {
                 let highest = seen.last().copied().unwrap_or(0);
                 let is_in_window = seen.is_empty() || sequence + WINDOW_SIZE > highest;

@@ -86,11 +86,10 @@ pub fn bind_with_fallback<T>(
             }
             Err(error) => {
                 in_use.push(addr.port());
-                let next = addr
-                    .port()
-                    .checked_add(PORT_STEP)
-                    .filter(|_| in_use.len() < MAX_PORT_ATTEMPTS.into());
-                addr.set_port(next.ok_or(error)?);
+                match addr.port().checked_add(PORT_STEP) {
+                    Some(next) if in_use.len() < MAX_PORT_ATTEMPTS.into() => addr.set_port(next),
+                    _ => return Err(error),
+                }
             }
         }
     }

@@ -105,9 +105,10 @@ impl<'b> PublishBatch<'b> {
                 PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_))
             )
         };
-        let receive_buffer = self
-            .receive_buffer
-            .filter(|_| self.messages.iter().all(is_borrowed));
+        let receive_buffer = match self.receive_buffer {
+            Some(buffer) if self.messages.iter().all(is_borrowed) => Some(buffer),
+            _ => None,
+        };
 
         let session = self.session.take();
         let messages = Messages {

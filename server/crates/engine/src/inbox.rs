@@ -65,9 +65,12 @@ impl Inboxes {
     /// accepts direct messages.
     pub fn deliver_to(&self, client: &Arc<Client>) {
         let principal = client.principal();
-        let Some(account) = principal.account().filter(|_| client.accepts_direct()) else {
+        let Some(account) = principal.account() else {
             return;
         };
+        if !client.accepts_direct() {
+            return;
+        }
 
         let mut readers = self.readers.lock();
         let readers = readers.entry(account.clone()).or_insert_with(|| {

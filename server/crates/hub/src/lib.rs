@@ -342,9 +342,10 @@ impl Hub {
             .retention(channel)
             .map_or(default, |retention| retention.seconds);
         let age_ms = seconds.and_then(|seconds| i64::try_from(seconds.saturating_mul(1000)).ok());
-        age_ms
-            .filter(|_| self.may_expire(now))
-            .map_or(i64::MIN, |ms| now.unix_ms - ms)
+        match age_ms {
+            Some(ms) if self.may_expire(now) => now.unix_ms - ms,
+            _ => i64::MIN,
+        }
     }
 
     /// Publishes a system event about this server.
@@ -537,7 +538,9 @@ impl Hub {
                 Err(error) => last_error = Some(error),
             }
         }
-        if let Some(error) = last_error.filter(|_| delivered.is_empty()) {
+        if let Some(error) = last_error
+            && delivered.is_empty()
+        {
             return Err(error);
         }
 

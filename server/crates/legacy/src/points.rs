@@ -67,12 +67,10 @@ fn push(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
 /// Decodes the hex-encoded random bytes in a service reply.
 fn random_bytes(reply: &str) -> Option<[u8; RANDOM_LEN]> {
     let reply: PointsReply<'_> = serde_json::from_str(reply).ok()?;
-    Some(
-        u128::from_str_radix(reply.bytes, 16)
-            .ok()
-            .filter(|_| reply.bytes.len() == 2 * RANDOM_LEN)?
-            .to_be_bytes(),
-    )
+    if reply.bytes.len() != 2 * RANDOM_LEN {
+        return None;
+    }
+    Some(u128::from_str_radix(reply.bytes, 16).ok()?.to_be_bytes())
 }
 
 #[cfg(test)]

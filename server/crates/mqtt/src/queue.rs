@@ -82,10 +82,10 @@ impl QueueEntry {
     /// A QoS 2 message that has been sent must not go to another member (MQTT 5.0, section 4.8.2).
     /// Server events and inbox messages are never stored, so they are never redelivered.
     pub(super) fn redelivery_group(&self) -> Option<&SharedGroup> {
-        let group = self
-            .group
-            .as_deref()
-            .filter(|_| self.delivery.qos == 1 || self.delivery.packet_id == 0)?;
+        let group = self.group.as_deref()?;
+        if self.delivery.qos != 1 && self.delivery.packet_id != 0 {
+            return None;
+        }
         self.message
             .as_deref()
             .is_some_and(|(channel, _)| !is_live_only(channel))

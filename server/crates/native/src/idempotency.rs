@@ -124,9 +124,10 @@ impl Session {
         };
         // A key with escape sequences needs the full parser.
         let parse_key = |key: &'b str| {
-            IdempotencyKeys::new(key.into(), batch.items.len())
-                .ok()
-                .filter(|_| !key.contains('\\'))
+            if key.contains('\\') {
+                return None;
+            }
+            IdempotencyKeys::new(key.into(), batch.items.len()).ok()
         };
         let Some((payload, mut keys)) =
             state

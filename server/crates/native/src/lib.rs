@@ -726,7 +726,7 @@ impl Protocol for Session {
             && self.command_slot.is_empty()
         {
             let decoded = self.decoder.decode(&unread[consumed..], limits);
-            if let Some(encoding) = self.decoder.encoding().filter(|_| was_encoding_unknown) {
+            if was_encoding_unknown && let Some(encoding) = self.decoder.encoding() {
                 self.client.set_format(format::for_encoding(encoding));
                 let is_authenticated = self
                     .caller

@@ -106,10 +106,10 @@ fn decode_simple_pub(bytes: &[u8], max_payload: usize) -> Option<(Op<'_>, usize)
             .filter(|length| (1..=max_payload).contains(length))?;
         rest = after;
     }
-    let (payload, rest) = rest
-        .strip_prefix(b"\r\n")
-        .filter(|_| length > 0)?
-        .split_at_checked(length)?;
+    if length == 0 {
+        return None;
+    }
+    let (payload, rest) = rest.strip_prefix(b"\r\n")?.split_at_checked(length)?;
     let publish = Publish {
         subject: std::str::from_utf8(subject).ok()?,
         reply: None,
@@ -272,7 +272,7 @@ fn first_words(arguments: &str) -> [Option<&str>; 4] {
 
 fn parse_number(word: &str) -> Option<usize> {
     let is_valid = word.len() <= MAX_DIGITS && word.bytes().all(|byte| byte.is_ascii_digit());
-    word.parse().ok().filter(|_| is_valid)
+    if is_valid { word.parse().ok() } else { None }
 }
 
 fn unknown_operation() -> ProtocolError {
@@ -340,7 +340,7 @@ mod tests {
             text in "(PUB|HPUB|sub|UNSUB|PING|CONNECT|INFO|-ERR|PU|ü|)\
                      ( (a|[0-4]|-1|99999999999999999999)){0,4}\r?\n[x\r\n]{0,6}"
         ) {
-            let (bytes, whole) = (text.as_bytes(), decode(text.as_bytes(), 3));
+            let bytes = text.as_bytes(); let whole = decode(text.as_bytes(), 3);
             for len in 0..bytes.len() {
                 let partial = decode(&bytes[..len], 3);
                 prop_assert!(partial == Ok(None) || partial == whole);

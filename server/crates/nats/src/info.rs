@@ -163,7 +163,10 @@ impl Nats {
         } else {
             self.addrs.lock().clone()
         };
-        let tls = cluster.tls.as_ref().filter(|_| !is_websocket(client));
+        let tls = match &cluster.tls {
+            Some(tls) if !is_websocket(client) => Some(tls),
+            _ => None,
+        };
         let client_ip = client.addr.ip().to_canonical();
         let is_advertised = |addr: &SocketAddr| {
             addrs.len() > 1 && (client_ip.is_loopback() || !addr.ip().is_loopback())

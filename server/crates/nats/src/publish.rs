@@ -89,12 +89,9 @@ impl Connection {
             self.flush(batch, server, turn);
             if has_empty_token(subject) {
                 // No subscription matches such a subject.
-                let reply = message
-                    .reply
-                    .as_deref()
-                    .filter(|_| self.options.no_responders);
-                if let Some(target) =
-                    reply.and_then(|reply| self.reply_target(subject, reply, true, turn))
+                if self.options.no_responders
+                    && let Some(reply) = message.reply.as_deref()
+                    && let Some(target) = self.reply_target(subject, reply, true, turn)
                 {
                     send(&self.client, 0, turn, |out| target.push_no_responders(out));
                 }

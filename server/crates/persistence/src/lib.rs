@@ -322,7 +322,8 @@ impl Store {
     /// Records the replication state and logs it if it changed.
     pub fn set_replication(&self, replication: Replication) {
         let previous = self.shared.replication.lock().replace(replication);
-        if let Some(info) = health::describe(replication).filter(|_| previous != Some(replication))
+        if let Some(info) = health::describe(replication)
+            && previous != Some(replication)
         {
             let is_degraded = previous.is_some() && replication != Replication::Sync;
             log::log!(
@@ -555,11 +556,10 @@ impl WriterThread {
                 self.commit(ops);
                 return self.commit(second_half);
             }
-            self.in_doubt.extend(
-                ops.iter()
-                    .filter(|_| error.kind == ErrorKind::InDoubt)
-                    .filter_map(|op| op.in_doubt_check()),
-            );
+            if error.kind == ErrorKind::InDoubt {
+                self.in_doubt
+                    .extend(ops.iter().filter_map(|op| op.in_doubt_check()));
+            }
         }
 
         if commit_result.is_ok() && !intents.is_empty() {

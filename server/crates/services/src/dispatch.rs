@@ -91,7 +91,9 @@ impl Dispatcher {
             return;
         };
         service.providers.swap_remove(&key);
-        if let Some(builtin) = find_builtin(name).filter(|_| service.providers.is_empty()) {
+        if let Some(builtin) = find_builtin(name)
+            && service.providers.is_empty()
+        {
             service.about = builtin.about.to_owned();
         }
         self.mark_changed(name);
@@ -122,13 +124,11 @@ impl Dispatcher {
         let builtin = find_builtin(&request.service);
         let may_forward = matches!(pending.reply_to, ReplyTo::Client(..));
         let allows_providers = builtin.is_none_or(|builtin| builtin.replaceable);
-        let next = self
-            .services
-            .get_mut(&request.service)
-            .filter(|_| allows_providers);
-        let Some(provider) =
-            next.and_then(|service| service.next_provider(&request.tried, may_forward))
-        else {
+        let provider = match self.services.get_mut(&request.service) {
+            Some(service) if allows_providers => service.next_provider(&request.tried, may_forward),
+            _ => None,
+        };
+        let Some(provider) = provider else {
             return match builtin {
                 // Only requests from local clients fall back to the pool. A request forwarded by a
                 // peer fails instead, and that peer then runs it in its own pool.
@@ -262,7 +262,7 @@ pub(super) fn reply(
                 let is_final = result
                     .as_ref()
                     .map_or_else(|error| error.code == Code::Internal, |_| true);
-                if let Some(key) = idempotency_key.filter(|_| is_final) {
+                if is_final && let Some(key) = idempotency_key {
                     let mut text = Vec::new();
                     let response = result.map(|payload| json::push_payload(payload, &mut text));
                     let response = response.map(|()| String::from_utf8_lossy(&text));

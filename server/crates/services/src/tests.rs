@@ -320,16 +320,16 @@ fn full_pool_rejects_only_greedy_caller() {
     let fixture = Fixture::new();
     let greedy = fixture.client();
     let modest = fixture.client();
-    let rejected = (0..20_000)
-        .filter(|_| {
-            fixture
-                .request(&greedy, "test.endless", "x")
-                .expect("request is accepted");
-            received_lines(&greedy)
-                .iter()
-                .any(|line| line.starts_with("error too-many"))
-        })
-        .count();
+    let mut rejected = 0;
+    for _ in 0..20_000 {
+        fixture
+            .request(&greedy, "test.endless", "x")
+            .expect("request is accepted");
+        let lines = received_lines(&greedy);
+        if lines.iter().any(|line| line.starts_with("error too-many")) {
+            rejected += 1;
+        }
+    }
     assert!(rejected > 10_000, "only {rejected} requests were rejected");
     fixture
         .request(&modest, "fibonacci", "5000")

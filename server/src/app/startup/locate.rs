@@ -33,10 +33,10 @@ pub(super) fn locate(
     let marker = Marker::new(data_dir);
     let cluster_database = cluster.iter().find_map(|server| {
         let file = Path::new(server.ready.database.as_deref()?);
-        Some((
-            &server.ready.name,
-            file.parent().filter(|_| file.is_absolute())?,
-        ))
+        if file.is_relative() {
+            return None;
+        }
+        Some((&server.ready.name, file.parent()?))
     });
 
     let (directory, must_exist) = match (&config.database_dir, marker.location()?, cluster_database)

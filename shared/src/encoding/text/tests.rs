@@ -205,7 +205,7 @@ proptest! {
         let json = json!(text).to_string();
         let error = ProtocolError::new(Code::Internal, text.clone());
         for payload in [Payload::Text(&text), Payload::Json(&json)] {
-            let (origin, at, from) = ("alpha-1", "2026", &*name);
+            let origin = "alpha-1"; let at = "2026"; let from = &*name;
             let headers = json!({ "title": text }).to_string();
             let message = MessageRef {
                 channel: &channel,

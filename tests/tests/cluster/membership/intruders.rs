@@ -120,7 +120,9 @@ fn invalid_datagrams_are_ignored() {
             _ => (n as usize * 31) % 1_400,
         };
         let mut packet = noise(n, length);
-        if let Some(version) = packet.first_mut().filter(|_| n % 3 == 0) {
+        if let Some(version) = packet.first_mut()
+            && n % 3 == 0
+        {
             *version = 1; // the supported protocol version
         }
         let _ = socket.send(&packet);

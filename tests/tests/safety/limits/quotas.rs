@@ -451,7 +451,8 @@ fn pipelining_and_wills_do_not_bypass_rate_limit() {
         .socket()
         .send((0..1_000).map(publish).collect::<String>());
     let accepted = (0..1_000)
-        .filter(|_| client.socket().expect_line().contains("\"ok\""))
+        .map(|_| client.socket().expect_line())
+        .filter(|line| line.contains("\"ok\""))
         .count();
     assert!((4..100).contains(&accepted), "{accepted}");
 

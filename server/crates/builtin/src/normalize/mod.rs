@@ -323,7 +323,8 @@ fn normalize_person(name: &str) -> String {
 
     let is_name_mixed_case = is_mixed_case(&words.concat());
     let fix_case = |(n, word): (usize, &&str)| {
-        let (word, lower) = (*word, word.to_lowercase());
+        let lower = word.to_lowercase();
+        let word = *word;
         let is_single_letter = word.chars().nth(1).is_none() && lower != word.to_uppercase();
         let is_deliberately_lower = is_name_mixed_case && word == lower;
         // Preserve deliberate capitalization, as in "Costa e Silva".

@@ -229,11 +229,12 @@ impl Membership {
         let mut targets = Vec::with_capacity(MAX_SEEDS_PER_ROUND + 2);
         for _ in 0..self.seeds.len() {
             self.seeds.rotate_left(1);
-            let missing = self
-                .seeds
-                .back()
-                .filter(|seed| self.roster.live_at(**seed).is_none());
-            targets.extend(missing.copied().filter(|_| targets.len() < max_seeds));
+            if let Some(&seed) = self.seeds.back()
+                && self.roster.live_at(seed).is_none()
+                && targets.len() < max_seeds
+            {
+                targets.push(seed);
+            }
         }
         if is_isolated {
             let former_members: Vec<_> = self

@@ -242,11 +242,9 @@ mod tests {
 
     #[test]
     fn name_stays_indexed_until_last_connection_closes() {
-        let (mut directory, alpha, name) = (
-            ClientDirectory::default(),
-            Uuid::from_u128(1),
-            Arc::from("alpha"),
-        );
+        let mut directory = ClientDirectory::default();
+        let alpha = Uuid::from_u128(1);
+        let name = Arc::from("alpha");
         let owners = |directory: &ClientDirectory| -> Vec<Owner> {
             directory
                 .servers_of("bob")
@@ -276,11 +274,9 @@ mod tests {
 
     #[test]
     fn snapshot_removes_only_missing_clients() {
-        let (mut directory, alpha, name) = (
-            ClientDirectory::default(),
-            Uuid::from_u128(1),
-            Arc::from("alpha"),
-        );
+        let mut directory = ClientDirectory::default();
+        let alpha = Uuid::from_u128(1);
+        let name = Arc::from("alpha");
         for (id, client) in [("1", "ann"), ("2", "bob"), ("3", "cyd")] {
             directory.set(alpha, &name, id, row(client));
         }

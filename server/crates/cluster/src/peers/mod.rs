@@ -770,14 +770,13 @@ fn deliver_range(
     let at = Timestamp::from_unix_ms(batch.at_ms);
     // Durable messages are numbered by the database, so their origin is the database rather than
     // the peer.
-    let durable_origin = hub
-        .channels
-        .tail
-        .origin()
-        .filter(|_| batch.first_id.position().is_some());
+    let origin = match hub.channels.tail.origin() {
+        Some(origin) if batch.first_id.position().is_some() => origin,
+        _ => &peer.origin,
+    };
     let messages = MessageBatch {
         channel: batch.channel,
-        origin: durable_origin.unwrap_or(&peer.origin),
+        origin,
         from: batch.from,
         at: &at,
         first_seq: batch.first_seq + range.start as u64,

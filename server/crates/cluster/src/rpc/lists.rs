@@ -221,10 +221,11 @@ pub fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<Cha
                     .is_none_or(|pattern| pattern.matches(&channel.name))
                     && visibility.includes(SubjectKind::Channel, &channel.name)
                 {
-                    let durable = hub
-                        .channels
-                        .retention(&channel.name)
-                        .filter(|_| channel.is_durable());
+                    let durable = if channel.is_durable() {
+                        hub.channels.retention(&channel.name)
+                    } else {
+                        None
+                    };
                     let row = ChannelInfo {
                         name: channel.name.to_string(),
                         topic: hub

@@ -375,9 +375,10 @@ pub fn deliver_direct(
 ) -> Result<DirectReceipt, ProtocolError> {
     let to = &to[..to.len().min(MAX_RECIPIENTS)];
     let delivered_to = hub.send_direct_to_all(to, direct, idempotency_key, turn)?;
-    let welcome = to
-        .iter()
-        .find_map(|client| client.welcome().filter(|_| is_first_contact(client)));
+    let welcome = to.iter().find_map(|client| match client.welcome() {
+        Some(welcome) if is_first_contact(client) => Some(welcome),
+        _ => None,
+    });
     let name = to
         .first()
         .map(|client| client.name().to_string())

@@ -108,10 +108,11 @@ impl Server {
         self.require_admitted(Some(client))?;
         let mut caller = Caller::new(client.clone());
         // A client without permissions keeps its generated name, but can still log in.
-        if let Some(name) = name.filter(|_| {
-            self.access
+        if let Some(name) = name
+            && self
+                .access
                 .has_any_permission(caller.login.as_deref(), None)
-        }) {
+        {
             // Charge the rate limit only if the rename will notify other clients, which requires a
             // subscription.
             if client.subscription_count() > 0 {

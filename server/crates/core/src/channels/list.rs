@@ -180,7 +180,9 @@ impl StoredChannelsQuery {
 /// Each server counts only the messages that it has accepted, so a channel's count is raised to at
 /// least the number of stored messages.
 fn add_stored(list: &mut ChannelsReply, mut stored: ChannelsReply) {
-    if let Some(last) = list.channels.last().filter(|_| list.truncated) {
+    if let Some(last) = list.channels.last()
+        && list.truncated
+    {
         // The in-memory list was truncated, so the subscriber counts of the channels after its last
         // row are unknown. Omit those channels.
         stored.channels.retain(|row| row.name <= last.name);

@@ -139,9 +139,10 @@ impl Original<'_> {
     /// its queued notifications. The alert keeps its state, and the text of any other report.
     pub(super) fn clear_alert(&self, sql: &mut dyn Sql) -> Result<(), Error> {
         let headers = Headers::trusted(self.item.headers);
-        let is_opening = AlertState::from_headers(self.item.headers) == Some(AlertState::Open);
-        let id = headers.get(alert::ID).and_then(|id| id.parse().ok());
-        let Some(id) = id.filter(|_| is_opening) else {
+        if AlertState::from_headers(self.item.headers) != Some(AlertState::Open) {
+            return Ok(());
+        }
+        let Some(id) = headers.get(alert::ID).and_then(|id| id.parse().ok()) else {
             return Ok(());
         };
         let Some(mut alert) = alerts::get(sql, id)?.filter(|alert| alert.channel == self.channel)

@@ -105,9 +105,8 @@ impl Server {
             .collect::<HashSet<_>>()
             .len() as u64;
         let retention = self.hub.channels.retention(&format!("$dead.{name}"));
-        if let Some(bytes) = retention
-            .and_then(|retention| retention.bytes)
-            .filter(|_| owner_count > 1)
+        if let Some(bytes) = retention.and_then(|retention| retention.bytes)
+            && owner_count > 1
         {
             // The share is halved, because the channel can hold dead letters from two consecutive
             // quota periods.

@@ -104,9 +104,10 @@ pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize)
         acked_until: alert.acked_until_ms.map(lists::time),
         resolved_by: alert.resolved_by.clone(),
         resolved_at: alert.resolved_ms.map(lists::time),
-        silenced_until: silenced_until
-            .filter(|_| alert.resolved_ms.is_none())
-            .map(lists::time),
+        silenced_until: match alert.resolved_ms {
+            Some(_) => None,
+            None => silenced_until.map(lists::time),
+        },
         deliveries: Vec::new(),
     }
 }

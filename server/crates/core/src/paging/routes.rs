@@ -438,6 +438,7 @@ impl NewRoute {
     fn definition(&self, principal: &Principal) -> Definition {
         let target = self.endpoint.target();
         let is_device = target.is_some_and(|target| target.is_device());
+        let token = if is_device { principal.token() } else { None };
         Definition {
             owner: principal.without_credential().to_json(),
             source: self.source.to_string(),
@@ -450,7 +451,7 @@ impl NewRoute {
                 .filter(|target| target.is_signed())
                 .map(|_| new_signing_secret()),
             is_device,
-            token: principal.token().filter(|_| is_device).map(str::to_owned),
+            token: token.map(str::to_owned),
             is_ended: false,
         }
     }
@@ -607,9 +608,10 @@ fn warning(route: &Route, table: &RouteTable, access: &AccessControl) -> Option<
             ));
         }
     }
-    let person = route
-        .person()
-        .filter(|_| table.paths_through(route).is_empty())?;
+    let person = route.person()?;
+    if !table.paths_through(route).is_empty() {
+        return None;
+    }
     Some(format!(
         "{person} has no device or address yet; enable notifications in the web client, or add a \
          route from person:{person}"

@@ -129,10 +129,13 @@ fn describe(server: &Server, caller: &Caller, account: &Account) -> Option<Perso
     let local = server.hub.clients.find(name);
     let online = local.iter().any(|client| !client.is_idle_http())
         || !server.cluster.locate_client(name).is_empty();
-    let own_id = caller.principal().account();
-    let channel = own_id
-        .filter(|_| !access.is_restricted(login))
-        .map(|own_id| direct_channel(&account_key(own_id), &account_key(&account.id())));
+    let channel = match caller.principal().account() {
+        Some(own_id) if !access.is_restricted(login) => Some(direct_channel(
+            &account_key(own_id),
+            &account_key(&account.id()),
+        )),
+        _ => None,
+    };
     Some(PersonInfo {
         name: name.clone(),
         display_name: account.display_name.clone(),

@@ -58,7 +58,10 @@ pub struct EffectContext {
 /// dead letters and replies, change no alert.
 #[inline]
 pub(super) fn alert_state(channel: &str, item: &Item<'_>) -> Option<AlertState> {
-    AlertState::from_headers(item.headers).filter(|_| !is_system_channel(channel))
+    match AlertState::from_headers(item.headers) {
+        Some(_) if is_system_channel(channel) => None,
+        state => state,
+    }
 }
 
 /// The result of [`Effects::admit`].
@@ -202,7 +205,10 @@ impl Effects {
         };
         let mut headers = Vec::new();
         for (index, record) in records.iter().enumerate() {
-            let state = alert_state(channel, &record.item).filter(|_| !is_duplicate(index));
+            let state = match alert_state(channel, &record.item) {
+                Some(_) if is_duplicate(index) => None,
+                state => state,
+            };
             let message = state.map(|state| AlertMessage {
                 channel,
                 id: first_id.offset_by(index),

@@ -716,11 +716,11 @@ pub fn publish_one(
             first_id: id,
             receivers: subscribers,
         } = published;
-        let durable_origin =
-            server.hub.channels.tail.origin().filter(|_| {
-                grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient
-            });
-        let origin = durable_origin.map_or_else(|| server.hub.origin.clone(), ToString::to_string);
+        let is_durable = grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient;
+        let origin = match server.hub.channels.tail.origin() {
+            Some(origin) if is_durable => origin.to_string(),
+            _ => server.hub.origin.clone(),
+        };
         Outcome::Reply(Reply::Published(PublishedReply {
             origin,
             seq,

@@ -676,7 +676,7 @@ pub(super) fn deliver(
 ) {
     let format = client.format();
     let message = MessageRef {
-        id: message.id.filter(|_| format.has_ids),
+        id: if format.has_ids { message.id } else { None },
         via,
         ..message.to_ref()
     };

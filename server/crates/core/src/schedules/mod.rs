@@ -165,9 +165,10 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
 /// password login creates, are exempt, because a schedule remains valid after its session expires.
 fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
     let is_session = |id| access.cache().token(id).is_some_and(Token::is_session);
-    let expiry = access
-        .token_expiry(principal)
-        .filter(|_| !principal.token().is_some_and(is_session));
+    if principal.token().is_some_and(is_session) {
+        return Ok(());
+    }
+    let expiry = access.token_expiry(principal);
     let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) else {
         return Ok(());
     };
@@ -265,7 +266,9 @@ async fn list(
     const PAGE_BYTES: usize = 256 << 10;
     let mut list = SchedulesReply::default();
     let mut cursor = Some((i64::MIN, 0));
-    while let Some(after) = cursor.filter(|_| !list.truncated) {
+    while let Some(after) = cursor
+        && !list.truncated
+    {
         let (page, next) = schedules
             .page(after, filter.clone(), capacity.min(PAGE_BYTES), tenant)
             .await?;

@@ -182,10 +182,10 @@ impl<'r, 'a> Draft<'r, 'a> {
     /// Moves the body and the templates into a rendering job, if the request uses templates. Pass
     /// the job's output to [`Draft::set_rendered`].
     pub(crate) fn take_template(&mut self) -> Option<RenderJob> {
-        let name = self
-            .get("template")
-            .filter(|_| !self.is_unified_push())?
-            .into_owned();
+        let name = self.get("template")?.into_owned();
+        if self.is_unified_push() {
+            return None;
+        }
         let fields = template::FIELDS
             .iter()
             .filter_map(|&field| Some((field, self.get(field)?.into_owned())));
@@ -266,10 +266,10 @@ fn json_field(field: &str, value: Value) -> Option<String> {
 /// left unchanged, because its string literals have their own escapes.
 fn unescape_line_breaks(text: &str) -> String {
     let unescape = |part: &str| {
-        let template_start = part
-            .find("{{")
-            .filter(|_| part.ends_with("}}"))
-            .unwrap_or(part.len());
+        let template_start = match part.find("{{") {
+            Some(start) if part.ends_with("}}") => start,
+            _ => part.len(),
+        };
         part[..template_start].replace("\\n", "\n") + &part[template_start..]
     };
     text.split_inclusive("}}").map(unescape).collect()
@@ -413,11 +413,13 @@ fn build<'a>(
         return Ok(publication);
     }
 
-    let filename = get("filename").filter(|_| draft.may_be_file() && linked_file.is_none());
+    let may_upload = draft.may_be_file() && linked_file.is_none();
+    let filename = if may_upload { get("filename") } else { None };
     let is_file = filename.is_some()
         || draft.exceeds_max_text
         || body.len() > MAX_TEXT && draft.may_be_file();
-    let text = match (!is_file).then(|| decode_text(body)).flatten() {
+    let decoded = if is_file { None } else { decode_text(body) };
+    let text = match decoded {
         Some(text) => Some(text.trim().to_owned())
             .filter(|text| !text.is_empty())
             .or(message),

@@ -316,7 +316,9 @@ impl StreamRequest {
         };
         client.begin_stream(&kind.format);
         let scheduled_lease = client.lease_memory(scheduled.capacity())?;
-        if let Some(start) = start.filter(|_| !is_poll) {
+        if let Some(start) = start
+            && !is_poll
+        {
             // A browser that disconnects before the first message resumes from this cursor.
             turn.write(client, 0, |out| {
                 (kind.push_event)(Event::with_cursor(start.id(), "open", &topics), out)

@@ -239,14 +239,10 @@ pub(crate) fn download(
             }
             // A failed read aborts the response. The client notices because the body is shorter
             // than `Content-Length`.
-            let chunk = attachments
-                .read(id, offset, client.tenant().id)
-                .await
-                .ok()
-                .flatten();
-            let mut chunk = chunk
-                .filter(|_| client.outbox.is_open())
-                .ok_or(io::Error::from(ErrorKind::NotFound))?;
+            let mut chunk = match attachments.read(id, offset, client.tenant().id).await {
+                Ok(Some(chunk)) if client.outbox.is_open() => chunk,
+                _ => return Err(io::Error::from(ErrorKind::NotFound)),
+            };
             chunk.truncate(end - offset);
             let next = offset + chunk.len();
             Ok(Some((chunk, next)))

@@ -64,9 +64,13 @@ pub(crate) fn handshake_response(
     protocol: Option<&str>,
 ) -> Result<Response, HttpError> {
     let is_handshake = request.is_websocket_upgrade() && !request.is_head && !request.is_http_10;
-    let key = request.header("sec-websocket-key").filter(|_| is_handshake);
-    let key =
-        key.ok_or_else(|| HttpError::new(40016, "this endpoint requires a WebSocket handshake"))?;
+    let key = match request.header("sec-websocket-key") {
+        Some(key) if is_handshake => key,
+        _ => {
+            let message = "this endpoint requires a WebSocket handshake";
+            return Err(HttpError::new(40016, message));
+        }
+    };
     if request
         .header("sec-websocket-version")
         .is_some_and(|version| version != "13")

@@ -14,9 +14,10 @@ pub(crate) fn forwarded_for(
     peer: IpAddr,
 ) -> Option<IpAddr> {
     let is_trusted = |addr: IpAddr| trusted.iter().any(|network| network.contains(&addr));
-    let header = request
-        .last_header("x-forwarded-for")
-        .filter(|_| is_trusted(peer.to_canonical()))?;
+    let header = request.last_header("x-forwarded-for")?;
+    if !is_trusted(peer.to_canonical()) {
+        return None;
+    }
     let mut client_addr = None;
     for addr in header.rsplit(',').map_while(parse) {
         client_addr = Some(addr);

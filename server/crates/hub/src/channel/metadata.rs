@@ -61,8 +61,10 @@ impl Entries {
         if matching_rule(&self.adopted_rules, name).is_some() {
             return true;
         }
-        let is_full = self.by_name.len() - self.permanent_count >= self.capacity;
-        let Some(rule) = matching_rule(&self.stored_rules, name).filter(|_| is_full) else {
+        if self.by_name.len() - self.permanent_count < self.capacity {
+            return false;
+        }
+        let Some(rule) = matching_rule(&self.stored_rules, name) else {
             return false;
         };
         log::warn!(

@@ -332,9 +332,10 @@ impl DedupCache {
         now: Instant,
     ) {
         for segment in self.partition(channel, std::slice::from_ref(keys), keys.count, now) {
-            let new = keys
-                .slice(&segment.messages)
-                .filter(|_| segment.receipt.is_none());
+            let new = match segment.receipt {
+                Some(_) => None,
+                None => keys.slice(&segment.messages),
+            };
             let mut receipt = receipt.clone();
             receipt.published = receipt.published.advanced_by(segment.messages.start);
             self.record(channel, new.as_slice(), &receipt, now);
@@ -566,7 +567,7 @@ mod tests {
         /// outcome.
         #[test]
         fn agrees_with_hash_map_model(texts in prop::collection::vec("[ab]?[0-2]{0,3}", 1..200)) {
-            let (mut cache, now) = (DedupCache::default(), clock::now());
+            let mut cache = DedupCache::default(); let now = clock::now();
             let mut model = HashMap::new();
             for (seq, text) in (1..).zip(texts.iter().filter(|text| !text.is_empty())) {
                 let first = *model.entry(text).or_insert(seq);

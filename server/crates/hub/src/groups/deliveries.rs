@@ -142,8 +142,9 @@ impl Deliveries {
         };
 
         let member = member.filter(|(client, _)| {
+            let has_ids = client.format().has_ids;
             let event = MessageRef {
-                id: message.id.filter(|_| client.format().has_ids),
+                id: if has_ids { message.id } else { None },
                 via: pattern.has_wildcards().then(|| pattern.as_str()),
                 ..*message
             };

@@ -162,7 +162,10 @@ impl History {
     /// Returns the retention from the first rule that matches the channel, or else the default
     /// retention. A retention stored in the database overrides the result.
     pub fn configured_retention(&self, channel: &str) -> Option<Retention> {
-        let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
+        let rules = self.rules.get()?;
+        if is_inbox(channel) {
+            return None;
+        }
         let rule = rules
             .iter()
             .find(|(pattern, _)| pattern.matches(channel))
@@ -313,7 +316,9 @@ impl History {
     /// the loss is tracked until [`History::mark_eviction_saved`] is called.
     pub(crate) fn record_eviction(&self, channel: &Arc<Channel>) {
         let unsaved = channel.unsaved();
-        if let Some(hlc) = unsaved.dropped_until.filter(|_| self.is_persistent()) {
+        if let Some(hlc) = unsaved.dropped_until
+            && self.is_persistent()
+        {
             self.evicted
                 .lock()
                 .insert(channel.name.clone(), (unsaved.last_seq, hlc));

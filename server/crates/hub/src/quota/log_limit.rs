@@ -59,9 +59,7 @@ mod tests {
     fn excess_lines_are_suppressed_and_counted() {
         let mut limit = LogLimit::default();
         let now = clock::now();
-        let logged = (0..1000)
-            .filter(|_| limit.try_acquire(now).is_some())
-            .count();
+        let logged = (0..1000).filter_map(|_| limit.try_acquire(now)).count();
         assert_eq!(logged, LINES_PER_WINDOW as usize);
         assert_eq!(limit.try_acquire(now + WINDOW), Some(990));
         assert_eq!(limit.try_acquire(now + WINDOW), Some(0));

@@ -60,7 +60,7 @@ impl<'a> BatchHeader<'a> {
     fn message(&self, n: usize, item: &'a Item<'_>, format: &Format) -> MessageRef<'a> {
         item.in_batch(
             &MessageRef {
-                id: self.common.id.filter(|_| format.has_ids),
+                id: if format.has_ids { self.common.id } else { None },
                 ..self.common
             },
             n,
@@ -500,7 +500,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             }
             // The text format omits the matching pattern (`via`), so all text clients can share one
             // encoding.
-            let via = via.filter(|_| *format != TEXT);
+            let via = if *format == TEXT { None } else { via };
             // Encode lazily. When patterns overlap, the clients of most encoding groups already
             // have the batch.
             let mut is_encoded = false;

@@ -292,13 +292,13 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
     }
 
     fn insert_at(&mut self, node: &Arc<T>, depth: usize) {
-        match branch_token(T::as_ref(node), depth).filter(|_| !self.branches.is_empty()) {
-            Some(token) => self
+        match branch_token(T::as_ref(node), depth) {
+            Some(token) if !self.branches.is_empty() => self
                 .branches
                 .entry(token.into())
                 .or_default()
                 .insert_at(node, depth + 1),
-            None => self.list.push(node.clone()),
+            _ => self.list.push(node.clone()),
         }
         if self.list.len() > MAX_LIST_LEN {
             for node in std::mem::take(&mut self.list) {
@@ -354,8 +354,9 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
             .iter()
             .filter(|node| T::as_ref(node).matches(channel))
             .for_each(&mut *callback);
-        let Some(path) = path.filter(|_| !self.branches.is_empty()) else {
-            return self.list.len();
+        let path = match path {
+            Some(path) if !self.branches.is_empty() => path,
+            _ => return self.list.len(),
         };
         let (token, rest) = path
             .split_once('.')
@@ -416,7 +417,7 @@ mod tests {
             patterns in prop::collection::vec((pattern(), any::<bool>()), 0..20),
             channels in prop::collection::vec("(a|b|\\$s)(\\.(a|b|c)){0,3}", 1..8),
         ) {
-            let (matcher, client) = (Matcher::default(), client());
+            let matcher = Matcher::default(); let client = client();
             let mut subscribed = std::collections::BTreeSet::new();
             for (pattern, keep) in patterns {
                 let Some(pattern) = pattern else { continue };

@@ -225,7 +225,9 @@ impl Delivery {
                 }
             },
         );
-        if let Some(reply) = item.reply.as_ref().filter(|_| wire.is_v5) {
+        if let Some(reply) = &item.reply
+            && wire.is_v5
+        {
             properties.extend(text_property(
                 RESPONSE_TOPIC,
                 &TOPICS.name(reply.trim_start_matches('#')),

@@ -423,7 +423,9 @@ impl Connection {
             // commit costs an fsync and an index refresh on every server.
             return;
         }
-        if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
+        if let Some(fence) = self.session.fence
+            && !self.changes.is_empty()
+        {
             let changes = std::mem::take(&mut self.changes);
             let pending = PendingCommand::new(&self.client);
             self.session.buffer.push(

@@ -185,9 +185,14 @@ impl Connection {
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
         // If the whole batch is stored in a single transaction, store its QoS 2 packet IDs in the
         // same one.
-        batch.session = PacketIds::from_receipt(receipt)
-            .filter(|_| batch.is_durable() && !self.mqtt.has_offline_group(batch.channel(), turn))
-            .map(PacketIds::claim);
+        batch.session = match PacketIds::from_receipt(receipt) {
+            Some(ids)
+                if batch.is_durable() && !self.mqtt.has_offline_group(batch.channel(), turn) =>
+            {
+                Some(ids.claim())
+            }
+            _ => None,
+        };
         let echo = true;
         let published = batch.publish(echo, receipt, &self.caller, server, turn);
         if let (Err(error), Some(receipt)) = (&published, receipt) {

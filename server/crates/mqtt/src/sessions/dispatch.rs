@@ -299,12 +299,11 @@ impl Mqtt {
 
     /// Returns `true` if the target has No Local set and published the batch itself.
     fn is_suppressed_echo(&self, batch: &AcceptedBatch<'_>, target: &Target) -> bool {
-        let publisher = batch
-            .publisher
-            .filter(|_| target.route().filter.has_option(NO_LOCAL));
-        publisher.is_some_and(|client| {
-            self.connected_session(target.session.key)
-                .is_some_and(|session| session.client.key == client.key)
+        batch.publisher.is_some_and(|client| {
+            target.route().filter.has_option(NO_LOCAL)
+                && self
+                    .connected_session(target.session.key)
+                    .is_some_and(|session| session.client.key == client.key)
         })
     }
 
@@ -327,9 +326,8 @@ impl Mqtt {
         let messages = queueable_messages(batch);
         // Only MQTT publishers have a receipt, and wait until the sessions' copies are safe. For
         // other protocols, the hub does not guarantee delivery to persistent sessions.
-        let publisher = batch
-            .publisher
-            .filter(|_| !messages.is_empty() && batch.receipt.is_some());
+        let must_wait = !messages.is_empty() && batch.receipt.is_some();
+        let publisher = if must_wait { batch.publisher } else { None };
         let pending = publisher.map(|client| PendingCommand::with_receipt(client, batch.receipt));
         let waiter = waiter.or(pending.map(AckWaiter::Publisher)).map(Arc::new);
         let deadline = turn.now.instant + self.timeout();
@@ -339,7 +337,8 @@ impl Mqtt {
         // the batch causes no other write. Durable history and the jobs of groups and routes are
         // written in separate transactions.
         let is_only_write = batch.first_id.position().is_none() && turn.matched_queues == 0;
-        let packet_ids = || PacketIds::from_receipt(batch.receipt).filter(|_| is_only_write);
+        let receipt = if is_only_write { batch.receipt } else { None };
+        let packet_ids = || PacketIds::from_receipt(receipt);
         let mut connected = Vec::new();
 
         targets.retain(|target| {

@@ -297,9 +297,12 @@ impl SessionIndex {
         self.version = version;
         // After a full reload (a snapshot), drop all pushed sessions. The database may have failed
         // over and lost commits, in which case the table may never reach their versions.
-        let pushed = self.pushed.take().filter(|_| !is_snapshot);
-        for session in pushed.iter().flat_map(|pushed| pushed.all()) {
-            self.add_pushed(session);
+        if let Some(pushed) = self.pushed.take()
+            && !is_snapshot
+        {
+            for session in pushed.all() {
+                self.add_pushed(session);
+            }
         }
     }
 

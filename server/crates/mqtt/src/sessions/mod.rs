@@ -286,7 +286,9 @@ impl Mqtt {
             ));
         }
 
-        if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
+        if let Some(fence) = opened.session.fence
+            && opened.is_resumed
+        {
             let tenant = opened.session.client.tenant().id;
             (opened.backlog, opened.position) = server
                 .store

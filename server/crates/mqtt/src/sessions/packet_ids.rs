@@ -37,8 +37,9 @@ impl PacketIds {
         receipt: &CommitReceipt,
     ) -> CommitReceipt {
         let mut ids = ids.peekable();
-        let Some(fence) = session.fence.filter(|_| ids.peek().is_some()) else {
-            return receipt.clone();
+        let fence = match session.fence {
+            Some(fence) if ids.peek().is_some() => fence,
+            _ => return receipt.clone(),
         };
         CommitReceipt::with_completion(PacketIds {
             key: session.key,

@@ -42,12 +42,9 @@ impl Mqtt {
         targets.retain(|target| {
             let session = &target.session;
             let filter = &target.route().filter;
-            let Some(peer) = session
-                .connected_server
-                .clone()
-                .filter(|_| self.is_connected_to_peer(session))
-            else {
-                return true;
+            let peer = match &session.connected_server {
+                Some(peer) if self.is_connected_to_peer(session) => peer.clone(),
+                _ => return true,
             };
             let entries = messages.iter().map(|(id, attrs, message)| {
                 let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));

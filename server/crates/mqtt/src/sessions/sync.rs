@@ -166,8 +166,11 @@ impl SyncTask {
                 // queue now, because the new connection is waiting for it.
                 self.commit_buffer(true).await;
             }
-            for waiter in waiters.into_iter().filter(|_| is_refreshed) {
-                let _ = waiter.send(());
+            for waiter in waiters {
+                // Dropping a waiter tells it that the refresh has failed.
+                if is_refreshed {
+                    let _ = waiter.send(());
+                }
             }
             self.confirm_subscriptions();
 
@@ -301,7 +304,9 @@ impl SyncTask {
                 SessionWrite::Enqueue(batch) => {
                     mqtt.relay(batch);
                     let is_complete = batch.targets.is_empty() && batch.packet_ids.is_none();
-                    if let Some(hold) = batch.hold.as_ref().filter(|_| is_complete) {
+                    if let Some(hold) = &batch.hold
+                        && is_complete
+                    {
                         // Each relayed copy has its own hold.
                         hold.release();
                     }
@@ -540,18 +545,17 @@ impl SyncTask {
         turn: &mut TurnContext,
     ) -> Arc<StoredSession> {
         let mut stored = self.mqtt.decode_session(key, row, turn);
-        stored.proxy = ClientName::parse(&stored.name)
-            .ok()
-            .filter(|_| !self.mqtt.server.has_shared_database())
-            .map(|name| {
-                let proxy = self.mqtt.server.hub.clients.detached(
-                    name,
-                    output_format(WireFormat::default()),
-                    turn.now,
-                );
-                proxy.set_login(stored.login.clone());
-                proxy
-            });
+        if !self.mqtt.server.has_shared_database()
+            && let Ok(name) = ClientName::parse(&stored.name)
+        {
+            let proxy = self.mqtt.server.hub.clients.detached(
+                name,
+                output_format(WireFormat::default()),
+                turn.now,
+            );
+            proxy.set_login(stored.login.clone());
+            stored.proxy = Some(proxy);
+        }
         // During startup, the account cache is newer than every disconnected session. If such a
         // session's principal is unknown, it must have been revoked, so it needs no grace period.
         stored.was_valid =

@@ -241,7 +241,9 @@ impl Stream for MaybeTlsStream {
     }
 
     fn shutdown(&self, how: Shutdown) {
-        if let Some(session) = self.session().filter(|_| how != Shutdown::Read) {
+        if let Some(session) = self.session()
+            && how != Shutdown::Read
+        {
             let mut session = session.lock();
             session.tls.send_close_notify();
             // Best effort: the TCP shutdown signals the close even if `close_notify` cannot be

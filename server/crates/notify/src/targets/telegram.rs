@@ -69,7 +69,9 @@ impl Notifier for Telegram {
         let new_chat = response
             .json_field("/parameters/migrate_to_chat_id")
             .and_then(|id| id.as_i64());
-        if let Some(chat) = new_chat.filter(|_| response.status.is_client_error()) {
+        if let Some(chat) = new_chat
+            && response.status.is_client_error()
+        {
             return Ok(Outcome {
                 moved_to: Some(format!("telegram:{}/{chat}{}", self.token, self.options)),
                 ..response.with_verdict(Verdict::Retry(None))

@@ -147,7 +147,9 @@ pub fn apply(pager: &mut Pager<'_>, message: &AlertMessage<'_>) -> Result<Header
     if let Some(alert) = alert {
         // In clients, the message replaces the one that opened the alert.
         let title = Headers::trusted(alert.headers.as_deref()).remove("title");
-        if let Some(title) = title.filter(|_| headers.get("title").is_none()) {
+        if let Some(title) = title
+            && headers.get("title").is_none()
+        {
             headers.set("title", &title);
         }
         headers.set(header::ID, &alert.id.to_string());

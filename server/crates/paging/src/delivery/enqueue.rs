@@ -136,9 +136,9 @@ pub fn enqueue_messages(
             };
             let batch = batches.entry(key).or_default();
             let is_full = path.last.person().is_some() && batch.len() >= MAX_PERSONAL_BATCH;
-            match batch.last_mut().filter(|_| is_full) {
-                Some(last) => last.absorb(pending),
-                None => batch.push(pending),
+            match batch.last_mut() {
+                Some(last) if is_full => last.absorb(pending),
+                _ => batch.push(pending),
             }
         }
     }

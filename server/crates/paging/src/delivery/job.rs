@@ -69,8 +69,10 @@ impl Delivery {
     /// Returns the channel that the notification is from. A direct message has none, although its
     /// job may name the channel in which it is stored.
     pub(crate) fn source<'a>(&self, job: &'a Job) -> Option<&'a str> {
-        let channel = job.channel.as_deref();
-        channel.filter(|_| !matches!(self.subject, Subject::Direct))
+        match self.subject {
+            Subject::Direct => None,
+            _ => job.channel.as_deref(),
+        }
     }
 
     /// Encodes the delivery of `item`. A delivery about an alert sorts before all others.

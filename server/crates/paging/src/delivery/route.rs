@@ -240,8 +240,9 @@ impl Route {
         check_reader(&self.owner)?;
 
         let owner = &self.owner.principal;
-        let Some(person) = self.person().filter(|_| !self.is_for(owner)) else {
-            return Ok(());
+        let person = match self.person() {
+            Some(person) if !self.is_for(owner) => person,
+            _ => return Ok(()),
         };
         let account = access
             .cache()
@@ -374,8 +375,10 @@ impl<'a> Path<'a> {
     /// Returns when the quiet hours that apply at `now_ms` end, in milliseconds since the Unix
     /// epoch.
     pub(crate) fn quiet_until(&self, priority: u8, now_ms: i64) -> Option<i64> {
+        if priority >= URGENT_PRIORITY {
+            return None;
+        }
         self.routes()
-            .filter(|_| priority < URGENT_PRIORITY)
             .filter_map(|route| route.hours.as_ref()?.quiet_until(now_ms))
             .max()
     }

@@ -39,7 +39,9 @@ impl<'a> MatchingChannels<'a> {
     /// Examines up to `limit` more channels, or all those that the query names. Returns `true` once
     /// the list is complete.
     pub(super) fn list_more(&mut self, sql: &mut dyn Sql, mut limit: usize) -> Result<bool, Error> {
-        if let Some(names) = self.query.names.filter(|_| !self.prefixes.is_empty()) {
+        if let Some(names) = self.query.names
+            && !self.prefixes.is_empty()
+        {
             let select =
                 "SELECT name, id, last_hlc, write_behind_hlc FROM channel WHERE name = ANY($1)";
             let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();

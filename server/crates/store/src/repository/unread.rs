@@ -89,10 +89,10 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
         let last_write_behind: u64 = row.get(10)?;
         let is_consecutive =
             last_write_behind <= marker.hlc || distance(oldest, newest) == Some(stored);
-        match distance(next, newest).filter(|_| is_consecutive) {
+        match distance(next, newest) {
             _ if next == oldest => unread.count += stored,
-            Some(count) => unread.count += count,
-            None => uncounted.push(row.get(8)?),
+            Some(count) if is_consecutive => unread.count += count,
+            _ => uncounted.push(row.get(8)?),
         }
     }
 

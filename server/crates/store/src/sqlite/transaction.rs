@@ -212,11 +212,8 @@ impl<'a> SqliteTransaction<'a> {
         self.run(|this| {
             let origin = this.writer.origin_id(this.connection, record.origin)?;
             let server = record.server.unwrap_or(this.writer.server);
-            if let Some(versions) = this
-                .writer
-                .versions
-                .as_mut()
-                .filter(|_| server == MessageId::DURABLE)
+            if let Some(versions) = &mut this.writer.versions
+                && server == MessageId::DURABLE
             {
                 versions.position = versions.position.max(record.hlc);
             }

@@ -240,8 +240,10 @@ fn parse(layout: &str, mut text: &str) -> Option<Time> {
     let hour = 12 * parsed.hour_div_12().unwrap_or(0) + parsed.hour_mod_12().unwrap_or(0);
     let [minute, second, nanosecond] =
         [parsed.minute(), parsed.second(), parsed.nanosecond()].map(Option::unwrap_or_default);
-    let date = date.filter(|_| text.is_empty() && (0..=9999).contains(&year))?;
-    let naive = date.and_hms_nano_opt(hour, minute, second, nanosecond)?;
+    if !text.is_empty() || !(0..=9999).contains(&year) {
+        return None;
+    }
+    let naive = date?.and_hms_nano_opt(hour, minute, second, nanosecond)?;
     match parsed.offset() {
         Some(seconds) => FixedOffset::east_opt(seconds)?
             .from_local_datetime(&naive)

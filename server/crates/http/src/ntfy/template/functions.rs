@@ -343,7 +343,9 @@ fn printf(args: &[Value]) -> Result {
             ));
         }
         charge(2 * MAX_WIDTH)?;
-        let Some(operand) = (verb != Some('%')).then(|| operands.next()).flatten() else {
+        let is_literal = verb == Some('%');
+        let operand = if is_literal { None } else { operands.next() };
+        let Some(operand) = operand else {
             continue;
         };
         match operand {

@@ -88,6 +88,10 @@ fn page(title: &str, content: &str) -> Response {
 
 /// Lists who opened, acknowledged and resolved an alert, and when.
 fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
+    let reopens_at = match alert.state {
+        AlertState::Acked => alert.acked_until.as_ref(),
+        _ => None,
+    };
     let events = [
         ("Opened", Some(&alert.opened_at), Some(&alert.opened_by)),
         (
@@ -100,14 +104,7 @@ fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
             alert.resolved_at.as_ref(),
             alert.resolved_by.as_ref(),
         ),
-        (
-            "Reopens",
-            alert
-                .acked_until
-                .as_ref()
-                .filter(|_| alert.state == AlertState::Acked),
-            None,
-        ),
+        ("Reopens", reopens_at, None),
     ];
 
     let mut html = String::new();

@@ -74,8 +74,9 @@ pub(super) fn claim(
     let mut ready = Vec::new();
     let mut queues = Vec::new();
     for &(id, max_jobs, buckets) in requests {
-        let Some(route) = table.get(id).filter(|_| active.contains(&id)) else {
-            continue;
+        let route = match table.get(id) {
+            Some(route) if active.contains(&id) => route,
+            _ => continue,
         };
         if route.person().is_some() && !buckets.collapse(recorder.sql, id, recorder.now_ms)? {
             let claim = Claim {

@@ -262,12 +262,12 @@ impl Dispatcher {
         if let Some(route) = table.get(id)
             && let Some(target) = route.endpoint.target()
         {
-            let owner = route.owner.principal.account();
+            let serial = route.owner.principal.account().map(|owner| owner.serial);
             let is_admin = self.routes.access.is_admin(Some(&route.owner));
             let profile = Profile {
                 max_concurrency: target.max_concurrency(),
                 was_working: route.was_working,
-                limited_owner: owner.filter(|_| !is_admin).map(|account| account.serial),
+                limited_owner: if is_admin { None } else { serial },
             };
             self.scheduler
                 .mark_due(id, profile, is_urgent, clock::now());

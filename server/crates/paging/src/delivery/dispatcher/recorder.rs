@@ -113,7 +113,9 @@ impl<'a> Recorder<'a> {
     /// Deletes a job that has become obsolete.
     pub(super) fn cancel(&mut self, attempt: &Attempt, reason: Option<&str>) -> Result<(), Error> {
         queue::ack(self.sql, &[attempt.lease])?;
-        if let Some(notice) = attempt.alert.as_ref().filter(|_| reason.is_some()) {
+        if let Some(notice) = &attempt.alert
+            && reason.is_some()
+        {
             alerts::set_timer(self.sql, notice.alert, self.now_ms + REPAGE_DELAY_MS)?;
         }
         self.close(attempt, DeliveryState::Canceled, reason)
@@ -144,7 +146,9 @@ impl<'a> Recorder<'a> {
         let dead_letter = envelope::update(&metadata, |envelope: &mut Envelope| {
             envelope.failure = Some(failure.clone());
         });
-        if let Some(metadata) = dead_letter.filter(|_| route.person().is_none()) {
+        if let Some(metadata) = dead_letter
+            && route.person().is_none()
+        {
             groups::dead_letter(self.sql, attempt.lease.job, &metadata)?;
             self.wakeups.add_queue(DEAD_LETTER_QUEUE);
             text += &format!(" (see $dead.{})", failure.group);
@@ -199,7 +203,7 @@ impl<'a> Recorder<'a> {
                     pause
                 };
                 let is_valid = queue::nack(self.sql, &[attempt.lease], delay)? == [true];
-                if let Some(notice) = attempt.alert.as_ref().filter(|_| is_valid) {
+                if is_valid && let Some(notice) = &attempt.alert {
                     let state = DeliveryState::Retrying;
                     alerts::update_delivery(self.sql, notice.record, state, Some(error))?;
                 }

@@ -152,8 +152,9 @@ impl<T> Destination<T> {
     /// Returns how many jobs to claim: about as many as the destination accepts in half of
     /// [`MAX_WAIT`].
     fn demand(&self, is_urgent: bool, now: Instant) -> usize {
-        let Some(latency) = self.latency.filter(|_| self.pool(now) != Pool::Slow) else {
-            return usize::from(self.in_flight == 0 && self.waiting.is_empty());
+        let latency = match self.latency {
+            Some(latency) if self.pool(now) != Pool::Slow => latency,
+            _ => return usize::from(self.in_flight == 0 && self.waiting.is_empty()),
         };
 
         let sends = (MAX_WAIT / 2).as_micros() / latency.as_micros().max(1);
@@ -169,7 +170,10 @@ impl<T> Destination<T> {
 
     /// Returns the pool for the next job, if the destination may receive it now.
     fn next_pool(&self, now: Instant) -> Option<Pool> {
-        let next = self.waiting.front().filter(|_| !self.is_paused(now))?;
+        let next = self.waiting.front()?;
+        if self.is_paused(now) {
+            return None;
+        }
         if self.in_flight == 0 {
             return Some(self.pool(now));
         }

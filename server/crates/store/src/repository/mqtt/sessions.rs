@@ -196,13 +196,13 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
     let wills = queue::open(sql, WILLS)?;
     let will = queue::get(sql, wills, &identity.key)?;
     queue::cancel(sql, wills, &identity.key)?;
-    let mut outcome = AttachOutcome {
-        will: will.filter(|_| starts_fresh).map(|job| job.metadata),
-        ..AttachOutcome::default()
-    };
+    let mut outcome = AttachOutcome::default();
+    if starts_fresh {
+        outcome.will = will.map(|job| job.metadata);
+    }
 
-    let id = match stored.filter(|_| !starts_fresh) {
-        Some(Fence { session, .. }) => {
+    let id = match stored {
+        Some(Fence { session, .. }) if !starts_fresh => {
             cancel_expiry(sql, session)?;
             let select =
                 "SELECT number, filter, options, identifier, retained_pending FROM mqtt_subscription
@@ -224,7 +224,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
             session_queue::recount(sql, session, &identity.owner)?;
             session
         }
-        None => {
+        _ => {
             if let Some(old) = stored {
                 remove(sql, version, old.session)?;
             }

@@ -218,10 +218,10 @@ impl<'a> Deleter<'a> {
         let mut oldest = self.select_oldest(ids, cutoff_ms, self.remaining)?;
         self.charge(&mut oldest);
         self.delete_oldest(&oldest, cutoff_ms)?;
-        let interrupted = oldest.last().filter(|_| self.remaining == 0);
-        Ok(interrupted.map_or(ids.len(), |last| {
-            ids.partition_point(|id| *id < last.channel)
-        }))
+        match oldest.last() {
+            Some(last) if self.remaining == 0 => Ok(ids.partition_point(|id| *id < last.channel)),
+            _ => Ok(ids.len()),
+        }
     }
 
     /// Deletes the expired messages whose timestamp does not match their HLC value.

@@ -44,7 +44,9 @@ impl Words {
 pub(super) fn for_each_word(text: &str, visit: &mut dyn FnMut(&str)) {
     let mut folded = String::with_capacity(text.len());
     for (index, mut part) in text.split('\x1b').enumerate() {
-        if let Some(sequence) = part.strip_prefix('[').filter(|_| index > 0) {
+        if index > 0
+            && let Some(sequence) = part.strip_prefix('[')
+        {
             // ECMA-48, section 5.4: parameter and intermediate bytes, then one final byte.
             let rest = sequence.trim_start_matches(|c| matches!(c, ' '..='?'));
             part = rest.get(1..).unwrap_or(rest);

@@ -101,8 +101,9 @@ impl SqliteTransaction<'_> {
         limits @ (max_messages, max_bytes): (u64, u64),
     ) -> Result<bool, Error> {
         let bytes: u64 = records.iter().map(Record::bytes).sum();
-        let Some(last) = records.last().filter(|_| bytes <= MAX_BYTES) else {
-            return Ok(false);
+        let last = match records.last() {
+            Some(last) if bytes <= MAX_BYTES => last,
+            _ => return Ok(false),
         };
         let cached = self.run(|this| {
             Ok(this
