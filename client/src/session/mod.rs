@@ -280,7 +280,7 @@ impl Session {
                 if !self.echo && message.delivery.is_none() && self.is_own_replayed(&message) {
                     return;
                 }
-                if let Some(gap) = self.router.deliver(message) {
+                if let Some(gap) = self.router.route_message(message) {
                     self.emit(Event::Gap(gap));
                 }
                 if let Some(id) = self.router.take_replay_started() {

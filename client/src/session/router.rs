@@ -301,7 +301,7 @@ impl Router {
     }
 
     /// Delivers a message to the matching subscriptions. Returns the preceding gap, if any.
-    pub(crate) fn deliver(&mut self, message: Message) -> Option<Gap> {
+    pub(crate) fn route_message(&mut self, message: Message) -> Option<Gap> {
         if message.delivery.is_some() {
             self.deliver_job(message);
             return None;
@@ -724,8 +724,8 @@ mod tests {
         let mut exact = subscribe(&mut router, 1, &["ops.eu"], None);
         let mut wildcard = subscribe(&mut router, 2, &["ops.*", "ops.>"], None);
         let mut other = subscribe(&mut router, 3, &["deploys"], None);
-        router.deliver(message("ops.eu", "a", 1));
-        router.deliver(message("ops.us", "a", 1));
+        router.route_message(message("ops.eu", "a", 1));
+        router.route_message(message("ops.us", "a", 1));
         assert_eq!(received(&mut exact), ["ops.eu 1"]);
         assert_eq!(received(&mut wildcard), ["ops.eu 1", "ops.us 1"]);
         assert!(received(&mut other).is_empty());
@@ -735,13 +735,13 @@ mod tests {
     fn gaps_are_reported_and_duplicates_dropped() {
         let mut router = Router::new(true);
         let mut sub = subscribe(&mut router, 1, &[">"], None);
-        assert_eq!(router.deliver(message("ops", "a", 5)), None);
-        let gap = router.deliver(message("ops", "a", 8)).unwrap();
+        assert_eq!(router.route_message(message("ops", "a", 5)), None);
+        let gap = router.route_message(message("ops", "a", 8)).unwrap();
         assert_eq!(
             (gap.channel.as_str(), gap.origin.as_str(), gap.missed),
             ("ops", "a", 2)
         );
-        router.deliver(message("ops", "a", 8));
+        router.route_message(message("ops", "a", 8));
         assert_eq!(received(&mut sub), ["ops 5", "gap ops 2", "ops 8"]);
     }
 
@@ -749,15 +749,15 @@ mod tests {
     fn reconnect_reports_gap_only_if_messages_were_missed() {
         let mut router = Router::new(true);
         let mut sub = subscribe(&mut router, 1, &["ops"], None);
-        router.deliver(message("ops", "a", 1));
+        router.route_message(message("ops", "a", 1));
         router.on_disconnected(true);
         router.on_restored();
-        router.deliver(message("ops", "a", 4));
+        router.route_message(message("ops", "a", 4));
         assert_eq!(
             received(&mut sub),
             ["ops 1", "disconnected", "reconnected", "gap ops 2", "ops 4"]
         );
-        router.deliver(message("ops", "a-restarted", 1));
+        router.route_message(message("ops", "a-restarted", 1));
         assert_eq!(received(&mut sub), ["ops 1"]);
         for connected in [false, true, false, true, false] {
             if connected {
@@ -779,13 +779,13 @@ mod tests {
         let mut one = subscribe(&mut router, 1, &["ops"], None);
         let mut two = subscribe(&mut router, 2, &[">"], None);
         for (origin, seq) in [("alpha", 1), ("beta", 7)] {
-            router.deliver(message("ops", origin, seq));
+            router.route_message(message("ops", origin, seq));
         }
         assert_eq!((received(&mut one).len(), received(&mut two).len()), (2, 2));
         router.on_disconnected(true);
         router.on_restored();
         for (origin, seq) in [("beta", 7), ("beta", 8), ("alpha", 4)] {
-            router.deliver(message("ops", origin, seq));
+            router.route_message(message("ops", origin, seq));
         }
         for sub in [&mut one, &mut two] {
             assert_eq!(
@@ -802,7 +802,7 @@ mod tests {
         router.max_counters = 100;
         for incarnation in 0..50 {
             for channel in 0..10 {
-                router.deliver(message(
+                router.route_message(message(
                     &format!("c{channel}"),
                     &format!("alpha-{incarnation}"),
                     1,
@@ -822,7 +822,7 @@ mod tests {
             );
         }
         received(&mut sub);
-        router.deliver(message("c3", "alpha-49", 3));
+        router.route_message(message("c3", "alpha-49", 3));
         assert_eq!(
             received(&mut sub),
             ["gap c3 1", "c3 3"],
@@ -834,12 +834,12 @@ mod tests {
     fn group_members_report_no_gaps() {
         let mut router = Router::new(true);
         let mut member = subscribe(&mut router, 1, &["jobs"], Some("workers"));
-        assert_eq!(router.deliver(message("jobs", "a", 1)), None);
-        assert_eq!(router.deliver(message("jobs", "a", 9)), None);
+        assert_eq!(router.route_message(message("jobs", "a", 1)), None);
+        assert_eq!(router.route_message(message("jobs", "a", 9)), None);
         assert_eq!(received(&mut member), ["jobs 1", "jobs 9"]);
         let mut ungrouped = subscribe(&mut router, 2, &["jobs"], None);
-        router.deliver(message("jobs", "a", 20));
-        router.deliver(message("jobs", "a", 22));
+        router.route_message(message("jobs", "a", 20));
+        router.route_message(message("jobs", "a", 22));
         assert_eq!(
             received(&mut ungrouped),
             ["jobs 20", "gap jobs 1", "jobs 22"]
@@ -876,7 +876,7 @@ mod tests {
         ] {
             let via = via.map(str::to_owned);
             let delivery = Some(format!("{seq:08x}"));
-            router.deliver(Message {
+            router.route_message(Message {
                 via,
                 delivery,
                 ..message("jobs.a", "a", seq)
@@ -890,14 +890,14 @@ mod tests {
     fn unconfirmed_subscription_ignores_messages() {
         let mut router = Router::new(true);
         drop(subscribe(&mut router, 1, &["ops"], None));
-        router.deliver(message("ops", "a", 1));
+        router.route_message(message("ops", "a", 1));
         assert_eq!(router.remove(1, None), [Pattern::parse("ops").unwrap()]);
         assert!(router.channels.is_empty());
         let (sender, mut receiver) = queue(4, 1 << 20);
         router.add(2, vec![Pattern::parse("ops").unwrap()], None, None, sender);
-        router.deliver(message("ops", "a", 2));
+        router.route_message(message("ops", "a", 2));
         router.confirm(2, None);
-        router.deliver(message("ops", "a", 7));
+        router.route_message(message("ops", "a", 7));
         assert_eq!(received(&mut receiver), ["ops 7"]);
     }
 
@@ -916,7 +916,7 @@ mod tests {
         let mut router = Router::new(true);
         let mut sub = subscribe(&mut router, 1, &[">"], None);
         for seq in 1..=10 {
-            router.deliver(message("ops", "a", seq));
+            router.route_message(message("ops", "a", seq));
         }
         assert_eq!(
             received(&mut sub),
@@ -930,10 +930,10 @@ mod tests {
                 "gap ops 4"
             ]
         );
-        router.deliver(message("ops", "a", 11));
+        router.route_message(message("ops", "a", 11));
         assert_eq!(received(&mut sub), ["ops 11"]);
         for n in 0..500 {
-            router.deliver(message(&format!("c{n}"), "a", 1));
+            router.route_message(message(&format!("c{n}"), "a", 1));
         }
         let received = received(&mut sub);
         assert_eq!(received.len(), 6 + MAX_GAPS);
@@ -947,9 +947,9 @@ mod tests {
     fn gap_detection_is_disabled_without_echo() {
         let mut router = Router::new(false);
         let mut sub = subscribe(&mut router, 1, &["ops"], None);
-        router.deliver(message("ops", "a", 1));
-        assert_eq!(router.deliver(message("ops", "a", 3)), None);
-        router.deliver(message("ops", "a", 3));
+        router.route_message(message("ops", "a", 1));
+        assert_eq!(router.route_message(message("ops", "a", 3)), None);
+        router.route_message(message("ops", "a", 3));
         assert_eq!(received(&mut sub), ["ops 1", "ops 3"]);
     }
 
@@ -975,8 +975,8 @@ mod tests {
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(10).to_string()));
         router.on_restored();
-        router.deliver(message_with_id(20, 1, "ops", 1));
-        router.deliver(message_with_id(15, 2, "ops", 7));
+        router.route_message(message_with_id(20, 1, "ops", 1));
+        router.route_message(message_with_id(15, 2, "ops", 7));
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(20).to_string()));
         assert_eq!(
@@ -991,7 +991,7 @@ mod tests {
         );
         // The replay overlaps, and the connection is lost again before the restore completes.
         for (hlc, server, seq) in [(15, 2, 7), (18, 2, 8), (21, 1, 2)] {
-            router.deliver(message_with_id(hlc, server, "ops", seq));
+            router.route_message(message_with_id(hlc, server, "ops", seq));
         }
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(20).to_string()));
@@ -1006,8 +1006,8 @@ mod tests {
         router.confirm(1, Some(MessageId { hlc: 10, server: 1 }.into()));
         let mut jobs = subscribe(&mut router, 2, &["ops"], Some("workers"));
         router.on_disconnected(false);
-        router.deliver(message_with_id(9, 2, ">", 1));
-        router.deliver(message_with_id(11, 2, ">", 2));
+        router.route_message(message_with_id(9, 2, ">", 1));
+        router.route_message(message_with_id(11, 2, ">", 2));
         assert_eq!(received(&mut ops), ["ops 2"]);
         assert!(
             received(&mut jobs).is_empty(),
@@ -1020,7 +1020,7 @@ mod tests {
         let mut router = Router::new(true);
         let patterns = ["ops", "$sys.>", "$dm.a~1.*", "$account.a~1"];
         let mut sub = subscribe(&mut router, 1, &patterns, None);
-        router.deliver(message_with_id(10, 1, "ops", 1));
+        router.route_message(message_with_id(10, 1, "ops", 1));
         router.on_disconnected(false);
 
         // These come from a server whose clock is behind the cursor.
@@ -1033,7 +1033,7 @@ mod tests {
         ] {
             let mut message = message(channel, "b", seq);
             message.id = Some(MessageId { hlc: 9, server: 2 });
-            assert_eq!(router.deliver(message), None);
+            assert_eq!(router.route_message(message), None);
         }
         assert_eq!(
             received(&mut sub),
@@ -1045,13 +1045,13 @@ mod tests {
     fn live_message_at_end_of_replay_reaches_other_subscriptions() {
         let mut router = Router::new(true);
         let mut live = subscribe(&mut router, 1, &["*"], None);
-        router.deliver(message_with_id(2, 1, "*", 2));
+        router.route_message(message_with_id(2, 1, "*", 2));
         let (sender, _replaying) = queue(9, 1 << 20);
         let hour = Since::from(std::time::Duration::from_secs(3600));
         let patterns = vec![Pattern::parse(">").unwrap()];
         router.add(2, patterns, None, Some(hour), sender);
         for (via, seq) in [(">", 1), (">", 2), (">", 3), ("*", 3), (">", 4)] {
-            router.deliver(message_with_id(seq, 1, via, seq));
+            router.route_message(message_with_id(seq, 1, via, seq));
         }
         assert_eq!(received(&mut live), ["ops 2", "ops 3", "ops 4"]);
     }
@@ -1072,7 +1072,7 @@ mod tests {
             sender,
         );
         for seq in 1..=3 {
-            router.deliver(message_with_id(seq, 1, ">", seq));
+            router.route_message(message_with_id(seq, 1, ">", seq));
         }
         assert_eq!(received(&mut live), ["ops 3"]);
     }
@@ -1081,7 +1081,7 @@ mod tests {
     fn initial_replay_reaches_one_subscription_with_backpressure() {
         let mut router = Router::new(true);
         let mut live = subscribe(&mut router, 1, &["ops"], None);
-        router.deliver(message_with_id(100, 1, "ops", 100));
+        router.route_message(message_with_id(100, 1, "ops", 100));
         let (sender, mut replaying) = queue(2, 1 << 20);
         let hour = Since::from(std::time::Duration::from_secs(3600));
         router.add(
@@ -1092,7 +1092,7 @@ mod tests {
             sender,
         );
         assert_eq!(router.take_replay_started(), None);
-        router.deliver(message_with_id(50, 1, ">", 50));
+        router.route_message(message_with_id(50, 1, ">", 50));
         assert_eq!(
             (
                 router.take_replay_started(),
@@ -1101,10 +1101,10 @@ mod tests {
             ),
             (Some(2), None, 1)
         );
-        router.deliver(message_with_id(101, 1, "ops", 101));
+        router.route_message(message_with_id(101, 1, "ops", 101));
         assert!(router.take_full_queues().is_empty());
         for seq in 51..=101 {
-            router.deliver(message_with_id(seq, 1, ">", seq));
+            router.route_message(message_with_id(seq, 1, ">", seq));
         }
         assert_eq!(
             (
@@ -1127,7 +1127,7 @@ mod tests {
         assert_eq!(since, [(1, id.clone()), (2, id)]);
         router.on_restored();
         router.confirm(2, None);
-        router.deliver(message_with_id(102, 1, "ops", 102));
+        router.route_message(message_with_id(102, 1, "ops", 102));
         assert_eq!(
             received(&mut live),
             ["ops 100", "ops 101", "reconnected", "ops 102"]

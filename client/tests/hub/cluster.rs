@@ -361,7 +361,7 @@ fn drain_migrates_session_and_reports_gaps() {
         let mut all = client.subscribe([">"]).await.unwrap();
         let _requests = client.serve("add", "adds").await.unwrap();
         alpha.publish("ops", "1");
-        alpha.deliver("gamma-1", 7, "ops", "2");
+        alpha.inject_from_peer("gamma-1", 7, "ops", "2");
         wait_until(|| alpha.subscriptions("alice").len() == 2).await;
         for sub in [&mut ops, &mut all] {
             assert_eq!(next_deliveries(sub, 2).await, ["ops: 1", "ops: 2"]);
@@ -385,8 +385,8 @@ fn drain_migrates_session_and_reports_gaps() {
             (client.name().as_str(), beta.has_provider("add")),
             ("alice", true)
         );
-        beta.deliver("gamma-1", 8, "ops", "3");
-        beta.deliver(&alpha.server.hub.origin, 4, "ops", "4");
+        beta.inject_from_peer("gamma-1", 8, "ops", "3");
+        beta.inject_from_peer(&alpha.server.hub.origin, 4, "ops", "4");
         for sub in [&mut ops, &mut all] {
             assert_eq!(
                 next_deliveries(sub, 5).await,

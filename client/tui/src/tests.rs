@@ -239,9 +239,9 @@ fn gaps_and_reconnects_are_reported() {
         let hub = Hub::start("alpha");
         let mut bob = TestSession::interactive(&hub, "bob").await;
         bob.run_ok("/join ops").await;
-        hub.deliver("beta-1", 1, "ops", "1");
+        hub.inject_from_peer("beta-1", 1, "ops", "1");
         bob.read_until(" 1").await;
-        hub.deliver("beta-1", 5, "ops", "5");
+        hub.inject_from_peer("beta-1", 5, "ops", "5");
         assert!(
             bob.read_until(" 5")
                 .await

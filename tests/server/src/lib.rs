@@ -111,7 +111,7 @@ impl Hub {
 
     /// Delivers a message as if it came from the peer identified by `origin`. Skipping sequence
     /// numbers simulates loss.
-    pub fn deliver(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
+    pub fn inject_from_peer(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
         self.with_turn(|hub, turn| {
             let at = turn.timestamp;
             let items = [Item::new(Payload::Json(json))];
@@ -131,7 +131,7 @@ impl Hub {
                 previous_position: 0,
             };
             hub.channels
-                .deliver(
+                .deliver_from_peer(
                     &messages,
                     Audience {
                         ungrouped: true,

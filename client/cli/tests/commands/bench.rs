@@ -78,7 +78,7 @@ fn subscriber_reports_lost_messages() {
     assert_eq!(stderr_text, "* subscribed to test\n");
     // Sequence numbers 2 and 3 are skipped, as if those messages had been lost.
     for (seq, word) in [(1, "one"), (4, "four"), (5, "five")] {
-        hub.deliver("beta-1", seq, "test", &format!("{word:?}"));
+        hub.inject_from_peer("beta-1", seq, "test", &format!("{word:?}"));
     }
     let output = child.wait_with_output().expect("hubbub exits");
     let report = parse_report(&output, 1);

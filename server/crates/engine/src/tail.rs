@@ -60,7 +60,7 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
             Ok((last_position, history::read(reader, &query)?))
         });
         match read.await {
-            Ok((last_position, page)) => deliver(&writer, after, last_position, &page).await,
+            Ok((last_position, page)) => deliver_page(&writer, after, last_position, &page).await,
             Err(_) => rt::sleep(RETRY_DELAY).await,
         }
     }
@@ -93,7 +93,7 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
 
 /// Delivers the messages in `page`, which follow position `previous`. `last_position` is the newest
 /// position in the database.
-async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &Page) {
+async fn deliver_page(writer: &Writer, mut previous: u64, last_position: u64, page: &Page) {
     writer.input_gate.wait().await;
     let hub = &writer.hub;
     let mut turn = TurnContext::new(Now::read());

@@ -158,7 +158,12 @@ impl TurnContext {
 
     /// Queues encoded messages to a client. Returns `true` if they were queued.
     #[inline]
-    pub fn deliver(&mut self, client: &Arc<Client>, encoded: &EncodedBlock, messages: u64) -> bool {
+    pub fn send_to_client(
+        &mut self,
+        client: &Arc<Client>,
+        encoded: &EncodedBlock,
+        messages: u64,
+    ) -> bool {
         let push = client.outbox.push(encoded, messages, &mut self.congested);
         self.work += ENQUEUE_COST;
         self.bytes_queued += encoded.len();

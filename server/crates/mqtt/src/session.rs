@@ -419,7 +419,7 @@ impl Session {
     }
 
     /// Sends, queues or defers a live message.
-    pub(super) fn deliver(
+    pub(super) fn send_or_defer(
         &self,
         state: &mut SessionState,
         entry: QueueEntry,
@@ -429,7 +429,7 @@ impl Session {
     ) {
         if !self.is_deferring.load(Ordering::Relaxed) {
             if entry.delivery.qos > 0 || !self.would_fill_outbox(item.payload.len()) {
-                return self.deliver_now(state, entry, channel, item, turn);
+                return self.send_now(state, entry, channel, item, turn);
             }
             self.is_deferring.store(true, Ordering::Relaxed);
             // The connection's task sends the deferred messages.
@@ -453,8 +453,8 @@ impl Session {
         }
     }
 
-    /// Like [`Session::deliver`], but never defers the message, so it overtakes any deferred ones.
-    pub(super) fn deliver_now(
+    /// Like [`Session::send_or_defer`], but never defers the message, so it overtakes any deferred ones.
+    pub(super) fn send_now(
         &self,
         state: &mut SessionState,
         entry: QueueEntry,
@@ -856,7 +856,7 @@ impl Handler for SubscriptionHandler {
                 ..entry
             };
             if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(message.channel) {
-                session.deliver(
+                session.send_or_defer(
                     &mut state,
                     entry,
                     message.channel,

@@ -417,7 +417,7 @@ impl Peers {
         }
         match frame {
             Frame::Adopt => {}
-            Frame::Messages(batch) => deliver(hub, peer, &batch, turn),
+            Frame::Messages(batch) => receive_batch(hub, peer, &batch, turn),
             Frame::Request(request) if request.service == PEER_QUERY_SERVICE => {
                 responses::handle_request(hub, self, peer, &request, turn)
             }
@@ -724,7 +724,12 @@ pub fn client_row(client: &Client) -> ClientRow {
 ///
 /// Skips messages whose idempotency key is already recorded. Such duplicates occur when a publisher
 /// retries on a different server.
-fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &mut TurnContext) {
+fn receive_batch(
+    hub: &Hub,
+    peer: &Arc<Peer>,
+    batch: &frame::RemoteBatch<'_>,
+    turn: &mut TurnContext,
+) {
     if batch.keys.is_empty() {
         deliver_range(hub, peer, batch, 0..batch.items.len(), turn);
         return;
@@ -790,7 +795,7 @@ fn deliver_range(
         ungrouped: batch.ungrouped,
         groups: &batch.groups,
     };
-    let delivered = hub.channels.deliver(&messages, audience, turn);
+    let delivered = hub.channels.deliver_from_peer(&messages, audience, turn);
     if let Some(hook) = hub.publish_hook.get() {
         hook.on_forwarded(&messages, audience, turn);
     }

@@ -231,7 +231,7 @@ impl SimCluster {
             };
             self.time = self.time.max(next - self.start);
             while let Some(delivery) = self.network.pop_arrived(next) {
-                self.deliver(delivery.from, delivery.to, &delivery.packet);
+                self.receive_packet(delivery.from, delivery.to, &delivery.packet);
             }
             while let Some(Reverse((at, server))) =
                 self.deadlines.peek().copied().filter(|d| d.0.0 <= next)
@@ -252,7 +252,7 @@ impl SimCluster {
     }
 
     /// Delivers a packet to the server at `to`, bypassing the network.
-    pub(crate) fn deliver(&mut self, from: SocketAddr, to: SocketAddr, packet: &[u8]) {
+    pub(crate) fn receive_packet(&mut self, from: SocketAddr, to: SocketAddr, packet: &[u8]) {
         let octets = match to {
             SocketAddr::V4(to) => to.ip().octets(),
             SocketAddr::V6(_) => return,

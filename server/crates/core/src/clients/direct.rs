@@ -91,11 +91,11 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
     let is_writable = server.store.health().is_none_or(|health| health.writable);
     let (Some(from), Some(to), true) = (call.caller.principal().account(), recipient, is_writable)
     else {
-        return deliver(call.into_context(), direct);
+        return send_to_recipient(call.into_context(), direct);
     };
 
     if !charge_storage(server, call.caller, payload.len() + headers.byte_len()) {
-        return deliver(call.into_context(), direct);
+        return send_to_recipient(call.into_context(), direct);
     }
 
     let channel = direct_channel(&account_key(from), &account_key(&to));
@@ -118,12 +118,12 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
             Some(Ok(Some(published))) => published.first_id,
             Some(Err(error)) if is_offline(ctx.server, &direct) => return Err(error),
             // A connected recipient receives the message even if the database is unavailable.
-            _ => return deliver(ctx, direct),
+            _ => return send_to_recipient(ctx, direct),
         };
         direct.stored = Some(StoredDirect { channel, id });
         // The message is safe, so the command succeeds whatever happens to its copies.
         let reply = direct.undelivered_reply();
-        deliver(ctx, direct).or(Ok(Outcome::Reply(reply)))
+        send_to_recipient(ctx, direct).or(Ok(Outcome::Reply(reply)))
     })
 }
 
@@ -159,7 +159,7 @@ fn is_offline(server: &Server, direct: &Direct) -> bool {
 }
 
 /// Sends a message to the recipient's routes, and to the recipient's connections or inbox.
-fn deliver(ctx: RequestContext<'_>, direct: Direct) -> Result<Outcome> {
+fn send_to_recipient(ctx: RequestContext<'_>, direct: Direct) -> Result<Outcome> {
     let server = ctx.server;
     let routed = routed_copy(&ctx, &direct);
     if is_offline(server, &direct) {

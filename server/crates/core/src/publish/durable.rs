@@ -3,9 +3,9 @@
 //! A batch is committed to the database before it is delivered and acknowledged. If the commit
 //! fails, no subscriber receives it.
 
-use super::deliver;
 use super::effects::{Admission, AlertAuthor, EffectContext, Effects, alert_state};
 use super::enqueue::matching_groups;
+use super::publish_authorized;
 use super::submission::{Partition, Submission};
 use hubbub_engine::{Envelope, GroupJob};
 use hubbub_hub::channel::tail::LocalPublisher;
@@ -152,7 +152,7 @@ impl DurableBatch {
             };
             if !segment.is_duplicate {
                 let items = &items[messages.clone()];
-                published = deliver(hub, &batch.channel, &publisher, items, turn)?;
+                published = publish_authorized(hub, &batch.channel, &publisher, items, turn)?;
                 // The `alert` command, which has no connection here, reports routes separately.
                 if batch.client().is_some() {
                     published.receivers += self.effects.route_count();

@@ -468,7 +468,7 @@ impl Server {
         }
 
         turn.matched_queues = self.routes.jobs_per_message(channel, &items);
-        let published = deliver(&self.hub, channel, &publisher, &items, turn)?;
+        let published = publish_authorized(&self.hub, channel, &publisher, &items, turn)?;
         if turn.matched_queues > 0 {
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
             return Ok(batch.submit_and_wait(job, self, |batch| {
@@ -525,7 +525,7 @@ impl Server {
             let publisher = Publisher::named(&account.name, DeliveryScope::Transient);
             let items = [Item::new(Payload::Json(&json))];
             // Clients reload their conversations after a reconnect, so a failure is harmless.
-            let _ = deliver(&self.hub, &channel, &publisher, &items, turn);
+            let _ = publish_authorized(&self.hub, &channel, &publisher, &items, turn);
         }
     }
 
@@ -650,7 +650,7 @@ impl Server {
             &grant.channel
         };
 
-        let published = deliver(&self.hub, channel, &publisher, items, turn)?;
+        let published = publish_authorized(&self.hub, channel, &publisher, items, turn)?;
         if turn.matched_queues == 0 {
             return Ok(PublishState::Delivered(published));
         }
@@ -664,7 +664,7 @@ impl Server {
 
 /// Delivers messages that have already been authorized.
 #[inline(always)]
-pub(super) fn deliver(
+pub(super) fn publish_authorized(
     hub: &Hub,
     channel: &Arc<Channel>,
     publisher: &Publisher<'_>,

@@ -1,6 +1,6 @@
 //! Subscriptions that begin with the latest message of each channel, as ntfy's `since=latest` does.
 
-use super::{ReplayMode, ReplayStart, deliver, replay};
+use super::{ReplayMode, ReplayStart, queue_replayed, replay};
 use crate::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_cluster::rpc::history::latest_cached;
 use hubbub_hub::{Since, Subscription};
@@ -92,7 +92,7 @@ pub fn replay_latest(
         latest.retain(|(message, _)| message.id.and_then(|id| id.position()) <= position);
         latest.sort_by_key(|(message, _)| message.id);
         for (message, subscription) in latest {
-            deliver(
+            queue_replayed(
                 message,
                 None,
                 subscription.number,

@@ -551,7 +551,7 @@ impl Replay {
         let via = pattern
             .filter(|pattern| pattern.has_wildcards())
             .map(Pattern::as_str);
-        deliver(message, via, number, client, hub, turn);
+        queue_replayed(message, via, number, client, hub, turn);
         true
     }
 }
@@ -666,7 +666,7 @@ fn rewind(id: MessageId) -> MessageId {
 
 /// Queues a replayed message for a client. `number` identifies the client's subscription, and `via`
 /// is the wildcard pattern that matched, if any.
-pub(super) fn deliver(
+pub(super) fn queue_replayed(
     message: &Message,
     via: Option<&str>,
     number: u64,

@@ -393,13 +393,13 @@ impl ChannelManager {
             .or_else(|| {
                 let unregistered = Channel::unregistered(batch.channel.into(), turn.now.unix_ms, 0);
                 unregistered
-                    .deliver(&batch, &publisher, audience, &self.matcher, turn)
+                    .deliver_numbered(&batch, &publisher, audience, &self.matcher, turn)
                     .ok()
             })
     }
 
     /// Delivers a batch from a peer to local subscribers. Returns the number of receivers.
-    pub fn deliver(
+    pub fn deliver_from_peer(
         &self,
         batch: &MessageBatch<'_>,
         audience: Audience<'_>,
@@ -453,7 +453,7 @@ impl ChannelManager {
         let mut channel =
             self.open_for_publish(batch.channel, 0, || IdleChannels::PEERS, turn.now)?;
         loop {
-            match channel.deliver(batch, publisher, audience, &self.matcher, turn) {
+            match channel.deliver_numbered(batch, publisher, audience, &self.matcher, turn) {
                 Ok(receivers) => return Ok(receivers),
                 Err(ChannelRemoved) => channel = self.reopen(&channel, turn.now)?,
             }

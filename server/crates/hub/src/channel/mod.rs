@@ -291,7 +291,7 @@ impl Channel {
     }
 
     /// Delivers an already numbered batch to local subscribers, without storing or forwarding it.
-    pub fn deliver(
+    pub fn deliver_numbered(
         &self,
         batch: &MessageBatch<'_>,
         publisher: &Publisher<'_>,
@@ -329,7 +329,7 @@ impl Channel {
             ungrouped: false,
             groups: &[group],
         };
-        if self.deliver(
+        if self.deliver_numbered(
             batch,
             &Publisher::named(batch.from, DeliveryScope::Server),
             audience,

@@ -126,7 +126,7 @@ impl Deliveries {
 
     /// Delivers a job to the next member of its group, or releases the job if no member can accept
     /// it.
-    pub fn deliver(&self, job: LeasedJob, message: &MessageRef<'_>, turn: &mut TurnContext) {
+    pub fn assign(&self, job: LeasedJob, message: &MessageRef<'_>, turn: &mut TurnContext) {
         turn.consume_budget(DELIVERY_COST);
         let mut state = self.state.lock();
         let group = job.group.id;

@@ -277,7 +277,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let Some((_, encoded)) = &self.cached else {
             return false;
         };
-        self.turn.deliver(client, encoded, messages)
+        self.turn.send_to_client(client, encoded, messages)
     }
 
     /// Encodes the batch directly into the outbox of an encoding group's only subscriber.
@@ -374,7 +374,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.turn.consume_budget(block.buffer_mut().len());
         Some(
             self.turn
-                .deliver(client, &EncodedBlock::new(block), count as u64),
+                .send_to_client(client, &EncodedBlock::new(block), count as u64),
         )
     }
 

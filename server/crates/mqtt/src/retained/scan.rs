@@ -122,7 +122,7 @@ impl RetainedScan {
                         ..delivery
                     },
                 );
-                session.deliver_now(&mut state, entry, &channel, &message.content.item(), turn);
+                session.send_now(&mut state, entry, &channel, &message.content.item(), turn);
             }
         }
 

@@ -361,7 +361,7 @@ impl Mqtt {
                         group: target.group.clone(),
                         ..entry
                     };
-                    session.deliver(&mut state, entry, batch.channel, item, turn);
+                    session.send_or_defer(&mut state, entry, batch.channel, item, turn);
                 }
                 if packet_ids().is_some() {
                     connected.push(session.clone());

@@ -96,7 +96,7 @@ impl Mqtt {
             for mut entry in entries {
                 entry.hold = hold();
                 if let Some((channel, message)) = entry.message.take().as_deref() {
-                    session.deliver(&mut state, entry, channel, &message.item(), turn);
+                    session.send_or_defer(&mut state, entry, channel, &message.item(), turn);
                 }
             }
         } else if let Some(hold) = hold() {

@@ -357,13 +357,13 @@ impl Dispatcher {
             };
             for job in &jobs {
                 self.server.writer.yield_if_needed(&mut turn).await;
-                self.deliver(&group, job, &mut turn);
+                self.dispatch_job(&group, job, &mut turn);
             }
         }
         self.server.writer.finish_turn(turn).await;
     }
 
-    fn deliver(&self, group: &Arc<ConsumerGroup>, job: &Job, turn: &mut TurnContext) {
+    fn dispatch_job(&self, group: &Arc<ConsumerGroup>, job: &Job, turn: &mut TurnContext) {
         let Lease { job: id, fence } = job.lease;
         let leased = LeasedJob {
             group: group.clone(),
@@ -400,7 +400,7 @@ impl Dispatcher {
             headers: message.headers.as_json(),
             reply: message.reply.as_deref(),
         };
-        deliveries.deliver(leased, &message, turn);
+        deliveries.assign(leased, &message, turn);
     }
 }
 
