@@ -17,11 +17,13 @@ pub mod message;
 pub mod names;
 pub mod protocol;
 pub mod run_file;
+mod topic;
 
 pub use encoding::Encoding;
 pub use fingerprint::Fingerprint;
 pub use protocol::command::{Command, CommandSpec, Op};
 pub use protocol::error::{Code, DenialReason, ProtocolError};
+pub use topic::Topic;
 
 /// The default address that the server listens on and clients connect to.
 pub const DEFAULT_CLIENT_ADDR: &str = "127.0.0.1:7411";

@@ -2,8 +2,7 @@
 
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
-use hubbub_store::repository::groups::GroupId;
-use hubbub_store::repository::queue::NewJob;
+use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::sql::Dialect;
 use hubbub_store::{
     Budget, ChannelRow, ChannelState, Database, DedupRecord, Durability, Error, ErrorKind, Expiry,
@@ -213,7 +212,7 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         fn save_dedup_record(channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> ();
         fn groups_version() -> i64;
         fn sessions_version() -> i64;
-        fn enqueue_for_groups(groups: &[GroupId], jobs: &[NewJob<'_>]) -> ();
+        fn enqueue_for_groups(groups: &[QueueId], jobs: &[NewJob<'_>]) -> ();
         fn set_message_size(channel: &str, id: MessageId, size: u64) -> ();
         fn skip_zeroing() -> ();
     }

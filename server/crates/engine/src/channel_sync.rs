@@ -4,7 +4,7 @@ use super::conversations::Conversations;
 use super::{Engine, Follower, Hint, POLL_INTERVAL};
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::{Quotas, Resource, Tenant};
-use hubbub_hub::{Hub, Now, Topic};
+use hubbub_hub::{Hub, Now};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::{from_stored_retention, stored_rules};
 use hubbub_runtime::rt;
@@ -255,9 +255,7 @@ impl ChannelSync {
             .unwrap_or_default();
         let metadata = hubbub_hub::Metadata {
             is_permanent: metadata.is_permanent,
-            topic: metadata
-                .topic
-                .map(|channels::Topic { text, by, at_ms }| Topic { text, by, at_ms }),
+            topic: metadata.topic,
             retention: metadata.retention.map(from_stored_retention),
             lease: self.quotas.record_shared(tenant, Resource::Channels, &name),
         };

@@ -24,7 +24,7 @@ pub mod time;
 mod turn;
 
 pub use channel::manager::{ChannelManager, RestoredChannel, SubscriberSet, is_server_local};
-pub use channel::metadata::{Metadata, MetadataCache, Topic};
+pub use channel::metadata::{Metadata, MetadataCache};
 pub use channel::{Channel, Retention, UnsavedState};
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
 pub use client::pending::{CommitReceipt, Completion, PendingCommand};

@@ -453,7 +453,7 @@ impl Session {
         }
     }
 
-    /// Like [`Session::send_or_defer`], but never defers the message, so it overtakes any deferred ones.
+    /// Like [`Self::send_or_defer`], but never defers the message, so it overtakes deferred ones.
     pub(super) fn send_now(
         &self,
         state: &mut SessionState,

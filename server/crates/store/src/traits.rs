@@ -1,7 +1,6 @@
 //! The traits implemented by the [`crate::Sqlite`] and [`crate::Postgres`] backends.
 
-use crate::repository::groups::GroupId;
-use crate::repository::queue::NewJob;
+use crate::repository::queue::{NewJob, QueueId};
 use crate::{Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql};
 use hubbub_shared::message::id::MessageId;
 use std::time::Duration;
@@ -187,7 +186,7 @@ pub trait Transaction: Sql {
     /// Adds `jobs` to each consumer group, skipping any job whose key is already in that group's
     /// queue. This is on the publish path, so a backend may buffer the write and report errors
     /// later.
-    fn enqueue_for_groups(&mut self, groups: &[GroupId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
+    fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
         crate::repository::groups::enqueue(self, groups, jobs)
     }
     /// Dequeues the oldest messages that applications have published to `channels` through SQL, and

@@ -3,7 +3,8 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_store::repository::channels::{self, Metadata, Topic};
+use hubbub_shared::Topic;
+use hubbub_store::repository::channels::{self, Metadata};
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::retention;
 use hubbub_store::{

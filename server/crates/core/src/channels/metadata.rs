@@ -14,6 +14,7 @@ use hubbub_hub::quota::{Lease, Resource, Tenant, exceeded, memory};
 use hubbub_hub::{Hub, Now, Retention, Timestamp, retention};
 use hubbub_persistence::acl::channel_owner_name;
 use hubbub_persistence::to_stored_retention;
+use hubbub_shared::Topic;
 use hubbub_shared::names::{HUB_SENDER, is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -22,7 +23,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
 use hubbub_store::Sql;
-use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
+use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
 use hubbub_store::repository::{alerts, monitors, usage};
 use std::future::Future;
 use std::sync::Arc;

@@ -31,6 +31,7 @@ impl Health {
 
 /// The version of the server.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Version")]
 pub(crate) struct Version {
     /// The Hubbub version.
     version: &'static str,
@@ -49,6 +50,7 @@ pub(crate) const VERSION: Version = Version {
 
 /// The caller's account.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Account")]
 pub(crate) struct Account<'a> {
     /// The account name, or `*` for an anonymous caller.
     username: &'a str,

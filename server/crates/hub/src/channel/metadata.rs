@@ -6,6 +6,7 @@
 
 use crate::channel::Retention;
 use crate::quota::Lease;
+use hubbub_shared::Topic;
 use hubbub_shared::names::{Pattern, is_inbox};
 use parking_lot::RwLock;
 use std::collections::{HashMap, HashSet};
@@ -21,17 +22,6 @@ pub struct Metadata {
     pub retention: Option<Retention>,
     /// The charge for this channel against its creator's quota, released on drop.
     pub lease: Lease,
-}
-
-/// The description of a channel.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Topic {
-    /// Never empty.
-    pub text: String,
-    /// The name of the client that set the topic.
-    pub by: String,
-    /// When the topic was set, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
 }
 
 /// Caches the metadata of a channel if the channel is permanent, or if its retention differs from

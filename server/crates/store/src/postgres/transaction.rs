@@ -10,8 +10,7 @@ use super::columns::{
 };
 use super::connection::{Connection, Values};
 use crate::page::{from_columns, to_columns};
-use crate::repository::groups::GroupId;
-use crate::repository::queue::NewJob;
+use crate::repository::queue::{NewJob, QueueId};
 use crate::sql::Dialect;
 use crate::{
     ChannelState, DedupRecord, Durability, Error, ErrorKind, Param, Payload, Record, Sql, ToParam,
@@ -381,7 +380,7 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(self.sessions_version)
     }
 
-    fn enqueue_for_groups(&mut self, groups: &[GroupId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
+    fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
         if groups.is_empty() {
             return Ok(());
         }

@@ -9,6 +9,7 @@ use super::mqtt::{retained, session_queue};
 use super::{FeedCursor, alerts, attachment, feed, monitors, queue};
 use crate::sql::Dialect;
 use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transaction};
+use hubbub_shared::Topic;
 
 const FEED: &str = "channels";
 /// The maximum number of rows per page in [`for_each`] and [`with_messages`]. Rows are small,
@@ -33,17 +34,6 @@ pub struct Metadata {
     /// The share of the [disk budget](crate::Budget) that a durable channel counts toward. `None`
     /// if the channel is not durable, or has its retention from an admin or a rule.
     pub disk_share: Option<String>,
-}
-
-/// The description of a channel.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Topic {
-    /// Never empty.
-    pub text: String,
-    /// The name of the client that set the topic.
-    pub by: String,
-    /// The time the topic was set, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
 }
 
 /// A channel's stored settings and state.

@@ -16,14 +16,11 @@ const FEED: &str = "groups";
 /// The name of the queue in which failed jobs wait until they are published as dead letters.
 pub const DEAD_LETTER_QUEUE: &str = "dead-letters";
 
-/// The id of a group, which is also the id of its queue.
-pub type GroupId = QueueId;
-
 /// A stored consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     /// The id of the group and its queue.
-    pub queue: GroupId,
+    pub queue: QueueId,
     pub name: String,
     /// The channel or pattern that the group consumes.
     pub pattern: String,
@@ -36,7 +33,7 @@ pub struct Group {
 pub struct Backfill {
     pub id: i64,
     /// The group's id.
-    pub queue: GroupId,
+    pub queue: QueueId,
     /// The group's channel or pattern.
     pub pattern: String,
     /// The HLC value after which copying resumes.
@@ -128,7 +125,7 @@ pub fn create(
 }
 
 /// Sets the owner of a group.
-pub fn set_owner(sql: &mut dyn Sql, group: GroupId, owner: Option<&str>) -> Result<(), Error> {
+pub fn set_owner(sql: &mut dyn Sql, group: QueueId, owner: Option<&str>) -> Result<(), Error> {
     feed::advance(sql, FEED)?;
     sql.execute(
         "UPDATE consumer_group SET owner = $2 WHERE queue = $1",
@@ -138,7 +135,7 @@ pub fn set_owner(sql: &mut dyn Sql, group: GroupId, owner: Option<&str>) -> Resu
 }
 
 /// Deletes a group and frees its name. [`purge`] deletes its jobs later.
-pub fn delete(sql: &mut dyn Sql, group: GroupId) -> Result<(), Error> {
+pub fn delete(sql: &mut dyn Sql, group: QueueId) -> Result<(), Error> {
     feed::advance(sql, FEED)?;
     sql.execute(
         "UPDATE consumer_group SET name = NULL WHERE queue = $1",
@@ -165,7 +162,7 @@ pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
 }
 
 /// Records that the groups currently have members, which postpones their expiry.
-pub fn touch(sql: &mut dyn Sql, groups: &[GroupId]) -> Result<(), Error> {
+pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
     sql.execute(
         "UPDATE consumer_group SET used_ms = now_ms() WHERE queue = ANY($1)",
         &[&groups],
@@ -198,7 +195,7 @@ pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error
 
 /// Returns the number of waiting jobs and the number of leased jobs in a group. The cost is linear
 /// in the number of jobs.
-pub fn count_jobs(sql: &mut dyn Sql, group: GroupId) -> Result<(u64, u64), Error> {
+pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error> {
     let select = "SELECT (SELECT count(*) FROM job WHERE queue = $1),
         (SELECT count(*) FROM job WHERE queue = $1 AND due_ms > now_ms() AND is_leased)";
     let row = sql.query_one(select, &[&group])?;
@@ -214,7 +211,7 @@ pub type JobOrder = (i64, i64);
 /// given as its sort key and its size in bytes.
 pub fn job_sizes(
     sql: &mut dyn Sql,
-    group: GroupId,
+    group: QueueId,
     before: JobOrder,
     limit: usize,
 ) -> Result<Vec<(JobOrder, usize)>, Error> {
@@ -230,7 +227,7 @@ pub fn job_sizes(
 /// [`Lease`] that identifies each job, and its attempt count.
 pub fn lock_waiting(
     sql: &mut dyn Sql,
-    group: GroupId,
+    group: QueueId,
     until: JobOrder,
     limit: usize,
 ) -> Result<Vec<(Lease, u32)>, Error> {
@@ -252,7 +249,7 @@ pub fn lock_waiting(
 }
 
 /// Returns the subset of `groups` that have a due job.
-pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[GroupId]) -> Result<Vec<GroupId>, Error> {
+pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueId>, Error> {
     let select = "SELECT id
         FROM queue
         WHERE id = ANY($1)
@@ -267,7 +264,7 @@ pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[GroupId]) -> Result<Vec<GroupI
 /// [`crate::Transaction::enqueue_for_groups`].
 pub(crate) fn enqueue(
     sql: &mut (impl Sql + ?Sized),
-    groups: &[GroupId],
+    groups: &[QueueId],
     jobs: &[NewJob<'_>],
 ) -> Result<(), Error> {
     let insert = "INSERT INTO job
@@ -332,7 +329,7 @@ pub fn charge_dead_letter(
 
 /// Returns the HLC value up to which a group's dead letters have been retried, or `None` if the
 /// group was deleted.
-pub fn retried_hlc(sql: &mut dyn Sql, group: GroupId) -> Result<Option<u64>, Error> {
+pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Error> {
     let select = "SELECT retried_hlc FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
     sql.query_opt(select, &[&group])?
         .map(|row| row.get(0))
@@ -342,7 +339,7 @@ pub fn retried_hlc(sql: &mut dyn Sql, group: GroupId) -> Result<Option<u64>, Err
 /// Sets [`retried_hlc`] to `to` if it still equals `from`. Returns whether it was updated.
 pub fn advance_retried_hlc(
     sql: &mut dyn Sql,
-    group: GroupId,
+    group: QueueId,
     from: u64,
     to: u64,
 ) -> Result<bool, Error> {
