@@ -8,7 +8,7 @@ use divan::counter::BytesCount;
 use divan::{Bencher, black_box};
 use hubbub_shared::clock;
 use hubbub_shared::legacy::persistent::classes::DEFAULT_MODULE_PREFIX;
-use hubbub_shared::legacy::persistent::{Dialect, Message, push_request, push_response};
+use hubbub_shared::legacy::persistent::{Dialect, LegacyMessage, push_request, push_response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::Duration;
@@ -112,7 +112,7 @@ fn encode_untyped(value: &Value, out: &mut Vec<u8>) {
 /// Decodes a response in the same way as the client library.
 fn decode_typed(dialect: Dialect, frame: &[u8]) -> Batch {
     let text = std::str::from_utf8(&frame[4..]).expect("frames are UTF-8");
-    let message = Message::parse_canonical(text, dialect).expect("a canonical response");
+    let message = LegacyMessage::parse_canonical(text, dialect).expect("a canonical response");
     assert!(message.error().is_none());
     serde_json::from_str(&message.payload()).expect("the payload deserializes")
 }

@@ -1,7 +1,7 @@
 //! The items that the client's streams yield: [`Delivery`] for subscriptions, and [`Event`] for
 //! everything else.
 
-use crate::queue::{Queue, QueueItem, Receiver, queue};
+use crate::queue::{QueueItem, QueueReceiver, QueueSender, queue};
 use futures::Stream;
 use hubbub_shared::ProtocolError;
 use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
@@ -142,7 +142,7 @@ impl QueueItem for Event {
 /// # }).unwrap();
 /// ```
 #[derive(Debug)]
-pub struct Events(pub(crate) Receiver<Event>);
+pub struct Events(pub(crate) QueueReceiver<Event>);
 
 impl Stream for Events {
     type Item = Event;
@@ -153,12 +153,12 @@ impl Stream for Events {
 }
 
 /// Creates the queue behind an event stream.
-pub(crate) fn event_queue() -> (Arc<Queue<Event>>, Receiver<Event>) {
+pub(crate) fn event_queue() -> (Arc<QueueSender<Event>>, QueueReceiver<Event>) {
     queue(MAX_EVENTS, MAX_BYTES)
 }
 
 /// Queues an event, or counts it in [`Event::Lagged`] if the queue is full.
-pub(crate) fn push(stream_queue: &Queue<Event>, event: Event) {
+pub(crate) fn push(stream_queue: &QueueSender<Event>, event: Event) {
     if matches!(
         event,
         Event::Disconnected { .. } | Event::Reconnected { .. }

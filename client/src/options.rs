@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::connection::IDLE_CHECKS;
 use crate::connection::backoff::Backoff;
-use crate::connection::login::{Login, TokenSource};
+use crate::connection::login::{LoginSecret, TokenSource};
 use crate::error::Error;
 use crate::transport::addresses::{self, TLS, has_port, is_http};
 use crate::transport::tls::TlsSettings;
@@ -37,7 +37,7 @@ use std::time::Duration;
 pub struct Options {
     pub(crate) servers: Vec<String>,
     pub(crate) name: Option<String>,
-    pub(crate) login: Option<Login>,
+    pub(crate) login: Option<LoginSecret>,
     pub(crate) fallback_token: Option<TokenSource>,
     pub(crate) prefer_fallback_token: bool,
     pub(crate) agent: Option<String>,
@@ -166,7 +166,7 @@ impl Options {
     /// The [operator token](hubbub_shared::run_file::TOKEN_FILE) also works,
     /// until that server restarts.
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.login = Some(Login::Token(token.into()));
+        self.login = Some(LoginSecret::Token(token.into()));
         self
     }
 
@@ -175,7 +175,7 @@ impl Options {
     /// The account name overrides [`Self::name`]. Programs should prefer a [token](Self::token),
     /// which can be revoked individually.
     pub fn login(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.login = Some(Login::Password {
+        self.login = Some(LoginSecret::Password {
             name: name.into(),
             password: password.into(),
         });

@@ -26,7 +26,7 @@ pub(crate) trait QueueItem {
 
 /// The producer's side of a queue, owned by the session.
 #[derive(Debug)]
-pub(crate) struct Queue<T> {
+pub(crate) struct QueueSender<T> {
     state: Mutex<QueueState<T>>,
     max_items: usize,
     max_bytes: usize,
@@ -49,8 +49,8 @@ struct QueueState<T> {
 
 /// The consumer's side of a queue.
 #[derive(Debug)]
-pub(crate) struct Receiver<T> {
-    queue: Arc<Queue<T>>,
+pub(crate) struct QueueReceiver<T> {
+    queue: Arc<QueueSender<T>>,
     batch: VecDeque<T>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Receiver<T> {
 pub(crate) fn queue<T: QueueItem>(
     max_items: usize,
     max_bytes: usize,
-) -> (Arc<Queue<T>>, Receiver<T>) {
+) -> (Arc<QueueSender<T>>, QueueReceiver<T>) {
     let state = QueueState {
         items: VecDeque::new(),
         bytes: 0,
@@ -68,21 +68,21 @@ pub(crate) fn queue<T: QueueItem>(
         error: None,
         receiver_dropped: false,
     };
-    let queue = Arc::new(Queue {
+    let queue = Arc::new(QueueSender {
         state: Mutex::new(state),
         max_items,
         max_bytes,
     });
     (
         queue.clone(),
-        Receiver {
+        QueueReceiver {
             queue,
             batch: VecDeque::new(),
         },
     )
 }
 
-impl<T: QueueItem> Queue<T> {
+impl<T: QueueItem> QueueSender<T> {
     /// Adds an item, or returns it if the queue is full.
     pub(crate) fn push(&self, item: T) -> Result<(), T> {
         let mut state = self.state.lock();
@@ -168,7 +168,7 @@ fn wake_consumer<T>(mut state: parking_lot::MutexGuard<'_, QueueState<T>>) {
     }
 }
 
-impl<T: QueueItem + Unpin> Stream for Receiver<T> {
+impl<T: QueueItem + Unpin> Stream for QueueReceiver<T> {
     type Item = T;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
@@ -202,7 +202,7 @@ impl<T: QueueItem + Unpin> Stream for Receiver<T> {
     }
 }
 
-impl<T> Receiver<T> {
+impl<T> QueueReceiver<T> {
     /// Returns `true` if the producer has ended the queue. Items may remain.
     pub(crate) fn is_ended(&self) -> bool {
         self.queue.state.lock().ended
@@ -223,7 +223,7 @@ impl<T> Receiver<T> {
     }
 }
 
-impl<T> Drop for Receiver<T> {
+impl<T> Drop for QueueReceiver<T> {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
         state.receiver_dropped = true;

@@ -13,7 +13,7 @@ use hubbub_cluster::link::handshake::{
 use hubbub_hub::outbox::block::{Block, EncodedBlock};
 use hubbub_hub::outbox::{NextWrite, Outbox, PushResult, format};
 use hubbub_hub::{
-    ChannelManager, Client, ClientManager, DeliveryScope, Item, Now, Publisher, Subscription,
+    ChannelManager, Client, ClientManager, ClientSubscription, DeliveryScope, Item, Now, Publisher,
     TurnContext,
 };
 use hubbub_shared::encoding::{
@@ -184,7 +184,12 @@ impl Fixture {
     fn subscribe(&self, client: &Arc<Client>, pattern: &str) {
         let pattern = Pattern::parse(pattern).expect("valid pattern");
         self.channels
-            .subscribe(client, Subscription::new(pattern), usize::MAX, self.now)
+            .subscribe(
+                client,
+                ClientSubscription::new(pattern),
+                usize::MAX,
+                self.now,
+            )
             .expect("within limits");
     }
 

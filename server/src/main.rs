@@ -120,7 +120,7 @@ fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8
         warnings.extend(files.load()?.warning);
     }
 
-    let mut out = Output;
+    let mut out = SafeStdout;
     if json {
         let rows = settings.iter().map(|setting| {
             let row =
@@ -159,7 +159,7 @@ fn check_database(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::
         &config::load_selector(matches, host)?,
         &store_or_default(matches, host),
         json,
-        &mut Output,
+        &mut SafeStdout,
     )
 }
 
@@ -169,13 +169,13 @@ fn backup(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow
         &config::load_selector(matches, host)?,
         &store_or_default(matches, host),
         destination,
-        &mut Output,
+        &mut SafeStdout,
     )
 }
 
 fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
     let selector = config::load_selector(matches, host)?;
-    let out = &mut Output;
+    let out = &mut SafeStdout;
     // Parsed here rather than by clap, whose errors would echo the password.
     let parse_address = |flag| {
         let address = options.get_one::<String>(flag).map(|url| url.parse());
@@ -199,11 +199,19 @@ fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyho
 
 fn rotate_secret(matches: &ArgMatches, host: &HostInfo) -> anyhow::Result<u8> {
     let store = config::load(matches, host)?.config.store;
-    control::rotate_secret(&config::load_selector(matches, host)?, &store, &mut Output)
+    control::rotate_secret(
+        &config::load_selector(matches, host)?,
+        &store,
+        &mut SafeStdout,
+    )
 }
 
 fn status(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
-    control::status(&config::load_selector(matches, host)?, json, &mut Output)
+    control::status(
+        &config::load_selector(matches, host)?,
+        json,
+        &mut SafeStdout,
+    )
 }
 
 fn shutdown(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
@@ -214,7 +222,7 @@ fn shutdown(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyh
         &config::load_selector(matches, host)?,
         options.get_flag("all"),
         timeout,
-        &mut Output,
+        &mut SafeStdout,
     )
 }
 
@@ -241,16 +249,16 @@ fn completions(options: &ArgMatches) -> anyhow::Result<u8> {
 }
 
 fn print(text: &[u8]) -> anyhow::Result<u8> {
-    Output.write_all(text)?;
+    SafeStdout.write_all(text)?;
     Ok(0)
 }
 
 /// A writer to standard output that discards data once the pipe is broken, as with `| head`.
 ///
 /// The subcommand still runs to completion and exits with its usual code.
-struct Output;
+struct SafeStdout;
 
-impl Write for Output {
+impl Write for SafeStdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match io::stdout().write(bytes) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(bytes.len()),

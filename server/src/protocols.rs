@@ -137,7 +137,9 @@ impl Protocols {
 
 fn native_factory(server: &Arc<Server>) -> ProtocolFactory {
     let server = server.clone();
-    Box::new(move |client, turn| Box::new(hubbub_native::Session::new(&server, client, turn.now)))
+    Box::new(move |client, turn| {
+        Box::new(hubbub_native::NativeSession::new(&server, client, turn.now))
+    })
 }
 
 /// Returns the port for the legacy protocol called `name`, or `None` if the name is unknown.

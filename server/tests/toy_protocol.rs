@@ -7,7 +7,7 @@
 
 use hubbub_core::{Caller, Messages, Server};
 use hubbub_http::WebConfig;
-use hubbub_hub::{Client, CloseReason, Format, Item, Subscription, TurnContext};
+use hubbub_hub::{Client, ClientSubscription, CloseReason, Format, Item, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
 use hubbub_server::protocols::Protocols;
@@ -71,9 +71,9 @@ impl ToyProtocol {
                 let number = first
                     .parse()
                     .map_err(|_| ProtocolError::bad_argument("invalid subscription number"))?;
-                let subscription = Subscription {
+                let subscription = ClientSubscription {
                     number,
-                    ..Subscription::new(Pattern::parse(second)?)
+                    ..ClientSubscription::new(Pattern::parse(second)?)
                 };
                 self.server.subscribe(&self.client, &[subscription], turn)
             }

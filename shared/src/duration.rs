@@ -8,7 +8,7 @@ const MAX_INPUT_LEN: usize = 128;
 
 /// The error returned by [`parse`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ParseError {
+pub enum DurationError {
     /// The text is not a sequence of numbers with units.
     Invalid,
     /// The value exceeds [`MAX_DURATION`].
@@ -22,9 +22,9 @@ pub enum ParseError {
 /// # Errors
 ///
 /// Fails if the text is malformed or the value is out of range.
-pub fn parse(text: &str) -> Result<Duration, ParseError> {
+pub fn parse(text: &str) -> Result<Duration, DurationError> {
     if text.is_empty() || text.len() > MAX_INPUT_LEN {
-        return Err(ParseError::Invalid);
+        return Err(DurationError::Invalid);
     }
 
     // humantime panics if the sum of several terms overflows, so parse one term at a time.
@@ -36,13 +36,13 @@ pub fn parse(text: &str) -> Result<Duration, ParseError> {
             .find(|c: char| c.is_ascii_digit())
             .map_or(rest.len(), |at| unit_start + at);
         let term = humantime::parse_duration(&rest[..end]).map_err(|error| match error {
-            humantime::DurationError::NumberOverflow => ParseError::OutOfRange,
-            _ => ParseError::Invalid,
+            humantime::DurationError::NumberOverflow => DurationError::OutOfRange,
+            _ => DurationError::Invalid,
         })?;
         total = total
             .checked_add(term)
             .filter(|sum| *sum <= MAX_DURATION)
-            .ok_or(ParseError::OutOfRange)?;
+            .ok_or(DurationError::OutOfRange)?;
         rest = &rest[end..];
     }
     Ok(total)

@@ -43,7 +43,7 @@ pub(crate) struct Cli {
     #[command(flatten)]
     pub globals: Globals,
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Option<CliCommand>,
 }
 
 fn long_help() -> String {
@@ -53,7 +53,7 @@ fn long_help() -> String {
 /// The subcommands, in the order in which `--help` lists them.
 #[derive(Debug, Subcommand)]
 #[command(mut_subcommands(hide_legacy_aliases))]
-pub(crate) enum Command {
+pub(crate) enum CliCommand {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
     Pub(Box<publish::PubArgs>),
@@ -287,7 +287,7 @@ const HELP_HEADINGS: [(&str, &str); 6] = [
 ];
 
 /// Commands that share a row so that `--help` fits on one screen, as (names, description). Commands
-/// that share a row must be adjacent in [`Command`].
+/// that share a row must be adjacent in [`CliCommand`].
 const COMBINED_ROWS: [(&str, &str); 23] = [
     (
         "msg, edit, redact",
@@ -349,7 +349,7 @@ const COMBINED_ROWS: [(&str, &str); 23] = [
 
 /// Builds the help template by hand, because clap cannot group subcommands under headings.
 fn help_template() -> String {
-    let root = Command::augment_subcommands(clap::Command::new("hubbub"));
+    let root = CliCommand::augment_subcommands(clap::Command::new("hubbub"));
     let heading = root.get_styles().get_header();
     let mut commands = String::new();
     for command in root
@@ -377,7 +377,7 @@ fn help_template() -> String {
     )
 }
 
-/// Hides the subcommands of [`Command::LegacyAlias`].
+/// Hides the subcommands of [`CliCommand::LegacyAlias`].
 fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
     let is_hidden = command.is_hide_set() || LegacyCommand::has_subcommand(command.get_name());
     command.hide(is_hidden)
@@ -404,81 +404,81 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
     }
 
     match command {
-        Command::Pub(args) => publish::run(globals, *args).await,
-        Command::Sub(args) => subscribe::run(globals, args).await,
-        Command::Msg(args) => direct::msg(globals, args).await,
-        Command::Request(args) => direct::request(globals, args).await,
-        Command::Serve(args) => serve::run(globals, args).await,
-        Command::Alert(args) => open::run(globals, *args).await,
-        Command::Alerts(args) => alerts::run(globals, args).await,
-        Command::Route(command) => routes::route(globals, command).await,
-        Command::Routes(args) => routes::routes(globals, args).await,
-        Command::Silence(args) => silences::silence(globals, args).await,
-        Command::Silences(args) => silences::silences(globals, args).await,
-        Command::Heartbeat(command) => heartbeats::heartbeat(globals, command).await,
-        Command::Heartbeats(args) => heartbeats::heartbeats(globals, args).await,
-        Command::Clients(args) | Command::List(List::Clients(args)) => {
+        CliCommand::Pub(args) => publish::run(globals, *args).await,
+        CliCommand::Sub(args) => subscribe::run(globals, args).await,
+        CliCommand::Msg(args) => direct::msg(globals, args).await,
+        CliCommand::Request(args) => direct::request(globals, args).await,
+        CliCommand::Serve(args) => serve::run(globals, args).await,
+        CliCommand::Alert(args) => open::run(globals, *args).await,
+        CliCommand::Alerts(args) => alerts::run(globals, args).await,
+        CliCommand::Route(command) => routes::route(globals, command).await,
+        CliCommand::Routes(args) => routes::routes(globals, args).await,
+        CliCommand::Silence(args) => silences::silence(globals, args).await,
+        CliCommand::Silences(args) => silences::silences(globals, args).await,
+        CliCommand::Heartbeat(command) => heartbeats::heartbeat(globals, command).await,
+        CliCommand::Heartbeats(args) => heartbeats::heartbeats(globals, args).await,
+        CliCommand::Clients(args) | CliCommand::List(List::Clients(args)) => {
             lists::clients(globals, args).await
         }
-        Command::Servers(args) | Command::List(List::Servers(args)) => {
+        CliCommand::Servers(args) | CliCommand::List(List::Servers(args)) => {
             lists::servers(globals, args).await
         }
-        Command::Channels(args) | Command::List(List::Channels(args)) => {
+        CliCommand::Channels(args) | CliCommand::List(List::Channels(args)) => {
             lists::channels(globals, args).await
         }
-        Command::Who(args) => lists::who(globals, args).await,
-        Command::Services(args) | Command::List(List::Services(args)) => {
+        CliCommand::Who(args) => lists::who(globals, args).await,
+        CliCommand::Services(args) | CliCommand::List(List::Services(args)) => {
             lists::services(globals, args).await
         }
-        Command::Groups(args) | Command::List(List::Groups(args)) => {
+        CliCommand::Groups(args) | CliCommand::List(List::Groups(args)) => {
             lists::groups(globals, args).await
         }
-        Command::History(args) => history::run(globals, args).await,
-        Command::Search(args) => search::run(globals, args).await,
-        Command::Unread(args) => unread::unread(globals, args).await,
-        Command::Read(args) => unread::read(globals, args).await,
-        Command::Edit(args) => amend::edit(globals, args).await,
-        Command::Redact(args) => amend::redact(globals, args).await,
-        Command::People(args) => directory::people(globals, args).await,
-        Command::Profile(args) => directory::profile(globals, args).await,
-        Command::Invite(args) => invite::run(globals, args).await,
-        Command::Signup(args) => signup::run(globals, args).await,
-        Command::Private(command) => private::private(globals, command).await,
-        Command::Members(args) => private::members(globals, args).await,
-        Command::Retained(args) => mqtt::run(globals, mqtt::MqttCommand::Retained(args)).await,
-        Command::Schedules(args) | Command::List(List::Schedules(args)) => {
+        CliCommand::History(args) => history::run(globals, args).await,
+        CliCommand::Search(args) => search::run(globals, args).await,
+        CliCommand::Unread(args) => unread::unread(globals, args).await,
+        CliCommand::Read(args) => unread::read(globals, args).await,
+        CliCommand::Edit(args) => amend::edit(globals, args).await,
+        CliCommand::Redact(args) => amend::redact(globals, args).await,
+        CliCommand::People(args) => directory::people(globals, args).await,
+        CliCommand::Profile(args) => directory::profile(globals, args).await,
+        CliCommand::Invite(args) => invite::run(globals, args).await,
+        CliCommand::Signup(args) => signup::run(globals, args).await,
+        CliCommand::Private(command) => private::private(globals, command).await,
+        CliCommand::Members(args) => private::members(globals, args).await,
+        CliCommand::Retained(args) => mqtt::run(globals, mqtt::MqttCommand::Retained(args)).await,
+        CliCommand::Schedules(args) | CliCommand::List(List::Schedules(args)) => {
             schedules::schedules(globals, args).await
         }
-        Command::Whois(args) => properties::whois(globals, args).await,
-        Command::Stats(args) => properties::stats(globals, args).await,
-        Command::Create(args) => properties::create(globals, args).await,
-        Command::Delete(args) => properties::delete(globals, args).await,
-        Command::Topic(args) => properties::topic(globals, args).await,
-        Command::Reverse(args) => properties::reverse(globals, args).await,
-        Command::Welcome(args)
-        | Command::Get(Property::Welcome(args))
-        | Command::Set(Property::Welcome(args)) => properties::welcome(globals, args).await,
-        Command::Get(Property::Name(args)) | Command::Set(Property::Name(args)) => {
+        CliCommand::Whois(args) => properties::whois(globals, args).await,
+        CliCommand::Stats(args) => properties::stats(globals, args).await,
+        CliCommand::Create(args) => properties::create(globals, args).await,
+        CliCommand::Delete(args) => properties::delete(globals, args).await,
+        CliCommand::Topic(args) => properties::topic(globals, args).await,
+        CliCommand::Reverse(args) => properties::reverse(globals, args).await,
+        CliCommand::Welcome(args)
+        | CliCommand::Get(Property::Welcome(args))
+        | CliCommand::Set(Property::Welcome(args)) => properties::welcome(globals, args).await,
+        CliCommand::Get(Property::Name(args)) | CliCommand::Set(Property::Name(args)) => {
             properties::name(globals, args).await
         }
-        Command::Login(args) => login::login(globals, args).await,
-        Command::Logout(args) => login::logout(globals, args).await,
-        Command::Access(args) => access::access(globals, args).await,
-        Command::Allow(args) => accounts::allow(globals, args).await,
-        Command::Deny(args) => accounts::deny(globals, args).await,
-        Command::Account(command) => accounts::account(globals, command).await,
-        Command::Token(command) => accounts::token(globals, command).await,
-        Command::Kick(args) => accounts::kick(globals, args).await,
-        Command::Ban(args) => accounts::ban(globals, args).await,
-        Command::Unban(args) => accounts::unban(globals, args).await,
-        Command::Ping(args) => ping::run(globals, &args).await,
-        Command::Bench(args) => bench::run(globals, args).await,
-        Command::Import(args) => transfer::import(globals, args).await,
-        Command::Mqtt(command) => mqtt::run(globals, command).await,
-        Command::Drain(args) => drain::run(globals, args).await,
-        Command::Completions(args) => docs::completions(Cli::command(), args),
-        Command::Man(args) => docs::man(Cli::command(), args),
-        Command::Legacy(command) | Command::LegacyAlias(command) => {
+        CliCommand::Login(args) => login::login(globals, args).await,
+        CliCommand::Logout(args) => login::logout(globals, args).await,
+        CliCommand::Access(args) => access::access(globals, args).await,
+        CliCommand::Allow(args) => accounts::allow(globals, args).await,
+        CliCommand::Deny(args) => accounts::deny(globals, args).await,
+        CliCommand::Account(command) => accounts::account(globals, command).await,
+        CliCommand::Token(command) => accounts::token(globals, command).await,
+        CliCommand::Kick(args) => accounts::kick(globals, args).await,
+        CliCommand::Ban(args) => accounts::ban(globals, args).await,
+        CliCommand::Unban(args) => accounts::unban(globals, args).await,
+        CliCommand::Ping(args) => ping::run(globals, &args).await,
+        CliCommand::Bench(args) => bench::run(globals, args).await,
+        CliCommand::Import(args) => transfer::import(globals, args).await,
+        CliCommand::Mqtt(command) => mqtt::run(globals, command).await,
+        CliCommand::Drain(args) => drain::run(globals, args).await,
+        CliCommand::Completions(args) => docs::completions(Cli::command(), args),
+        CliCommand::Man(args) => docs::man(Cli::command(), args),
+        CliCommand::Legacy(command) | CliCommand::LegacyAlias(command) => {
             return legacy::run(globals, command).await;
         }
     }?;

@@ -25,7 +25,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         Ok(seconds) => Some(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)),
         Err(_) => match duration::parse(text) {
             Ok(time) => Some(time),
-            Err(duration::ParseError::OutOfRange) => Some(Duration::MAX),
+            Err(duration::DurationError::OutOfRange) => Some(Duration::MAX),
             Err(_) => None,
         },
     };

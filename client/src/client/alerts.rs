@@ -1,7 +1,7 @@
 //! Opening, acknowledging, resolving and awaiting alerts, and testing the routes that send them.
 
 use crate::client::{Client, parse_reply};
-use crate::connection::line::Line;
+use crate::connection::line::CommandLine;
 use crate::error::Error;
 use crate::rt;
 use crate::session::CommandKind;
@@ -208,7 +208,7 @@ impl Client {
     /// Returns [`Error::Rejected`] if there is no such route, or the client may not manage it. A
     /// target's failure is not an error.
     pub async fn test_route(&self, id: u64) -> Result<RouteTestReply, Error> {
-        let line = Line::new("route")
+        let line = CommandLine::new("route")
             .text("action", "test")
             .number("route_id", id);
         let timeout = ROUTE_TEST_TIMEOUT.max(self.handle.shared.options.command_timeout);

@@ -33,7 +33,7 @@ impl Default for ConsumerConfig {
 
 /// A subscription's membership in a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Membership {
+pub(crate) struct GroupMembership {
     pub(crate) group: String,
     /// `None` for a group without acknowledgments.
     pub(crate) config: Option<ConsumerConfig>,

@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::client::since::Since;
-use crate::connection::line::Line;
+use crate::connection::line::CommandLine;
 use crate::error::Error;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::quote;
@@ -34,7 +34,7 @@ impl Client {
     /// Returns [`Error::Rejected`] if the client may not read the channel.
     pub async fn mark_read(&self, channel: &str, up_to: Option<MessageId>) -> Result<(), Error> {
         let args = json!({ "channel": channel, "message_id": up_to });
-        self.call_raw("read", Line::with_args("read", args)?)
+        self.call_raw("read", CommandLine::with_args("read", args)?)
             .await?;
         Ok(())
     }
@@ -86,7 +86,7 @@ impl Client {
         id: MessageId,
         data: impl Serialize,
     ) -> Result<(), Error> {
-        let line = Line::new("edit")
+        let line = CommandLine::new("edit")
             .text("channel", channel)
             .value("message_id", id)?
             .value("data", data)?;
@@ -101,7 +101,7 @@ impl Client {
     /// Returns [`Error::Rejected`] if there is no such message, or somebody else sent it and the
     /// client is not an admin.
     pub async fn redact(&self, channel: &str, id: MessageId) -> Result<(), Error> {
-        let line = Line::new("redact")
+        let line = CommandLine::new("redact")
             .text("channel", channel)
             .value("message_id", id)?;
         self.call_raw("redact", line).await?;

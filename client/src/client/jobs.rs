@@ -1,6 +1,6 @@
 //! Work queues: consumer groups whose members acknowledge each message.
 
-use crate::client::consumer::{ConsumerConfig, Membership};
+use crate::client::consumer::{ConsumerConfig, GroupMembership};
 use crate::client::subscription::Subscription;
 use crate::client::{Client, parse_patterns};
 use crate::error::Error;
@@ -53,7 +53,7 @@ impl Client {
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        let membership = Membership {
+        let membership = GroupMembership {
             group: group.to_owned(),
             config: Some(config),
         };

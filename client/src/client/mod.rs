@@ -10,13 +10,13 @@ pub(crate) mod service;
 pub(crate) mod since;
 pub(crate) mod subscription;
 
-use crate::client::consumer::Membership;
+use crate::client::consumer::GroupMembership;
 use crate::client::publish::PublishBuilder;
 use crate::client::service::Requests;
 use crate::client::since::Since;
 use crate::client::subscription::Subscription;
-use crate::connection::line::{self, KeyCounters, Line};
-use crate::connection::login::{Identity, Login};
+use crate::connection::line::{self, CommandLine, KeyCounters};
+use crate::connection::login::{LoginIdentity, LoginSecret};
 use crate::connection::send_buffer::SendBuffer;
 use crate::connection::supervisor;
 use crate::error::Error;
@@ -24,7 +24,7 @@ use crate::events::Events;
 use crate::options::Options;
 use crate::queue::queue;
 use crate::rt;
-use crate::session::{self, CommandKind, ReplyResult, Resend, Session};
+use crate::session::{self, ClientSession, CommandKind, ReplyResult, Resend};
 use crate::transport::http;
 use futures::channel::oneshot;
 use futures::pin_mut;
@@ -61,12 +61,12 @@ pub struct Client {
 
 /// State shared between the client handles and the connection supervisor.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ClientShared {
     pub(crate) options: Options,
     pub(crate) send_buffer: SendBuffer,
     /// Hold this lock only briefly: the longest use is processing the data from one socket read.
     /// When taking both locks, lock `send_buffer` first.
-    pub(crate) session: Mutex<Session>,
+    pub(crate) session: Mutex<ClientSession>,
     /// The random prefix of this client's idempotency keys.
     key_prefix: String,
     key_counters: Mutex<KeyCounters>,
@@ -74,7 +74,7 @@ pub(crate) struct Shared {
 
 /// Closes the client when the last handle is dropped.
 struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<ClientShared>,
     task: Mutex<Option<rt::JoinHandle<()>>>,
 }
 
@@ -108,7 +108,7 @@ impl Client {
     pub(crate) async fn open(options: Options) -> Result<Client, Error> {
         let connection = supervisor::connect(&options).await?;
 
-        let mut session = Session::new(
+        let mut session = ClientSession::new(
             connection.hello.clone(),
             options.name.is_some(),
             options.echo,
@@ -119,7 +119,7 @@ impl Client {
 
         let key_prefix = format!("{:x}-", Uuid::now_v7().as_u64_pair().1);
         let session = Mutex::new(session);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ClientShared {
             options,
             send_buffer,
             session,
@@ -158,7 +158,7 @@ impl Client {
     /// Returns [`Error::Rejected`] if the credentials are invalid. The previous login stays in
     /// effect.
     pub async fn login(&self, name: &str, password: &str) -> Result<(), Error> {
-        self.authenticate(Login::Password {
+        self.authenticate(LoginSecret::Password {
             name: name.to_owned(),
             password: password.to_owned(),
         })
@@ -173,16 +173,17 @@ impl Client {
     /// # Errors
     /// See [`Self::login`].
     pub async fn login_with_token(&self, token: &str) -> Result<(), Error> {
-        self.authenticate(Login::Token(token.to_owned())).await
+        self.authenticate(LoginSecret::Token(token.to_owned()))
+            .await
     }
 
-    async fn authenticate(&self, login: Login) -> Result<(), Error> {
-        let identity = Identity {
+    async fn authenticate(&self, login: LoginSecret) -> Result<(), Error> {
+        let identity = LoginIdentity {
             name: None,
             login: Some(&login),
         };
         let hello: HelloReply = self
-            .call("hello", identity.add_to(Line::new("hello")))
+            .call("hello", identity.add_to(CommandLine::new("hello")))
             .await?;
         self.with_session(|session| session.on_login(hello, login));
         Ok(())
@@ -281,7 +282,7 @@ impl Client {
             )));
         }
 
-        let reply = self.call_raw(op, Line::with_args(op, args)?).await?;
+        let reply = self.call_raw(op, CommandLine::with_args(op, args)?).await?;
         if known_op == Some(Op::Name) {
             let NameReply { name } = parse_reply(op, &reply)?;
             self.with_session(|session| session.rename(name));
@@ -332,7 +333,7 @@ impl Client {
                 "messages may have been lost: {reason}"
             )));
         }
-        match self.with_session(Session::take_unacked_error) {
+        match self.with_session(ClientSession::take_unacked_error) {
             Some(error) => Err(Error::Rejected(error)),
             None => Ok(()),
         }
@@ -341,7 +342,7 @@ impl Client {
     /// Waits until the client has finished retrying the messages that were sent with
     /// [`PublishBuilder::send_unacked`] and failed with a `storage` error.
     async fn wait_for_retries(&self) -> Result<(), Error> {
-        let Shared {
+        let ClientShared {
             options,
             send_buffer,
             ..
@@ -450,7 +451,7 @@ impl Client {
     {
         self.subscribe_inner(
             parse_patterns(patterns)?,
-            Some(Membership {
+            Some(GroupMembership {
                 group: group.to_owned(),
                 config: None,
             }),
@@ -462,7 +463,7 @@ impl Client {
     pub(crate) async fn subscribe_inner(
         &self,
         patterns: Vec<Pattern>,
-        membership: Option<Membership>,
+        membership: Option<GroupMembership>,
         since: Option<Since>,
     ) -> Result<Subscription, Error> {
         if patterns.is_empty() {
@@ -493,7 +494,7 @@ impl Client {
             }
 
             let id = session.next_id();
-            let line = Line::subscribe(&patterns, membership.as_ref(), since);
+            let line = CommandLine::subscribe(&patterns, membership.as_ref(), since);
             session.router.add(id, patterns, membership, since, sender);
             Ok((id, line))
         })?;
@@ -544,7 +545,7 @@ impl Client {
         data: impl Serialize,
         headers: &Headers<'_>,
     ) -> Result<MsgReply, Error> {
-        let mut line = Line::new("msg").text("to", to).value("data", data)?;
+        let mut line = CommandLine::new("msg").text("to", to).value("data", data)?;
         if !headers.is_none() {
             line = line.value("headers", headers)?;
         }
@@ -591,7 +592,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Box<RawValue>, Error> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let line = Line::new("request")
+        let line = CommandLine::new("request")
             .text("service", service)
             .number("timeout_ms", timeout_ms);
         let line = self.with_idempotency_key(line.value("data", data)?);
@@ -636,7 +637,7 @@ impl Client {
         let timeout = self.handle.shared.options.command_timeout;
         self.exchange(
             "serve",
-            Line::serve(service, description),
+            CommandLine::serve(service, description),
             CommandKind::Serve(service.to_owned()),
             timeout,
         )
@@ -659,7 +660,7 @@ impl Client {
     /// The first stream yields all events since the client connected. Later streams yield only new
     /// events.
     pub fn events(&self) -> Events {
-        Events(self.with_session(Session::event_stream))
+        Events(self.with_session(ClientSession::event_stream))
     }
 
     /// Closes the connection after the hub has processed all previously sent commands.
@@ -674,7 +675,7 @@ impl Client {
         let shared = &self.handle.shared;
         self.with_session(|session| session.is_closing = true);
         let result = if shared.send_buffer.is_connected() {
-            self.call_raw("close", Line::new("close")).await
+            self.call_raw("close", CommandLine::new("close")).await
         } else {
             Err(Error::disconnected("not connected"))
         };
@@ -692,17 +693,21 @@ impl Client {
     }
 
     pub(crate) async fn ping(&self) -> Result<(), Error> {
-        let _: IgnoredAny = self.call("ping", Line::new("ping")).await?;
+        let _: IgnoredAny = self.call("ping", CommandLine::new("ping")).await?;
         Ok(())
     }
 
     /// Sends a command and deserializes its reply.
-    pub(crate) async fn call<T: DeserializeOwned>(&self, op: &str, line: Line) -> Result<T, Error> {
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        op: &str,
+        line: CommandLine,
+    ) -> Result<T, Error> {
         parse_reply(op, &self.call_raw(op, line).await?)
     }
 
     /// Sends a command and returns its reply as raw JSON.
-    pub(crate) async fn call_raw(&self, op: &str, line: Line) -> ReplyResult {
+    pub(crate) async fn call_raw(&self, op: &str, line: CommandLine) -> ReplyResult {
         self.exchange(
             op,
             line,
@@ -717,12 +722,12 @@ impl Client {
     async fn exchange(
         &self,
         op: &str,
-        line: Line,
+        line: CommandLine,
         kind: CommandKind,
         timeout: Duration,
     ) -> ReplyResult {
         let shared = &self.handle.shared;
-        let id = self.with_session(Session::next_id);
+        let id = self.with_session(ClientSession::next_id);
         let spec = CommandSpec::find(op);
         let has_key = line.has_key();
         let line = Arc::new(line.finish(Some(id)));
@@ -783,7 +788,7 @@ impl Client {
     }
 
     /// Adds an idempotency key to a command, so that it can be resent after a reconnect.
-    pub(crate) fn with_idempotency_key(&self, line: Line) -> Line {
+    pub(crate) fn with_idempotency_key(&self, line: CommandLine) -> CommandLine {
         match self.next_key("") {
             Some((prefix, number)) => line.idempotency_key(prefix, number),
             None => line,
@@ -795,7 +800,7 @@ impl Client {
     ///
     /// `channel` is empty for commands other than `publish`.
     pub(crate) fn next_key(&self, channel: &str) -> Option<(&str, u64)> {
-        let Shared {
+        let ClientShared {
             options,
             key_prefix,
             key_counters,
@@ -824,7 +829,7 @@ impl Client {
 
     /// Queues the lines returned by `build` without waiting. They are discarded if there is no
     /// connection.
-    pub(crate) fn send_now(&self, build: impl FnOnce(&mut Session) -> Vec<u8>) {
+    pub(crate) fn send_now(&self, build: impl FnOnce(&mut ClientSession) -> Vec<u8>) {
         let shared = &self.handle.shared;
         shared
             .send_buffer
@@ -845,7 +850,7 @@ impl Client {
         Err(Error::Rejected(ProtocolError::new(Code::TooLarge, message)))
     }
 
-    fn with_session<T>(&self, f: impl FnOnce(&mut Session) -> T) -> T {
+    fn with_session<T>(&self, f: impl FnOnce(&mut ClientSession) -> T) -> T {
         f(&mut self.handle.shared.session.lock())
     }
 }
@@ -866,7 +871,7 @@ fn check_parses_up_to_id(line: &[u8], id: u64) -> Result<(), Error> {
 
 /// Unregisters a pending command when its caller stops waiting.
 struct PendingGuard<'a> {
-    shared: &'a Shared,
+    shared: &'a ClientShared,
     id: u64,
 }
 

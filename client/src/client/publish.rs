@@ -1,7 +1,7 @@
 //! Publishing with per-message options.
 
 use crate::client::Client;
-use crate::connection::line::Line;
+use crate::connection::line::CommandLine;
 use crate::error::Error;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::reply::PublishedReply;
@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 pub struct PublishBuilder<'a> {
     client: &'a Client,
     /// The partially built command, or the first error encountered.
-    line: Result<Line, Error>,
+    line: Result<CommandLine, Error>,
     headers: BTreeMap<String, String>,
 }
 
@@ -42,7 +42,7 @@ impl<'a> PublishBuilder<'a> {
     pub(crate) fn new(client: &'a Client, channel: &str, data: impl Serialize) -> Self {
         let line = validate_channel_name(channel)
             .map_err(Error::Rejected)
-            .and_then(|channel| Line::publish(channel, client.next_key(channel), data));
+            .and_then(|channel| CommandLine::publish(channel, client.next_key(channel), data));
         PublishBuilder {
             client,
             line,
@@ -94,7 +94,7 @@ impl<'a> PublishBuilder<'a> {
         client.send_unacked(line.finish(None)).await
     }
 
-    fn finish(self) -> Result<(&'a Client, Line), Error> {
+    fn finish(self) -> Result<(&'a Client, CommandLine), Error> {
         let mut line = self.line?;
         if !self.headers.is_empty() {
             line = line.value("headers", &self.headers)?;

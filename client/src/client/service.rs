@@ -1,9 +1,9 @@
 //! Providing a service: receiving requests and responding to them.
 
 use crate::client::Client;
-use crate::connection::line::{self, Line};
+use crate::connection::line::{self, CommandLine};
 use crate::error::Error;
-use crate::queue::{QueueItem, Receiver};
+use crate::queue::{QueueItem, QueueReceiver};
 use futures::Stream;
 use hubbub_shared::ProtocolError;
 use hubbub_shared::protocol::event::Request;
@@ -50,7 +50,7 @@ impl QueueItem for Request {
 pub struct Requests {
     pub(crate) client: Client,
     pub(crate) service: String,
-    pub(crate) receiver: Receiver<Request>,
+    pub(crate) receiver: QueueReceiver<Request>,
 }
 
 impl Requests {
@@ -111,12 +111,12 @@ pub struct IncomingRequest {
     pub data: Box<RawValue>,
     /// The ID that correlates the response with this request.
     pub request_id: String,
-    responder: Responder,
+    responder: ResponseGuard,
 }
 
 /// Sends the response to a request, or an error response if dropped first.
 #[derive(Debug)]
-struct Responder {
+struct ResponseGuard {
     client: Client,
     /// Cleared once a response is being sent.
     request_id: String,
@@ -130,7 +130,7 @@ impl IncomingRequest {
             from,
             data,
         } = request;
-        let responder = Responder {
+        let responder = ResponseGuard {
             client: client.clone(),
             request_id: request_id.clone(),
         };
@@ -149,7 +149,7 @@ impl IncomingRequest {
     /// Returns [`Error::Rejected`] if the request is no longer pending: it timed out, the caller
     /// disconnected, or the connection that delivered it was lost.
     pub async fn respond(self, data: impl Serialize) -> Result<(), Error> {
-        let line = Line::new("respond")
+        let line = CommandLine::new("respond")
             .text("request_id", &self.request_id)
             .value("data", data)?;
         self.responder.send(line).await
@@ -160,15 +160,15 @@ impl IncomingRequest {
     /// # Errors
     /// See [`Self::respond`].
     pub async fn fail(self, error: &str) -> Result<(), Error> {
-        let line = Line::new("respond")
+        let line = CommandLine::new("respond")
             .text("request_id", &self.request_id)
             .text("error", error);
         self.responder.send(line).await
     }
 }
 
-impl Responder {
-    async fn send(mut self, line: Line) -> Result<(), Error> {
+impl ResponseGuard {
+    async fn send(mut self, line: CommandLine) -> Result<(), Error> {
         let client = self.client.clone();
         // Clear the ID so that `drop` does not also send an error response. Either this response
         // reaches the hub, or the connection is lost and the request fails anyway.
@@ -177,7 +177,7 @@ impl Responder {
     }
 }
 
-impl Drop for Responder {
+impl Drop for ResponseGuard {
     fn drop(&mut self) {
         if !self.request_id.is_empty() {
             let reason = "the provider dropped the request";

@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::error::Error;
 use crate::events::Delivery;
-use crate::queue::Receiver;
+use crate::queue::QueueReceiver;
 use crate::session::router::SubscriptionId;
 use futures::Stream;
 use hubbub_shared::ProtocolError;
@@ -41,7 +41,7 @@ pub struct Subscription {
     pub(crate) client: Client,
     pub(crate) id: SubscriptionId,
     pub(crate) start: Option<Cursor>,
-    pub(crate) receiver: Receiver<Delivery>,
+    pub(crate) receiver: QueueReceiver<Delivery>,
 }
 
 impl Subscription {

@@ -50,18 +50,18 @@ const INITIAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timing of one pass over all addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Round {
+pub(crate) struct ConnectRound {
     /// The delay before the round starts.
     pub(crate) delay: Duration,
     /// The timeout of each attempt.
     pub(crate) timeout: Duration,
 }
 
-impl Round {
+impl ConnectRound {
     /// Returns the round for the initial connection, which has no delay and uses the full connect
     /// timeout.
     pub(crate) fn initial_connection(connect_timeout: Duration) -> Self {
-        Round {
+        Self {
             delay: Duration::ZERO,
             timeout: connect_timeout,
         }
@@ -120,7 +120,7 @@ impl ReconnectSchedule {
     }
 
     /// Returns the next round. `jitter` is a random value from 0 to 1.
-    pub(crate) fn next(&mut self, jitter: f64) -> Round {
+    pub(crate) fn next(&mut self, jitter: f64) -> ConnectRound {
         let backoff_delay = if self.redirected && self.total_rounds() == 0 {
             Duration::ZERO
         } else {
@@ -137,7 +137,7 @@ impl ReconnectSchedule {
         };
 
         self.rounds = self.rounds.saturating_add(1);
-        Round { delay, timeout }
+        ConnectRound { delay, timeout }
     }
 }
 
@@ -192,7 +192,7 @@ mod tests {
         let mut continued = schedule(3, false, 0, several.total_rounds());
         assert_eq!(
             continued.next(1.0),
-            Round {
+            ConnectRound {
                 delay: 1600 * MS,
                 timeout: 1000 * MS
             },

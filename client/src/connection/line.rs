@@ -1,8 +1,8 @@
 //! Encodes commands as JSON lines.
 
-use crate::client::consumer::Membership;
+use crate::client::consumer::GroupMembership;
 use crate::client::since::Since;
-use crate::connection::login::Identity;
+use crate::connection::login::LoginIdentity;
 use crate::error::Error;
 use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::names::Pattern;
@@ -23,21 +23,21 @@ pub(crate) const MAX_RESEND_OVERHEAD: usize =
 /// The maximum number of channels with their own idempotency key counter.
 const MAX_KEY_COUNTERS: usize = 1_000;
 
-/// A partially encoded command. The JSON object stays open until [`Line::finish`] adds the command
-/// ID.
+/// A partially encoded command. The JSON object stays open until [`CommandLine::finish`] adds the
+/// command ID.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct CommandLine {
     bytes: Vec<u8>,
     has_key: bool,
 }
 
-impl Line {
+impl CommandLine {
     /// Starts a command without arguments.
     pub(crate) fn new(op: &str) -> Self {
         let mut line = Vec::with_capacity(256);
         line.extend_from_slice(br#"{"op":"#);
         push_json_string(op, &mut line);
-        Line {
+        Self {
             bytes: line,
             has_key: false,
         }
@@ -53,7 +53,7 @@ impl Line {
         key: Option<(&str, u64)>,
         data: impl Serialize,
     ) -> Result<Self, Error> {
-        let mut line = Line {
+        let mut line = Self {
             bytes: Vec::with_capacity(256),
             has_key: false,
         };
@@ -72,7 +72,7 @@ impl Line {
     /// Starts a command whose arguments are the members of `args`, which must serialize to an
     /// object or to `null`.
     pub(crate) fn with_args(op: &str, args: impl Serialize) -> Result<Self, Error> {
-        let mut line = Line::new(op);
+        let mut line = Self::new(op);
         let start = line.bytes.len();
         line.push_value(args)?;
         match line.bytes[start..].trim_ascii() {
@@ -94,13 +94,13 @@ impl Line {
     /// Starts a `subscribe` command.
     pub(crate) fn subscribe(
         patterns: &[Pattern],
-        membership: Option<&Membership>,
+        membership: Option<&GroupMembership>,
         since: Option<Since>,
     ) -> Self {
         let line = command_with_channels("subscribe", patterns);
         // Group members share the messages between them, so a member never resumes from a cursor.
         // Only a new consumer group can start in the past, through its configuration.
-        let Some(Membership { group, config }) = membership else {
+        let Some(GroupMembership { group, config }) = membership else {
             return match since {
                 Some(since) => line.text("since", &since.to_string()),
                 None => line,
@@ -122,7 +122,7 @@ impl Line {
 
     /// Starts a `serve` command.
     pub(crate) fn serve(service: &str, description: &str) -> Self {
-        let line = Line::new("serve").text("service", service);
+        let line = Self::new("serve").text("service", service);
         match description {
             "" => line,
             description => line.text("about", description),
@@ -258,12 +258,12 @@ pub(crate) struct HelloOptions {
 
 /// Encodes the `hello` command that opens a connection.
 pub(crate) fn hello(
-    identity: Identity<'_>,
+    identity: LoginIdentity<'_>,
     agent: &str,
     options: HelloOptions,
     follow_redirects: bool,
 ) -> Vec<u8> {
-    let mut line = identity.add_to(Line::new("hello").text("client", agent));
+    let mut line = identity.add_to(CommandLine::new("hello").text("client", agent));
     for (name, value) in [("echo", options.echo), ("direct", options.direct)] {
         if !value {
             line = line.flag(name, false);
@@ -284,8 +284,8 @@ pub(crate) fn unsubscribe(patterns: &[Pattern], id: u64) -> Vec<u8> {
     command_with_channels("unsubscribe", patterns).finish(Some(id))
 }
 
-fn command_with_channels(op: &str, patterns: &[Pattern]) -> Line {
-    let mut line = Line::new(op);
+fn command_with_channels(op: &str, patterns: &[Pattern]) -> CommandLine {
+    let mut line = CommandLine::new(op);
     line.push_key("channels");
     for (n, pattern) in patterns.iter().enumerate() {
         line.bytes.push(if n == 0 { b'[' } else { b',' });
@@ -296,14 +296,14 @@ fn command_with_channels(op: &str, patterns: &[Pattern]) -> Line {
 }
 
 pub(crate) fn unserve(service: &str, id: u64) -> Vec<u8> {
-    Line::new("unserve")
+    CommandLine::new("unserve")
         .text("service", service)
         .finish(Some(id))
 }
 
 /// Encodes an error response to a service request.
 pub(crate) fn respond_error(request_id: &str, error: &str, id: u64) -> Vec<u8> {
-    Line::new("respond")
+    CommandLine::new("respond")
         .text("request_id", request_id)
         .text("error", error)
         .finish(Some(id))
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn arguments_must_be_object_or_null() {
         let encode = |args: serde_json::Value| {
-            Line::with_args("whois", args).map(|l| text(l.finish(Some(7))))
+            CommandLine::with_args("whois", args).map(|l| text(l.finish(Some(7))))
         };
         assert_eq!(
             encode(json!({"name": "bob"})).unwrap(),
@@ -353,14 +353,14 @@ mod tests {
             assert!(matches!(encode(bad), Err(Error::BadArgument(_))));
         }
         let raw = RawValue::from_string(" {\"a\" : 1\n}".trim().into()).unwrap();
-        let line = Line::with_args("ping", raw).unwrap().finish(None);
+        let line = CommandLine::with_args("ping", raw).unwrap().finish(None);
         assert_eq!(text(line), "{\"op\":\"ping\",\"a\" : 1 }\n");
     }
 
     #[test]
     fn newlines_never_split_command() {
         let raw = RawValue::from_string("{\n  \"a\\nb\": [\n1]}".into()).unwrap();
-        let line = Line::new("publish")
+        let line = CommandLine::new("publish")
             .text("channel", "a\nb")
             .value("data", raw)
             .unwrap()
@@ -374,22 +374,22 @@ mod tests {
     #[test]
     fn encodes_subscribe_hello_and_serve() {
         let patterns = ["ops", "deploys.>"].map(|p| Pattern::parse(p).unwrap());
-        let bob = Identity {
+        let bob = LoginIdentity {
             name: Some("bob"),
             login: None,
         };
-        let workers = |config| Membership {
+        let workers = |config| GroupMembership {
             group: "workers".into(),
             config,
         };
         assert_eq!(
-            text(Line::subscribe(&patterns, Some(&workers(None)), None).finish(Some(3))),
+            text(CommandLine::subscribe(&patterns, Some(&workers(None)), None).finish(Some(3))),
             "{\"op\":\"subscribe\",\"channels\":[\"ops\",\"deploys.>\"],\"group\":\"workers\",\
              \"id\":3}\n"
         );
         assert_eq!(
             text(
-                Line::subscribe(
+                CommandLine::subscribe(
                     &patterns[..1],
                     Some(&workers(Some(ConsumerConfig::default()))),
                     None
@@ -415,7 +415,7 @@ mod tests {
              \"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
         );
         assert_eq!(
-            text(Line::serve("add", "").finish(Some(1))),
+            text(CommandLine::serve("add", "").finish(Some(1))),
             "{\"op\":\"serve\",\"service\":\"add\",\"id\":1}\n"
         );
     }

@@ -1,27 +1,27 @@
 //! The credentials that the client sends in the `hello` handshake of every connection. They are
 //! redacted from `Debug` output.
 
-use crate::connection::line::Line;
+use crate::connection::line::CommandLine;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The name and credentials that a client presents in `hello`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Identity<'a> {
+pub(crate) struct LoginIdentity<'a> {
     /// The requested client name.
     pub(crate) name: Option<&'a str>,
-    pub(crate) login: Option<&'a Login>,
+    pub(crate) login: Option<&'a LoginSecret>,
 }
 
 /// An access token, or an account name and password.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) enum Login {
+pub(crate) enum LoginSecret {
     Token(String),
     Password { name: String, password: String },
 }
 
-impl fmt::Debug for Login {
+impl fmt::Debug for LoginSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Login(…)")
     }
@@ -39,19 +39,19 @@ impl fmt::Debug for TokenSource {
     }
 }
 
-impl Identity<'_> {
+impl LoginIdentity<'_> {
     /// Adds the identity to a `hello` command. With a password, the account name replaces the
     /// requested name.
-    pub(crate) fn add_to(self, line: Line) -> Line {
-        let with_name = |line: Line| match self.name {
+    pub(crate) fn add_to(self, line: CommandLine) -> CommandLine {
+        let with_name = |line: CommandLine| match self.name {
             Some(name) => line.text("name", name),
             None => line,
         };
         match self.login {
-            Some(Login::Password { name, password }) => {
+            Some(LoginSecret::Password { name, password }) => {
                 line.text("name", name).text("password", password)
             }
-            Some(Login::Token(token)) => with_name(line).text("token", token),
+            Some(LoginSecret::Token(token)) => with_name(line).text("token", token),
             None => with_name(line),
         }
     }
@@ -63,11 +63,11 @@ mod tests {
 
     #[test]
     fn credentials_are_sent_but_redacted_from_debug() {
-        let password = Login::Password {
+        let password = LoginSecret::Password {
             name: "ann".into(),
             password: "horse".into(),
         };
-        let token = Login::Token("tk_horse".into());
+        let token = LoginSecret::Token("tk_horse".into());
         for (login, expected) in [
             (
                 &password,
@@ -78,12 +78,12 @@ mod tests {
                 r#"{"op":"hello","name":"bot","token":"tk_horse","id":0}"#,
             ),
         ] {
-            let identity = Identity {
+            let identity = LoginIdentity {
                 name: Some("bot"),
                 login: Some(login),
             };
             assert_eq!(
-                identity.add_to(Line::new("hello")).finish(Some(0)),
+                identity.add_to(CommandLine::new("hello")).finish(Some(0)),
                 format!("{expected}\n").as_bytes()
             );
             assert!(!format!("{identity:?}").contains("horse"));

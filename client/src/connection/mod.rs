@@ -11,19 +11,19 @@ pub(crate) mod race;
 pub(crate) mod send_buffer;
 pub(crate) mod supervisor;
 
-use crate::client::Shared;
-use crate::connection::line::{HelloOptions, Line};
-use crate::connection::login::{Identity, Login};
+use crate::client::ClientShared;
+use crate::connection::line::{CommandLine, HelloOptions};
+use crate::connection::login::{LoginIdentity, LoginSecret};
 use crate::connection::send_buffer::{AdoptionChange, SendBuffer};
 use crate::error::Error;
 use crate::options::Options;
 use crate::rt;
-use crate::session::{Effects, Session};
-use crate::transport::tls::{self, Stream};
+use crate::session::{ClientSession, SessionEffects};
+use crate::transport::tls::{self, HubStream};
 use crate::transport::websocket::WebSocket;
 use crate::transport::{addresses, http};
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, pin_mut, select_biased};
-use hubbub_shared::protocol::event::{Closing, Event, Incoming};
+use hubbub_shared::protocol::event::{Closing, Incoming, ServerEvent};
 use hubbub_shared::protocol::reply::HelloReply;
 use hubbub_shared::{Code, ProtocolError, clock};
 use std::io;
@@ -61,7 +61,7 @@ pub(crate) struct Connection {
     pub(crate) socket_addrs: Option<(SocketAddr, SocketAddr)>,
     /// The reply to `hello`.
     pub(crate) hello: HelloReply,
-    stream: Stream,
+    stream: HubStream,
     lines: LineBuffer,
     /// Events received before the reply to `hello`.
     early_events: Vec<Incoming>,
@@ -122,13 +122,15 @@ impl ConnectFailure {
 }
 
 /// Opens the transport selected by the address's scheme.
-async fn connect(addr: &str, options: &Options) -> Result<Stream, Error> {
+async fn connect(addr: &str, options: &Options) -> Result<HubStream, Error> {
     let socket = tls::connect_socket(addr, &options.servers, &options.tls).await?;
     if !addresses::is_http(addr) {
         return Ok(socket);
     }
     let unread = http::upgrade(&socket, addr).await?;
-    Ok(Stream::WebSocket(Box::new(WebSocket::new(socket, unread))))
+    Ok(HubStream::WebSocket(Box::new(WebSocket::new(
+        socket, unread,
+    ))))
 }
 
 impl Connection {
@@ -136,7 +138,7 @@ impl Connection {
     /// to redirect the client.
     pub(crate) async fn establish(
         addr: &str,
-        identity: Identity<'_>,
+        identity: LoginIdentity<'_>,
         options: &Options,
         follow_redirects: bool,
         timeout: Duration,
@@ -150,7 +152,7 @@ impl Connection {
     }
 
     /// Drives the connection until it fails or the client is closed.
-    pub(crate) async fn run(mut self, shared: &Shared) -> Disconnect {
+    pub(crate) async fn run(mut self, shared: &ClientShared) -> Disconnect {
         let received = AtomicU64::new(0);
         let disconnect = {
             let reading = read_loop(
@@ -196,7 +198,7 @@ impl Connection {
 /// Connects and sends `hello`, then logs in with the fallback token if that is needed or preferred.
 async fn connect_and_login(
     addr: &str,
-    identity: Identity<'_>,
+    identity: LoginIdentity<'_>,
     options: &Options,
     follow_redirects: bool,
 ) -> Result<Connection, ConnectFailure> {
@@ -221,8 +223,8 @@ async fn connect_and_login(
         && let Some((local, peer)) = socket_addrs
         && let Some(token) = source.0(local, peer)
     {
-        let identity = Identity {
-            login: Some(&Login::Token(token)),
+        let identity = LoginIdentity {
+            login: Some(&LoginSecret::Token(token)),
             ..identity
         };
         match handshake(
@@ -256,10 +258,10 @@ async fn connect_and_login(
 /// Sends `hello` and reads the reply. Events that arrive first are appended to `early_events`.
 async fn handshake(
     addr: &str,
-    mut stream: &Stream,
+    mut stream: &HubStream,
     lines: &mut LineBuffer,
     early_events: &mut Vec<Incoming>,
-    identity: Identity<'_>,
+    identity: LoginIdentity<'_>,
     options: &Options,
     follow_redirects: bool,
 ) -> Result<HelloReply, ConnectFailure> {
@@ -291,7 +293,7 @@ async fn handshake(
                 continue;
             }
             if line.starts_with(b"HTTP/") {
-                let scheme = if matches!(stream, Stream::Tls(_)) {
+                let scheme = if matches!(stream, HubStream::Tls(_)) {
                     addresses::HTTPS
                 } else {
                     addresses::HTTP
@@ -316,7 +318,7 @@ async fn handshake(
                         .map_err(|error| Error::BadReply(format!("hello: {error}")))?;
                     hello.servers.truncate(addresses::MAX_ADDRESSES);
                     options.apply_transport(&mut hello.servers);
-                    if matches!(stream, Stream::Tls(_)) {
+                    if matches!(stream, HubStream::Tls(_)) {
                         options.tls.add_cluster_fingerprints(&hello.fingerprints);
                     }
                     return Ok(hello);
@@ -338,7 +340,7 @@ async fn handshake(
                     };
                     return Err(ConnectFailure::rejected(error, closing, options));
                 }
-                Incoming::Event(Event::Closing(closing)) => {
+                Incoming::Event(ServerEvent::Closing(closing)) => {
                     return Err(ConnectFailure::rejected(
                         closing.error.clone(),
                         Some(closing),
@@ -367,10 +369,11 @@ pub(crate) fn is_server_specific(error: &ProtocolError) -> bool {
 }
 
 /// Reads the closing event that follows a rejected `hello`.
-async fn read_closing_event(stream: &Stream, lines: &mut LineBuffer) -> Option<Closing> {
+async fn read_closing_event(stream: &HubStream, lines: &mut LineBuffer) -> Option<Closing> {
     loop {
         while let Some(range) = lines.next() {
-            if let Ok(Incoming::Event(Event::Closing(closing))) = Incoming::parse(lines.get(range))
+            if let Ok(Incoming::Event(ServerEvent::Closing(closing))) =
+                Incoming::parse(lines.get(range))
             {
                 return Some(closing);
             }
@@ -383,10 +386,10 @@ async fn read_closing_event(stream: &Stream, lines: &mut LineBuffer) -> Option<C
 
 /// Reads and dispatches incoming lines until the connection ends.
 async fn read_loop(
-    stream: &Stream,
+    stream: &HubStream,
     lines: &mut LineBuffer,
     mut incoming: Vec<Incoming>,
-    shared: &Shared,
+    shared: &ClientShared,
     received: &AtomicU64,
 ) -> Disconnect {
     loop {
@@ -420,12 +423,12 @@ async fn read_loop(
 }
 
 /// Passes the events and replies of one read to the session and applies the resulting effects.
-fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect> {
+fn dispatch(incoming: &mut Vec<Incoming>, shared: &ClientShared) -> Option<Disconnect> {
     if incoming.is_empty() {
         return None;
     }
 
-    let mut effects = Effects::default();
+    let mut effects = SessionEffects::default();
     let mut needs_login = false;
     // Handling an item may end a subscription, whose consumer may resubscribe immediately. Hold the
     // send buffer's lock throughout, so that the `unsubscribe` is queued before the new
@@ -491,12 +494,12 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
 ///
 /// This is the case if the hub enabled access control after the client connected anonymously. The
 /// client detects this when an `access` notice revokes one of its permissions.
-fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
+fn needs_fallback_login(incoming: &Incoming, session: &ClientSession, options: &Options) -> bool {
     let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs)
     else {
         return false;
     };
-    let Incoming::Event(Event::Notice(notice)) = incoming else {
+    let Incoming::Event(ServerEvent::Notice(notice)) = incoming else {
         return false;
     };
     notice.code == "access"
@@ -509,7 +512,7 @@ fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Option
 
 /// Applies backpressure while a lossless subscription's queue is full, sending keepalives to the
 /// hub in the meantime.
-async fn wait_for_consumers(shared: &Shared, received: &AtomicU64) {
+async fn wait_for_consumers(shared: &ClientShared, received: &AtomicU64) {
     let full_queues = shared.session.lock().router.take_full_queues();
     for queue in full_queues {
         while rt::timeout(KEEPALIVE_INTERVAL, queue.wait_for_capacity())
@@ -524,7 +527,7 @@ async fn wait_for_consumers(shared: &Shared, received: &AtomicU64) {
 }
 
 /// Resends commands that failed with a `storage` error, with backoff. Never returns.
-async fn retry_loop(shared: &Shared) -> Disconnect {
+async fn retry_loop(shared: &ClientShared) -> Disconnect {
     loop {
         // No notification can be missed between the last round and this call, because the reader
         // that sends them runs in the same task.
@@ -550,7 +553,7 @@ async fn retry_loop(shared: &Shared) -> Disconnect {
 }
 
 /// Writes queued lines until the client is closed.
-async fn write_loop(mut stream: &Stream, send_buffer: &SendBuffer) -> Disconnect {
+async fn write_loop(mut stream: &HubStream, send_buffer: &SendBuffer) -> Disconnect {
     let mut buffer = Vec::new();
     while send_buffer.take_queued(&mut buffer).await {
         let written = async {
@@ -568,7 +571,7 @@ async fn write_loop(mut stream: &Stream, send_buffer: &SendBuffer) -> Disconnect
 ///
 /// Pings the hub while no data arrives. Waiting for heartbeats is not enough, because the hub may
 /// omit them while it is receiving data from the client.
-async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
+async fn detect_idle(shared: &ClientShared, received: &AtomicU64) -> Disconnect {
     let Some(timeout) = shared.options.effective_idle_timeout() else {
         return std::future::pending().await;
     };
@@ -580,7 +583,7 @@ async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
             let id = shared.session.lock().next_id();
             shared
                 .send_buffer
-                .send_now(|lines| lines.extend(Line::new("ping").finish(Some(id))));
+                .send_now(|lines| lines.extend(CommandLine::new("ping").finish(Some(id))));
         }
     }
     format!(
@@ -663,7 +666,7 @@ impl LineBuffer {
     }
 
     /// Performs one read. Returns 0 at the end of the stream.
-    async fn read(&mut self, mut stream: &Stream) -> io::Result<usize> {
+    async fn read(&mut self, mut stream: &HubStream) -> io::Result<usize> {
         if self.unread.len() > MAX_LINE {
             return Err(io::Error::other(format!(
                 "the hub sent a line of more than {MAX_LINE} bytes"

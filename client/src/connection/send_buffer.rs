@@ -29,7 +29,7 @@ const MAX_IDLE_CAPACITY: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct SendBuffer {
-    state: Mutex<BufferState>,
+    state: Mutex<SendBufferState>,
     /// Wakes the writer when there is data.
     data_ready: Event,
     /// Wakes senders when buffer space or a connection becomes available.
@@ -43,7 +43,7 @@ pub(crate) struct SendBuffer {
 }
 
 #[derive(Debug, Default)]
-struct BufferState {
+struct SendBufferState {
     bytes: Vec<u8>,
     connection: ConnectionState,
     /// The number of unacked lines sent.
@@ -100,7 +100,7 @@ impl UnackedSegment {
     }
 }
 
-impl BufferState {
+impl SendBufferState {
     fn store_unacked(&mut self, line: &[u8]) {
         if self.unconfirmed.is_empty() {
             let start = self.unacked_sent - 1;
@@ -169,9 +169,9 @@ impl SendBuffer {
     /// for resending after a reconnect.
     pub(crate) fn new(resends_unacked: bool) -> Self {
         SendBuffer {
-            state: Mutex::new(BufferState {
+            state: Mutex::new(SendBufferState {
                 resends_unacked,
-                ..BufferState::default()
+                ..SendBufferState::default()
             }),
             ..SendBuffer::default()
         }
@@ -286,10 +286,10 @@ impl SendBuffer {
         loop {
             let listener = self.space_ready.listen();
             match &*self.state.lock() {
-                BufferState {
+                SendBufferState {
                     adopted_bytes: 0, ..
                 } => return Ok(()),
-                BufferState {
+                SendBufferState {
                     connection: ConnectionState::Closed(reason),
                     ..
                 } => return Err(Error::disconnected(reason.clone())),

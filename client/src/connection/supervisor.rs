@@ -1,9 +1,9 @@
 //! The connection supervisor: a background task that drives the connection, reconnects when it is
 //! lost, and restores the session.
 
-use crate::client::Shared;
-use crate::connection::backoff::{ReconnectSchedule, Round};
-use crate::connection::login::Identity;
+use crate::client::ClientShared;
+use crate::connection::backoff::{ConnectRound, ReconnectSchedule};
+use crate::connection::login::LoginIdentity;
 use crate::connection::race::race;
 use crate::connection::{Connection, Disconnect, is_server_specific};
 use crate::error::Error;
@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// Opens the initial connection, trying each configured address once, in order.
 pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
-    let round = Round::initial_connection(options.connect_timeout);
-    let identity = Identity {
+    let round = ConnectRound::initial_connection(options.connect_timeout);
+    let identity = LoginIdentity {
         name: options.name.as_deref(),
         login: options.login.as_ref(),
     };
@@ -43,9 +43,9 @@ pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
 /// accepts the connection.
 async fn connect_with_redirect(
     addr: &str,
-    identity: Identity<'_>,
+    identity: LoginIdentity<'_>,
     options: &Options,
-    round: Round,
+    round: ConnectRound,
 ) -> Result<Connection, Error> {
     let redirect = match Connection::establish(
         addr,
@@ -108,7 +108,7 @@ fn select_error(mut failures: Vec<Error>) -> Error {
 }
 
 /// Makes `connection` the current connection and queues the commands that restore the session.
-pub(crate) fn attach(shared: &Shared, connection: &Connection, is_first: bool) {
+pub(crate) fn attach(shared: &ClientShared, connection: &Connection, is_first: bool) {
     let mut is_restored = false;
     shared
         .send_buffer
@@ -127,7 +127,7 @@ pub(crate) fn attach(shared: &Shared, connection: &Connection, is_first: bool) {
 }
 
 /// Keeps the client connected until it is closed or can no longer reconnect.
-pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
+pub(crate) async fn run(shared: Arc<ClientShared>, mut connection: Connection) {
     let mut rounds = 0;
     loop {
         let addr = connection.addr.clone();
@@ -166,7 +166,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
 /// `rounds` carries over between calls, so that the backoff keeps growing while connections are
 /// short-lived.
 async fn reconnect(
-    shared: &Shared,
+    shared: &ClientShared,
     previous_addr: &str,
     disconnect: Disconnect,
     rounds: &mut u32,
@@ -202,7 +202,7 @@ async fn reconnect(
         loop {
             let round = schedule.next(fastrand::f64());
             rt::sleep(round.delay).await;
-            let identity = Identity {
+            let identity = LoginIdentity {
                 name: name.as_deref(),
                 login: login.as_ref(),
             };
@@ -240,7 +240,7 @@ async fn reconnect(
     }
 }
 
-fn close_after_rejected_login(shared: &Shared, error: &ProtocolError) {
+fn close_after_rejected_login(shared: &ClientShared, error: &ProtocolError) {
     shared.send_buffer.close(&error.to_string());
     shared.session.lock().emit(Event::Rejected(error.clone()));
 }

@@ -2,7 +2,7 @@
 //! streams.
 //!
 //! The session is sans-I/O. The connection passes it each [`Incoming`] item and carries out the
-//! resulting [`Effects`].
+//! resulting [`SessionEffects`].
 
 pub(crate) mod gaps;
 mod retry;
@@ -10,12 +10,12 @@ pub(crate) mod router;
 
 pub(crate) use retry::Resend;
 
-use crate::connection::line::{self, Line};
-use crate::connection::login::Login;
+use crate::connection::line::{self, CommandLine};
+use crate::connection::login::LoginSecret;
 use crate::connection::send_buffer::parse_checkpoint;
 use crate::error::Error;
 use crate::events::{self, Event};
-use crate::queue::{Queue, Receiver};
+use crate::queue::{QueueReceiver, QueueSender};
 use crate::session::router::{Router, SubscriptionId};
 use crate::transport::addresses::ClusterAddrs;
 use futures::channel::oneshot;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 pub(crate) type ReplyResult = Result<Box<RawValue>, Error>;
 
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct ClientSession {
     pub(crate) router: Router,
     hello: HelloReply,
     /// The address of the current connection.
@@ -53,14 +53,14 @@ pub(crate) struct Session {
     /// confirms them.
     pub(crate) resends_publishes: bool,
     /// The credentials for the next connection.
-    pub(crate) login: Option<Login>,
+    pub(crate) login: Option<LoginSecret>,
     /// The most recently assigned command ID. The initial `hello` uses 0.
     last_id: u64,
-    pending: HashMap<u64, PendingCommand>,
-    services: BTreeMap<String, Service>,
-    event_queues: Vec<Arc<Queue<Event>>>,
+    pending: HashMap<u64, InFlightCommand>,
+    services: BTreeMap<String, ProvidedService>,
+    event_queues: Vec<Arc<QueueSender<Event>>>,
     /// The first event stream, which buffers events until the user requests it.
-    first_event_stream: Option<Receiver<Event>>,
+    first_event_stream: Option<QueueReceiver<Event>>,
     /// The number of `subscribe` and `serve` commands that were sent to restore the session after a
     /// reconnect, and that are still awaiting a reply.
     pending_restores: usize,
@@ -73,7 +73,7 @@ pub(crate) struct Session {
 
 /// A command awaiting its reply.
 #[derive(Debug)]
-struct PendingCommand {
+struct InFlightCommand {
     reply_tx: Option<oneshot::Sender<ReplyResult>>,
     kind: CommandKind,
     /// Whether the command restores a subscription or service after a reconnect.
@@ -94,14 +94,14 @@ pub(crate) enum CommandKind {
 }
 
 #[derive(Debug)]
-struct Service {
+struct ProvidedService {
     description: String,
-    queue: Arc<Queue<Request>>,
+    queue: Arc<QueueSender<Request>>,
 }
 
-/// Actions that the connection must take after [`Session::handle`].
+/// Actions that the connection must take after [`ClientSession::handle`].
 #[derive(Debug, Default)]
-pub(crate) struct Effects {
+pub(crate) struct SessionEffects {
     /// Lines to send.
     pub(crate) lines: Vec<u8>,
     /// Whether the last subscription or service has just been restored.
@@ -120,11 +120,11 @@ pub(crate) struct Effects {
     pub(crate) released_bytes: usize,
 }
 
-impl Session {
+impl ClientSession {
     /// Creates a session from the reply to the client's first `hello`.
     pub(crate) fn new(hello: HelloReply, has_explicit_name: bool, echo: bool) -> Self {
         let (event_queue, first_event_stream) = events::event_queue();
-        Session {
+        Self {
             router: Router::new(echo),
             previous_server: hello.server.clone(),
             previous_origin: String::new(),
@@ -173,7 +173,7 @@ impl Session {
     ///
     /// If `hello` names no account, the client logged in with the operator token. That token
     /// is not stored, because it changes when the server restarts.
-    pub(crate) fn on_login(&mut self, hello: HelloReply, login: Login) {
+    pub(crate) fn on_login(&mut self, hello: HelloReply, login: LoginSecret) {
         self.login = hello.account.is_some().then_some(login);
         self.hello = hello;
     }
@@ -194,7 +194,7 @@ impl Session {
     ) {
         self.pending.insert(
             id,
-            PendingCommand {
+            InFlightCommand {
                 reply_tx: Some(reply_tx),
                 kind,
                 is_restore: false,
@@ -222,13 +222,13 @@ impl Session {
         &mut self,
         service: &str,
         description: &str,
-        queue: Arc<Queue<Request>>,
+        queue: Arc<QueueSender<Request>>,
     ) -> bool {
         let is_new = !self.services.contains_key(service);
         if is_new {
             self.services.insert(
                 service.to_owned(),
-                Service {
+                ProvidedService {
                     description: description.to_owned(),
                     queue,
                 },
@@ -246,7 +246,7 @@ impl Session {
     }
 
     /// Returns a new event stream. Only the first one includes earlier events.
-    pub(crate) fn event_stream(&mut self) -> Receiver<Event> {
+    pub(crate) fn event_stream(&mut self) -> QueueReceiver<Event> {
         self.first_event_stream.take().unwrap_or_else(|| {
             let (event_queue, receiver) = events::event_queue();
             if self.ended {
@@ -273,9 +273,9 @@ impl Session {
     }
 
     /// Handles an event or a reply from the hub.
-    pub(crate) fn handle(&mut self, incoming: Incoming, effects: &mut Effects) {
+    pub(crate) fn handle(&mut self, incoming: Incoming, effects: &mut SessionEffects) {
         match incoming {
-            Incoming::Event(event::Event::Message(message)) => {
+            Incoming::Event(event::ServerEvent::Message(message)) => {
                 // Jobs are delivered even if this client published them.
                 if !self.echo && message.delivery.is_none() && self.is_own_replayed(&message) {
                     return;
@@ -288,24 +288,26 @@ impl Session {
                 }
             }
             Incoming::Reply { re, result } => self.handle_reply(re.as_deref(), result, effects),
-            Incoming::Event(event::Event::Amended(message)) => self.emit(Event::Amended(message)),
-            Incoming::Event(event::Event::Direct(direct)) => self.emit(Event::Direct(direct)),
-            Incoming::Event(event::Event::Request(request)) => {
+            Incoming::Event(event::ServerEvent::Amended(message)) => {
+                self.emit(Event::Amended(message))
+            }
+            Incoming::Event(event::ServerEvent::Direct(direct)) => self.emit(Event::Direct(direct)),
+            Incoming::Event(event::ServerEvent::Request(request)) => {
                 self.handle_request(request, &mut effects.lines)
             }
-            Incoming::Event(event::Event::Notice(notice)) => {
+            Incoming::Event(event::ServerEvent::Notice(notice)) => {
                 self.emit(Event::Notice(notice.clone()));
                 if notice.code == "access" {
                     self.revoke(notice, &mut effects.lines);
                 }
             }
-            Incoming::Event(event::Event::Closing(closing)) => {
+            Incoming::Event(event::ServerEvent::Closing(closing)) => {
                 self.emit(Event::Closing(closing.clone()));
                 effects.closing = Some(closing);
             }
             // Any byte counts as a heartbeat response, and the hub ignores blank lines.
-            Incoming::Event(event::Event::Ping) => effects.lines.push(b'\n'),
-            Incoming::Event(event::Event::Unknown(name)) => {
+            Incoming::Event(event::ServerEvent::Ping) => effects.lines.push(b'\n'),
+            Incoming::Event(event::ServerEvent::Unknown(name)) => {
                 log::debug!("ignoring unknown event: {name}");
             }
         }
@@ -347,7 +349,7 @@ impl Session {
     /// The hub replies to `subscribe` only after the last replayed message. The caller cannot wait
     /// for that reply, because it must consume the stream for the replay to make progress.
     fn on_replay_started(&mut self, id: SubscriptionId) {
-        let is_match = |pending: &&mut PendingCommand| match pending.kind {
+        let is_match = |pending: &&mut InFlightCommand| match pending.kind {
             CommandKind::Subscribe(other) => other == id,
             _ => false,
         };
@@ -365,7 +367,7 @@ impl Session {
         &mut self,
         re: Option<&RawValue>,
         result: Result<Box<RawValue>, ProtocolError>,
-        effects: &mut Effects,
+        effects: &mut SessionEffects,
     ) {
         let Some(re) = re.filter(|re| re.get() != "null") else {
             match result {
@@ -462,7 +464,7 @@ impl Session {
 
     /// Handles a lost connection. Fails all pending commands except those that will be resent.
     pub(crate) fn on_disconnected(&mut self, reason: &str) {
-        let survives = |pending: &PendingCommand| {
+        let survives = |pending: &InFlightCommand| {
             pending
                 .resend
                 .as_ref()
@@ -515,7 +517,7 @@ impl Session {
             id += 1;
             self.pending.insert(
                 id,
-                PendingCommand {
+                InFlightCommand {
                     reply_tx: None,
                     kind,
                     is_restore: true,
@@ -525,12 +527,12 @@ impl Session {
             id
         };
         for (sub, patterns, membership, since) in self.router.restore_args() {
-            let line = Line::subscribe(patterns, membership, since);
+            let line = CommandLine::subscribe(patterns, membership, since);
             lines.extend(line.finish(Some(add_restore(CommandKind::Subscribe(sub)))));
         }
         for (name, service) in &self.services {
             lines.extend(
-                Line::serve(name, &service.description)
+                CommandLine::serve(name, &service.description)
                     .finish(Some(add_restore(CommandKind::Serve(name.clone())))),
             );
         }

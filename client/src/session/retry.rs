@@ -10,7 +10,7 @@
 //! confirms it. To retry such a publish, the session *adopts* it: it assigns an ID and tracks the
 //! publish as a pending command.
 
-use super::{CommandKind, PendingCommand, Session};
+use super::{ClientSession, CommandKind, InFlightCommand};
 use crate::connection::line;
 use crate::connection::send_buffer::UnackedSegment;
 use crate::events::Event;
@@ -89,7 +89,7 @@ impl Resend {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// Adopts all unconfirmed publishes, converting them into pending commands. `error` has no
     /// command ID, so it could refer to any of them.
     pub(crate) fn adopt_unconfirmed(
@@ -112,7 +112,7 @@ impl Session {
             };
             self.pending.insert(
                 id,
-                PendingCommand {
+                InFlightCommand {
                     reply_tx: None,
                     kind: CommandKind::Other,
                     is_restore: false,

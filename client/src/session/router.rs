@@ -11,10 +11,10 @@
 //! A subscription that was created with `since` also has an *initial replay* of history before it
 //! becomes live.
 
-use crate::client::consumer::Membership;
+use crate::client::consumer::GroupMembership;
 use crate::client::since::Since;
 use crate::events::{Delivery, Gap};
-use crate::queue::Queue;
+use crate::queue::QueueSender;
 use crate::session::gaps::{SeqStatus, SeqTracker};
 use hubbub_shared::ProtocolError;
 use hubbub_shared::message::TRANSIENT_SEQ;
@@ -43,7 +43,7 @@ pub(crate) type SubscriptionId = u64;
 type RestoreArgs<'a> = (
     SubscriptionId,
     &'a [Pattern],
-    Option<&'a Membership>,
+    Option<&'a GroupMembership>,
     Option<Since>,
 );
 
@@ -73,14 +73,14 @@ pub(crate) struct Router {
     replayed_count: u64,
     /// The full queues of lossless subscriptions. The connection stops reading until they have
     /// drained.
-    full_queues: Vec<Arc<Queue<Delivery>>>,
+    full_queues: Vec<Arc<QueueSender<Delivery>>>,
 }
 
 #[derive(Debug)]
 struct SubscriptionState {
     patterns: Vec<Pattern>,
-    membership: Option<Membership>,
-    queue: Arc<Queue<Delivery>>,
+    membership: Option<GroupMembership>,
+    queue: Arc<QueueSender<Delivery>>,
     stage: SubscriptionStage,
     /// The subscription receives only messages after this cursor.
     start: Option<Cursor>,
@@ -107,14 +107,14 @@ impl SubscriptionState {
 /// The cached subscriptions that match one channel.
 #[derive(Debug, Default)]
 struct ChannelRoute {
-    targets: Vec<Recipient>,
+    targets: Vec<RouteEntry>,
 }
 
 /// A subscription's entry in a [`ChannelRoute`].
 #[derive(Debug)]
-struct Recipient {
+struct RouteEntry {
     id: SubscriptionId,
-    queue: Arc<Queue<Delivery>>,
+    queue: Arc<QueueSender<Delivery>>,
     /// `None` for consumer group members, which receive only some of the messages.
     tracker: Option<SeqTracker>,
     start: Option<Cursor>,
@@ -146,9 +146,9 @@ impl Router {
         &mut self,
         id: SubscriptionId,
         patterns: Vec<Pattern>,
-        membership: Option<Membership>,
+        membership: Option<GroupMembership>,
         since: Option<Since>,
-        queue: Arc<Queue<Delivery>>,
+        queue: Arc<QueueSender<Delivery>>,
     ) {
         let stage = since.map_or(SubscriptionStage::Unconfirmed, SubscriptionStage::Replaying);
         let sub = SubscriptionState {
@@ -180,7 +180,7 @@ impl Router {
             sub.start = start;
         }
         self.replaying.retain(|other| *other != id);
-        if let Some(Membership {
+        if let Some(GroupMembership {
             config: Some(config),
             ..
         }) = &mut sub.membership
@@ -268,7 +268,10 @@ impl Router {
 
     /// Returns the group membership of the existing subscription to `pattern`, or `None` if there
     /// is no such subscription.
-    pub(crate) fn existing_membership(&self, pattern: &Pattern) -> Option<Option<&Membership>> {
+    pub(crate) fn existing_membership(
+        &self,
+        pattern: &Pattern,
+    ) -> Option<Option<&GroupMembership>> {
         let mut subs = self.subscriptions.values();
         subs.find(|sub| sub.patterns.contains(pattern))
             .map(|sub| sub.membership.as_ref())
@@ -383,7 +386,7 @@ impl Router {
             }
             // Deliver to the previous recipient and defer this one. The last recipient can then
             // take the message without a clone.
-            let target: &Recipient = target;
+            let target: &RouteEntry = target;
             if let Some(previous) = last.replace(target) {
                 push_message(previous, message.clone(), &mut self.full_queues);
             }
@@ -430,7 +433,7 @@ impl Router {
     }
 
     /// Takes the full queues. The connection must wait for them to drain before it reads again.
-    pub(crate) fn take_full_queues(&mut self) -> Vec<Arc<Queue<Delivery>>> {
+    pub(crate) fn take_full_queues(&mut self) -> Vec<Arc<QueueSender<Delivery>>> {
         std::mem::take(&mut self.full_queues)
     }
 
@@ -519,7 +522,7 @@ impl ChannelRoute {
         let is_replaying = matches!(sub.stage, SubscriptionStage::Replaying(_));
         match self.targets.iter_mut().find(|target| target.id == id) {
             Some(target) => target.is_replaying = is_replaying,
-            None => self.targets.push(Recipient {
+            None => self.targets.push(RouteEntry {
                 id,
                 queue: sub.queue.clone(),
                 tracker: sub.membership.is_none().then(SeqTracker::default),
@@ -531,7 +534,7 @@ impl ChannelRoute {
     }
 }
 
-impl Recipient {
+impl RouteEntry {
     /// Returns `true` if the subscription is live, and `message` is the next one that it should
     /// receive from the message's origin.
     fn is_waiting_for(&self, message: &Message) -> bool {
@@ -610,7 +613,11 @@ fn gap_before(message: &Message, missed: u64) -> Gap {
     }
 }
 
-fn push_message(target: &Recipient, message: Message, full_queues: &mut Vec<Arc<Queue<Delivery>>>) {
+fn push_message(
+    target: &RouteEntry,
+    message: Message,
+    full_queues: &mut Vec<Arc<QueueSender<Delivery>>>,
+) {
     if target.is_lossless {
         if target.queue.force_push(Delivery::Message(message))
             && !full_queues.iter().any(|q| Arc::ptr_eq(q, &target.queue))
@@ -624,7 +631,7 @@ fn push_message(target: &Recipient, message: Message, full_queues: &mut Vec<Arc<
 
 /// Appends a gap to a queue, regardless of capacity. If possible, merges it into one of the gaps at
 /// the end of the queue.
-fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
+fn push_gap(queue: &QueueSender<Delivery>, gap: Gap) {
     queue.edit_markers(|items| {
         let mut gaps = 0;
         for item in items.iter_mut().rev().take(MAX_GAPS) {
@@ -673,7 +680,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::client::consumer::ConsumerConfig;
-    use crate::queue::{Receiver, queue};
+    use crate::queue::{QueueReceiver, queue};
     use futures::{FutureExt, StreamExt};
     use hubbub_shared::message::id::MessageId;
 
@@ -690,13 +697,13 @@ mod tests {
         id: SubscriptionId,
         patterns: &[&str],
         group: Option<&str>,
-    ) -> Receiver<Delivery> {
+    ) -> QueueReceiver<Delivery> {
         let (sender, receiver) = queue(6, 1 << 20);
         let patterns: Vec<_> = patterns
             .iter()
             .map(|p| Pattern::parse(p).unwrap())
             .collect();
-        let membership = group.map(|group| Membership {
+        let membership = group.map(|group| GroupMembership {
             group: group.to_owned(),
             config: None,
         });
@@ -707,7 +714,7 @@ mod tests {
 
     /// Drains the queued deliveries as strings such as `ops 3` (channel and sequence number),
     /// `gap ops 2` and `disconnected`.
-    fn received(receiver: &mut Receiver<Delivery>) -> Vec<String> {
+    fn received(receiver: &mut QueueReceiver<Delivery>) -> Vec<String> {
         std::iter::from_fn(|| receiver.next().now_or_never().flatten())
             .map(|delivery| match delivery {
                 Delivery::Message(m) => format!("{} {}", m.channel, m.seq),
@@ -852,7 +859,7 @@ mod tests {
         let mut router = Router::new(true);
         let mut add = |id, pattern: &str| {
             let (sender, receiver) = queue(6, 1 << 20);
-            let membership = Membership {
+            let membership = GroupMembership {
                 group: format!("group-{id}"),
                 config: Some(ConsumerConfig::default()),
             };

@@ -1,4 +1,4 @@
-//! Unit tests for [`Session`].
+//! Unit tests for [`ClientSession`].
 
 #![allow(clippy::unwrap_used)]
 use super::*;
@@ -20,8 +20,8 @@ fn hello(name: &str) -> HelloReply {
 }
 
 /// Returns a newly connected session and its event stream.
-fn session() -> (Session, Receiver<Event>) {
-    let mut session = Session::new(hello("bob"), true, true);
+fn session() -> (ClientSession, QueueReceiver<Event>) {
+    let mut session = ClientSession::new(hello("bob"), true, true);
     assert!(
         session.restore(hello("bob"), "a:1", &mut Vec::new()),
         "there is nothing to restore"
@@ -30,7 +30,11 @@ fn session() -> (Session, Receiver<Event>) {
     (session, events)
 }
 
-fn subscribe(session: &mut Session, id: SubscriptionId, pattern: &str) -> Receiver<Delivery> {
+fn subscribe(
+    session: &mut ClientSession,
+    id: SubscriptionId,
+    pattern: &str,
+) -> QueueReceiver<Delivery> {
     let (sender, receiver) = queue(10, 1 << 20);
     session.router.add(
         id,
@@ -44,8 +48,8 @@ fn subscribe(session: &mut Session, id: SubscriptionId, pattern: &str) -> Receiv
 }
 
 /// Passes `lines` to the session as if they had come from the hub.
-fn feed(session: &mut Session, lines: &[&str]) -> Effects {
-    let mut effects = Effects::default();
+fn feed(session: &mut ClientSession, lines: &[&str]) -> SessionEffects {
+    let mut effects = SessionEffects::default();
     for line in lines {
         session.handle(Incoming::parse(line.as_bytes()).unwrap(), &mut effects);
     }
@@ -53,7 +57,7 @@ fn feed(session: &mut Session, lines: &[&str]) -> Effects {
 }
 
 /// Drains the queued events and returns their variant names.
-fn received(events: &mut Receiver<Event>) -> Vec<String> {
+fn received(events: &mut QueueReceiver<Event>) -> Vec<String> {
     std::iter::from_fn(|| events.next().now_or_never().flatten())
         .map(|event| {
             format!("{event:?}")
@@ -261,7 +265,7 @@ const STORAGE_ERROR: &str = r#""error":{"code":"storage","message":"down"}"#;
 /// Registers a pending command. `unacked_before` is the number of publishes without a command ID
 /// that were sent before it.
 fn add_command(
-    session: &mut Session,
+    session: &mut ClientSession,
     op: Op,
     has_key: bool,
     unacked_before: u64,
@@ -278,7 +282,10 @@ fn add_command(
     receiver
 }
 
-fn retry_round(session: &mut Session, unconfirmed: &VecDeque<UnackedSegment>) -> Option<String> {
+fn retry_round(
+    session: &mut ClientSession,
+    unconfirmed: &VecDeque<UnackedSegment>,
+) -> Option<String> {
     let mut lines = Vec::new();
     session
         .write_retry_round(unconfirmed, &mut lines)
@@ -427,10 +434,10 @@ fn subscribe_completes_on_first_replayed_message() {
 
 #[test]
 fn start_of_consumer_group_is_not_resent_once_confirmed() {
-    use crate::client::consumer::{ConsumerConfig, Membership};
+    use crate::client::consumer::{ConsumerConfig, GroupMembership};
 
     let (mut session, _events) = session();
-    let membership = Membership {
+    let membership = GroupMembership {
         group: "workers".to_owned(),
         config: Some(ConsumerConfig {
             since: Some("1h".parse().unwrap()),
@@ -442,7 +449,7 @@ fn start_of_consumer_group_is_not_resent_once_confirmed() {
     session
         .router
         .add(1, patterns, Some(membership), None, sender);
-    let resends_since = |session: &mut Session| {
+    let resends_since = |session: &mut ClientSession| {
         session.on_disconnected("reset");
         let mut lines = Vec::new();
         session.restore(hello("bob"), "a:1", &mut lines);

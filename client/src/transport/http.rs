@@ -1,11 +1,11 @@
 //! A minimal HTTP client for the WebSocket handshake and attachment uploads. Each request uses its
 //! own connection.
 
-use crate::connection::login::Login;
+use crate::connection::login::LoginSecret;
 use crate::error::Error;
 use crate::options::Options;
 use crate::transport::addresses::{HTTP, HTTPS, TLS};
-use crate::transport::tls::{self, Stream};
+use crate::transport::tls::{self, HubStream};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::{self, Either};
 use futures::{AsyncReadExt, AsyncWriteExt};
@@ -23,7 +23,7 @@ const MAX_RESPONSE: usize = 64 << 10;
 const MAX_FIELDS: usize = 100;
 
 /// Performs the WebSocket opening handshake (RFC 6455 §4.1) and returns any bytes read beyond it.
-pub(crate) async fn upgrade(stream: &Stream, addr: &str) -> Result<Vec<u8>, Error> {
+pub(crate) async fn upgrade(stream: &HubStream, addr: &str) -> Result<Vec<u8>, Error> {
     let key = BASE64_STANDARD.encode(fastrand::u128(..).to_ne_bytes());
     let head = format!(
         "GET /v1/connect HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
@@ -66,8 +66,8 @@ pub(crate) async fn upload(
     loop {
         let credentials = match &login {
             None => String::new(),
-            Some(Login::Token(token)) => basic_auth("", token),
-            Some(Login::Password { name, password }) => basic_auth(name, password),
+            Some(LoginSecret::Token(token)) => basic_auth("", token),
+            Some(LoginSecret::Password { name, password }) => basic_auth(name, password),
         };
         // HTTP/1.0 rules out a chunked response.
         let head = format!(
@@ -90,7 +90,7 @@ pub(crate) async fn upload(
             && let Some(source) = &options.fallback_token
             && let Some(token) = addrs.and_then(|(local, peer)| (source.0)(local, peer))
         {
-            login = Some(Login::Token(token));
+            login = Some(LoginSecret::Token(token));
             continue;
         }
 
@@ -212,7 +212,7 @@ impl HttpResponse {
 /// Sends a request and reads the response concurrently, because the server may reject the request
 /// before reading its body.
 async fn exchange(
-    mut stream: &Stream,
+    mut stream: &HubStream,
     addr: &str,
     head: &str,
     body: &[u8],
@@ -234,7 +234,7 @@ async fn exchange(
     })
 }
 
-async fn read_response(mut stream: &Stream) -> io::Result<HttpResponse> {
+async fn read_response(mut stream: &HubStream) -> io::Result<HttpResponse> {
     let mut bytes = vec![0; MAX_RESPONSE];
     let mut filled = 0;
     while filled < MAX_RESPONSE {

@@ -1,4 +1,4 @@
-//! TLS certificate verification and handshake, and the [`Stream`] type that abstracts over all
+//! TLS certificate verification and handshake, and the [`HubStream`] type that abstracts over all
 //! transports.
 
 use crate::error::Error;
@@ -255,7 +255,7 @@ pub(crate) async fn connect_socket(
     url: &str,
     configured: &[String],
     settings: &TlsSettings,
-) -> Result<Stream, Error> {
+) -> Result<HubStream, Error> {
     let connect_error = |source: io::Error| Error::Connect {
         addr: url.to_owned(),
         source,
@@ -263,7 +263,7 @@ pub(crate) async fn connect_socket(
     let Some(addr) = tls_authority(url) else {
         return rt::connect(url.strip_prefix(HTTP).unwrap_or(url))
             .await
-            .map(Stream::Plain)
+            .map(HubStream::Plain)
             .map_err(connect_error);
     };
 
@@ -310,7 +310,7 @@ pub(crate) async fn connect_socket(
         session: Mutex::new(session),
     };
     match poll_fn(|cx| stream.poll_handshake(cx)).await {
-        Ok(()) => Ok(Stream::Tls(Box::new(stream))),
+        Ok(()) => Ok(HubStream::Tls(Box::new(stream))),
         Err(error) => Err(
             match (
                 verifier.rejected_fingerprint.get(),
@@ -332,18 +332,18 @@ pub(crate) async fn connect_socket(
 
 /// A byte stream to a hub over any transport.
 #[derive(Debug)]
-pub(crate) enum Stream {
+pub(crate) enum HubStream {
     Plain(TcpStream),
     Tls(Box<TlsStream>),
     WebSocket(Box<WebSocket>),
 }
 
-impl Stream {
+impl HubStream {
     fn tcp(&self) -> &TcpStream {
         match self {
-            Stream::Plain(tcp) => tcp,
-            Stream::Tls(stream) => &stream.tcp,
-            Stream::WebSocket(stream) => stream.socket.tcp(),
+            Self::Plain(tcp) => tcp,
+            Self::Tls(stream) => &stream.tcp,
+            Self::WebSocket(stream) => stream.socket.tcp(),
         }
     }
 
@@ -357,10 +357,10 @@ impl Stream {
 
     /// Shuts down the write half of the stream.
     pub(crate) fn shutdown(&self) {
-        if let Stream::WebSocket(stream) = self {
+        if let Self::WebSocket(stream) = self {
             return stream.close();
         }
-        if let Stream::Tls(stream) = self {
+        if let Self::Tls(stream) = self {
             stream.session.lock().tls.send_close_notify();
             // Best effort: if the socket is full, the TCP shutdown signals the end instead.
             let _ = poll_fn(|cx| stream.poll_send(cx)).now_or_never();
@@ -369,38 +369,38 @@ impl Stream {
     }
 }
 
-impl AsyncRead for &Stream {
+impl AsyncRead for &HubStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         match *self {
-            Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_read(cx, buf),
-            Stream::Tls(stream) => stream.poll_read(cx, buf),
-            Stream::WebSocket(stream) => stream.poll_read(cx, buf),
+            HubStream::Plain(tcp) => Pin::new(&mut &*tcp).poll_read(cx, buf),
+            HubStream::Tls(stream) => stream.poll_read(cx, buf),
+            HubStream::WebSocket(stream) => stream.poll_read(cx, buf),
         }
     }
 }
 
-impl AsyncWrite for &Stream {
+impl AsyncWrite for &HubStream {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match *self {
-            Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_write(cx, bytes),
-            Stream::Tls(stream) => stream.poll_write(cx, bytes),
-            Stream::WebSocket(stream) => stream.poll_write(cx, bytes),
+            HubStream::Plain(tcp) => Pin::new(&mut &*tcp).poll_write(cx, bytes),
+            HubStream::Tls(stream) => stream.poll_write(cx, bytes),
+            HubStream::WebSocket(stream) => stream.poll_write(cx, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match *self {
-            Stream::Plain(_) => Poll::Ready(Ok(())),
-            Stream::Tls(stream) => stream.poll_send(cx),
-            Stream::WebSocket(stream) => stream.poll_flush(cx),
+            HubStream::Plain(_) => Poll::Ready(Ok(())),
+            HubStream::Tls(stream) => stream.poll_send(cx),
+            HubStream::WebSocket(stream) => stream.poll_flush(cx),
         }
     }
 

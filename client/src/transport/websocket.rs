@@ -1,7 +1,7 @@
 //! The WebSocket transport, for hubs behind an HTTP proxy. Maps each text message to one line of a
 //! byte stream.
 
-use crate::transport::tls::Stream;
+use crate::transport::tls::HubStream;
 use futures::{AsyncRead, AsyncWrite};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind, Read, Write};
@@ -16,7 +16,7 @@ const READ_SIZE: usize = 16 << 10;
 /// An established WebSocket connection that a single task reads and writes.
 #[derive(Debug)]
 pub(crate) struct WebSocket {
-    pub(crate) socket: Stream,
+    pub(crate) socket: HubStream,
     state: Mutex<WebSocketState>,
 }
 
@@ -33,7 +33,7 @@ struct WebSocketState {
 impl WebSocket {
     /// Wraps a socket after the handshake. `unread` holds any bytes received beyond the handshake
     /// response.
-    pub(crate) fn new(socket: Stream, unread: Vec<u8>) -> Self {
+    pub(crate) fn new(socket: HubStream, unread: Vec<u8>) -> Self {
         // The hub does not fragment its messages, so a frame may be as large as a message.
         let config = WebSocketConfig::default().read_buffer_size(READ_SIZE);
         let config = config.max_frame_size(config.max_message_size);
@@ -129,7 +129,7 @@ fn to_poll<T>(result: Result<T, Error>) -> Poll<io::Result<T>> {
 
 /// Adapts an asynchronous socket to tungstenite: `Pending` becomes `WouldBlock`, with the task's
 /// waker registered.
-struct NonBlocking<'a, 'b>(&'a Stream, &'a mut Context<'b>);
+struct NonBlocking<'a, 'b>(&'a HubStream, &'a mut Context<'b>);
 
 fn from_poll<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
     match poll {

@@ -3,7 +3,7 @@
 use crate::{connect, run, wait_until};
 use futures::StreamExt;
 use hubbub_client::Error as ClientError;
-use hubbub_client::legacy::persistent::{Connection, Error, Options};
+use hubbub_client::legacy::persistent::{Error, PersistentClient, PersistentOptions};
 use hubbub_test_server::{Hub, mock_server};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -25,8 +25,11 @@ fn order(id: u64) -> Order {
 }
 
 /// Returns options for each of the protocol's dialects: plain and pickle.
-fn dialects(hub: &Hub) -> [Options; 2] {
-    [Options::new(hub.addr()), Options::new(hub.addr()).pickle()]
+fn dialects(hub: &Hub) -> [PersistentOptions; 2] {
+    [
+        PersistentOptions::new(hub.addr()),
+        PersistentOptions::new(hub.addr()).pickle(),
+    ]
 }
 
 #[test]
@@ -79,7 +82,7 @@ fn unknown_response_fields_are_ignored() {
             r#"{{"name":"more-res","data":{order},"more":[1]}}"#
         ));
         let (addr, _) = mock_server(&[&opened, &more]).await;
-        let connection = Connection::connect(&addr).await.unwrap();
+        let connection = PersistentClient::connect(&addr).await.unwrap();
         assert_eq!(
             connection
                 .call::<_, Order>("more", &self::order(1))
@@ -123,7 +126,11 @@ fn errors_leave_connection_usable() {
             );
             assert_eq!(connection.call::<_, u8>("echo", &7).await.unwrap(), 7);
         }
-        let connection = Options::new(hub.addr()).pickle().connect().await.unwrap();
+        let connection = PersistentOptions::new(hub.addr())
+            .pickle()
+            .connect()
+            .await
+            .unwrap();
         let invalid_class_name = connection.request("team.thing", ()).await.unwrap_err();
         assert!(
             matches!(
@@ -173,7 +180,7 @@ fn late_response_is_discarded() {
 fn concurrent_requests_get_their_own_responses() {
     run(async {
         let hub = Hub::start("alpha");
-        let connection = Connection::connect(hub.addr()).await.unwrap();
+        let connection = PersistentClient::connect(hub.addr()).await.unwrap();
         let calls = (0..50_u64).map(|id| {
             let connection = &connection;
             async move {
@@ -217,7 +224,7 @@ fn idle_connection_sends_pings_until_dropped() {
 fn graceful_close_is_distinguished_from_connection_loss() {
     run(async {
         let hub = Hub::start("alpha");
-        let connections = dialects(&hub).map(Options::connect);
+        let connections = dialects(&hub).map(PersistentOptions::connect);
         let connections = futures::future::try_join_all(connections).await.unwrap();
         hub.drain();
         for connection in connections {
@@ -242,12 +249,12 @@ fn graceful_close_is_distinguished_from_connection_loss() {
 #[test]
 fn connect_failures_return_specific_errors() {
     run(async {
-        let no_port = Connection::connect("localhost").await.unwrap_err();
+        let no_port = PersistentClient::connect("localhost").await.unwrap_err();
         assert!(
             matches!(no_port, Error::Client(ClientError::BadArgument(_))),
             "{no_port}"
         );
-        let bad_prefix = Options::new("127.0.0.1:1")
+        let bad_prefix = PersistentOptions::new("127.0.0.1:1")
             .module_prefix("os.system(")
             .connect()
             .await
@@ -257,7 +264,7 @@ fn connect_failures_return_specific_errors() {
             "{bad_prefix}"
         );
         let (addr, _) = mock_server(&[]).await;
-        let options = Options::new(&addr).connect_timeout(Duration::from_millis(50));
+        let options = PersistentOptions::new(&addr).connect_timeout(Duration::from_millis(50));
         let unresponsive = options.connect().await.unwrap_err();
         assert!(
             matches!(unresponsive, Error::Client(ClientError::Timeout { .. })),

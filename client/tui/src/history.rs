@@ -18,16 +18,16 @@ const MAX_LINES: usize = 1000;
 const MAX_BYTES: u64 = 1 << 20;
 
 /// The history file, open for appending. If the file is unusable, new lines are not saved.
-pub(crate) struct History {
+pub(crate) struct HistoryFile {
     file: Option<File>,
 }
 
-impl History {
+impl HistoryFile {
     /// Opens the history file and returns the lines saved in it.
-    pub(crate) fn open() -> (History, Vec<String>) {
+    pub(crate) fn open() -> (HistoryFile, Vec<String>) {
         match state_dir().map(|dir| open_in(&dir)) {
-            Some(Ok((file, lines))) => (History { file: Some(file) }, lines),
-            _ => (History { file: None }, Vec::new()),
+            Some(Ok((file, lines))) => (Self { file: Some(file) }, lines),
+            _ => (Self { file: None }, Vec::new()),
         }
     }
 
@@ -135,7 +135,7 @@ mod tests {
         let dir = dir.path().join("state/hubbub");
         let (file, lines) = open_in(&dir).unwrap();
         assert!(lines.is_empty());
-        let mut history = History { file: Some(file) };
+        let mut history = HistoryFile { file: Some(file) };
         let saved = ["/join ops", "/query ann", "/upload a.txt", "/list clients"];
         let others = "hello||//join x|/OPERATOR s3cret|operator x|/msg ann x|/pub ops x|/me x|\
                       /dm ann x|/edit x|/upload a.txt x|/schedule ops 1h x|/search x|/find x|\

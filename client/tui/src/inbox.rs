@@ -89,7 +89,7 @@ pub(crate) struct Inbox {
 
 struct JoinedPattern {
     pattern: Pattern,
-    source: Source,
+    source: InboxSource,
     /// Whether this is one of the account's channels, rather than one that the user has joined.
     is_feed: bool,
     /// Whether the subscription is a member of a consumer group.
@@ -97,7 +97,7 @@ struct JoinedPattern {
 }
 
 /// Where the messages of a joined pattern come from.
-pub(crate) enum Source {
+pub(crate) enum InboxSource {
     Live(Subscription),
     /// A replay in progress, with its serial number.
     Replay(u64, LocalBoxFuture<'static, Replayed>),
@@ -105,12 +105,12 @@ pub(crate) enum Source {
     Ended,
 }
 
-impl Source {
+impl InboxSource {
     /// Unsubscribes and, unless a replay is in progress, waits for the hub to confirm.
     pub(crate) async fn unsubscribe(self) -> Result<(), Error> {
         match self {
-            Source::Live(subscription) => subscription.unsubscribe().await,
-            Source::Replay(..) | Source::Ended => Ok(()),
+            Self::Live(subscription) => subscription.unsubscribe().await,
+            Self::Replay(..) | Self::Ended => Ok(()),
         }
     }
 }
@@ -163,7 +163,7 @@ impl Inbox {
         if !self.is_joined(pattern.as_str()) {
             self.subscriptions.push(JoinedPattern {
                 pattern,
-                source: Source::Live(subscription),
+                source: InboxSource::Live(subscription),
                 is_feed: false,
                 is_group,
             });
@@ -199,7 +199,7 @@ impl Inbox {
         // The new subscription goes last, because only the older ones have every message.
         let mut joined = self.subscriptions.remove(index);
         let replayed = replay(client.clone(), pattern, since);
-        joined.source = Source::Replay(serial, replayed.boxed_local());
+        joined.source = InboxSource::Replay(serial, replayed.boxed_local());
         self.subscriptions.push(joined);
         Ok(())
     }
@@ -211,7 +211,7 @@ impl Inbox {
             .into_iter()
             .map(|(pattern, subscription)| JoinedPattern {
                 pattern,
-                source: Source::Live(subscription),
+                source: InboxSource::Live(subscription),
                 is_feed: true,
                 is_group: false,
             });
@@ -224,7 +224,7 @@ impl Inbox {
     }
 
     /// Removes a subscription.
-    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<Source> {
+    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<InboxSource> {
         let index = self
             .subscriptions
             .iter()
@@ -391,18 +391,20 @@ impl Inbox {
             let burst = self.round_robin.1;
             let source = &mut self.subscriptions[index].source;
             let polled = match source {
-                Source::Live(subscription) => subscription.poll_next_unpin(cx),
-                Source::Replay(serial, replay) => match replay.poll_unpin(cx) {
+                InboxSource::Live(subscription) => subscription.poll_next_unpin(cx),
+                InboxSource::Replay(serial, replay) => match replay.poll_unpin(cx) {
                     Poll::Ready(replayed) => {
                         let serial = *serial;
                         let messages = replayed.messages;
-                        *source = replayed.subscription.map_or(Source::Ended, Source::Live);
+                        *source = replayed
+                            .subscription
+                            .map_or(InboxSource::Ended, InboxSource::Live);
                         let messages = messages.map_err(|error| error.to_string());
                         return Poll::Ready(InboxItem::Replayed(serial, messages));
                     }
                     Poll::Pending => Poll::Pending,
                 },
-                Source::Ended => Poll::Ready(None),
+                InboxSource::Ended => Poll::Ready(None),
             };
             match polled {
                 Poll::Ready(Some(delivery)) => {
@@ -438,7 +440,7 @@ impl Inbox {
         self.subscriptions
             .iter()
             .position(|joined| {
-                matches!(joined.source, Source::Live(_)) && joined.pattern.matches(channel)
+                matches!(joined.source, InboxSource::Live(_)) && joined.pattern.matches(channel)
             })
             .is_none_or(|first| first == index)
     }

@@ -1,4 +1,4 @@
-//! Parses an input line into an [`Action`].
+//! Parses an input line into an [`ParsedLine`].
 //!
 //! Commands and their arguments are defined by the hub's command table and by [`LOCAL_COMMANDS`].
 
@@ -25,7 +25,7 @@ pub(crate) enum InputMode {
 
 /// The recipient of message text.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Target {
+pub(crate) enum Addressee {
     /// A channel, by name.
     Channel(String),
     /// A single user, as `NAME` or `NAME@SERVER`.
@@ -36,7 +36,7 @@ pub(crate) enum Target {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ParseContext<'a> {
     /// The recipient of lines that are not commands.
-    pub target: Option<&'a Target>,
+    pub target: Option<&'a Addressee>,
     pub mode: InputMode,
     /// The subscribed patterns.
     pub joined: &'a [String],
@@ -44,7 +44,7 @@ pub(crate) struct ParseContext<'a> {
 
 /// A parsed input line.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Action {
+pub(crate) enum ParsedLine {
     /// A blank line.
     Empty,
     /// Publishes text to a channel.
@@ -52,7 +52,7 @@ pub(crate) enum Action {
         channel: String,
         text: String,
     },
-    /// Subscribes to the patterns. The last one without wildcards becomes the [`Target`].
+    /// Subscribes to the patterns. The last one without wildcards becomes the [`Addressee`].
     Join {
         patterns: Vec<Pattern>,
         group: Option<String>,
@@ -79,7 +79,7 @@ pub(crate) enum Action {
     Quiet(bool),
     /// Changes the target, and sends `text` to it if given.
     SwitchTarget {
-        target: Target,
+        target: Addressee,
         text: Option<String>,
     },
     /// Closes the direct conversation with a user.
@@ -88,7 +88,7 @@ pub(crate) enum Action {
     },
     /// Sends the file at `path` to `target`, with the message `text`.
     Upload {
-        target: Target,
+        target: Addressee,
         path: String,
         text: String,
     },
@@ -129,9 +129,12 @@ impl HubCommand {
 }
 
 /// Parses one line of input.
-pub(crate) fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+pub(crate) fn parse_line(
+    line: &str,
+    context: ParseContext<'_>,
+) -> Result<ParsedLine, ProtocolError> {
     if line.trim().is_empty() {
-        return Ok(Action::Empty);
+        return Ok(ParsedLine::Empty);
     }
 
     // As on IRC, `//` escapes a leading slash.
@@ -166,7 +169,7 @@ pub(crate) fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action
         }
         // Accept and ignore an IRC-style reason after `/quit`.
         None if context.mode == InputMode::Interactive && command_op(word) == Some(Op::Close) => {
-            Ok(Action::Quit)
+            Ok(ParsedLine::Quit)
         }
         None => {
             let expanded = insert_current_channel(line, context);
@@ -228,11 +231,11 @@ fn first_word(line: &str) -> &str {
     line.split_ascii_whitespace().next().unwrap_or_default()
 }
 
-fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<ParsedLine, ProtocolError> {
     send_action(require_target(context)?, text)
 }
 
-fn require_target(context: ParseContext<'_>) -> Result<&Target, ProtocolError> {
+fn require_target(context: ParseContext<'_>) -> Result<&Addressee, ProtocolError> {
     context.target.ok_or_else(|| {
         let message = "no recipient: switch to a channel with /join CHANNEL, or to a user with \
                        /query NAME";
@@ -241,16 +244,16 @@ fn require_target(context: ParseContext<'_>) -> Result<&Target, ProtocolError> {
 }
 
 /// Returns the action that sends `text` to `target`.
-pub(crate) fn send_action(target: &Target, text: &str) -> Result<Action, ProtocolError> {
+pub(crate) fn send_action(target: &Addressee, text: &str) -> Result<ParsedLine, ProtocolError> {
     Ok(match target {
-        Target::Channel(channel) => Action::Publish {
+        Addressee::Channel(channel) => ParsedLine::Publish {
             channel: channel.clone(),
             text: text.to_owned(),
         },
-        Target::User(name) => {
+        Addressee::User(name) => {
             let args = [("to", name.as_str()), ("data", text)];
             let args = args.map(|(key, value)| (key.to_owned(), Value::from(value)));
-            Action::Forward(HubCommand {
+            ParsedLine::Forward(HubCommand {
                 op: Op::Msg,
                 name: "msg",
                 args: args.into_iter().collect(),
@@ -264,7 +267,7 @@ fn local_action(
     local: &'static LocalCommand,
     rest: &str,
     context: ParseContext<'_>,
-) -> Result<Action, ProtocolError> {
+) -> Result<ParsedLine, ProtocolError> {
     if local.requires_args() && rest.is_empty() {
         return Err(ProtocolError::bad_argument(format!(
             "usage: /{}",
@@ -280,20 +283,20 @@ fn local_action(
             let text = Some(text.trim())
                 .filter(|text| !text.is_empty())
                 .map(str::to_owned);
-            Action::SwitchTarget {
-                target: Target::User(parse_user(name)?),
+            ParsedLine::SwitchTarget {
+                target: Addressee::User(parse_user(name)?),
                 text,
             }
         }
         LocalOp::Upload => {
             let (path, text) = split_path(rest);
-            Action::Upload {
+            ParsedLine::Upload {
                 target: require_target(context)?.clone(),
                 path: path.to_owned(),
                 text: text.to_owned(),
             }
         }
-        op => Action::Local(op, rest.to_owned()),
+        op => ParsedLine::Local(op, rest.to_owned()),
     })
 }
 
@@ -313,7 +316,10 @@ pub(crate) fn parse_user(name: &str) -> Result<String, ProtocolError> {
 }
 
 /// Converts a parsed hub command into the action that executes it.
-fn to_action(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+fn to_action(
+    command: &Command<'_>,
+    context: ParseContext<'_>,
+) -> Result<ParsedLine, ProtocolError> {
     let optional = |name: &str| command.text(name).map(|t| t.map(|t| t.into_owned()));
     let required = |name: &str| command.required(name).map(|t| t.into_owned());
     Ok(match command.spec.op {
@@ -322,7 +328,7 @@ fn to_action(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action,
             if patterns.is_empty() {
                 return Err(command.missing_argument("channels"));
             }
-            Action::Join {
+            ParsedLine::Join {
                 patterns,
                 group: optional("group")?,
             }
@@ -334,33 +340,33 @@ fn to_action(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action,
                     .target
                     .ok_or_else(|| command.missing_argument("channels"))?
                 {
-                    Target::Channel(channel) => patterns.push(Pattern::parse(channel)?),
-                    Target::User(user) => {
-                        return Ok(Action::CloseDirect { user: user.clone() });
+                    Addressee::Channel(channel) => patterns.push(Pattern::parse(channel)?),
+                    Addressee::User(user) => {
+                        return Ok(ParsedLine::CloseDirect { user: user.clone() });
                     }
                 }
             }
-            Action::Part { patterns }
+            ParsedLine::Part { patterns }
         }
-        Op::Serve => Action::Serve {
+        Op::Serve => ParsedLine::Serve {
             service: required("service")?,
             about: optional("about")?.unwrap_or_default(),
         },
-        Op::Unserve => Action::Unserve {
+        Op::Unserve => ParsedLine::Unserve {
             service: required("service")?,
         },
-        Op::Respond => Action::Respond {
+        Op::Respond => ParsedLine::Respond {
             request_id: required("request_id")?,
             text: optional("data")?.unwrap_or_default(),
         },
         // A leading `#` addresses a channel.
-        Op::Msg if required("to")?.starts_with('#') => Action::Publish {
+        Op::Msg if required("to")?.starts_with('#') => ParsedLine::Publish {
             channel: required("to")?.trim_start_matches('#').to_owned(),
             text: optional("data")?.unwrap_or_default(),
         },
-        Op::Quiet => Action::Quiet(command.flag("state")?.unwrap_or(true)),
-        Op::Close => Action::Quit,
-        op => Action::Forward(HubCommand {
+        Op::Quiet => ParsedLine::Quiet(command.flag("state")?.unwrap_or(true)),
+        Op::Close => ParsedLine::Quit,
+        op => ParsedLine::Forward(HubCommand {
             op,
             name: command.spec.name,
             args: json_arguments(command),
@@ -383,9 +389,9 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
     let first = words.next();
     let op = command_op(command)?;
     let current = match target {
-        Target::Channel(name) => name.clone(),
-        Target::User(name) if matches!(op, Op::History | Op::MarkRead) => format!("@{name}"),
-        Target::User(_) => return None,
+        Addressee::Channel(name) => name.clone(),
+        Addressee::User(name) if matches!(op, Op::History | Op::MarkRead) => format!("@{name}"),
+        Addressee::User(_) => return None,
     };
     let channel = text::quoted(&current);
     let limit = first.filter(|word| op == Op::History && word.bytes().all(|b| b.is_ascii_digit()));
@@ -458,11 +464,11 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn ops_channel() -> Target {
-        Target::Channel("ops".into())
+    fn ops_channel() -> Addressee {
+        Addressee::Channel("ops".into())
     }
 
-    fn with_target(target: &Target, mode: InputMode) -> ParseContext<'_> {
+    fn with_target(target: &Addressee, mode: InputMode) -> ParseContext<'_> {
         ParseContext {
             target: Some(target),
             mode,
@@ -478,7 +484,7 @@ mod tests {
         }
     }
 
-    fn parse(line: &str) -> Action {
+    fn parse(line: &str) -> ParsedLine {
         parse_line(line, with_target(&ops_channel(), InputMode::Interactive)).unwrap()
     }
 
@@ -486,7 +492,7 @@ mod tests {
     /// produces.
     fn forwarded(line: &str) -> (&'static str, Value, bool) {
         match parse(line) {
-            Action::Forward(command) => (
+            ParsedLine::Forward(command) => (
                 command.name,
                 Value::Object(command.args),
                 command.requires_operator,
@@ -495,8 +501,8 @@ mod tests {
         }
     }
 
-    fn publish(text: &str) -> Action {
-        Action::Publish {
+    fn publish(text: &str) -> ParsedLine {
+        ParsedLine::Publish {
             channel: "ops".into(),
             text: text.into(),
         }
@@ -519,8 +525,8 @@ mod tests {
             );
         }
         assert_eq!(parse("  indented /who"), publish("  indented /who"));
-        assert_eq!(parse("  "), Action::Empty);
-        assert_eq!(parse("/quit"), Action::Quit);
+        assert_eq!(parse("  "), ParsedLine::Empty);
+        assert_eq!(parse("/quit"), ParsedLine::Quit);
         let error = parse_line("hi", without_target(InputMode::Interactive)).unwrap_err();
         assert_eq!(error.code, Code::NotSubscribed);
     }
@@ -549,11 +555,11 @@ mod tests {
         };
         assert!(matches!(
             parse_script("who ops", None),
-            Ok(Action::Forward(HubCommand { op: Op::Who, .. }))
+            Ok(ParsedLine::Forward(HubCommand { op: Op::Who, .. }))
         ));
         assert!(matches!(
             parse_script("/who ops", None),
-            Ok(Action::Forward(HubCommand { op: Op::Who, .. }))
+            Ok(ParsedLine::Forward(HubCommand { op: Op::Who, .. }))
         ));
         assert_eq!(
             parse_script("hello all", Some("ops")),
@@ -597,8 +603,8 @@ mod tests {
 
     #[test]
     fn channel_name_with_space_is_quoted() {
-        let channel = Target::Channel("living room".into());
-        let Ok(Action::Forward(command)) =
+        let channel = Addressee::Channel("living room".into());
+        let Ok(ParsedLine::Forward(command)) =
             parse_line("/history 5", with_target(&channel, InputMode::Interactive))
         else {
             panic!("expected a hub command")
@@ -607,7 +613,7 @@ mod tests {
             Value::from(command.args),
             json!({"channel": "living room", "limit": 5})
         );
-        let Action::Join { patterns, .. } = parse("/join \"living room\" büro") else {
+        let ParsedLine::Join { patterns, .. } = parse("/join \"living room\" büro") else {
             panic!("expected a join")
         };
         assert_eq!(
@@ -618,7 +624,7 @@ mod tests {
 
     #[test]
     fn parses_join_and_part() {
-        let Action::Join { patterns, group } = parse("/join #a b.* group=g") else {
+        let ParsedLine::Join { patterns, group } = parse("/join #a b.* group=g") else {
             panic!("expected a join")
         };
         assert_eq!(
@@ -629,7 +635,7 @@ mod tests {
         assert_eq!(last_channel(&patterns).unwrap().as_str(), "a");
         assert_eq!(
             parse("/part"),
-            Action::Part {
+            ParsedLine::Part {
                 patterns: vec![Pattern::parse("ops").unwrap()]
             }
         );
@@ -686,28 +692,28 @@ mod tests {
             mode: InputMode::Interactive,
             joined: &joined,
         };
-        let Ok(Action::Forward(topic)) = parse_line("/topic dev is late", context) else {
+        let Ok(ParsedLine::Forward(topic)) = parse_line("/topic dev is late", context) else {
             panic!("expected a hub command")
         };
         assert_eq!(topic.text("channel"), "dev");
         assert_eq!(
             parse("/msg #dev hi all"),
-            Action::Publish {
+            ParsedLine::Publish {
                 channel: "dev".into(),
                 text: "hi all".into()
             }
         );
-        assert_eq!(parse("/quit until tomorrow"), Action::Quit);
+        assert_eq!(parse("/quit until tomorrow"), ParsedLine::Quit);
         // Scripts must name the channel.
         assert!(parse_line("who", with_target(&ops_channel(), InputMode::Script)).is_err());
     }
 
     #[test]
     fn text_is_sent_directly_when_target_is_user() {
-        let bob = Target::User("bob@beta".into());
+        let bob = Addressee::User("bob@beta".into());
         let to_bob =
             |line: &str| parse_line(line, with_target(&bob, InputMode::Interactive)).unwrap();
-        let Action::Forward(hi) = to_bob("hi there") else {
+        let ParsedLine::Forward(hi) = to_bob("hi there") else {
             panic!("expected a hub command")
         };
         assert_eq!(
@@ -716,12 +722,12 @@ mod tests {
         );
         assert_eq!(
             to_bob("/part"),
-            Action::CloseDirect {
+            ParsedLine::CloseDirect {
                 user: "bob@beta".into()
             }
         );
-        let switch_to = |name: &str, text: Option<&str>| Action::SwitchTarget {
-            target: Target::User(name.into()),
+        let switch_to = |name: &str, text: Option<&str>| ParsedLine::SwitchTarget {
+            target: Addressee::User(name.into()),
             text: text.map(str::to_owned),
         };
         assert_eq!(parse("/query eve"), switch_to("eve", None));
@@ -736,7 +742,10 @@ mod tests {
             );
         }
         assert_eq!(parse("/me waves"), publish("/me waves"));
-        assert_eq!(parse("/mute"), Action::Local(LocalOp::Mute, String::new()));
+        assert_eq!(
+            parse("/mute"),
+            ParsedLine::Local(LocalOp::Mute, String::new())
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! the process exits with the most severe of their exit codes.
 
 use crate::parser::InputMode;
-use crate::session::{ChatSession, Execution, Outcome};
+use crate::session::{ChatOutcome, ChatSession, Execution};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use hubbub_console::connect::{Globals, OnDisconnect};
@@ -67,7 +67,7 @@ impl Script {
     /// Drives a command to completion, printing incoming messages in the meantime.
     async fn execute(
         &mut self,
-        mut future: LocalBoxFuture<'static, Outcome>,
+        mut future: LocalBoxFuture<'static, ChatOutcome>,
     ) -> Result<(), Failure> {
         let mut outcome = loop {
             futures::select_biased! {

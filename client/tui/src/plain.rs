@@ -4,9 +4,9 @@
 //! The client library reads the socket on its own task. The hub therefore does not disconnect this
 //! client as a slow consumer when the terminal or a command is slow.
 
-use crate::history::{History, contains_secret};
+use crate::history::{HistoryFile, contains_secret};
 use crate::parser::{InputMode, needs_password_prompt};
-use crate::session::{ChatSession, Execution, Outcome, connect_interactive};
+use crate::session::{ChatOutcome, ChatSession, Execution, connect_interactive};
 use async_signal::{Signal, Signals};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -27,7 +27,7 @@ const DOUBLE_INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
 
 /// A command in flight. The flag in its output is `true` if the command was exclusive, meaning that
 /// later input lines had to wait for it.
-type CommandFuture = LocalBoxFuture<'static, (bool, Outcome)>;
+type CommandFuture = LocalBoxFuture<'static, (bool, ChatOutcome)>;
 
 /// Runs until the user quits.
 pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
@@ -39,7 +39,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
         .map_err(|e| Failure::usage(format!("cannot install signal handlers: {e}")))?
         .fuse();
 
-    let (mut history, saved_lines) = History::open();
+    let (mut history, saved_lines) = HistoryFile::open();
     let mut prompt = session.prompt();
     let (mut readline, mut printer) = open_editor(&prompt, saved_lines)?;
     let greeting = format!(
@@ -180,7 +180,7 @@ impl Printer {
         self.print(format!("{text}\n").as_bytes());
     }
 
-    fn print_outcome(&mut self, outcome: &Outcome, style: Style) {
+    fn print_outcome(&mut self, outcome: &ChatOutcome, style: Style) {
         self.print(&outcome.lines);
         for failure in &outcome.failures {
             self.print_line(&style.error(&format!("error {}", failure.message)));

@@ -128,10 +128,10 @@ pub(crate) fn without_json_only(mut help: HelpReply) -> HelpReply {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::parser::{Action, InputMode, ParseContext, parse_line};
+    use crate::parser::{InputMode, ParseContext, ParsedLine, parse_line};
 
     fn render(line: &str, reply_json: &str) -> String {
-        let Action::Forward(command) = parse_line(
+        let ParsedLine::Forward(command) = parse_line(
             line,
             ParseContext {
                 target: None,

@@ -5,7 +5,7 @@
 
 use crate::inbox::InboxItem;
 use crate::parser::InputMode;
-use crate::session::{ChatSession, Execution, Outcome};
+use crate::session::{ChatOutcome, ChatSession, Execution};
 use async_io::{Timer, block_on};
 use futures::future::{Either, join, select};
 use hubbub_client::Event;
@@ -73,10 +73,10 @@ impl TestSession {
     }
 
     /// Executes `line` to completion.
-    async fn execute(&mut self, line: &str) -> Outcome {
+    async fn execute(&mut self, line: &str) -> ChatOutcome {
         let future = match self.0.start(line) {
             Execution::Exclusive(future) | Execution::Concurrent(future) => future,
-            Execution::Quit => return Outcome::default(),
+            Execution::Quit => return ChatOutcome::default(),
         };
         let mut outcome = future.await;
         self.0.apply(&mut outcome);

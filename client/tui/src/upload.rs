@@ -1,6 +1,6 @@
 //! Sends a local file as the attachment of a message.
 
-use crate::parser::Target;
+use crate::parser::Addressee;
 use hubbub_client::{Client, Headers};
 use hubbub_console::exit::Failure;
 use hubbub_console::units::format_bytes;
@@ -77,12 +77,12 @@ impl LocalFile {
     pub(crate) async fn send(
         &self,
         client: &Client,
-        target: &Target,
+        target: &Addressee,
         text: &str,
     ) -> Result<(), Failure> {
         let subject = match target {
-            Target::Channel(channel) => channel.clone(),
-            Target::User(name) => {
+            Addressee::Channel(channel) => channel.clone(),
+            Addressee::User(name) => {
                 // Only a stored direct message is delivered with its headers.
                 client.direct_channel(name).await?;
                 format!("person:{name}")
@@ -93,11 +93,11 @@ impl LocalFile {
         let attachment = json!(attachment).to_string();
         let text = if text.is_empty() { &self.name } else { text };
         match target {
-            Target::Channel(channel) => {
+            Addressee::Channel(channel) => {
                 let message = client.publish_with(channel, text);
                 message.header("attachment", &attachment).send().await?;
             }
-            Target::User(name) => {
+            Addressee::User(name) => {
                 let mut headers = Headers::default();
                 headers.set("attachment", &attachment);
                 client.send_direct_with(name, text, &headers).await?;

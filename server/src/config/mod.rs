@@ -19,7 +19,7 @@ mod web;
 pub use cluster::{DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
 pub use options::{OPTIONS, command, example};
 pub use paths::{PID_FILE, ServerSelector, load_selector};
-pub use sources::Source;
+pub use sources::OptionSource;
 pub use store::StoreConfig;
 pub use tls::TlsConfig;
 
@@ -154,7 +154,7 @@ pub struct Setting {
     pub name: &'static str,
     /// The value, in the syntax that the option accepts.
     pub value: String,
-    pub source: Source,
+    pub source: OptionSource,
 }
 
 /// A configuration together with the sources of its values and any warnings.
@@ -230,13 +230,13 @@ impl Resolver {
         display: impl Fn(&T) -> String,
     ) -> T {
         let (value, source) = match self.raw.values.get(name) {
-            None => (default, Source::Default),
+            None => (default, OptionSource::Default),
             Some(raw) => match parse(&raw.text) {
                 Ok(value) => (value, raw.source.clone()),
                 Err(message) => {
                     self.errors
                         .push(format!("{}: {message}", raw.location(name)));
-                    (default, Source::Default)
+                    (default, OptionSource::Default)
                 }
             },
         };

@@ -16,7 +16,7 @@ const PREFIX: &str = "HUBBUB_";
 
 /// The source of an option's value.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Source {
+pub enum OptionSource {
     Flag,
     Environment,
     File {
@@ -30,13 +30,13 @@ pub enum Source {
     Default,
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for OptionSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Source::Flag => f.write_str("flag"),
-            Source::Environment => f.write_str("environment"),
-            Source::File { path, line, column } => write!(f, "{}:{line}:{column}", path.display()),
-            Source::Default => f.write_str("default"),
+            Self::Flag => f.write_str("flag"),
+            Self::Environment => f.write_str("environment"),
+            Self::File { path, line, column } => write!(f, "{}:{line}:{column}", path.display()),
+            Self::Default => f.write_str("default"),
         }
     }
 }
@@ -45,17 +45,17 @@ impl fmt::Display for Source {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct RawValue {
     pub text: String,
-    pub source: Source,
+    pub source: OptionSource,
 }
 
 impl RawValue {
     /// Describes where the option `name` was set, as a prefix for error messages.
     pub(super) fn location(&self, name: &str) -> String {
         match &self.source {
-            Source::Flag => format!("--{name}"),
-            Source::Environment => env_var(name),
-            file @ Source::File { .. } => format!("{file}: {name}"),
-            Source::Default => format!("the default of --{name}"),
+            OptionSource::Flag => format!("--{name}"),
+            OptionSource::Environment => env_var(name),
+            file @ OptionSource::File { .. } => format!("{file}: {name}"),
+            OptionSource::Default => format!("the default of --{name}"),
         }
     }
 }
@@ -81,7 +81,7 @@ pub(super) fn collect(
         let value = match from_flags(matches, name) {
             Some(text) => Some(RawValue {
                 text,
-                source: Source::Flag,
+                source: OptionSource::Flag,
             }),
             None => from_environment(environment, name).unwrap_or_else(|error| {
                 errors.push(error);
@@ -147,7 +147,7 @@ fn from_environment(
     match value.to_str() {
         Some(text) => Ok(Some(RawValue {
             text: text.into(),
-            source: Source::Environment,
+            source: OptionSource::Environment,
         })),
         None => Err(format!("{variable}: the value is not UTF-8")),
     }
@@ -176,7 +176,7 @@ fn typo_warning(key: &str) -> Option<String> {
 fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<String>) {
     let source_at = |byte: usize| {
         let (line, column) = position(text, byte);
-        Source::File {
+        OptionSource::File {
             path: path.into(),
             line,
             column,

@@ -98,7 +98,7 @@ fn defaults_match_specification() {
     assert!(
         settings
             .iter()
-            .all(|setting| setting.source == Source::Default)
+            .all(|setting| setting.source == OptionSource::Default)
     );
 }
 

@@ -16,7 +16,7 @@ pub(super) const IN_MEMORY_ERROR: &str = "a hub with --store memory has no datab
     cluster secret is in the file given by --cluster-secret-file";
 
 /// The result of [`find`].
-pub(super) enum Target {
+pub(super) enum FoundServer {
     /// A single server, identified by its pid file. The server is not necessarily running.
     PidFile(PathBuf),
     /// More than one running server matches.
@@ -24,7 +24,7 @@ pub(super) enum Target {
 }
 
 /// Finds the servers that match `selector`.
-pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
+pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<FoundServer> {
     let has_filter =
         selector.name.is_some() || selector.cluster.is_some() || !selector.run_dir.is_default;
     let default_target = || {
@@ -32,7 +32,7 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
         let is_service = !selector.has_explicit_path
             && !has_filter
             && matches!(pid_file::probe(&service), Ok(PidFileState::Running(_)));
-        Target::PidFile(if is_service {
+        FoundServer::PidFile(if is_service {
             service
         } else {
             selector.pid_file.clone()
@@ -45,7 +45,7 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
                 PidFileState::Running(_)
             )
     {
-        return Ok(Target::PidFile(selector.pid_file.clone()));
+        return Ok(FoundServer::PidFile(selector.pid_file.clone()));
     }
 
     let path = &selector.run_dir.value;
@@ -65,8 +65,8 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
     });
     Ok(match running.len() {
         0 => default_target(),
-        1 => Target::PidFile(running.swap_remove(0).pid_file),
-        _ => Target::Several(running),
+        1 => FoundServer::PidFile(running.swap_remove(0).pid_file),
+        _ => FoundServer::Several(running),
     })
 }
 
@@ -84,15 +84,15 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
         }
     };
     let pid_file = match find(selector)? {
-        Target::Several(mut running)
+        FoundServer::Several(mut running)
             if running
                 .iter()
                 .all(|server| db_dir_of(server) == db_dir_of(&running[0])) =>
         {
             running.swap_remove(0).pid_file
         }
-        Target::Several(running) => bail!(ambiguity_message(&running, selector)),
-        Target::PidFile(pid_file) => std::path::absolute(pid_file)?,
+        FoundServer::Several(running) => bail!(ambiguity_message(&running, selector)),
+        FoundServer::PidFile(pid_file) => std::path::absolute(pid_file)?,
     };
     let running = running_servers(selector)?;
     Ok(

@@ -1,6 +1,6 @@
 //! The `shutdown` subcommand: signals a running server and waits for it to exit.
 
-use super::find::{self, Target, ambiguity_message};
+use super::find::{self, FoundServer, ambiguity_message};
 use super::pid_file::{self, PidFileState, RunningServer};
 use crate::config::{DEFAULT_CLUSTER, ServerSelector};
 use anyhow::{Context, bail};
@@ -33,16 +33,16 @@ pub fn shutdown(
 ) -> anyhow::Result<u8> {
     let running = find::running_servers(selector)?;
     let pid_file = match find::find(selector)? {
-        Target::PidFile(pid_file) => pid_file,
-        Target::Several(servers) if !all => bail!(ambiguity_message(&servers, selector)),
-        Target::Several(servers)
+        FoundServer::PidFile(pid_file) => pid_file,
+        FoundServer::Several(servers) if !all => bail!(ambiguity_message(&servers, selector)),
+        FoundServer::Several(servers)
             if servers
                 .iter()
                 .all(|server| in_cluster(server, &servers[0].cluster)) =>
         {
             servers[0].pid_file.clone()
         }
-        Target::Several(_) => {
+        FoundServer::Several(_) => {
             bail!("servers of several clusters are running; choose one with --cluster")
         }
     };

@@ -1,7 +1,7 @@
 //! The `status` subcommand: finds the running servers and queries their statistics.
 
 use super::ReadyInfo;
-use super::find::{self, Target};
+use super::find::{self, FoundServer};
 use super::pid_file::{self, PidFileState};
 use crate::config::ServerSelector;
 use anyhow::{anyhow, bail};
@@ -29,7 +29,7 @@ const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// The output of `--json`.
 #[derive(Default, Serialize)]
-struct Report {
+struct StatusReport {
     running: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     stale_pid_file: Option<PathBuf>,
@@ -49,14 +49,14 @@ struct Report {
 #[derive(Serialize)]
 struct Reports<'a> {
     running: bool,
-    servers: Vec<&'a Report>,
+    servers: Vec<&'a StatusReport>,
 }
 
 /// Prints the status of every server that matches `selector`, and returns the exit code.
 pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
     match find::find(selector)? {
-        Target::PidFile(pid_file) => print_status(&pid_file, json, out),
-        Target::Several(running) => {
+        FoundServer::PidFile(pid_file) => print_status(&pid_file, json, out),
+        FoundServer::Several(running) => {
             let mut statuses = running
                 .iter()
                 .map(|server| query_status(&server.pid_file))
@@ -70,7 +70,8 @@ pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> an
                 .max()
                 .unwrap_or(EXIT_NOT_RUNNING);
             if json {
-                let servers: Vec<&Report> = statuses.iter().map(|status| &status.report).collect();
+                let servers: Vec<&StatusReport> =
+                    statuses.iter().map(|status| &status.report).collect();
                 print_json(
                     out,
                     &Reports {
@@ -105,7 +106,7 @@ fn print_json(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
 
 /// The status of one server in three forms: a JSON report, text and an exit code.
 struct ServerStatus {
-    report: Report,
+    report: StatusReport,
     text: String,
     code: u8,
 }
@@ -115,9 +116,9 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         PidFileState::Running(server) => server,
         PidFileState::NotRunning { stale } => {
             let stale_pid_file = stale.then(|| pid_file.to_owned());
-            let report = Report {
+            let report = StatusReport {
                 stale_pid_file,
-                ..Report::default()
+                ..StatusReport::default()
             };
             let note = if stale {
                 "; the file was left behind by a crash"
@@ -190,7 +191,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         Ok(stats) => (stats, None),
         Err(error) => (None, Some(format!("{error:#}"))),
     };
-    let report = Report {
+    let report = StatusReport {
         running: true,
         stale_pid_file: None,
         pid: Some(server.pid),

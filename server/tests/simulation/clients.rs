@@ -6,7 +6,7 @@ use crate::checks::DeliveryLog;
 use crate::world::{Event, MS, World, trace};
 use hubbub_hub::outbox::{Chunk, NextWrite, format};
 use hubbub_hub::{Client, CloseReason, TurnContext};
-use hubbub_native::Session;
+use hubbub_native::NativeSession;
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_shared::names::Pattern;
 use serde_json::Value;
@@ -45,7 +45,7 @@ pub(crate) struct SimClient {
     /// The received copies of the latest probe message. See [`Role::Prober`].
     pub probes: Vec<Value>,
     pub deliveries: DeliveryLog,
-    session: Session,
+    session: NativeSession,
     last_id: u64,
     /// The number of published messages, by channel.
     published: BTreeMap<&'static str, u64>,
@@ -78,7 +78,7 @@ impl World {
             records_replies: false,
             probes: Vec::new(),
             deliveries: DeliveryLog::default(),
-            session: Session::new(&server, &client, now),
+            session: NativeSession::new(&server, &client, now),
             last_id: 0,
             published: BTreeMap::new(),
         });

@@ -4,7 +4,7 @@ use crate::chaos::{CHANNELS, GROUPS};
 use crate::clients::Role;
 use crate::world::{SEC, World, trace};
 use hubbub_cluster::peers;
-use hubbub_cluster::peers::tables::{ClientRow, Table};
+use hubbub_cluster::peers::tables::{ClientRow, ReplicatedTable};
 use hubbub_core::Server;
 use hubbub_hub::{Channel, Interest, is_server_local};
 use hubbub_services::Offer;
@@ -164,7 +164,7 @@ impl World {
             ));
         }
 
-        let mut clients: Table<ClientRow> = Table::default();
+        let mut clients: ReplicatedTable<ClientRow> = ReplicatedTable::default();
         for client in other.server.hub.clients.all() {
             clients.set(&client.id.to_string(), Some(peers::client_row(&client)));
         }

@@ -5,8 +5,8 @@
 
 use crate::world::{Event, MS, SEC, Time, World, trace};
 use hubbub_cluster::link::frame;
-use hubbub_cluster::membership::{Settings, State};
-use hubbub_cluster::node::{Effect, Node};
+use hubbub_cluster::membership::{GossipConfig, MemberState};
+use hubbub_cluster::node::{Node, NodeEffect};
 use hubbub_cluster::peers::enqueue;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{Load, Member, Peer};
@@ -126,7 +126,7 @@ impl World {
         config.local.started = now;
         let server = hubbub_test_core::inert_server(config);
         server.cluster.set_addrs(client_addr, Some(addr));
-        let settings = Settings {
+        let settings = GossipConfig {
             seed: Some(self.rng.u64(..)),
             keys: crate::network::cluster::keys(),
             max_packet: 1_400,
@@ -236,7 +236,7 @@ impl World {
         }
         let members_changed = effects
             .iter()
-            .any(|e| matches!(e, Effect::MemberUp(_) | Effect::MemberDown { .. }));
+            .any(|e| matches!(e, NodeEffect::MemberUp(_) | NodeEffect::MemberDown { .. }));
         let mut turn = TurnContext::new(now);
         for effect in effects {
             self.apply_effect(host, effect, now, &mut turn);
@@ -250,7 +250,7 @@ impl World {
         self.finish_turn(host, turn);
     }
 
-    fn apply_effect(&mut self, host: usize, effect: Effect, now: Now, turn: &mut TurnContext) {
+    fn apply_effect(&mut self, host: usize, effect: NodeEffect, now: Now, turn: &mut TurnContext) {
         let Some(process) = self.process(host) else {
             return;
         };
@@ -264,19 +264,19 @@ impl World {
                 .map(|(peer, conn, side)| (peer.clone(), *conn, *side))
         };
         match effect {
-            Effect::Send { to, packet } => {
+            NodeEffect::Send { to, packet } => {
                 let from = self.hosts[host].addr;
                 self.network.send(now.instant, from, to, packet);
             }
-            Effect::Dial { peer, addr } => self.dial(host, peer, addr),
-            Effect::Adopt { link } => {
+            NodeEffect::Dial { peer, addr } => self.dial(host, peer, addr),
+            NodeEffect::Adopt { link } => {
                 let mut bytes = Vec::new();
                 frame::encode_adopt(&mut bytes);
                 if let Some((peer, ..)) = link_of(link) {
                     enqueue(&peer, &EncodedBlock::new(Block::from(bytes)), turn);
                 }
             }
-            Effect::Activate { link } => {
+            NodeEffect::Activate { link } => {
                 let Some((peer, ..)) = link_of(link) else {
                     panic!("{name} activates an unknown link")
                 };
@@ -288,7 +288,7 @@ impl World {
                 );
                 peers.activate(&server.hub, &peer, turn);
             }
-            Effect::Close { link, reason } => {
+            NodeEffect::Close { link, reason } => {
                 let Some((peer, conn, side)) = link_of(link) else {
                     return;
                 };
@@ -298,14 +298,14 @@ impl World {
                 );
                 self.close_endpoint(conn, side);
             }
-            Effect::LinkLost { peer: id } => {
+            NodeEffect::LinkLost { peer: id } => {
                 let Some(peer) = peers.get(id) else {
                     return;
                 };
                 trace!(self, "{name} has lost its link to {}", peer.name);
                 peers.deactivate(&server.hub, &peer, turn);
             }
-            Effect::MemberUp(member) => {
+            NodeEffect::MemberUp(member) => {
                 trace!(
                     self,
                     "{name}: member {} is up, incarnation {}", member.name, member.pid
@@ -321,7 +321,7 @@ impl World {
                     turn,
                 );
             }
-            Effect::MemberDown { member, left } => {
+            NodeEffect::MemberDown { member, left } => {
                 trace!(
                     self,
                     "{name}: member {} is down, incarnation {}, left: {left}",
@@ -350,8 +350,8 @@ impl World {
                 peers.remove_server(&server.hub, member.id, name, reason, turn);
                 server.hub.publish_sys_event_for(name, &event, turn);
             }
-            Effect::Rejoined => trace!(self, "{name} rejoins after being declared dead"),
-            Effect::Conflict { message, .. } => panic!("{name} is in conflict: {message}"),
+            NodeEffect::Rejoined => trace!(self, "{name} rejoins after being declared dead"),
+            NodeEffect::Conflict { message, .. } => panic!("{name} is in conflict: {message}"),
         }
     }
 
@@ -532,7 +532,7 @@ impl World {
 
     /// Returns `true` if the server on `host` considers the member `id` alive or suspect.
     pub(crate) fn considers_live(&self, host: usize, id: Uuid) -> bool {
-        let is_live = |state| matches!(state, State::Alive | State::Suspect);
+        let is_live = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
         self.process(host).is_some_and(|p| {
             p.node
                 .members()

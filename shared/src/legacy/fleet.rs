@@ -13,19 +13,19 @@ pub const ALL_CHANNELS: &str = "fleet.>";
 /// The outcome of a client's test run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum Status {
+pub enum FleetStatus {
     /// The client sent `done`.
     Pass,
     /// The client disconnected without sending `done`.
     Aborted,
 }
 
-impl Status {
+impl FleetStatus {
     /// Returns the status as it appears in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
-            Status::Pass => "PASS",
-            Status::Aborted => "ABORTED",
+            Self::Pass => "PASS",
+            Self::Aborted => "ABORTED",
         }
     }
 }
@@ -38,7 +38,7 @@ impl Status {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 #[allow(missing_docs)] // the fields are described in docs/reference/legacy-protocols.md
-pub enum Event {
+pub enum FleetEvent {
     /// The client was queued because five clients are already running. Its position in the queue is
     /// serialized as `place`.
     Waiting {
@@ -92,7 +92,7 @@ pub enum Event {
     /// The client finished or disconnected.
     Ended(ClientReport),
     /// The test run ended.
-    Report(Report),
+    Report(FleetReport),
 }
 
 /// The results of one client.
@@ -101,7 +101,7 @@ pub struct ClientReport {
     /// The client's id within the test run.
     pub id: u64,
     /// The outcome.
-    pub status: Status,
+    pub status: FleetStatus,
     /// A human-readable explanation of `status`.
     pub reason: String,
     /// The client's name on the hub.
@@ -132,7 +132,7 @@ pub struct ClientReport {
 
 /// The report of a test run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct FleetReport {
     /// The name of the run.
     pub run: String,
     /// The server that coordinated the run.
@@ -157,7 +157,7 @@ const COLUMNS: [&str; 9] = [
 /// The indices of the left-aligned text columns. Numeric columns are right-aligned.
 const TEXT_COLUMNS: [usize; 2] = [1, 8];
 
-impl Report {
+impl FleetReport {
     /// Returns a one-line summary.
     pub fn headline(&self) -> String {
         let count = self.clients.len();
@@ -190,7 +190,7 @@ impl Report {
         for client in self
             .clients
             .iter()
-            .filter(|client| client.status == Status::Aborted)
+            .filter(|client| client.status == FleetStatus::Aborted)
         {
             out.push_str(&format!("{} aborted: {}\n", client.id, client.reason));
         }
@@ -260,11 +260,11 @@ fn serialize_rounded_option<S: Serializer>(
 mod tests {
     use super::*;
 
-    fn client(id: u64, status: Status, cpu: Option<f64>) -> ClientReport {
+    fn client(id: u64, status: FleetStatus, cpu: Option<f64>) -> ClientReport {
         ClientReport {
             id,
             status,
-            reason: if status == Status::Pass {
+            reason: if status == FleetStatus::Pass {
                 "done"
             } else {
                 "closed by client"
@@ -282,8 +282,8 @@ mod tests {
         }
     }
 
-    fn report() -> Report {
-        Report {
+    fn report() -> FleetReport {
+        FleetReport {
             run: "alpha-20260501T093000Z".into(),
             server: "alpha".into(),
             started_at: "2026-05-01T09:30:00.000Z".into(),
@@ -292,8 +292,8 @@ mod tests {
             passed: 1,
             aborted: 1,
             clients: vec![
-                client(100, Status::Pass, Some(12.345_678)),
-                client(101, Status::Aborted, None),
+                client(100, FleetStatus::Pass, Some(12.345_678)),
+                client(101, FleetStatus::Aborted, None),
             ],
         }
     }
@@ -323,14 +323,14 @@ mod tests {
             json.contains(r#""file_mb":50,"#) && json.contains(r#""file_mb":null"#),
             "{json}"
         );
-        let mut parsed: Report = serde_json::from_str(&json).expect("a report");
+        let mut parsed: FleetReport = serde_json::from_str(&json).expect("a report");
         parsed.clients[0].cpu_percent = Some(12.345_678);
         assert_eq!(parsed, report());
     }
 
     #[test]
     fn events_are_tagged_with_their_kind() {
-        let event = Event::FileStats {
+        let event = FleetEvent::FileStats {
             id: 100,
             chunk_mb: 10.0,
             file_mb: 2.5,
@@ -341,20 +341,20 @@ mod tests {
             r#"{"event":"file_stats","id":100,"chunk_mb":10,"file_mb":2.5}"#
         );
         assert_eq!(
-            serde_json::from_str::<Event>(&json).expect("an event"),
+            serde_json::from_str::<FleetEvent>(&json).expect("an event"),
             event
         );
-        let ended = Event::Ended(client(100, Status::Aborted, None));
+        let ended = FleetEvent::Ended(client(100, FleetStatus::Aborted, None));
         let json = serde_json::to_string(&ended).expect("JSON");
         assert!(
             json.starts_with(r#"{"event":"ended","id":100,"status":"ABORTED""#),
             "{json}"
         );
         assert_eq!(
-            serde_json::from_str::<Event>(&json).expect("an event"),
+            serde_json::from_str::<FleetEvent>(&json).expect("an event"),
             ended
         );
-        let last = serde_json::to_string(&Event::Report(report())).expect("JSON");
+        let last = serde_json::to_string(&FleetEvent::Report(report())).expect("JSON");
         assert!(last.starts_with(r#"{"event":"report","run":"#), "{last}");
     }
 }

@@ -25,12 +25,12 @@ pub enum Incoming {
         result: Result<Box<RawValue>, ProtocolError>,
     },
     /// An event pushed by the server.
-    Event(Event),
+    Event(ServerEvent),
 }
 
 /// An event pushed by the server. Its first key, `event`, identifies the variant.
 #[derive(Debug)]
-pub enum Event {
+pub enum ServerEvent {
     /// A message published to a subscribed channel.
     Message(Message),
     /// The new form of a message that was edited or deleted. See [`crate::message::amendment`].
@@ -68,7 +68,7 @@ impl Incoming {
                 .ok()
                 .and_then(Message::parse_canonical);
             let message = message.map_or_else(|| serde_json::from_slice(json), Ok);
-            return message.map(|message| Incoming::Event(Event::Message(message)));
+            return message.map(|message| Incoming::Event(ServerEvent::Message(message)));
         }
 
         let object: TopLevel = serde_json::from_slice(json)?;
@@ -87,14 +87,14 @@ impl Incoming {
         };
 
         Ok(Incoming::Event(match event.as_str() {
-            "message" => Event::Message(serde_json::from_slice(json)?),
-            "amended" => Event::Amended(serde_json::from_slice(json)?),
-            "direct" => Event::Direct(serde_json::from_slice(json)?),
-            "request" => Event::Request(serde_json::from_slice(json)?),
-            "notice" => Event::Notice(serde_json::from_slice(json)?),
-            "closing" => Event::Closing(serde_json::from_slice(json)?),
-            "ping" => Event::Ping,
-            _ => Event::Unknown(event),
+            "message" => ServerEvent::Message(serde_json::from_slice(json)?),
+            "amended" => ServerEvent::Amended(serde_json::from_slice(json)?),
+            "direct" => ServerEvent::Direct(serde_json::from_slice(json)?),
+            "request" => ServerEvent::Request(serde_json::from_slice(json)?),
+            "notice" => ServerEvent::Notice(serde_json::from_slice(json)?),
+            "closing" => ServerEvent::Closing(serde_json::from_slice(json)?),
+            "ping" => ServerEvent::Ping,
+            _ => ServerEvent::Unknown(event),
         }))
     }
 }
@@ -433,7 +433,7 @@ mod tests {
         let unknown_field = message_json((r#","via":"ops.*""#, r#","later":true"#));
         assert!(matches!(
             Incoming::parse(unknown_field.as_bytes()),
-            Ok(Incoming::Event(Event::Message(_)))
+            Ok(Incoming::Event(ServerEvent::Message(_)))
         ));
     }
 

@@ -40,7 +40,7 @@ impl History {
             .collect();
 
         let mut transaction = database.begin(Durability::Sync, &intents)?;
-        let metadata = channels::Metadata {
+        let metadata = channels::StoredMetadata {
             retention: Some(RetentionLimits::default()),
             ..Default::default()
         };

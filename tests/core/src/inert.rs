@@ -3,7 +3,7 @@
 use futures::future::{BoxFuture, pending};
 use hubbub_core::{Server, ServerConfig};
 use hubbub_runtime::rt;
-use hubbub_store::sql::Dialect;
+use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     Budget, ChannelRow, Database, Durability, Error, Expiry, Reader, Row, Sql, ToParam,
     Transaction, Watch, WriteIntent,
@@ -99,7 +99,7 @@ impl Reader for Inert {
 }
 
 impl Sql for Inert {
-    fn dialect(&self) -> Dialect {
+    fn dialect(&self) -> SqlDialect {
         unreachable!()
     }
 

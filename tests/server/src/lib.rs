@@ -6,10 +6,10 @@
 use async_std::net::{TcpListener, TcpStream};
 use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
-use hubbub_auth::records::{Account, Changes, Role, Token};
+use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{new_token, token_id_and_hash};
 use hubbub_client::Client;
-use hubbub_cluster::membership::State;
+use hubbub_cluster::membership::MemberState;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{Load, Member};
 use hubbub_core::Server;
@@ -158,7 +158,7 @@ impl Hub {
                 peer_addr: ([127, 0, 0, 1], 1).into(),
                 version: "1".into(),
             },
-            state: State::Alive,
+            state: MemberState::Alive,
             load: Load {
                 clients: 10 * n as u32,
                 max_clients,
@@ -173,8 +173,8 @@ impl Hub {
 
     /// Applies `change` to the ACL cache, as if it had been committed to the database, and
     /// re-authorizes all clients.
-    fn change_acl(&self, change: impl FnOnce(&mut Changes)) {
-        let mut changes = Changes::default();
+    fn change_acl(&self, change: impl FnOnce(&mut AclChanges)) {
+        let mut changes = AclChanges::default();
         change(&mut changes);
         self.server.access.apply(0, changes);
         self.with_turn(|hub, turn| {

@@ -3,7 +3,7 @@
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::queue::{NewJob, QueueId};
-use hubbub_store::sql::Dialect;
+use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     Budget, ChannelRow, ChannelState, Database, DedupRecord, Durability, Error, ErrorKind, Expiry,
     Param, Reader, Record, Row, Sql, ToParam, Transaction, Watch, WriteIntent,
@@ -149,7 +149,7 @@ impl Database for Faulty<dyn Database> {
 }
 
 impl<T: Sql + ?Sized> Sql for Faulty<T> {
-    fn dialect(&self) -> Dialect {
+    fn dialect(&self) -> SqlDialect {
         self.inner.dialect()
     }
 

@@ -4,7 +4,7 @@
 use crate::executor::{self, ProcessId};
 use crate::{Pipe, SECOND};
 use hubbub_cluster::link::frame;
-use hubbub_cluster::membership::State;
+use hubbub_cluster::membership::MemberState;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{ClusterView, Load, Member, Peer};
 use hubbub_hub::{Now, TurnContext};
@@ -89,7 +89,7 @@ impl Mesh {
         let now = Now::read();
         let status = |host: &Rc<Host>| MemberStatus {
             member: host.member.clone(),
-            state: State::Alive,
+            state: MemberState::Alive,
             load: Load {
                 uptime_s: host.view.uptime_s(now) as u32,
                 ..Load::default()

@@ -241,10 +241,10 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
     to_lines(out)
 }
 
-fn render_event(event: &event::Event) -> String {
+fn render_event(event: &event::ServerEvent) -> String {
     let mut out = Vec::new();
     match event {
-        event::Event::Message(m) => {
+        event::ServerEvent::Message(m) => {
             let message = MessageRef {
                 channel: &m.channel,
                 from: &m.from,
@@ -262,8 +262,8 @@ fn render_event(event: &event::Event) -> String {
                 None => text::push_message(&message, &mut out),
             }
         }
-        event::Event::Amended(message) => text::push_amended(message, &mut out),
-        event::Event::Direct(d) => text::push_direct(
+        event::ServerEvent::Amended(message) => text::push_amended(message, &mut out),
+        event::ServerEvent::Direct(d) => text::push_direct(
             &DirectRef {
                 from: &d.from,
                 origin: &d.origin,
@@ -273,17 +273,17 @@ fn render_event(event: &event::Event) -> String {
             },
             &mut out,
         ),
-        event::Event::Request(r) => text::push_request(
+        event::ServerEvent::Request(r) => text::push_request(
             &r.request_id,
             &r.service,
             &r.from,
             Payload::Json(r.data.get()),
             &mut out,
         ),
-        event::Event::Notice(n) => text::push_notice(&n.message, &mut out),
-        event::Event::Closing(c) => text::push_closing(&c.error, &mut out),
-        event::Event::Ping => text::push_notice("ping", &mut out),
-        event::Event::Unknown(name) => panic!("unknown event: {name}"),
+        event::ServerEvent::Notice(n) => text::push_notice(&n.message, &mut out),
+        event::ServerEvent::Closing(c) => text::push_closing(&c.error, &mut out),
+        event::ServerEvent::Ping => text::push_notice("ping", &mut out),
+        event::ServerEvent::Unknown(name) => panic!("unknown event: {name}"),
     }
     to_lines(out).remove(0)
 }

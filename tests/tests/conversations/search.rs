@@ -2,7 +2,7 @@
 
 use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_shared::message::id::MessageId;
-use hubbub_store::repository::search::{self, Query, Words};
+use hubbub_store::repository::search::{self, SearchQuery, Words};
 use hubbub_store::repository::{channels, retention};
 use hubbub_store::{Database, Durability, Expiry, Payload, Reader, Record};
 use hubbub_tests::{Backend, Client, Storage, on_every_store, wait};
@@ -287,7 +287,7 @@ impl Model {
         while let Some(before) = next
             && ids.len() < COMPARED
         {
-            let query = Query {
+            let query = SearchQuery {
                 words: &Words::parse(text).unwrap(),
                 from,
                 channel,

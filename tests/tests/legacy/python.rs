@@ -7,7 +7,7 @@
 
 use super::with_legacy;
 use hubbub_shared::Encoding;
-use hubbub_shared::legacy::fleet::{Report, Status};
+use hubbub_shared::legacy::fleet::{FleetReport, FleetStatus};
 use hubbub_tests::process::program::Finished;
 use hubbub_tests::{ClosedPort, Hub, Program, prerequisite, wait};
 use rustix::process::Signal;
@@ -249,7 +249,7 @@ fn fleet_clients_appear_in_report() {
     }
     placeholder.send("done\n");
     assert_eq!(placeholder.read_to_end(), b"");
-    let mut report: Report = wait::until("the report of the run", || {
+    let mut report: FleetReport = wait::until("the report of the run", || {
         let files = std::fs::read_dir(hub.data_dir().join("fleet")).ok()?;
         let path = files
             .filter_map(|file| Some(file.ok()?.path()))
@@ -264,8 +264,11 @@ fn fleet_clients_appear_in_report() {
     let text = report.to_text();
     assert!(text.contains("PASS") && text.contains("ABORTED"), "{text}");
     report.clients.remove(0);
-    let status: Vec<Status> = report.clients.iter().map(|client| client.status).collect();
-    assert_eq!(status, [Status::Pass, Status::Pass, Status::Aborted]);
+    let status: Vec<FleetStatus> = report.clients.iter().map(|client| client.status).collect();
+    assert_eq!(
+        status,
+        [FleetStatus::Pass, FleetStatus::Pass, FleetStatus::Aborted]
+    );
     let sizes: Vec<_> = report
         .clients
         .iter()

@@ -2,9 +2,9 @@
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, NewJob, QueueId};
-use hubbub_store::repository::usage::{self, Resource};
+use hubbub_store::repository::usage::{self, StoredResource};
 use hubbub_store::repository::{alerts, channels, history, monitors, schedule};
-use hubbub_store::{Database, Durability, Error, Record, Transaction, Value, WriteIntent};
+use hubbub_store::{Database, Durability, Error, Record, SqlValue, Transaction, WriteIntent};
 use hubbub_tests::{Storage, on_every_store};
 use std::time::Duration;
 
@@ -91,10 +91,10 @@ fn values_round_trip(storage: &Storage) {
     assert_eq!(
         row.0,
         [
-            Value::Text("büro".into()),
-            Value::Bytes(payload),
-            Value::Null,
-            Value::Int(0)
+            SqlValue::Text("büro".into()),
+            SqlValue::Bytes(payload),
+            SqlValue::Null,
+            SqlValue::Int(0)
         ]
     );
 }
@@ -216,7 +216,7 @@ fn last_position_survives_message_deletion(storage: &Storage) {
 }
 
 fn usage_counters_follow_their_rows(storage: &Storage) {
-    fn used(sql: &mut dyn Transaction, resource: Resource) -> Result<(usize, usize), Error> {
+    fn used(sql: &mut dyn Transaction, resource: StoredResource) -> Result<(usize, usize), Error> {
         usage::get(sql, resource, "ann").map(|usage| (usage.own, usage.total))
     }
 
@@ -236,10 +236,10 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
             channel: Some(channel),
             ..NewJob::default()
         };
-        let charged_to = |tenant: &str| channels::Metadata {
+        let charged_to = |tenant: &str| channels::StoredMetadata {
             is_permanent: true,
             tenant: Some(tenant.to_owned()),
-            ..channels::Metadata::default()
+            ..channels::StoredMetadata::default()
         };
         for (channel, tenant) in owners {
             channels::put(sql, channel, &charged_to(tenant))?;
@@ -261,11 +261,15 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
 
         let bytes = NewJob::default().bytes();
         let expect = |sql: &mut dyn Transaction, own, total| {
-            for resource in [Resource::Monitors, Resource::Alerts, Resource::Channels] {
+            for resource in [
+                StoredResource::Monitors,
+                StoredResource::Alerts,
+                StoredResource::Channels,
+            ] {
                 assert_eq!(used(sql, resource)?, (own, total), "{resource:?}");
             }
             assert_eq!(
-                used(sql, Resource::Schedules)?,
+                used(sql, StoredResource::Schedules)?,
                 (own * bytes, total * bytes)
             );
             Ok::<_, Error>(())
@@ -275,12 +279,15 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
         expect(sql, 1, 2)?;
 
         channels::put(sql, "c", &charged_to("ann"))?;
-        assert_eq!(used(sql, Resource::Channels)?, (2, 2));
+        assert_eq!(used(sql, StoredResource::Channels)?, (2, 2));
         schedule::put(sql, timers, "c", "", timer("c", "ann"))?;
-        assert_eq!(used(sql, Resource::Schedules)?, (2 * bytes, 2 * bytes));
+        assert_eq!(
+            used(sql, StoredResource::Schedules)?,
+            (2 * bytes, 2 * bytes)
+        );
         opened[1].resolved_ms = Some(1);
         alerts::update(sql, &opened[1])?;
-        assert_eq!(used(sql, Resource::Alerts)?, (0, 1));
+        assert_eq!(used(sql, StoredResource::Alerts)?, (0, 1));
 
         channels::delete(sql, "b")?;
         channels::delete(sql, "c")?;

@@ -2,7 +2,7 @@
 //! Staged messages must behave like merged ones and reduce write amplification.
 
 use hubbub_shared::message::id::MessageId;
-use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::{channels, retention, search, unread};
 use hubbub_store::{
     Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record, RetentionLimits, Sqlite,
@@ -91,7 +91,7 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
         let mut actual = Vec::new();
         let mut after = Some(0);
         while after.is_some() {
-            let query = Query {
+            let query = HistoryQuery {
                 after,
                 position: 0,
                 names,
@@ -280,7 +280,7 @@ fn staged_durable_messages_are_read_in_order_and_counted() {
         let mut actual = Vec::new();
         let mut cursor = Some(0);
         while let Some(position) = cursor {
-            let query = Query {
+            let query = HistoryQuery {
                 after: after.and(cursor),
                 position,
                 names,

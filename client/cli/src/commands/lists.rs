@@ -1,6 +1,6 @@
 //! Commands that print a list: `clients`, `servers`, `channels`, `who`, `services` and `groups`.
 
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, ValueEnum};
 use hubbub_client::reply::{
     ChannelsReply, ClientsReply, GroupsReply, RetryReply, ServersReply, ServicesReply,
@@ -29,7 +29,7 @@ enum ClientState {
 /// Whether to list the clients of one server or of the whole cluster.
 #[derive(Debug, Clone, Copy, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-enum Scope {
+enum ListScope {
     Server,
     Cluster,
 }
@@ -51,7 +51,7 @@ pub(crate) struct ClientsArgs {
     limit: Option<u64>,
     /// List the clients of this server or of the whole cluster
     #[arg(long, value_enum)]
-    scope: Option<Scope>,
+    scope: Option<ListScope>,
 }
 
 /// Runs `hubbub clients`.
@@ -59,7 +59,7 @@ pub(crate) async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), 
     let (state, pattern) = parse_filters(&args.filters)?;
     let params =
         json!({ "state": state, "match": pattern, "limit": args.limit, "scope": args.scope });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Clients, params, |list: &ClientsReply, out| {
         // Truncation is expected with an explicit limit, so do not warn about it.
         let truncated = list.truncated && args.limit.is_none();
@@ -97,7 +97,7 @@ pub(crate) struct ServersArgs {}
 
 /// Runs `hubbub servers`.
 pub(crate) async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Servers, (), |list: &ServersReply, out| {
         let table = render::servers(&list.servers);
         print_list(out, &table, "no servers", false, &[])?;
@@ -123,7 +123,7 @@ pub(crate) struct ChannelsArgs {
 /// Runs `hubbub channels`.
 pub(crate) async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failure> {
     let params = json!({ "match": args.pattern });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Channels, params, print_channels).await
 }
 
@@ -156,7 +156,7 @@ pub(crate) struct WhoArgs {
 
 /// Runs `hubbub who`.
 pub(crate) async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     let params = json!({ "channel": args.channel });
     hub.print(Op::Who, params, |list: &ClientsReply, out| {
         let table = render::clients(&list.clients);
@@ -174,7 +174,7 @@ pub(crate) struct ServicesArgs {}
 
 /// Runs `hubbub services`.
 pub(crate) async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Services, (), print_services).await
 }
 
@@ -213,12 +213,12 @@ pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Fa
         (Some([group, channel]), _) => ("delete", group, channel),
         (_, Some([group, channel])) => ("retry", group, channel),
         _ => {
-            let hub = Runner::connect(globals, Role::User).await?;
+            let hub = Runner::connect(globals, TokenUse::User).await?;
             return hub.print(Op::Groups, (), print_groups).await;
         }
     };
 
-    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     let params = json!({ "action": action, "group": group, "channel": channel });
     if action == "delete" {
         let message = format!("deleted group {group} on {channel}");

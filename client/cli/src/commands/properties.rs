@@ -2,7 +2,7 @@
 //! `delete`, `topic`, `welcome`, `get name` and `set name`. The `reverse` command is also defined
 //! here.
 
-use crate::commands::runner::{Role, Runner, joined};
+use crate::commands::runner::{Runner, TokenUse, joined};
 use crate::text_args::free_text;
 use clap::{Args, ValueEnum};
 use hubbub_client::reply::{ClientInfo, CreateReply, NameReply, StatsReply, TextReply, TopicReply};
@@ -35,7 +35,7 @@ pub(crate) async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Fail
         Some(name) => (Op::Whois, json!({ "name": name })),
         None => (Op::Whoami, json!({})),
     };
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(op, params, |info: &ClientInfo, out| {
         out.text(&key_values(client_details(info), out.style))
     })
@@ -88,7 +88,7 @@ pub(crate) struct StatsArgs {}
 
 /// Runs `hubbub stats`.
 pub(crate) async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Stats, (), |stats: &StatsReply, out| {
         let Ok(Value::Object(mut counters)) = serde_json::to_value(stats) else {
             return Ok(());
@@ -143,7 +143,7 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
     let keep = keep.or(args.keep.as_deref());
     let params = json!({ "channel": args.channel, "topic": topic, "keep": keep });
 
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     let channel = &args.channel;
     let confirmation = |exists: bool| match keep {
         None if exists && args.topic.is_empty() => format!("{channel} already exists"),
@@ -175,7 +175,7 @@ pub(crate) struct DeleteArgs {
 
 /// Runs `hubbub delete`.
 pub(crate) async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     let params = json!({ "channel": args.channel });
     let message = format!("deleted {}", args.channel);
     hub.confirm(Op::Delete, params, &message).await
@@ -198,7 +198,7 @@ pub(crate) struct TopicArgs {
 /// Runs `hubbub topic`.
 pub(crate) async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
     let params = json!({ "channel": args.channel, "topic": joined(&args.topic, " ") });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Topic, params, |reply: &TopicReply, out| {
         let attribution = match (&reply.set_by, &reply.set_at) {
             (Some(by), Some(at)) => {
@@ -232,7 +232,7 @@ pub(crate) struct ReverseArgs {
 /// Runs `hubbub reverse`.
 pub(crate) async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure> {
     let params = json!({ "text": args.text.join(" ") });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Reverse, params, |reply: &TextReply, out| {
         out.line(&reply.text)
     })
@@ -270,7 +270,7 @@ pub(crate) struct WelcomeArgs {
 /// Runs `hubbub welcome`.
 pub(crate) async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
     let params = json!({ "scope": args.scope, "text": joined(&args.text, " ") });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     if args.scope == WelcomeScope::Server && !args.text.is_empty() {
         globals.login_as_operator(&hub.client).await?;
     }
@@ -308,7 +308,7 @@ pub(crate) async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failur
         print_notice("the name applies only to this connection; use --name with other commands");
     }
     let params = json!({ "name": args.new_name });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Name, params, |reply: &NameReply, out| {
         out.line(&reply.name)
     })

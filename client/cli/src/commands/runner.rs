@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// Determines when a command uses the [operator token](hubbub_console::connect).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum TokenUse {
     /// Only if the hub requires a login and the user has none.
     User,
     /// Unless the user has a login or a `--name`. For commands whose author the hub records.
@@ -35,21 +35,21 @@ pub(crate) struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     /// Connects to the hub, and logs in as `role` requires.
-    pub(crate) async fn connect(globals: &'a Globals, role: Role) -> Result<Self, Failure> {
+    pub(crate) async fn connect(globals: &'a Globals, role: TokenUse) -> Result<Self, Failure> {
         let configure = |options| match role {
-            Role::Author => as_author(globals, options),
+            TokenUse::Author => as_author(globals, options),
             _ => options,
         };
         let client = globals.connect_with(OnDisconnect::Exit, configure).await?;
 
         match role {
-            Role::User | Role::Author => {}
-            Role::PreferAccount if client.account().is_some() => {}
-            Role::PreferAccount | Role::PreferOperator => {
+            TokenUse::User | TokenUse::Author => {}
+            TokenUse::PreferAccount if client.account().is_some() => {}
+            TokenUse::PreferAccount | TokenUse::PreferOperator => {
                 // If this fails, the hub decides whether the client may run the command.
                 let _ = globals.login_as_operator(&client).await;
             }
-            Role::Admin => globals.login_as_operator(&client).await?,
+            TokenUse::Admin => globals.login_as_operator(&client).await?,
         }
         Ok(Runner { globals, client })
     }
@@ -100,7 +100,7 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Adjusts `options` for [`Role::Author`].
+/// Adjusts `options` for [`TokenUse::Author`].
 pub(crate) fn as_author(globals: &Globals, options: Options) -> Options {
     options.prefer_fallback_token(globals.name.is_none())
 }

@@ -4,7 +4,7 @@
 use crate::commands::bench::report::{Latencies, round};
 use crate::commands::ping::PingArgs;
 use clap::{Args, Subcommand, ValueEnum};
-use hubbub_client::legacy::persistent::{Connection, Error, Options};
+use hubbub_client::legacy::persistent::{Error, PersistentClient, PersistentOptions};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_result};
@@ -142,11 +142,11 @@ pub(super) async fn run(globals: &Globals, args: PersistentArgs) -> Result<(), F
 
 impl ConnectArgs {
     /// Connects to the first reachable address.
-    async fn open(&self, globals: &Globals) -> Result<Connection, Failure> {
+    async fn open(&self, globals: &Globals) -> Result<PersistentClient, Failure> {
         let addrs = globals.addresses(self.at.as_deref());
         let mut last_failure = None;
         for addr in addrs {
-            let mut options = Options::new(addr);
+            let mut options = PersistentOptions::new(addr);
             if self.pickle {
                 options = options.pickle();
             }

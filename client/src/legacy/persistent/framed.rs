@@ -7,7 +7,7 @@ use super::Error;
 use crate::rt::TcpStream;
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_shared::legacy::persistent::classes::{name_to_stem, response_class};
-use hubbub_shared::legacy::persistent::{CLOSE, Dialect, Message, push_request};
+use hubbub_shared::legacy::persistent::{CLOSE, Dialect, LegacyMessage, push_request};
 use hubbub_shared::names::quote;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -164,9 +164,9 @@ impl Framed {
     /// Decodes the response to the request `name`.
     fn decode<A: DeserializeOwned>(&mut self, name: &str, body: Range<usize>) -> Result<A, Error> {
         let text = std::str::from_utf8(&self.input[body]).map_err(Error::bad_reply)?;
-        let message = match Message::parse_canonical(text, self.dialect) {
+        let message = match LegacyMessage::parse_canonical(text, self.dialect) {
             Some(message) => message,
-            None => Message::parse(text, self.dialect).map_err(Error::bad_reply)?,
+            None => LegacyMessage::parse(text, self.dialect).map_err(Error::bad_reply)?,
         };
         if let Some((code, description)) = message.error() {
             return Err(Error::Rejected { code, description });
@@ -192,7 +192,7 @@ impl Framed {
         serde_json::from_str(&message.payload()).or_else(|error| {
             // `parse_canonical` assumes that `data` is the last member, but other server
             // implementations may add members after it. Retry with the general parser.
-            let reparsed = Message::parse(text, self.dialect).ok();
+            let reparsed = LegacyMessage::parse(text, self.dialect).ok();
             let data = reparsed.and_then(|message| serde_json::from_str(&message.payload()).ok());
             data.ok_or_else(|| Error::bad_reply(format!("response to {name}: {error}")))
         })

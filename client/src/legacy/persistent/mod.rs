@@ -6,7 +6,7 @@
 //! typed requests.
 //!
 //! ```no_run
-//! use hubbub_client::legacy::persistent::Options;
+//! use hubbub_client::legacy::persistent::PersistentOptions;
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Serialize, Deserialize, PartialEq, Debug)]
@@ -17,7 +17,7 @@
 //!
 //! # async_std::task::block_on(async {
 //! # let addr = "127.0.0.1:7411";
-//! let connection = Options::new(addr).connect().await?;
+//! let connection = PersistentOptions::new(addr).connect().await?;
 //! let order = Order { id: 7, lines: vec!["two of these".into()] };
 //! let echoed: Order = connection.call("echo", &order).await?;
 //! assert_eq!(echoed, order);
@@ -28,8 +28,8 @@
 //! ```
 //!
 //! Requests on one connection are processed one at a time, in order. Pings keep an idle connection
-//! open ([`Options::keep_alive`]). There is no automatic reconnection: once the connection is lost,
-//! requests fail with [`crate::Error::Disconnected`].
+//! open ([`PersistentOptions::keep_alive`]). There is no automatic reconnection: once the
+//! connection is lost, requests fail with [`crate::Error::Disconnected`].
 
 mod framed;
 
@@ -85,22 +85,24 @@ impl Error {
     }
 }
 
-/// A builder for configuring and opening a [`Connection`].
+/// A builder for configuring and opening a [`PersistentClient`].
 ///
 /// ```no_run
-/// use hubbub_client::legacy::persistent::Options;
+/// use hubbub_client::legacy::persistent::PersistentOptions;
 /// use std::time::Duration;
 ///
 /// # async_std::task::block_on(async {
 /// # let addr = "127.0.0.1:7411";
-/// let options = Options::new(addr).pickle().keep_alive(Some(Duration::from_secs(5)));
+/// let options = PersistentOptions::new(addr)
+///     .pickle()
+///     .keep_alive(Some(Duration::from_secs(5)));
 /// let connection = options.connect().await?;
 /// assert_eq!(connection.request("echo", [3, 5, 5]).await?.get(), "[3, 5, 5]");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// # }).unwrap();
 /// ```
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct PersistentOptions {
     addr: String,
     dialect: Dialect,
     module_prefix: String,
@@ -109,10 +111,10 @@ pub struct Options {
     keep_alive: Option<Duration>,
 }
 
-impl Options {
+impl PersistentOptions {
     /// Creates the default options for connecting to `HOST:PORT` with the plain dialect.
     pub fn new(addr: impl Into<String>) -> Self {
-        Options {
+        Self {
             addr: addr.into(),
             dialect: Dialect::Plain,
             module_prefix: DEFAULT_MODULE_PREFIX.to_owned(),
@@ -172,7 +174,7 @@ impl Options {
     /// - [`ClientError::Connect`] or [`ClientError::Timeout`] if the server is unreachable.
     /// - [`ClientError::BadArgument`] if the address has no port or uses `tls://`, or the module
     ///   prefix is invalid.
-    pub async fn connect(self) -> Result<Connection, Error> {
+    pub async fn connect(self) -> Result<PersistentClient, Error> {
         if !has_port(&self.addr) {
             let addr = quote(&self.addr);
             let message = format!(
@@ -228,7 +230,7 @@ impl Options {
                 stop_rx,
             )));
         }
-        Ok(Connection {
+        Ok(PersistentClient {
             shared,
             process_id: opened.process_id,
             addr: self.addr,
@@ -247,7 +249,7 @@ struct OpenResponse {
 /// An open persistent-protocol connection.
 ///
 /// Dropping it closes the socket. Use [`Self::close`] to notify the server first.
-pub struct Connection {
+pub struct PersistentClient {
     shared: Arc<SharedConnection>,
     process_id: u64,
     addr: String,
@@ -262,7 +264,7 @@ struct SharedConnection {
     request_timeout: Duration,
 }
 
-impl fmt::Debug for Connection {
+impl fmt::Debug for PersistentClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connection")
             .field("addr", &self.addr)
@@ -271,13 +273,13 @@ impl fmt::Debug for Connection {
     }
 }
 
-impl Connection {
-    /// Connects to `HOST:PORT` with the default [`Options`].
+impl PersistentClient {
+    /// Connects to `HOST:PORT` with the default [`PersistentOptions`].
     ///
     /// # Errors
-    /// See [`Options::connect`].
-    pub async fn connect(addr: &str) -> Result<Connection, Error> {
-        Options::new(addr).connect().await
+    /// See [`PersistentOptions::connect`].
+    pub async fn connect(addr: &str) -> Result<PersistentClient, Error> {
+        PersistentOptions::new(addr).connect().await
     }
 
     /// Returns the address that was used to connect.

@@ -3,17 +3,17 @@
 //! It feeds terminal events, command results and hub events to [`App`], performs the resulting
 //! effects, and redraws after changes at a limited frame rate.
 
-use super::app::{App, Effect, LineResult, Query, QueryResult, SessionIdentity};
+use super::app::{App, HubQuery, LineResult, QueryResult, SessionIdentity, UiEffect};
 use super::config::theme::Theme;
-use super::config::{self, Config};
+use super::config::{self, TuiConfig};
 use super::model::conversation::ConversationKind;
 use super::model::saved_state::{SavedState, StateStore};
 use super::query::run_query;
 use super::screen::{self, Screen, ScreenOptions};
-use crate::history::{History, contains_secret};
+use crate::history::{HistoryFile, contains_secret};
 use crate::inbox::InboxItem;
-use crate::parser::Target;
-use crate::session::{ChatSession, Execution, Outcome, connect_interactive};
+use crate::parser::Addressee;
+use crate::session::{ChatOutcome, ChatSession, Execution, connect_interactive};
 use async_channel::Receiver;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
@@ -61,10 +61,10 @@ struct CompletedLine {
     offline: bool,
     line: String,
     /// The channel or user that was the recipient of message text when the line was entered.
-    target: Option<Target>,
+    target: Option<Addressee>,
     /// The conversation in which the line was entered.
     source: ConversationKind,
-    outcome: Outcome,
+    outcome: ChatOutcome,
 }
 
 type LineFuture = LocalBoxFuture<'static, CompletedLine>;
@@ -126,7 +126,7 @@ pub(crate) async fn run(
     app.expect_listed(&cached);
     app.greet(&session.client().server_info().version);
     app.restore_anonymous(&saved.anonymous);
-    let (history, input_history) = History::open();
+    let (history, input_history) = HistoryFile::open();
     app.input_history = input_history;
 
     let screen = Screen::open(screen_options).map_err(terminal_error)?;
@@ -232,7 +232,7 @@ fn identity(session: &ChatSession) -> SessionIdentity {
 /// Returns two lists: all channels to join at startup, and the subset given on the command line.
 /// The others come from the previous session and the configuration file.
 fn startup_channels(
-    config: &Config,
+    config: &TuiConfig,
     cli_channels: &[String],
     saved: &SavedState,
 ) -> Result<(Vec<Pattern>, Vec<Pattern>), Failure> {
@@ -259,7 +259,7 @@ struct EventLoop {
     session: ChatSession,
     screen: Screen,
     signals: Receiver<()>,
-    history: History,
+    history: HistoryFile,
     store: StateStore,
     /// The state saved by the previous session.
     saved: SavedState,
@@ -268,10 +268,10 @@ struct EventLoop {
     /// Channels that could not be joined at startup. Unless the hub stores the conversations, they
     /// are saved so that the next session retries them.
     unjoined: Vec<Pattern>,
-    queued_lines: VecDeque<(String, Option<Target>, ConversationKind)>,
+    queued_lines: VecDeque<(String, Option<Addressee>, ConversationKind)>,
     running_lines: FuturesUnordered<LineFuture>,
-    subscribing: FuturesUnordered<LocalBoxFuture<'static, (Subscribed, Outcome)>>,
-    queued_queries: VecDeque<Query>,
+    subscribing: FuturesUnordered<LocalBoxFuture<'static, (Subscribed, ChatOutcome)>>,
+    queued_queries: VecDeque<HubQuery>,
     running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
     /// Whether an exclusive line is running. Later lines must wait until it completes.
     exclusive_running: bool,
@@ -398,7 +398,7 @@ impl EventLoop {
         self.app.sync_channels(&joined)
     }
 
-    fn finish_subscribing(&mut self, what: Subscribed, mut outcome: Outcome) {
+    fn finish_subscribing(&mut self, what: Subscribed, mut outcome: ChatOutcome) {
         self.app.set_now(now());
         self.dirty = true;
         self.session.apply(&mut outcome);
@@ -433,14 +433,14 @@ impl EventLoop {
             .take_effects()
             .into_iter()
             .filter_map(|effect| match effect {
-                Effect::Query(query) => Some(query),
+                UiEffect::Query(query) => Some(query),
                 _ => None,
             });
         let changes = self
             .queued_queries
             .drain(..)
             .chain(pending)
-            .filter(Query::is_change);
+            .filter(HubQuery::is_change);
         let sent = join_all(changes.map(|query| run_query(self.session.client().clone(), query)));
         select(sent, Timer::after(FINAL_REPORT_TIMEOUT)).await;
     }
@@ -500,46 +500,50 @@ impl EventLoop {
                 return Ok(false);
             }
             self.dirty = true;
-            let has_unsubscribed = effects.iter().any(|e| matches!(e, Effect::Unsubscribe(_)));
+            let has_unsubscribed = effects
+                .iter()
+                .any(|e| matches!(e, UiEffect::Unsubscribe(_)));
             for effect in effects {
                 match effect {
-                    Effect::Execute {
+                    UiEffect::Execute {
                         line,
                         target,
                         source,
                     } => self.queued_lines.push_back((line, target, source)),
-                    Effect::Query(query) if self.queued_queries.contains(&query) => {}
-                    Effect::Query(query) => {
+                    UiEffect::Query(query) if self.queued_queries.contains(&query) => {}
+                    UiEffect::Query(query) => {
                         // Insert a normal query ahead of the low-priority ones. Queries of equal
                         // priority keep their order.
-                        let first_low_priority =
-                            self.queued_queries.iter().position(Query::is_low_priority);
+                        let first_low_priority = self
+                            .queued_queries
+                            .iter()
+                            .position(HubQuery::is_low_priority);
                         let index = match first_low_priority {
                             Some(index) if !query.is_low_priority() => index,
                             _ => self.queued_queries.len(),
                         };
                         self.queued_queries.insert(index, query);
                     }
-                    Effect::CancelQueries => {
+                    UiEffect::CancelQueries => {
                         for query in std::mem::take(&mut self.queued_queries) {
                             self.app
                                 .handle_query_result(QueryResult::Failed(query, None));
                         }
                     }
-                    Effect::Subscribe(patterns) => {
+                    UiEffect::Subscribe(patterns) => {
                         let joined = self.session.join_in_background(patterns.clone());
                         let done = joined.map(|outcome| (Subscribed::Channels(patterns), outcome));
                         self.subscribing.push(done.boxed_local());
                     }
-                    Effect::SubscribeFeeds(patterns) => {
+                    UiEffect::SubscribeFeeds(patterns) => {
                         let joined = self.session.subscribe_feeds(patterns);
                         let done = joined.map(|outcome| (Subscribed::Feeds, outcome));
                         self.subscribing.push(done.boxed_local());
                     }
-                    Effect::Unsubscribe(pattern) => {
+                    UiEffect::Unsubscribe(pattern) => {
                         self.session.inbox.leave(&pattern);
                     }
-                    Effect::Replay {
+                    UiEffect::Replay {
                         pattern,
                         since,
                         serial,
@@ -551,13 +555,13 @@ impl EventLoop {
                             self.app.handle_replayed(serial, Err(reason.to_owned()));
                         }
                     }
-                    Effect::Bell => self.screen.ring_bell()?,
-                    Effect::Copy(text) => self.screen.copy(&text)?,
-                    Effect::SaveHistory(line) => self.history.add(&line),
-                    Effect::CaptureMouse(on) => self.screen.set_mouse_capture(on)?,
-                    Effect::Redraw => self.screen.invalidate(),
-                    Effect::Suspend => self.screen.suspend()?,
-                    Effect::Quit => return Ok(true),
+                    UiEffect::Bell => self.screen.ring_bell()?,
+                    UiEffect::Copy(text) => self.screen.copy(&text)?,
+                    UiEffect::SaveHistory(line) => self.history.add(&line),
+                    UiEffect::CaptureMouse(on) => self.screen.set_mouse_capture(on)?,
+                    UiEffect::Redraw => self.screen.invalidate(),
+                    UiEffect::Suspend => self.screen.suspend()?,
+                    UiEffect::Quit => return Ok(true),
                 }
             }
             if has_unsubscribed {
@@ -606,7 +610,7 @@ impl EventLoop {
             .target()
             .filter(|new| Some(*new) != target.as_ref())
             .cloned();
-        if let Some(user @ Target::User(_)) = new_target {
+        if let Some(user @ Addressee::User(_)) = new_target {
             self.app.activate_target(&user);
             source = self.app.active().kind.clone();
         }
@@ -657,7 +661,7 @@ impl EventLoop {
             }
         }
 
-        let Outcome {
+        let ChatOutcome {
             lines,
             failures,
             sent_direct,

@@ -2,9 +2,9 @@
 //!
 //! Failed queries are not retried here.
 
-use super::app::{CountRequest, CountScope, PageRequest, Query, QueryResult};
-use super::model::conversation::Member;
-use super::model::paging::{Page, PageBounds};
+use super::app::{CountRequest, CountScope, HubQuery, PageRequest, QueryResult};
+use super::model::conversation::Participant;
+use super::model::paging::{PageBounds, PageSpec};
 use crate::account::{find_person, resolve_channel_argument};
 use crate::upload::LocalFile;
 use hubbub_client::conversation::ConversationsReply;
@@ -27,7 +27,7 @@ use std::collections::HashSet;
 const MAX_RETAINED_BYTES: usize = 400;
 
 /// Executes `query`, returning [`QueryResult::Failed`] on failure.
-pub(super) async fn run_query(client: Client, query: Query) -> QueryResult {
+pub(super) async fn run_query(client: Client, query: HubQuery) -> QueryResult {
     match try_query(&client, &query).await {
         Ok(result) => result,
         Err(Error::Rejected(error)) if error.code == Code::Storage => {
@@ -41,14 +41,14 @@ pub(super) async fn run_query(client: Client, query: Query) -> QueryResult {
     }
 }
 
-async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error> {
+async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Error> {
     Ok(match query {
-        Query::Ping => {
+        HubQuery::Ping => {
             let start = clock::now();
             let _: IgnoredAny = client.command("ping", ()).await?;
             QueryResult::Ping(u64::try_from(clock::since(start).as_micros()).unwrap_or(u64::MAX))
         }
-        Query::Servers => {
+        HubQuery::Servers => {
             let reply: ServersReply = client.command("servers", ()).await?;
             let alive = reply
                 .servers
@@ -56,7 +56,7 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
                 .filter(|server| server.state == "alive");
             QueryResult::Servers(alive.map(|server| server.name).collect())
         }
-        Query::UserServer(name) => {
+        HubQuery::UserServer(name) => {
             let args = json!({ "name": name });
             let reply: Result<ClientInfo, Error> = client.command("whois", args).await;
             match reply {
@@ -67,27 +67,27 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
                 Err(error) => return Err(error),
             }
         }
-        Query::Members(channel) => {
+        HubQuery::Members(channel) => {
             QueryResult::Members(channel.clone(), members(client, channel).await?)
         }
-        Query::Topic(channel) => {
+        HubQuery::Topic(channel) => {
             let args = json!({ "channel": channel });
             let reply: TopicReply = client.command("topic", args).await?;
             QueryResult::Topic(channel.clone(), reply)
         }
-        Query::Retained(channel) => {
+        HubQuery::Retained(channel) => {
             let args = json!({ "match": channel });
             let reply: RetainedReply = client.command("retained", args).await?;
             QueryResult::Retained(channel.clone(), reply.retained.first().map(retained_text))
         }
-        Query::History(request) => {
+        HubQuery::History(request) => {
             let (messages, bounds) = history_page(client, request).await?;
             QueryResult::History(request.clone(), messages, bounds)
         }
-        Query::Counts(request) => {
+        HubQuery::Counts(request) => {
             QueryResult::Counts(request.clone(), counts(client, request).await?)
         }
-        Query::Add {
+        HubQuery::Add {
             channel,
             notify,
             read,
@@ -96,34 +96,36 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
                 json!({ "action": "add", "channel": channel, "notify": notify, "read": read });
             QueryResult::Added(channel.clone(), client.command("conversation", args).await?)
         }
-        Query::Remove(channel) => {
+        HubQuery::Remove(channel) => {
             let args = json!({ "action": "remove", "channel": channel });
             let _: IgnoredAny = client.command("conversation", args).await?;
             QueryResult::Done
         }
-        Query::MarkRead(channel, id) => {
+        HubQuery::MarkRead(channel, id) => {
             client.mark_read(channel, Some(*id)).await?;
             QueryResult::Done
         }
-        Query::Search(serial, args) => {
+        HubQuery::Search(serial, args) => {
             let mut resolved = args.clone();
             resolve_channel_argument(client, &mut resolved).await?;
             QueryResult::Search(*serial, client.command("search", resolved).await?)
         }
-        Query::Person(name) => QueryResult::Person(name.clone(), find_person(client, name).await?),
-        Query::People => QueryResult::People(client.people(None).await?.people),
-        Query::PreviewFile { path, args, label } => QueryResult::FilePreview {
+        HubQuery::Person(name) => {
+            QueryResult::Person(name.clone(), find_person(client, name).await?)
+        }
+        HubQuery::People => QueryResult::People(client.people(None).await?.people),
+        HubQuery::PreviewFile { path, args, label } => QueryResult::FilePreview {
             args: args.clone(),
             label: label.clone(),
             file: LocalFile::read(path)
                 .map(|file| (file.summary(), file.preview()))
                 .map_err(|failure| failure.message),
         },
-        Query::Channels => {
+        HubQuery::Channels => {
             let reply: ChannelsReply = client.command("channels", ()).await?;
             QueryResult::Channels(reply.channels)
         }
-        Query::Clients => {
+        HubQuery::Clients => {
             let reply: ClientsReply = client.command("clients", ()).await?;
             QueryResult::Clients(
                 reply
@@ -133,7 +135,7 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
                     .collect(),
             )
         }
-        Query::Services => {
+        HubQuery::Services => {
             let reply: ServicesReply = client.command("services", ()).await?;
             QueryResult::Services(
                 reply
@@ -143,7 +145,7 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
                     .collect(),
             )
         }
-        Query::SetAway(text) => {
+        HubQuery::SetAway(text) => {
             let info: ClientInfo = client.command("whoami", ()).await?;
             // The away status is stored as the client's `welcome` text. Ignore an error here: the
             // command may have taken effect anyway, so the caller needs the previous text in order
@@ -155,7 +157,7 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
                 previous_welcome: info.welcome.unwrap_or_default(),
             }
         }
-        Query::SetWelcome(text) => {
+        HubQuery::SetWelcome(text) => {
             let args = json!({ "text": text });
             let _: TextReply = client.command("welcome", args).await?;
             QueryResult::Done
@@ -164,12 +166,12 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
 }
 
 /// Lists the subscribers of `channel`, and the accounts that follow it without being subscribed.
-async fn members(client: &Client, channel: &str) -> Result<Vec<Member>, Error> {
+async fn members(client: &Client, channel: &str) -> Result<Vec<Participant>, Error> {
     let args = json!({ "channel": channel });
     let ClientsReply { clients, .. } = client.command("who", args.clone()).await?;
-    let mut members: Vec<Member> = clients
+    let mut members: Vec<Participant> = clients
         .iter()
-        .map(|c| Member::new(&c.name, &c.server))
+        .map(|c| Participant::new(&c.name, &c.server))
         .collect();
 
     if client.account().is_some()
@@ -183,7 +185,7 @@ async fn members(client: &Client, channel: &str) -> Result<Vec<Member>, Error> {
             .members
             .iter()
             .filter(|name| !present.contains(name));
-        members.extend(absent.map(|name| Member::new(name, "")));
+        members.extend(absent.map(|name| Participant::new(name, "")));
     }
     Ok(members)
 }
@@ -216,7 +218,7 @@ async fn history_page(
     let limit = request.limit;
     let before = |id: Option<_>, limit| client.history_before(channel, id.map(Since::from), limit);
     let (older, newer) = match request.page {
-        Page::Latest => match before(None, limit).await {
+        PageSpec::Latest => match before(None, limit).await {
             // The hub has no database, or fails to save the newest messages. In the latter case,
             // older pages remain available.
             Err(Error::Rejected(_)) => {
@@ -230,12 +232,12 @@ async fn history_page(
             }
             page => (page?, HistoryReply::default()),
         },
-        Page::Before(id) => (before(Some(id), limit).await?, HistoryReply::default()),
-        Page::After(id) => (
+        PageSpec::Before(id) => (before(Some(id), limit).await?, HistoryReply::default()),
+        PageSpec::After(id) => (
             HistoryReply::default(),
             client.history_after(channel, id, limit).await?,
         ),
-        Page::Around(id) => {
+        PageSpec::Around(id) => {
             let newer = client.history_after(channel, id, limit).await?;
             let first = newer.messages.first().and_then(|message| message.id);
             match before(first, limit / 4).await {

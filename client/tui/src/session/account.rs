@@ -1,6 +1,6 @@
 //! Logging in, and the session's subscriptions to its account's channels.
 
-use super::{Change, ChatSession, Outcome, catch_errors, ok_line, rejected};
+use super::{ChatChange, ChatOutcome, ChatSession, catch_errors, ok_line, rejected};
 use crate::account;
 use crate::parser::{HubCommand, InputMode};
 use futures::FutureExt;
@@ -17,7 +17,7 @@ const MAX_PENDING_ECHOES: usize = 16;
 
 impl ChatSession {
     /// Logs in, then retries the subscriptions that were denied.
-    pub(super) fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
+    pub(super) fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, ChatOutcome> {
         // If a password is given, the `token` argument holds the account name.
         let token = command.text("token").to_owned();
         let password = command.text("password").to_owned();
@@ -47,13 +47,13 @@ impl ChatSession {
                 });
             let mut outcome = match resubscribe {
                 Some(resubscribe) => resubscribe.await,
-                None => Outcome::default(),
+                None => ChatOutcome::default(),
             };
             outcome.lines.splice(..0, ok_line(format, summary));
 
             // The previous account's channels are no longer of use.
             let opened = open_account.await;
-            outcome.changes.push(Change::Feeds(Vec::new()));
+            outcome.changes.push(ChatChange::Feeds(Vec::new()));
             outcome.changes.extend(opened.changes);
             outcome.lines.extend(opened.lines);
             Ok(outcome)
@@ -64,13 +64,13 @@ impl ChatSession {
     pub(crate) fn subscribe_feeds(
         &self,
         patterns: Vec<Pattern>,
-    ) -> LocalBoxFuture<'static, Outcome> {
+    ) -> LocalBoxFuture<'static, ChatOutcome> {
         let client = self.client.clone();
         catch_errors(async move {
             let feeds = account::subscribe_feeds(&client, patterns).await?;
-            Ok(Outcome {
-                changes: vec![Change::Feeds(feeds)],
-                ..Outcome::default()
+            Ok(ChatOutcome {
+                changes: vec![ChatChange::Feeds(feeds)],
+                ..ChatOutcome::default()
             })
         })
     }
@@ -78,7 +78,7 @@ impl ChatSession {
     /// Subscribes to the account's channels, and outputs its unread counts. Has no effect without
     /// an account, or if the hub cannot list its conversations. The full-screen interface does this
     /// itself, and scripts do not need it.
-    pub(crate) fn open_account(&self) -> LocalBoxFuture<'static, Outcome> {
+    pub(crate) fn open_account(&self) -> LocalBoxFuture<'static, ChatOutcome> {
         let client = self.client.clone();
         let style = self.style;
         let is_line_mode = self.mode == InputMode::Interactive
@@ -92,10 +92,10 @@ impl ChatSession {
             list.changes.as_ref()?;
             let feeds = account::subscribe_feeds(&client, account::feed_patterns(&list)).await;
             let summary = format!("* {}", escape_text(&account::unread_summary(&list)));
-            Some(Outcome {
+            Some(ChatOutcome {
                 lines: format!("{}\n", style.dim(&summary)).into_bytes(),
-                changes: feeds.into_iter().map(Change::Feeds).collect(),
-                ..Outcome::default()
+                changes: feeds.into_iter().map(ChatChange::Feeds).collect(),
+                ..ChatOutcome::default()
             })
         }
         .map(Option::unwrap_or_default)

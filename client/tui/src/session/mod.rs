@@ -12,7 +12,8 @@ use crate::format::push_incoming;
 use crate::inbox::{Inbox, InboxItem};
 use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
 use crate::parser::{
-    Action, HubCommand, InputMode, ParseContext, Target, last_channel, parse_line, send_action,
+    Addressee, HubCommand, InputMode, ParseContext, ParsedLine, last_channel, parse_line,
+    send_action,
 };
 use crate::reply::{push_done, push_reply};
 use crate::upload::LocalFile;
@@ -78,7 +79,7 @@ pub(crate) struct ChatSession {
     style: Style,
     full_screen: bool,
     pub inbox: Inbox,
-    target: Option<Target>,
+    target: Option<Addressee>,
     /// Whether publish confirmations are suppressed.
     quiet: bool,
     draining: bool,
@@ -101,7 +102,7 @@ pub(crate) struct SentDirect {
 
 /// The result of executing a line.
 #[derive(Default)]
-pub(crate) struct Outcome {
+pub(crate) struct ChatOutcome {
     /// Output to display.
     pub lines: Vec<u8>,
     /// Errors to display.
@@ -113,11 +114,11 @@ pub(crate) struct Outcome {
     pub left: Vec<Pattern>,
     /// The user whose conversation was closed.
     pub closed_direct: Option<String>,
-    changes: Vec<Change>,
+    changes: Vec<ChatChange>,
 }
 
 /// A state change that [`ChatSession::apply`] performs once a command has completed.
-enum Change {
+enum ChatChange {
     Denied(Pattern),
     Joined {
         pattern: Pattern,
@@ -132,9 +133,9 @@ enum Change {
 /// A started command.
 pub(crate) enum Execution {
     /// Later lines must wait for this future.
-    Exclusive(LocalBoxFuture<'static, Outcome>),
+    Exclusive(LocalBoxFuture<'static, ChatOutcome>),
     /// Later lines may run concurrently with this future.
-    Concurrent(LocalBoxFuture<'static, Outcome>),
+    Concurrent(LocalBoxFuture<'static, ChatOutcome>),
     Quit,
 }
 
@@ -178,18 +179,18 @@ impl ChatSession {
             self.client.account().as_deref(),
         ));
         match &self.target {
-            Some(Target::Channel(channel)) => format!("{name}@{channel}> "),
-            Some(Target::User(user)) => format!("{name} to {}> ", escape_text(user)),
+            Some(Addressee::Channel(channel)) => format!("{name}@{channel}> "),
+            Some(Addressee::User(user)) => format!("{name} to {}> ", escape_text(user)),
             None => format!("{name}> "),
         }
     }
 
     /// Returns the recipient of lines that are not commands.
-    pub(crate) fn target(&self) -> Option<&Target> {
+    pub(crate) fn target(&self) -> Option<&Addressee> {
         self.target.as_ref()
     }
 
-    pub(crate) fn set_target(&mut self, target: Option<Target>) {
+    pub(crate) fn set_target(&mut self, target: Option<Addressee>) {
         self.target = target;
     }
 
@@ -213,8 +214,8 @@ impl ChatSession {
             joined: &joined,
         };
         match parse_line(line, context) {
-            Ok(Action::Quit) => Execution::Quit,
-            Ok(Action::Forward(command))
+            Ok(ParsedLine::Quit) => Execution::Quit,
+            Ok(ParsedLine::Forward(command))
                 if command.op == Op::Request || command.tested_route().is_some() =>
             {
                 Execution::Concurrent(self.forward(command))
@@ -225,9 +226,9 @@ impl ChatSession {
     }
 
     /// Starts subscribing to `channels`.
-    pub(crate) fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, Outcome> {
+    pub(crate) fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, ChatOutcome> {
         match channels.iter().map(|c| Pattern::parse(c)).collect() {
-            Ok(patterns) => self.perform(Action::Join {
+            Ok(patterns) => self.perform(ParsedLine::Join {
                 patterns,
                 group: None,
             }),
@@ -239,78 +240,82 @@ impl ChatSession {
     pub(crate) fn join_in_background(
         &mut self,
         patterns: Vec<Pattern>,
-    ) -> LocalBoxFuture<'static, Outcome> {
+    ) -> LocalBoxFuture<'static, ChatOutcome> {
         let target = self.target.clone();
         let joined = self.subscribe(patterns, None);
         self.target = target;
         joined
     }
 
-    fn perform(&mut self, action: Action) -> LocalBoxFuture<'static, Outcome> {
+    fn perform(&mut self, action: ParsedLine) -> LocalBoxFuture<'static, ChatOutcome> {
         match action {
-            Action::Empty | Action::Quit => async { Outcome::default() }.boxed_local(),
-            Action::Publish { channel, text } => self.publish(channel, text),
-            Action::Join { patterns, group } => self.subscribe(patterns, group),
-            Action::Part { patterns } => self.unsubscribe(patterns),
-            Action::Serve { service, about } => {
+            ParsedLine::Empty | ParsedLine::Quit => async { ChatOutcome::default() }.boxed_local(),
+            ParsedLine::Publish { channel, text } => self.publish(channel, text),
+            ParsedLine::Join { patterns, group } => self.subscribe(patterns, group),
+            ParsedLine::Part { patterns } => self.unsubscribe(patterns),
+            ParsedLine::Serve { service, about } => {
                 let client = self.client.clone();
                 let lines = self.ok_line(format!(
                     "serving {service}; reply with /respond REQUEST_ID TEXT"
                 ));
                 catch_errors(async move {
                     let requests = client.serve(&service, &about).await?;
-                    let changes = vec![Change::Serving(service, requests)];
-                    Ok(Outcome {
+                    let changes = vec![ChatChange::Serving(service, requests)];
+                    Ok(ChatOutcome {
                         lines,
                         changes,
-                        ..Outcome::default()
+                        ..ChatOutcome::default()
                     })
                 })
             }
-            Action::Unserve { service } => {
+            ParsedLine::Unserve { service } => {
                 let Some(requests) = self.inbox.unserve(&service) else {
                     let message = format!("this session does not serve {service}");
                     return rejected(ProtocolError::new(Code::NoSuchService, message));
                 };
                 let lines = self.ok_line(format!("no longer serving {service}"));
-                catch_errors(requests.unserve().map_ok(|()| Outcome::output(lines)))
+                catch_errors(requests.unserve().map_ok(|()| ChatOutcome::output(lines)))
             }
-            Action::Respond { request_id, text } => {
+            ParsedLine::Respond { request_id, text } => {
                 let Some(request) = self.inbox.take_request(&request_id) else {
                     let message = format!("no pending request with ID {request_id}");
                     return rejected(ProtocolError::bad_argument(message));
                 };
                 let lines = self.ok_line(format!("responded to {request_id}"));
-                catch_errors(request.respond(text).map_ok(|()| Outcome::output(lines)))
+                catch_errors(
+                    request
+                        .respond(text)
+                        .map_ok(|()| ChatOutcome::output(lines)),
+                )
             }
-            Action::Quiet(quiet) => {
+            ParsedLine::Quiet(quiet) => {
                 self.quiet = quiet;
                 let lines = self.ok_line(format!("quiet {}", if quiet { "on" } else { "off" }));
-                async { Outcome::output(lines) }.boxed_local()
+                async { ChatOutcome::output(lines) }.boxed_local()
             }
-            Action::SwitchTarget { target, text } => {
+            ParsedLine::SwitchTarget { target, text } => {
                 let action = text.map(|text| send_action(&target, &text));
                 self.target = Some(target);
                 match action {
                     Some(Ok(action)) => self.perform(action),
                     Some(Err(error)) => rejected(error),
-                    None => async { Outcome::default() }.boxed_local(),
+                    None => async { ChatOutcome::default() }.boxed_local(),
                 }
             }
-            Action::CloseDirect { user } => {
+            ParsedLine::CloseDirect { user } => {
                 self.target = None;
                 self.ensure_target();
                 let lines = self.ok_line(format!("closed conversation with {user}"));
                 async {
-                    Outcome {
+                    ChatOutcome {
                         lines,
                         closed_direct: Some(user),
-                        ..Outcome::default()
+                        ..ChatOutcome::default()
                     }
                 }
                 .boxed_local()
             }
-            Action::Upload { target, path, text } => {
+            ParsedLine::Upload { target, path, text } => {
                 let client = self.client.clone();
                 let format = self.format;
                 let full_screen = self.full_screen;
@@ -319,15 +324,15 @@ impl ChatSession {
                     file.send(&client, &target, &text).await.map(|()| file)
                 };
                 sent.map(move |sent| match sent {
-                    Ok(_) if full_screen => Outcome::default(),
+                    Ok(_) if full_screen => ChatOutcome::default(),
                     Ok(file) => {
-                        Outcome::output(ok_line(format, format!("sent {}", file.summary())))
+                        ChatOutcome::output(ok_line(format, format!("sent {}", file.summary())))
                     }
-                    Err(failure) => Outcome::failed(failure),
+                    Err(failure) => ChatOutcome::failed(failure),
                 })
                 .boxed_local()
             }
-            Action::Local(op, _) => {
+            ParsedLine::Local(op, _) => {
                 let row = LOCAL_COMMANDS.iter().find(|row| row.op == op);
                 let usage = row.map(LocalCommand::usage_line).unwrap_or_default();
                 let message = format!(
@@ -335,15 +340,15 @@ impl ChatSession {
                 );
                 rejected(ProtocolError::new(Code::BadCommand, message))
             }
-            Action::Forward(command) if command.op == Op::Login => self.log_in(&command),
-            Action::Forward(command) => {
+            ParsedLine::Forward(command) if command.op == Op::Login => self.log_in(&command),
+            ParsedLine::Forward(command) => {
                 self.expect_echo(&command);
                 self.forward(command)
             }
         }
     }
 
-    fn publish(&self, channel: String, text: String) -> LocalBoxFuture<'static, Outcome> {
+    fn publish(&self, channel: String, text: String) -> LocalBoxFuture<'static, ChatOutcome> {
         let client = self.client.clone();
         let confirm = self.confirms_publishes();
         let format = self.format;
@@ -357,10 +362,10 @@ impl ChatSession {
                 }
                 _ => text::push_published(&channel, reply.subscribers, &mut lines),
             }
-            Ok(Outcome {
+            Ok(ChatOutcome {
                 lines,
                 published: Some(reply.id),
-                ..Outcome::default()
+                ..ChatOutcome::default()
             })
         })
     }
@@ -369,9 +374,9 @@ impl ChatSession {
         &mut self,
         patterns: Vec<Pattern>,
         group: Option<String>,
-    ) -> LocalBoxFuture<'static, Outcome> {
+    ) -> LocalBoxFuture<'static, ChatOutcome> {
         if let Some(channel) = last_channel(&patterns) {
-            self.target = Some(Target::Channel(channel.as_str().to_owned()));
+            self.target = Some(Addressee::Channel(channel.as_str().to_owned()));
         }
         let new_patterns: Vec<Pattern> = patterns
             .iter()
@@ -381,7 +386,7 @@ impl ChatSession {
         let client = self.client.clone();
         let format = self.format;
         async move {
-            let mut outcome = Outcome::default();
+            let mut outcome = ChatOutcome::default();
             let mut joined: Vec<&str> = patterns.iter().map(Pattern::as_str).collect();
             // Subscribe to one pattern at a time, so that each can later be unsubscribed on its
             // own.
@@ -392,7 +397,7 @@ impl ChatSession {
                     None => client.subscribe(single).await,
                 };
                 match subscribed {
-                    Ok(subscription) => outcome.changes.push(Change::Joined {
+                    Ok(subscription) => outcome.changes.push(ChatChange::Joined {
                         pattern,
                         subscription,
                         is_group: group.is_some(),
@@ -403,7 +408,7 @@ impl ChatSession {
                             matches!(&e, Error::Rejected(error) if error.code == Code::NotAllowed);
                         outcome.failures.push(to_failure(e));
                         if is_denied {
-                            outcome.changes.push(Change::Denied(pattern));
+                            outcome.changes.push(ChatChange::Denied(pattern));
                         }
                     }
                 }
@@ -421,7 +426,7 @@ impl ChatSession {
         .boxed_local()
     }
 
-    fn unsubscribe(&mut self, patterns: Vec<Pattern>) -> LocalBoxFuture<'static, Outcome> {
+    fn unsubscribe(&mut self, patterns: Vec<Pattern>) -> LocalBoxFuture<'static, ChatOutcome> {
         let mut removed = Vec::new();
         let mut failures = Vec::new();
         for pattern in patterns {
@@ -436,9 +441,9 @@ impl ChatSession {
         self.ensure_target();
         let format = self.format;
         async move {
-            let mut outcome = Outcome {
+            let mut outcome = ChatOutcome {
                 failures,
-                ..Outcome::default()
+                ..ChatOutcome::default()
             };
             let mut names = Vec::new();
             for (pattern, subscription) in removed {
@@ -457,7 +462,7 @@ impl ChatSession {
         .boxed_local()
     }
 
-    fn forward(&self, mut command: HubCommand) -> LocalBoxFuture<'static, Outcome> {
+    fn forward(&self, mut command: HubCommand) -> LocalBoxFuture<'static, ChatOutcome> {
         let client = self.client.clone();
         let globals = self.globals.clone();
         let format = self.format;
@@ -474,7 +479,7 @@ impl ChatSession {
             .flatten();
 
         catch_errors(async move {
-            let mut outcome = Outcome::default();
+            let mut outcome = ChatOutcome::default();
             if let Some(token) = token {
                 let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
             }
@@ -535,7 +540,7 @@ impl ChatSession {
             }
 
             if matches!(command.op, Op::Drain | Op::Shutdown) {
-                outcome.changes.push(Change::Draining);
+                outcome.changes.push(ChatChange::Draining);
             }
             Ok(outcome)
         })
@@ -543,10 +548,10 @@ impl ChatSession {
 
     /// Applies the state changes in `outcome`. The caller must then display `outcome.lines` and
     /// `outcome.failures`.
-    pub(crate) fn apply(&mut self, outcome: &mut Outcome) {
+    pub(crate) fn apply(&mut self, outcome: &mut ChatOutcome) {
         for change in outcome.changes.drain(..) {
             match change {
-                Change::Joined {
+                ChatChange::Joined {
                     pattern,
                     subscription,
                     is_group,
@@ -554,11 +559,11 @@ impl ChatSession {
                     self.denied.retain(|denied| *denied != pattern);
                     self.inbox.join(pattern, subscription, is_group);
                 }
-                Change::Denied(pattern) if self.denied.contains(&pattern) => {}
-                Change::Denied(pattern) => self.denied.push(pattern),
-                Change::Feeds(feeds) => self.inbox.set_feeds(feeds),
-                Change::Serving(service, requests) => self.inbox.serve(service, requests),
-                Change::Draining => self.draining = true,
+                ChatChange::Denied(pattern) if self.denied.contains(&pattern) => {}
+                ChatChange::Denied(pattern) => self.denied.push(pattern),
+                ChatChange::Feeds(feeds) => self.inbox.set_feeds(feeds),
+                ChatChange::Serving(service, requests) => self.inbox.serve(service, requests),
+                ChatChange::Draining => self.draining = true,
             }
         }
         self.ensure_target();
@@ -568,13 +573,13 @@ impl ChatSession {
     /// that is no longer joined.
     fn ensure_target(&mut self) {
         let is_valid = match &self.target {
-            Some(Target::Channel(name)) => self.inbox.is_joined(name),
-            Some(Target::User(_)) => true,
+            Some(Addressee::Channel(name)) => self.inbox.is_joined(name),
+            Some(Addressee::User(_)) => true,
             None => false,
         };
         if !is_valid {
             let newest = self.inbox.joined().rev().find_map(Pattern::to_channel);
-            self.target = newest.map(|channel| Target::Channel(channel.as_str().to_owned()));
+            self.target = newest.map(|channel| Addressee::Channel(channel.as_str().to_owned()));
         }
     }
 
@@ -642,18 +647,18 @@ impl ChatSession {
     }
 }
 
-impl Outcome {
-    fn output(lines: Vec<u8>) -> Outcome {
-        Outcome {
+impl ChatOutcome {
+    fn output(lines: Vec<u8>) -> Self {
+        Self {
             lines,
-            ..Outcome::default()
+            ..Self::default()
         }
     }
 
-    fn failed(failure: Failure) -> Outcome {
-        Outcome {
+    fn failed(failure: Failure) -> Self {
+        Self {
             failures: vec![failure],
-            ..Outcome::default()
+            ..Self::default()
         }
     }
 
@@ -694,15 +699,15 @@ fn to_failure(error: Error) -> Failure {
 }
 
 /// Returns a future that fails immediately with `error`.
-fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, Outcome> {
-    async { Outcome::failed(error.into()) }.boxed_local()
+fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, ChatOutcome> {
+    async { ChatOutcome::failed(error.into()) }.boxed_local()
 }
 
-/// Boxes `future`, converting its error into a failed [`Outcome`].
+/// Boxes `future`, converting its error into a failed [`ChatOutcome`].
 fn catch_errors(
-    future: impl std::future::Future<Output = Result<Outcome, Error>> + 'static,
-) -> LocalBoxFuture<'static, Outcome> {
+    future: impl std::future::Future<Output = Result<ChatOutcome, Error>> + 'static,
+) -> LocalBoxFuture<'static, ChatOutcome> {
     future
-        .map(|outcome| outcome.unwrap_or_else(|e| Outcome::failed(to_failure(e))))
+        .map(|outcome| outcome.unwrap_or_else(|e| ChatOutcome::failed(to_failure(e))))
         .boxed_local()
 }

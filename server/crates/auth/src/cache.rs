@@ -2,7 +2,7 @@
 //!
 //! Only committed changes are applied to it, through [`super::AccessControl`].
 
-use super::records::{Account, Ban, Changes, EVERYONE, Invitation, PrivateChannel, Token};
+use super::records::{Account, AclChanges, Ban, EVERYONE, Invitation, PrivateChannel, Token};
 use super::reserved_names::ReservedNames;
 use super::rules;
 use hubbub_shared::names::{fold_case, quote};
@@ -46,14 +46,14 @@ pub struct TokenUsage {
 
 impl AclCache {
     /// Builds a cache from all rows of the database.
-    pub fn new(version: i64, rows: Changes) -> AclCache {
+    pub fn new(version: i64, rows: AclChanges) -> AclCache {
         let mut cache = AclCache::default();
         cache.apply(version, rows);
         cache
     }
 
     /// Applies the changes that lead to `version`.
-    pub fn apply(&mut self, version: i64, changes: Changes) {
+    pub fn apply(&mut self, version: i64, changes: AclChanges) {
         self.version = version;
         for (name, deleted_ms) in changes.names {
             self.reserved.insert(&name);
@@ -177,7 +177,7 @@ impl AclCache {
     }
 
     /// Adds to `changes` the removal of the display name that looks like `name`, if there is one.
-    pub fn release_display_name(&self, name: &str, changes: &mut Changes) {
+    pub fn release_display_name(&self, name: &str, changes: &mut AclChanges) {
         if let Some(key) = self.reserved.display_name_owner(name)
             && let Some(mut account) = self.account(key).cloned()
         {
@@ -297,7 +297,7 @@ impl AclCache {
     /// name remains reserved.
     ///
     /// Call [`AclCache::revoke_orphans`] to delete the account's tokens as well.
-    pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut Changes) {
+    pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut AclChanges) {
         let key: String = fold_case(name).into();
         changes.rules.extend(
             self.rules_of(name)

@@ -40,7 +40,7 @@ use hubbub_shared::protocol::access::{
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use operator::OperatorToken;
 use parking_lot::RwLock;
-use records::{Ban, Changes, EVERYONE, Role};
+use records::{AclChanges, Ban, EVERYONE, Role};
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -144,7 +144,7 @@ impl AccessControl {
     }
 
     /// Applies the committed changes that lead from the cached version to `version`.
-    pub fn apply(&self, version: i64, changes: Changes) {
+    pub fn apply(&self, version: i64, changes: AclChanges) {
         let mut cache = self.cache.write();
         // Creating a token does not affect the permissions of existing connections.
         let affects_permissions =
@@ -177,9 +177,9 @@ impl AccessControl {
             .collect();
         cache.apply(
             cache.version,
-            Changes {
+            AclChanges {
                 names,
-                ..Changes::default()
+                ..AclChanges::default()
             },
         );
 

@@ -4,7 +4,7 @@
 //! A token records the principal that issued it, and is valid only while that principal is valid.
 //! Revoking a credential therefore revokes everything derived from it.
 
-use super::records::{Account, Changes, Invitation, Role, Token};
+use super::records::{Account, AclChanges, Invitation, Role, Token};
 use super::{AccessControl, AclCache, not_allowed, secrets};
 use hubbub_hub::{AccountId, Credential, Login, Principal};
 use hubbub_shared::names::fold_case;
@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 #[derive(Clone, Copy)]
 struct Overlay<'a> {
     cache: &'a AclCache,
-    changes: Option<&'a Changes>,
+    changes: Option<&'a AclChanges>,
 }
 
 impl<'a> Overlay<'a> {
@@ -119,7 +119,7 @@ impl AclCache {
 
     /// Adds to `changes` the deletion of each token and invitation that they orphan by revoking its
     /// account or its issuer.
-    pub fn revoke_orphans(&self, changes: &mut Changes) {
+    pub fn revoke_orphans(&self, changes: &mut AclChanges) {
         let with_changes = Overlay {
             cache: self,
             changes: Some(changes),

@@ -1,5 +1,5 @@
-//! Accounts, tokens, bans, invitations and private channels, and the [`Changes`] that a transaction
-//! makes to them and to the rules.
+//! Accounts, tokens, bans, invitations and private channels, and the [`AclChanges`] that a
+//! transaction makes to them and to the rules.
 
 use hubbub_hub::{AccountId, Credential, Principal};
 use hubbub_shared::names::fold_case;
@@ -186,7 +186,7 @@ impl PrivateChannel {
 
 /// Rows to insert or replace, by key. `None` deletes a row. Names in keys are case-folded.
 #[derive(Debug, Clone, Default)]
-pub struct Changes {
+pub struct AclChanges {
     /// Names to reserve, with the time at which their account was last deleted, in milliseconds
     /// since the Unix epoch.
     pub names: BTreeMap<String, Option<i64>>,
@@ -213,7 +213,7 @@ pub struct Changes {
     pub welcome: Option<String>,
 }
 
-impl Changes {
+impl AclChanges {
     /// Returns whether an account, a rule, a ban or a private channel changes.
     pub fn affects_acl(&self) -> bool {
         !(self.names.is_empty()

@@ -34,7 +34,7 @@ const CACHE_TTL: Duration = Duration::from_secs(600);
 const MAX_ENTRIES: usize = 50_000;
 
 /// One attempt to log in with a password.
-pub struct Attempt {
+pub struct LoginAttempt {
     network: IpAddr,
     name: String,
     /// A digest of the account's stored password hash. It changes when the password does.
@@ -43,11 +43,11 @@ pub struct Attempt {
     password_digest: String,
 }
 
-impl Attempt {
+impl LoginAttempt {
     /// Describes an attempt. `hash` is the account's password hash, if it has one.
-    pub fn new(addr: IpAddr, name: &str, password: &str, hash: Option<&str>) -> Attempt {
+    pub fn new(addr: IpAddr, name: &str, password: &str, hash: Option<&str>) -> Self {
         let hash = hash.unwrap_or_default();
-        Attempt {
+        Self {
             network: network(addr),
             name: name.to_ascii_lowercase(),
             stored_hash_digest: hash_token(hash),
@@ -112,7 +112,7 @@ impl Throttle {
     /// Fails with `rate-limited` during a backoff.
     pub fn begin(
         &mut self,
-        attempt: &Attempt,
+        attempt: &LoginAttempt,
         now: Instant,
     ) -> Result<Option<bool>, ProtocolError> {
         self.check_backoff(attempt, now)?;
@@ -137,7 +137,7 @@ impl Throttle {
     /// caller must then not reveal whether the password was correct.
     pub fn finish(
         &mut self,
-        attempt: &Attempt,
+        attempt: &LoginAttempt,
         is_correct: bool,
         now: Instant,
     ) -> Result<(), ProtocolError> {
@@ -160,17 +160,17 @@ impl Throttle {
 
     /// Returns `true` if the account is under a distributed attack (guessing from many addresses)
     /// and has not logged in from this address before.
-    pub fn is_suspect(&self, attempt: &Attempt, now: Instant) -> bool {
+    pub fn is_suspect(&self, attempt: &LoginAttempt, now: Instant) -> bool {
         !self.is_known_address(attempt)
             && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.policy().0
     }
 
-    fn is_known_address(&self, attempt: &Attempt) -> bool {
+    fn is_known_address(&self, attempt: &LoginAttempt) -> bool {
         self.verified
             .contains_key(&self.key(Scope::AddressAndName, attempt))
     }
 
-    fn check_backoff(&self, attempt: &Attempt, now: Instant) -> Result<(), ProtocolError> {
+    fn check_backoff(&self, attempt: &LoginAttempt, now: Instant) -> Result<(), ProtocolError> {
         let scopes: &[Scope] = if self.is_known_address(attempt) {
             &[Scope::Password, Scope::AddressAndName]
         } else {
@@ -198,7 +198,7 @@ impl Throttle {
         Err(ProtocolError::new(Code::RateLimited, message).retry_after(wait))
     }
 
-    fn record_failure(&mut self, attempt: &Attempt, now: Instant) {
+    fn record_failure(&mut self, attempt: &LoginAttempt, now: Instant) {
         prune(&mut self.failures, |bucket| bucket.empty_at);
         let is_repeated = self.failure_count(Scope::Password, attempt, now) > 0;
         self.add_to_bucket(Scope::Password, attempt, now);
@@ -216,7 +216,7 @@ impl Throttle {
         }
     }
 
-    fn add_to_bucket(&mut self, scope: Scope, attempt: &Attempt, now: Instant) -> &mut Bucket {
+    fn add_to_bucket(&mut self, scope: Scope, attempt: &LoginAttempt, now: Instant) -> &mut Bucket {
         let (threshold, leak_interval) = scope.policy();
         let excess = (self.failure_count(scope, attempt, now) + 1).checked_sub(threshold);
         let key = self.key(scope, attempt);
@@ -234,7 +234,7 @@ impl Throttle {
     }
 
     /// Returns the number of failures in a scope's bucket.
-    fn failure_count(&self, scope: Scope, attempt: &Attempt, now: Instant) -> u32 {
+    fn failure_count(&self, scope: Scope, attempt: &LoginAttempt, now: Instant) -> u32 {
         let bucket = self.failures.get(&self.key(scope, attempt));
         bucket.map_or(0, |bucket| {
             (bucket.empty_at - now)
@@ -243,8 +243,8 @@ impl Throttle {
         })
     }
 
-    fn key(&self, scope: Scope, attempt: &Attempt) -> u64 {
-        let Attempt {
+    fn key(&self, scope: Scope, attempt: &LoginAttempt) -> u64 {
+        let LoginAttempt {
             network,
             name,
             password_digest: password,
@@ -278,8 +278,8 @@ mod tests {
     use super::*;
     use hubbub_shared::clock;
 
-    fn attempt(ip: u32, name: &str, password: &str) -> Attempt {
-        Attempt::new(ip.to_be_bytes().into(), name, password, Some("hash"))
+    fn attempt(ip: u32, name: &str, password: &str) -> LoginAttempt {
+        LoginAttempt::new(ip.to_be_bytes().into(), name, password, Some("hash"))
     }
 
     /// Attempts a login, and returns whether it succeeded, or `None` if it was throttled.
@@ -325,7 +325,7 @@ mod tests {
         let throttle = &mut Throttle::default();
         let now = clock::now();
         login(throttle, 1, "ann", "right", now);
-        let changed = Attempt::new([0, 0, 0, 1].into(), "ann", "right", Some("new hash"));
+        let changed = LoginAttempt::new([0, 0, 0, 1].into(), "ann", "right", Some("new hash"));
         assert_eq!(throttle.begin(&changed, now).ok(), Some(None));
         assert_eq!(
             (0..99)

@@ -66,16 +66,16 @@ pub enum PacketError {
 }
 
 #[derive(Clone)]
-struct Key {
+struct ClusterKey {
     hkdf: Hkdf<Sha256>,
     cipher: XChaCha20Poly1305,
 }
 
-impl Key {
-    fn new(cluster: &str, secret: &str) -> Key {
+impl ClusterKey {
+    fn new(cluster: &str, secret: &str) -> Self {
         let hkdf = Hkdf::<Sha256>::new(Some(b"hubbub cluster secret"), secret.as_bytes());
         let key = expand(&hkdf, &[b"hubbub message", b"\0", cluster.as_bytes()]);
-        Key {
+        Self {
             hkdf,
             cipher: XChaCha20Poly1305::new(&key.into()),
         }
@@ -88,7 +88,7 @@ impl Key {
 #[derive(Clone)]
 pub struct KeyRing {
     cluster: String,
-    keys: Arc<RwLock<Vec<Key>>>,
+    keys: Arc<RwLock<Vec<ClusterKey>>>,
     /// The run IDs whose packets are accepted, or `None` to accept all.
     admitted: Arc<RwLock<Option<HashSet<Uuid>>>>,
     has_secret: bool,
@@ -121,7 +121,7 @@ impl KeyRing {
         let keys = Arc::new(RwLock::new(
             effective
                 .into_iter()
-                .map(|secret| Key::new(cluster, secret))
+                .map(|secret| ClusterKey::new(cluster, secret))
                 .collect(),
         ));
         KeyRing {
@@ -137,7 +137,7 @@ impl KeyRing {
         if !secrets.is_empty() {
             *self.keys.write() = secrets
                 .iter()
-                .map(|secret| Key::new(&self.cluster, secret))
+                .map(|secret| ClusterKey::new(&self.cluster, secret))
                 .collect();
         }
         *self.admitted.write() = Some(admitted);
@@ -160,7 +160,8 @@ impl KeyRing {
     /// Derives a key for `purpose` from each secret. The server that initiates a handshake uses the
     /// first key.
     pub fn derive<'a>(&'a self, purpose: &'a [u8]) -> impl Iterator<Item = [u8; 32]> + 'a {
-        let derive = |key: &Key| expand(&key.hkdf, &[purpose, b"\0", self.cluster.as_bytes()]);
+        let derive =
+            |key: &ClusterKey| expand(&key.hkdf, &[purpose, b"\0", self.cluster.as_bytes()]);
         self.keys
             .read()
             .iter()

@@ -2,13 +2,13 @@
 //!
 //! [`Node`] combines [`Membership`], which tracks the other servers by gossip, with
 //! [`LinkArbiter`], which maintains one TCP link to each of them. Its inputs are packets, timeouts
-//! and connection events. Its output is a queue of [`Effect`]s for the I/O driver.
+//! and connection events. Its output is a queue of [`NodeEffect`]s for the I/O driver.
 
 use super::crypto::PacketError;
-use super::link::arbiter::{Action, DialError, LinkArbiter, LinkCloseReason};
+use super::link::arbiter::{ArbiterAction, DialError, LinkArbiter, LinkCloseReason};
 use super::link::handshake::RejectCode;
 use super::membership::member::{Load, Member};
-use super::membership::{self, Event, MemberRef, Membership, Settings, Traffic};
+use super::membership::{self, GossipConfig, GossipTraffic, MemberEvent, MemberRef, Membership};
 use hubbub_hub::Now;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ const REFUTATION_GRACE: Duration = Duration::from_secs(3);
 
 /// An action for the driver to perform. Effects must be applied in order.
 #[derive(Debug)]
-pub enum Effect {
+pub enum NodeEffect {
     /// Send a gossip packet.
     Send { to: SocketAddr, packet: Vec<u8> },
     /// Connect to a peer and perform the handshake.
@@ -76,12 +76,12 @@ pub struct Node {
     last_conflict: Option<String>,
     /// Members that this server has been linked to at least once.
     ever_linked: BTreeSet<Uuid>,
-    effects: VecDeque<Effect>,
+    effects: VecDeque<NodeEffect>,
 }
 
 impl Node {
     /// Creates a node with no known members.
-    pub fn new(me: Member, settings: Settings, now: Now) -> Node {
+    pub fn new(me: Member, settings: GossipConfig, now: Now) -> Node {
         let arbiter = LinkArbiter::new(me.id);
         let has_secret = settings.keys.has_secret();
         let membership = Membership::new(me, settings, now);
@@ -108,7 +108,7 @@ impl Node {
     }
 
     /// Returns the gossip traffic counters.
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> GossipTraffic {
         self.membership.traffic()
     }
 
@@ -175,7 +175,7 @@ impl Node {
         self.drain_events(now);
     }
 
-    /// Handles a failed [`Effect::Dial`].
+    /// Handles a failed [`NodeEffect::Dial`].
     pub fn on_dial_failed(&mut self, now: Now, peer: Uuid, error: DialError) {
         self.arbiter.on_dial_failed(now.instant, peer, error);
         self.drain_events(now);
@@ -240,7 +240,7 @@ impl Node {
     }
 
     /// Returns the next pending effect.
-    pub fn poll(&mut self) -> Option<Effect> {
+    pub fn poll(&mut self) -> Option<NodeEffect> {
         self.effects.pop_front()
     }
 
@@ -257,17 +257,17 @@ impl Node {
         }
     }
 
-    fn handle_membership_effect(&mut self, now: Now, effect: membership::Effect) {
+    fn handle_membership_effect(&mut self, now: Now, effect: membership::GossipEffect) {
         let effect = match effect {
-            membership::Effect::Send { to, packet } => Effect::Send { to, packet },
-            membership::Effect::Event(Event::Up(member)) => {
+            membership::GossipEffect::Send { to, packet } => NodeEffect::Send { to, packet },
+            membership::GossipEffect::Event(MemberEvent::Up(member)) => {
                 self.arbiter.add_peer(now.instant, &member);
                 if self.awaiting_refutation.remove(&member.id).is_some() {
                     return; // refuted in time, so no `MemberDown` was emitted
                 }
-                Effect::MemberUp(member)
+                NodeEffect::MemberUp(member)
             }
-            membership::Effect::Event(Event::Down { member, left }) => {
+            membership::GossipEffect::Event(MemberEvent::Down { member, left }) => {
                 let id = member.id;
                 if !left && self.arbiter.is_linked(id) {
                     self.awaiting_refutation
@@ -276,39 +276,39 @@ impl Node {
                 }
                 return self.remove_member(now, member, left);
             }
-            membership::Effect::Event(Event::Rejoined(_)) => Effect::Rejoined,
+            membership::GossipEffect::Event(MemberEvent::Rejoined(_)) => NodeEffect::Rejoined,
         };
         self.effects.push_back(effect);
     }
 
-    fn handle_arbiter_action(&mut self, now: Now, action: Action) {
+    fn handle_arbiter_action(&mut self, now: Now, action: ArbiterAction) {
         let effect = match action {
-            Action::Dial { peer, addr } => Effect::Dial { peer, addr },
-            Action::Adopt { link } => Effect::Adopt { link },
-            Action::Activate { link, peer } => {
+            ArbiterAction::Dial { peer, addr } => NodeEffect::Dial { peer, addr },
+            ArbiterAction::Adopt { link } => NodeEffect::Adopt { link },
+            ArbiterAction::Activate { link, peer } => {
                 self.ever_linked.insert(peer);
-                Effect::Activate { link }
+                NodeEffect::Activate { link }
             }
-            Action::Close { link, reason } => Effect::Close { link, reason },
-            Action::Lost { peer } => {
-                self.effects.push_back(Effect::LinkLost { peer });
+            ArbiterAction::Close { link, reason } => NodeEffect::Close { link, reason },
+            ArbiterAction::Lost { peer } => {
+                self.effects.push_back(NodeEffect::LinkLost { peer });
                 return self.remove_if_reported_dead(now, peer);
             }
             // A refused connection proves that the peer is dead only if a link to it has worked
             // before. Otherwise a firewall may be the cause.
-            Action::Dead { peer } if self.ever_linked.contains(&peer) => {
+            ArbiterAction::Dead { peer } if self.ever_linked.contains(&peer) => {
                 return self.membership.mark_dead(now, peer);
             }
-            Action::Dead { peer } => return self.membership.suspect(now, peer),
-            Action::Suspect { peer } => return self.membership.suspect(now, peer),
-            Action::Conflict {
+            ArbiterAction::Dead { peer } => return self.membership.suspect(now, peer),
+            ArbiterAction::Suspect { peer } => return self.membership.suspect(now, peer),
+            ArbiterAction::Conflict {
                 code: RejectCode::NameTaken,
                 peer,
                 message,
             } if peer < self.me().id => {
                 return self.report_conflict(now, message);
             }
-            Action::Conflict { message, .. } => Effect::Conflict {
+            ArbiterAction::Conflict { message, .. } => NodeEffect::Conflict {
                 message,
                 fatal: false,
             },
@@ -324,8 +324,8 @@ impl Node {
         }
     }
 
-    /// Closes the links to a departed member and emits [`Effect::MemberDown`]. `left` is `true` if
-    /// the member left gracefully.
+    /// Closes the links to a departed member and emits [`NodeEffect::MemberDown`]. `left` is `true`
+    /// if the member left gracefully.
     fn remove_member(&mut self, now: Now, member: Member, left: bool) {
         self.arbiter.remove_peer(member.id);
         // `LinkLost` must precede `MemberDown`.
@@ -333,7 +333,8 @@ impl Node {
             self.handle_arbiter_action(now, action);
         }
         self.ever_linked.remove(&member.id);
-        self.effects.push_back(Effect::MemberDown { member, left });
+        self.effects
+            .push_back(NodeEffect::MemberDown { member, left });
     }
 
     /// Reports that an older member already has this server's name.
@@ -342,7 +343,8 @@ impl Node {
             self.last_conflict = Some(message.clone());
             let fatal = self.has_secret
                 && now.instant.saturating_duration_since(self.started) < FATAL_CONFLICT_WINDOW;
-            self.effects.push_back(Effect::Conflict { message, fatal });
+            self.effects
+                .push_back(NodeEffect::Conflict { message, fatal });
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::config::ClusterConfig;
 use crate::crypto::KeyRing;
 use crate::discovery::registry::{self, PeerRegistry};
 use crate::discovery::{self, runtime_dir::RuntimeDir};
-use crate::driver::{Driver, DriverConfig};
+use crate::driver::{DriverConfig, NodeDriver};
 use crate::peer_port::{PeerPort, advertised_addr};
 use crate::{ClusterView, Member};
 use anyhow::Context;
@@ -37,7 +37,7 @@ pub enum Discovery {
 /// rest of the server reads.
 pub struct ServerManager {
     view: Arc<ClusterView>,
-    driver: Arc<Driver>,
+    driver: Arc<NodeDriver>,
     discovery: Discovery,
     /// The run IDs (unique to each start of a server) of the peers that were registered at startup.
     expected_peers: Vec<String>,
@@ -65,7 +65,7 @@ impl ServerManager {
                 tcp: peer_port.tcp,
                 udp: peer_port.udp,
             };
-            let driver = Driver::start(writer, view, driver_config, view.started)
+            let driver = NodeDriver::start(writer, view, driver_config, view.started)
                 .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
             discovery::start(&driver, config).context("cannot start multicast discovery")?;
             anyhow::Ok(driver)

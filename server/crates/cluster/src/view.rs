@@ -5,7 +5,7 @@ use super::Peer;
 use super::balancer::{Balancer, PeerLoad, Placement};
 use super::config::LocalServer;
 use super::membership::member::{Load, Member, origin};
-use super::membership::{State, Traffic};
+use super::membership::{GossipTraffic, MemberState};
 use super::peers::Peers;
 use hubbub_auth::AccessControl;
 use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
@@ -28,7 +28,7 @@ const DISCOVERY_GRACE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub struct MemberStatus {
     pub member: Member,
-    pub state: State,
+    pub state: MemberState,
     pub load: Load,
     /// When this entry was copied from the membership.
     pub updated: Now,
@@ -115,7 +115,7 @@ impl ClusterView {
     }
 
     /// Updates the gossip byte counters.
-    pub fn set_gossip_traffic(&self, traffic: Traffic) {
+    pub fn set_gossip_traffic(&self, traffic: GossipTraffic) {
         let [received, sent] = &self.gossip_bytes;
         received.store(traffic.bytes_in, Ordering::Relaxed);
         sent.store(traffic.bytes_out, Ordering::Relaxed);
@@ -167,7 +167,7 @@ impl ClusterView {
         let own_addr = self.addrs.lock().peer;
         let alive = members
             .iter()
-            .filter(|s| s.state == State::Alive && is_reachable(&s.member, own_addr));
+            .filter(|s| s.state == MemberState::Alive && is_reachable(&s.member, own_addr));
         alive
             .map(|s| PeerLoad {
                 id: s.member.id,
@@ -248,8 +248,9 @@ impl ClusterView {
         };
         let may_have_undiscovered_peers = self.started_without_all_links.load(Ordering::Relaxed)
             && now.since(self.started) < DISCOVERY_GRACE;
-        let is_unsynced =
-            |status: &MemberStatus| status.state != State::Left && !is_synced(status.member.id);
+        let is_unsynced = |status: &MemberStatus| {
+            status.state != MemberState::Left && !is_synced(status.member.id)
+        };
         may_have_undiscovered_peers || self.members.lock().iter().any(is_unsynced)
     }
 
@@ -339,9 +340,9 @@ impl ClusterView {
             client_addr: addrs.client.to_string(),
             peer_addr: addrs.peer.map(|a| a.to_string()),
             state: if hub.is_draining() {
-                State::Left
+                MemberState::Left
             } else {
-                State::Alive
+                MemberState::Alive
             }
             .as_str()
             .to_owned(),

@@ -6,7 +6,7 @@
 mod network;
 
 use hubbub_cluster::crypto::{KeyRing, PacketError};
-use hubbub_cluster::membership::{Event, MAX_MEMBERS, Membership, Settings, State};
+use hubbub_cluster::membership::{GossipConfig, MAX_MEMBERS, MemberEvent, MemberState, Membership};
 use hubbub_cluster::{Load, Member};
 use network::Conditions;
 use network::cluster::{SimCluster, addr, keys};
@@ -132,7 +132,7 @@ fn cluster_converges_within_ten_seconds_after_partition() {
             "seed {seed}: {elapsed:?}"
         );
         // After a long partition, some server must have been declared dead and have rejoined.
-        let rejoined = |e: &(Duration, Event)| matches!(e.1, Event::Rejoined(_));
+        let rejoined = |e: &(Duration, MemberEvent)| matches!(e.1, MemberEvent::Rejoined(_));
         assert!(
             partition_secs < 30
                 || cluster
@@ -184,10 +184,11 @@ fn graceful_leave_is_not_reported_as_failure() {
         for other in (0..8).filter(|s| *s != 3) {
             assert_eq!(
                 cluster.state_of(other, 3),
-                Some(State::Left),
+                Some(MemberState::Left),
                 "seed {seed}, server {other}"
             );
-            let left = |e: &&(Duration, Event)| matches!(&e.1, Event::Down { left: true, .. });
+            let left =
+                |e: &&(Duration, MemberEvent)| matches!(&e.1, MemberEvent::Down { left: true, .. });
             assert_eq!(cluster.servers[other].events.iter().filter(left).count(), 1);
         }
         let traffic = cluster.membership(3).traffic();
@@ -222,7 +223,7 @@ fn server_killed_while_draining_counts_as_having_left() {
     cluster.run_for(secs(2));
     cluster.kill(2);
     cluster.run_for(secs(15));
-    assert_eq!(cluster.state_of(0, 2), Some(State::Left));
+    assert_eq!(cluster.state_of(0, 2), Some(MemberState::Left));
 }
 
 #[test]
@@ -277,8 +278,10 @@ fn restart_on_same_address_emits_down_then_up() {
             .map(|(_, event)| event.clone())
             .collect();
         assert_eq!(events.len(), 2, "server {other}: {events:?}");
-        assert!(matches!(&events[0], Event::Down { member, left: false } if member.id == old));
-        assert!(matches!(&events[1], Event::Up(member) if member.id == new));
+        assert!(
+            matches!(&events[0], MemberEvent::Down { member, left: false } if member.id == old)
+        );
+        assert!(matches!(&events[1], MemberEvent::Up(member) if member.id == new));
     }
     assert!(cluster.is_converged());
 }
@@ -306,12 +309,12 @@ fn resumed_server_rejoins_without_declaring_peers_down() {
             0,
             "no server declares another down"
         );
-        let rejoined = |e: &(Duration, Event)| matches!(&e.1, Event::Rejoined(me) if me.id == id);
+        let rejoined =
+            |e: &(Duration, MemberEvent)| matches!(&e.1, MemberEvent::Rejoined(me) if me.id == id);
         assert!(cluster.servers[1].events.iter().any(rejoined));
         // A server increments its generation when it rejoins after being declared down.
         assert!(cluster.membership(1).me().generation > 0);
-        let up_again =
-            |e: &(Duration, Event)| matches!(&e.1, Event::Up(m) if m.id == id && m.generation > 0);
+        let up_again = |e: &(Duration, MemberEvent)| matches!(&e.1, MemberEvent::Up(m) if m.id == id && m.generation > 0);
         assert!(
             [0, 2, 3, 4]
                 .iter()
@@ -325,9 +328,9 @@ fn suspicion_is_refuted() {
     let mut cluster = converged_cluster(18, 5, lossy());
     let id = cluster.id(1);
     cluster.with_membership(0, |m, now| m.suspect(now, id));
-    assert_eq!(cluster.state_of(0, 1), Some(State::Suspect));
+    assert_eq!(cluster.state_of(0, 1), Some(MemberState::Suspect));
     cluster.run_for(secs(1));
-    assert_eq!(cluster.state_of(0, 1), Some(State::Alive));
+    assert_eq!(cluster.state_of(0, 1), Some(MemberState::Alive));
     cluster.run_for(secs(10));
     assert_eq!(cluster.down_event_count(), 0);
     assert_eq!(
@@ -343,7 +346,7 @@ fn mark_dead_takes_effect_immediately() {
     let id = cluster.id(1);
     cluster.kill(1);
     cluster.with_membership(0, |m, now| m.mark_dead(now, id));
-    assert_eq!(cluster.state_of(0, 1), Some(State::Down));
+    assert_eq!(cluster.state_of(0, 1), Some(MemberState::Down));
     assert!(
         cluster
             .run_until(secs(1), SimCluster::is_converged)
@@ -400,7 +403,7 @@ fn only_loopback_peers_are_accepted_without_secret() {
         peer_addr: "127.0.0.1:7001".parse().unwrap(),
         ..cluster.membership(1).me().clone()
     };
-    let no_secret = || Settings {
+    let no_secret = || GossipConfig {
         seed: Some(1),
         keys: KeyRing::new("lab", &[]),
         max_packet: 1400,
@@ -451,7 +454,7 @@ fn only_loopback_peers_are_accepted_without_secret() {
 
 fn next_packet(membership: &mut Membership) -> Vec<u8> {
     match membership.poll() {
-        Some(hubbub_cluster::membership::Effect::Send { packet, .. }) => packet,
+        Some(hubbub_cluster::membership::GossipEffect::Send { packet, .. }) => packet,
         other => panic!("expected a packet, got {other:?}"),
     }
 }

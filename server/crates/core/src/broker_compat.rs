@@ -15,7 +15,7 @@ use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub struct PublishBatch<'b> {
     pub messages: Vec<ItemBuf<'b>>,
     /// Changes to the publisher's MQTT session, which the next [`PublishBatch::publish`] commits
     /// together with the messages.
-    pub session: Option<(Fence, Vec<Change>)>,
+    pub session: Option<(Fence, Vec<Mutation>)>,
     grant: Option<PublishGrant>,
     max_len: usize,
     receive_buffer: Option<&'b ReceiveBuffer>,

@@ -57,7 +57,7 @@ pub(super) async fn retained(call: Arc<OwnedCall>) -> Result<Reply> {
 /// Describes a retained message, with its whole `content` or else with its preview. A payload
 /// is omitted if it takes more than `max_bytes` as JSON.
 fn retained_info(
-    row: retained::Summary,
+    row: retained::RetainedSummary,
     content: Option<retained::Retained>,
     max_bytes: usize,
 ) -> RetainedInfo {
@@ -103,7 +103,7 @@ pub(super) async fn sessions(call: Arc<OwnedCall>) -> Result<Reply> {
     let name = call.command().text("name")?.map(|name| name.into_owned());
     let limit = max_rows(&call)?;
     let rows = call.query(move |sql, _| {
-        let info = |row: sessions::Session| SessionInfo {
+        let info = |row: sessions::SessionRow| SessionInfo {
             id: row.fence.session.to_string(),
             // Truncate the client id, which may be up to 65,535 bytes long.
             client_id: row.identity.client_id.chars().take(ROW_BYTES / 4).collect(),

@@ -18,7 +18,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_SEARCH_RESULTS;
 use hubbub_shared::protocol::reply::{Reply, SearchReply};
 use hubbub_store::Reader;
-use hubbub_store::repository::search::{self, Query, Words};
+use hubbub_store::repository::search::{self, SearchQuery, Words};
 use std::sync::Arc;
 
 /// The number of messages in a page, unless the caller gives a `limit`.
@@ -26,7 +26,7 @@ const DEFAULT_LIMIT: usize = 20;
 
 pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
-    let mut request = Request::parse(&call.command(), clock::unix_ms())?;
+    let mut request = SearchRequest::parse(&call.command(), clock::unix_ms())?;
     if let Some(channel) = request.channel() {
         call.authorize(Permission::Read, channel)?;
     }
@@ -63,7 +63,7 @@ pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// The arguments of a search.
-struct Request {
+struct SearchRequest {
     words: Words,
     pattern: Option<Pattern>,
     from: Option<String>,
@@ -73,8 +73,8 @@ struct Request {
     limit: usize,
 }
 
-impl Request {
-    fn parse(command: &Command<'_>, now_ms: i64) -> Result<Request> {
+impl SearchRequest {
+    fn parse(command: &Command<'_>, now_ms: i64) -> Result<SearchRequest> {
         let limit = match command.number("limit")? {
             None => DEFAULT_LIMIT,
             Some(0) => return Err(ProtocolError::bad_argument("limit must be at least 1")),
@@ -82,7 +82,7 @@ impl Request {
         };
         let pattern = command.text("channel")?;
         let first_at = |ms| MessageId::durable(MessageId::hlc_at(ms));
-        Ok(Request {
+        Ok(Self {
             words: Words::parse(&command.required("text")?)?,
             pattern: pattern.map(|text| Pattern::parse(&text)).transpose()?,
             from: command.text("from")?.map(String::from),
@@ -116,7 +116,7 @@ impl Request {
         max_messages: usize,
         max_bytes: usize,
     ) -> SqlResult<SearchReply> {
-        let query = Query {
+        let query = SearchQuery {
             words: &self.words,
             from: self.from.as_deref(),
             channel: self.channel(),

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
-use hubbub_auth::records::{Changes, EVERYONE};
+use hubbub_auth::records::{AclChanges, EVERYONE};
 use hubbub_core::{Call, Caller, Outcome, RequestContext, Server};
 use hubbub_hub::outbox::format;
 use hubbub_hub::{Now, TurnContext};
@@ -54,7 +54,7 @@ fn revoke_during(name: &str, arguments: &[&str]) -> Option<Code> {
         panic!("{name} did not wait");
     };
 
-    let mut changes = Changes::default();
+    let mut changes = AclChanges::default();
     let rule = (EVERYONE.to_owned(), "ops".parse().unwrap());
     changes.rules.insert(rule, Some(Access::None));
     server.access.apply(1, changes);

@@ -4,7 +4,7 @@ use super::follower::SYNC_TIMEOUT;
 use super::{Engine, Follower, RefreshTrigger};
 use futures::channel::oneshot;
 use hubbub_auth::AccessControl;
-use hubbub_auth::records::Changes;
+use hubbub_auth::records::AclChanges;
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::Tenant;
 use hubbub_net::writer::Writer;
@@ -81,9 +81,9 @@ impl AclSync {
     /// Returns the error from `plan`, or `storage` if the commit fails.
     pub async fn commit<T: Send + 'static>(
         &self,
-        mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
-        write: impl Fn(&mut dyn Transaction, &Changes) -> Result<(i64, T), Error> + Send + 'static,
-        on_commit: impl FnOnce(&Changes, &T),
+        mut plan: impl FnMut(&AccessControl) -> Result<AclChanges, ProtocolError> + Send + 'static,
+        write: impl Fn(&mut dyn Transaction, &AclChanges) -> Result<(i64, T), Error> + Send + 'static,
+        on_commit: impl FnOnce(&AclChanges, &T),
     ) -> Result<T, ProtocolError> {
         let busy_error = || {
             ProtocolError::new(

@@ -76,7 +76,7 @@ impl Attachments {
         let budget = self.budget;
         let fits = self.store.query(tenant.id, move |sql| {
             let total_bytes = attachment::total_usage(sql)?;
-            Ok(Usage::read(sql, tenant, total_bytes, budget)?.fits_after_eviction(size))
+            Ok(FileUsage::read(sql, tenant, total_bytes, budget)?.fits_after_eviction(size))
         });
         fits.await?.then_some(()).ok_or_else(over_quota_error)
     }
@@ -256,7 +256,7 @@ impl Upload {
         } = *self.attachments;
         let _guard = write_lock.lock().await;
         let write = store.transact_without_fsync(move |sql| {
-            if !Usage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
+            if !FileUsage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
                 return Ok(Err(over_quota_error()));
             }
             attachment::touch(sql, id)?;
@@ -305,7 +305,7 @@ impl Upload {
         // The chunks were committed without an fsync. This commit syncs them too, because they
         // precede it in the write-ahead log.
         let complete = store.transact(move |sql| {
-            if !Usage::lock(sql, tenant, budget)?.fits_after_eviction(size) {
+            if !FileUsage::lock(sql, tenant, budget)?.fits_after_eviction(size) {
                 return Ok(Err(over_quota_error()));
             }
             Ok(attachment::complete(sql, id, size)?.ok_or_else(upload_deleted_error))
@@ -327,7 +327,7 @@ impl Upload {
         } = self;
         let budget = self.attachments.budget;
         let has_evicted = self.attachments.store.transact_without_fsync(move |sql| {
-            let usage = Usage::lock(sql, tenant, budget)?;
+            let usage = FileUsage::lock(sql, tenant, budget)?;
             let victims = select_victims(sql, usage, size)?.unwrap_or_default();
             if attachment::set_charge(sql, id, usage.charge(size))? {
                 attachment::delete(sql, &victims)?;
@@ -417,21 +417,21 @@ pub fn owner(tenant: Tenant) -> String {
 
 /// Attachment quota usage of one tenant and of the whole hub.
 #[derive(Clone, Copy)]
-struct Usage {
+struct FileUsage {
     tenant: Tenant,
     tenant_bytes: usize,
     total_bytes: usize,
     budget: usize,
 }
 
-impl Usage {
+impl FileUsage {
     fn read(
         sql: &mut dyn Sql,
         tenant: Tenant,
         total_bytes: usize,
         budget: usize,
-    ) -> Result<Usage, Error> {
-        Ok(Usage {
+    ) -> Result<FileUsage, Error> {
+        Ok(Self {
             tenant,
             tenant_bytes: attachment::usage(sql, &owner(tenant))?,
             total_bytes,
@@ -440,9 +440,9 @@ impl Usage {
     }
 
     /// Reads the usage and locks it until the transaction ends.
-    fn lock(sql: &mut dyn Sql, tenant: Tenant, budget: usize) -> Result<Usage, Error> {
+    fn lock(sql: &mut dyn Sql, tenant: Tenant, budget: usize) -> Result<FileUsage, Error> {
         let total_bytes = attachment::lock_usage(sql)?;
-        Usage::read(sql, tenant, total_bytes, budget)
+        Self::read(sql, tenant, total_bytes, budget)
     }
 
     /// Returns the quota charge for an attachment of `size` bytes.
@@ -481,7 +481,11 @@ impl Usage {
 ///
 /// The tenant's own attachments are selected first. Only unlimited tenants may evict those of other
 /// tenants.
-fn select_victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option<Vec<i64>>, Error> {
+fn select_victims(
+    sql: &mut dyn Sql,
+    usage: FileUsage,
+    size: usize,
+) -> Result<Option<Vec<i64>>, Error> {
     if !usage.fits_after_eviction(size) {
         return Ok(None);
     }

@@ -10,7 +10,7 @@ use hubbub_persistence::{from_stored_retention, stored_rules};
 use hubbub_runtime::rt;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::FeedCursor;
-use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
+use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata};
 use hubbub_store::{Error, Reader, Sql};
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// A change to one channel.
 pub enum ChannelChange {
     /// Replaces the channel's settings.
-    Put(Metadata),
+    Put(StoredMetadata),
     /// Deletes the channel and all its data.
     Delete,
 }

@@ -3,14 +3,14 @@
 //! The `server` argument is the number that identifies this server in message IDs.
 
 use hubbub_cluster::rpc::history::{HistoryPage, RetentionWindow};
-use hubbub_hub::{Since, is_server_local};
+use hubbub_hub::{ReadStart, is_server_local};
 use hubbub_persistence::{message_id, to_message};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::HistoryReply;
 use hubbub_store::repository::channels;
-use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::{Error, HlcRange, Page, Reader, Record};
 
 /// The maximum number of messages and bytes in a page of a [`ForwardRead`]. Reading a full page takes
@@ -50,7 +50,7 @@ impl ForwardRead {
         let patterns = &self.patterns;
         let names: Vec<_> = patterns.iter().map(Pattern::as_str).collect();
         let prefixes: Vec<_> = patterns.iter().map(Pattern::literal_prefix).collect();
-        let query = Query {
+        let query = HistoryQuery {
             after: Some(self.hlc),
             position: self.position,
             names: (!patterns.iter().any(Pattern::has_wildcards)).then_some(&names[..]),
@@ -92,7 +92,7 @@ impl ForwardRead {
 pub fn read_latest(
     reader: &mut dyn Reader,
     channel: &str,
-    since: Since,
+    since: ReadStart,
     limit: usize,
     mut window: Option<RetentionWindow>,
     server: u16,
@@ -105,9 +105,9 @@ pub fn read_latest(
         .as_ref()
         .map_or(limit, |window| window.limits.messages.min(limit));
     let after = match since {
-        Since::Start | Since::AfterSeq(_) => 0,
-        Since::Time(at_ms) => MessageId::last_before(at_ms).hlc,
-        Since::AfterId(id) => id.hlc,
+        ReadStart::Start | ReadStart::AfterSeq(_) => 0,
+        ReadStart::Time(at_ms) => MessageId::last_before(at_ms).hlc,
+        ReadStart::AfterId(id) => id.hlc,
     };
     let range = HlcRange {
         after,

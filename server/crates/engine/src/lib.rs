@@ -17,7 +17,7 @@ pub use hubbub_cluster::peers::hints::Hint;
 pub use hubbub_cluster::rpc::procedure::Rpc;
 pub use hubbub_persistence::{ALL_CHANNELS, CommitHook, WriteOp};
 pub use inbox::Inboxes;
-pub use queue::group_job::{Envelope, Failure, GroupJob};
+pub use queue::group_job::{Envelope, GroupJob, JobFailure};
 pub use queue::timer::Timer;
 pub use queue::{ClaimOutcome, Consumer, Queue};
 pub use tail::{await_commits, follow_commits};

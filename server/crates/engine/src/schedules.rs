@@ -11,7 +11,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
 use hubbub_store::repository::queue::{self, QueueId};
-use hubbub_store::repository::usage::{self, Resource};
+use hubbub_store::repository::usage::{self, StoredResource};
 use hubbub_store::repository::{self, schedule};
 use hubbub_store::{Error, Sql};
 use serde::{Deserialize, Serialize};
@@ -39,24 +39,24 @@ pub struct ScheduleEnvelope {
     pub created_ms: i64,
     /// The sender's display name.
     pub from: String,
-    pub sender: Sender,
+    pub sender: ScheduleSender,
 }
 
 /// The identity under which a scheduled message is authorized.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Sender {
+pub enum ScheduleSender {
     /// An anonymous client, identified by its address. Address bans affect only this variant.
     Address(IpAddr),
     Principal(Principal),
 }
 
-impl Sender {
+impl ScheduleSender {
     /// Returns the owner to which this sender's schedules are charged.
     pub fn owner(&self) -> Option<String> {
         match self {
-            Sender::Address(ip) => Some(format!("@{}", network(*ip))),
-            Sender::Principal(Principal::Anonymous) => None,
-            Sender::Principal(principal) => Some(principal.namespace()),
+            Self::Address(ip) => Some(format!("@{}", network(*ip))),
+            Self::Principal(Principal::Anonymous) => None,
+            Self::Principal(principal) => Some(principal.namespace()),
         }
     }
 
@@ -158,7 +158,7 @@ impl Schedules {
             }
 
             let owner = new_schedule.owner.as_deref();
-            let used = usage::get(sql, Resource::Schedules, owner.unwrap_or_default())?;
+            let used = usage::get(sql, StoredResource::Schedules, owner.unwrap_or_default())?;
             let mut total_bytes = used.total;
             let mut tenant_bytes = owner.map_or(0, |_| used.own);
             if let Some(old) = queue::get(sql, queue, &new_schedule.key)?
@@ -259,7 +259,7 @@ impl Schedules {
     }
 
     /// Returns the distinct senders of all schedules.
-    pub async fn senders(&self) -> Result<Vec<Sender>, ProtocolError> {
+    pub async fn senders(&self) -> Result<Vec<ScheduleSender>, ProtocolError> {
         let read = self.engine.store.query(Tenant::default().id, |sql| {
             Ok(schedule::senders(sql)?
                 .iter()
@@ -270,8 +270,11 @@ impl Schedules {
     }
 
     /// Deletes all schedules of `senders` and returns how many were deleted.
-    pub async fn delete_by_senders(&self, senders: &[Sender]) -> Result<u64, ProtocolError> {
-        let senders: Vec<String> = senders.iter().map(Sender::to_json).collect();
+    pub async fn delete_by_senders(
+        &self,
+        senders: &[ScheduleSender],
+    ) -> Result<u64, ProtocolError> {
+        let senders: Vec<String> = senders.iter().map(ScheduleSender::to_json).collect();
         self.engine
             .store
             .transact(move |sql| schedule::delete_by_senders(sql, &senders))

@@ -14,7 +14,7 @@ use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::{Page, Record};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
             if last_position <= after {
                 return Ok((last_position, Page::default()));
             }
-            let query = Query {
+            let query = HistoryQuery {
                 after: None,
                 position: after,
                 names: None,

@@ -1,11 +1,11 @@
 //! Reads request bodies, whole or incrementally, within the client's memory quota.
 
 use super::error::HttpError;
-use super::transport::Activity;
+use super::transport::HttpActivity;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hubbub_hub::Client;
-use hubbub_hub::quota::{Lease, memory};
+use hubbub_hub::quota::{QuotaLease, memory};
 use hubbub_net::connection_handler::lease_input;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -22,33 +22,33 @@ const FRAMES_PER_YIELD: usize = 128;
 ///
 /// Reads fail with 400 if the body is malformed or truncated, and with 429 if there is no memory to
 /// buffer it.
-pub(super) struct Body {
+pub(super) struct RequestBody {
     incoming: Incoming,
     client: Arc<Client>,
-    activity: Arc<Mutex<Activity>>,
+    activity: Arc<Mutex<HttpActivity>>,
     /// Bytes received but not yet consumed.
     buffer: Bytes,
     /// The share of the client's memory quota that is reserved for `buffer`.
-    lease: Lease,
+    lease: QuotaLease,
     has_started_reading: bool,
     is_fully_received: bool,
     frames_read: usize,
 }
 
-impl Body {
+impl RequestBody {
     pub(super) fn new(
         incoming: Incoming,
         client: &Arc<Client>,
-        activity: &Arc<Mutex<Activity>>,
-    ) -> Body {
-        Body {
+        activity: &Arc<Mutex<HttpActivity>>,
+    ) -> Self {
+        Self {
             has_started_reading: false,
             is_fully_received: incoming.is_end_stream(),
             incoming,
             client: client.clone(),
             activity: activity.clone(),
             buffer: Bytes::new(),
-            lease: Lease::default(),
+            lease: QuotaLease::default(),
             frames_read: 0,
         }
     }
@@ -119,7 +119,7 @@ impl Body {
             if needed > buffer.capacity() {
                 let capacity = (2 * buffer.capacity()).min(length).max(needed);
                 // Release the old reservation first, so that the buffer is not charged twice.
-                self.lease = Lease::default();
+                self.lease = QuotaLease::default();
                 self.lease = lease_buffer(&self.client, capacity)?;
                 buffer.reserve_exact(capacity - buffer.len());
             }
@@ -168,7 +168,7 @@ pub(super) fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
 
 /// Charges a buffer to the client's memory quota. Fails with 429 if the quota is exhausted or the
 /// server is low on memory.
-pub(super) fn lease_buffer(client: &Client, bytes: usize) -> Result<Lease, HttpError> {
+pub(super) fn lease_buffer(client: &Client, bytes: usize) -> Result<QuotaLease, HttpError> {
     if !memory::may_hold(bytes) {
         return Err(memory::exhausted_error().into());
     }

@@ -3,8 +3,8 @@
 
 use super::request::MAX_HEAD;
 use super::response::{REPLY_FORMAT, Response};
-use super::session::{HttpContext, Session, Successor};
-use super::transport::{Activity, SharedSocket, Transport};
+use super::session::{HttpContext, HttpSession, Successor};
+use super::transport::{HttpActivity, SharedSocket, Transport};
 use futures::future::{BoxFuture, FutureExt};
 use hubbub_hub::{Client, Pipe, Stream, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
@@ -77,9 +77,9 @@ impl Protocol for HttpConnection {
         let socket = transport.socket.clone();
         let activity = socket.activity.clone();
         let successor = Arc::default();
-        let session = Session::new(&self.shared, writer, client, &pipe, &activity, &successor);
+        let session = HttpSession::new(&self.shared, writer, client, &pipe, &activity, &successor);
         let next_completion = Arc::<Mutex<_>>::default();
-        let service = Service {
+        let service = HttpService {
             session: Arc::new(futures::lock::Mutex::new(session)),
             activity: activity.clone(),
             completion: next_completion.clone(),
@@ -90,7 +90,7 @@ impl Protocol for HttpConnection {
             .half_close(true)
             // Some embedded clients compare header names case-sensitively.
             .title_case_headers(true)
-            // hyper's timer would add system calls to every request, so `Driver::poll_timeout`
+            // hyper's timer would add system calls to every request, so `HttpDriver::poll_timeout`
             // enforces the timeouts instead.
             .header_read_timeout(None)
             .max_header_size(MAX_HEAD)
@@ -98,7 +98,7 @@ impl Protocol for HttpConnection {
             .serve_connection(transport, service);
         let writer = writer.clone();
         let client = client.clone();
-        let driver = Box::new(Driver {
+        let driver = Box::new(HttpDriver {
             http,
             result: None,
             socket,
@@ -115,18 +115,18 @@ impl Protocol for HttpConnection {
     }
 }
 
-/// The hyper service that passes each request to the connection's [`Session`].
-struct Service {
+/// The hyper service that passes each request to the connection's [`HttpSession`].
+struct HttpService {
     /// Locked from the start of a request until its
-    /// [`Completion`](super::session::completion::Completion) has finished. A completion is work
-    /// that continues while the response body is being sent.
-    session: Arc<futures::lock::Mutex<Session>>,
-    activity: Arc<Mutex<Activity>>,
-    /// Passes a response's completion to the [`Driver`].
+    /// [`ResponseTask`](super::session::completion::ResponseTask) has finished. A completion is
+    /// work that continues while the response body is being sent.
+    session: Arc<futures::lock::Mutex<HttpSession>>,
+    activity: Arc<Mutex<HttpActivity>>,
+    /// Passes a response's completion to the [`HttpDriver`].
     completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
 }
 
-impl hyper::service::Service<hyper::Request<Incoming>> for Service {
+impl hyper::service::Service<hyper::Request<Incoming>> for HttpService {
     type Response = Response;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response, Infallible>>;
@@ -165,16 +165,16 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
 }
 
 /// Polls a hyper connection together with its timeouts and response completions.
-struct Driver {
-    http: http1::Connection<Transport, Service>,
+struct HttpDriver {
+    http: http1::Connection<Transport, HttpService>,
     /// The result of `http`, held until the remaining responses have been sent.
     result: Option<hyper::Result<()>>,
     socket: Arc<SharedSocket>,
     writer: Arc<Writer>,
     client: Arc<Client>,
     pipe: Arc<Pipe>,
-    activity: Arc<Mutex<Activity>>,
-    /// The completion of the most recently started response, set by [`Service`].
+    activity: Arc<Mutex<HttpActivity>>,
+    /// The completion of the most recently started response, set by [`HttpService`].
     next_completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
     /// The completion of the response currently being sent.
     completion: Option<BoxFuture<'static, ()>>,
@@ -184,7 +184,7 @@ struct Driver {
     last_progress_at_close: Option<Instant>,
 }
 
-impl Driver {
+impl HttpDriver {
     /// Serves requests until the connection closes or a handler stores another protocol in
     /// `successor`.
     async fn serve(
@@ -226,7 +226,7 @@ impl Driver {
                 TakeoverOutcome::Switched(protocol, Vec::new())
             }
             (Some(Ok(())), Some(Successor::Upgrade(protocol))) => {
-                let Driver { http, pipe, .. } = *self;
+                let Self { http, pipe, .. } = *self;
                 let http1::Parts { read_buf, io, .. } = http.into_parts();
                 pipe.detach();
                 TakeoverOutcome::Switched(protocol, [read_buf, io.unread].concat())
@@ -285,7 +285,7 @@ impl Driver {
     ) -> Poll<Result<(), &'static str>> {
         let limits = &self.writer.hub.limits;
         loop {
-            let Activity {
+            let HttpActivity {
                 mut last_progress,
                 is_write_blocked,
                 ..

@@ -3,7 +3,7 @@
 //!
 //! They are recognized before the login, because their credential can be part of the path or body.
 
-use super::request::Request;
+use super::request::HttpRequest;
 
 /// The prefix of a heartbeat monitor's own key.
 const PING_KEY_PREFIX: &str = "hb_";
@@ -47,7 +47,7 @@ pub(super) enum Endpoint<'r> {
 
 impl<'r> Endpoint<'r> {
     /// Returns the endpoint that a request addresses, or `None` for any other request.
-    pub(super) fn parse(request: &'r Request<'_>) -> Option<Endpoint<'r>> {
+    pub(super) fn parse(request: &'r HttpRequest<'_>) -> Option<Endpoint<'r>> {
         let (prefix, rest) = request.path.split_first()?;
         if prefix != "v1" || rest.len() < 2 || !matches!(request.method, "GET" | "POST" | "PUT") {
             return None;

@@ -20,7 +20,7 @@ const MAX_JSON_TREE: usize = 8 << 20;
 
 /// A validated request head.
 #[derive(Debug)]
-pub(crate) struct Request<'a> {
+pub(crate) struct HttpRequest<'a> {
     /// The method, with `HEAD` mapped to `GET`.
     pub method: &'a str,
     /// Whether the method is `HEAD`. Such a request must have no side effects.
@@ -33,10 +33,10 @@ pub(crate) struct Request<'a> {
     headers: Vec<(&'a str, &'a [u8])>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> HttpRequest<'a> {
     /// Validates a head parsed by hyper. Fails with 400 if `Host` or `Transfer-Encoding` is
     /// invalid, or if there are too many query parameters.
-    pub(crate) fn new(parts: &'a Parts) -> Result<Request<'a>, HttpError> {
+    pub(crate) fn new(parts: &'a Parts) -> Result<HttpRequest<'a>, HttpError> {
         let query = parts.uri.query().unwrap_or_default();
         if query.split('&').nth(MAX_PARAMETERS).is_some() {
             return Err(HttpError::new(
@@ -91,7 +91,7 @@ impl<'a> Request<'a> {
         } else {
             parts.method.as_str()
         };
-        Ok(Request {
+        Ok(HttpRequest {
             method,
             is_head,
             is_http_10,
@@ -103,7 +103,7 @@ impl<'a> Request<'a> {
 
     /// Builds a request from a `METHOD TARGET` line followed by header lines.
     #[cfg(test)]
-    pub(crate) fn parse(text: &str) -> Request<'static> {
+    pub(crate) fn parse(text: &str) -> HttpRequest<'static> {
         let mut lines = text.lines().filter(|line| !line.is_empty());
         let request_line: Vec<_> = lines.next().expect("a request line").split(' ').collect();
         let mut builder = hyper::Request::builder()
@@ -114,7 +114,7 @@ impl<'a> Request<'a> {
             builder = builder.header(name, value.trim());
         }
         let (parts, ()) = builder.body(()).expect("a valid head").into_parts();
-        Request::new(Box::leak(Box::new(parts))).expect("an unambiguous head")
+        HttpRequest::new(Box::leak(Box::new(parts))).expect("an unambiguous head")
     }
 
     /// Returns `true` if the request asks for an upgrade to WebSocket.
@@ -142,7 +142,7 @@ impl<'a> Request<'a> {
         self.headers.iter().map(|(name, _)| *name)
     }
 
-    /// Like [`Request::header`], but returns the last occurrence.
+    /// Like [`HttpRequest::header`], but returns the last occurrence.
     pub(crate) fn last_header(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self
             .headers
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn parameters_are_read_from_headers_and_query() {
-        let request = Request::parse(
+        let request = HttpRequest::parse(
             "PUT /ops/a%2Fb?title=disk+full&p= HTTP/1.1\r\nTags:\r\nX-Priority: high\r\n\r\n",
         );
         assert_eq!(

@@ -19,7 +19,7 @@ use std::time::Instant;
 const MAX_COALESCED: usize = 16 << 10;
 
 /// Connection state shared by the transport, the request handler and the timeouts.
-pub(super) struct Activity {
+pub(super) struct HttpActivity {
     /// When a request or body data was last received, or when response data was last sent. An
     /// incomplete request head does not count.
     pub last_progress: Instant,
@@ -53,7 +53,7 @@ pub(super) struct SharedSocket {
     client: Arc<Client>,
     /// The in-memory pipe through which the client's output reaches hyper.
     pipe: Arc<Pipe>,
-    pub activity: Arc<Mutex<Activity>>,
+    pub activity: Arc<Mutex<HttpActivity>>,
     coalesced: Mutex<Coalesced>,
 }
 
@@ -72,7 +72,7 @@ impl Transport {
         pipe: Arc<Pipe>,
         unread: Vec<u8>,
     ) -> Transport {
-        let activity = Activity {
+        let activity = HttpActivity {
             last_progress: clock::now(),
             is_write_blocked: false,
             awaits_head: true,

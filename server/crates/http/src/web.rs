@@ -1,6 +1,6 @@
 //! Serves the web client's files, which are embedded in the binary.
 
-use super::request::Request;
+use super::request::HttpRequest;
 use super::response::{self, Response, ResponseExt};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -76,7 +76,7 @@ static COMPRESSED: [OnceLock<Vec<u8>>; FILES.len()] = [const { OnceLock::new() }
 
 /// Serves the named file, or responds with 304 if the browser's copy is current. Returns `None` if
 /// there is no such file.
-pub(super) async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
+pub(super) async fn respond(name: &str, request: &HttpRequest<'_>) -> Option<Response> {
     let index = FILES.iter().position(|(file, _)| *file == name)?;
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",

@@ -27,14 +27,14 @@ pub use channel::manager::{ChannelManager, RestoredChannel, SubscriberSet, is_se
 pub use channel::metadata::{Metadata, MetadataCache};
 pub use channel::{Channel, Retention, UnsavedState};
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
-pub use client::pending::{CommitReceipt, Completion, PendingCommand};
+pub use client::pending::{CommitCallback, CommitReceipt, PendingCommand};
 pub use client::principal::{AccountId, Credential, Principal};
 pub use client::{
-    ChannelFilter, Client, ConsumerConfig, Handler, HandlerAction, Login, Owner, Subscription,
+    ChannelFilter, Client, ClientSubscription, Handler, HandlerAction, Login, MemberConfig, Owner,
 };
 pub use counters::{Counters, Traffic};
 pub use history::clock_monitor::ClockMonitor;
-pub use history::{ActivityIndex, History, HistoryLimits, Record, RecordBuffer, Since};
+pub use history::{ActivityIndex, CachedRecord, History, HistoryLimits, ReadStart, RecordBuffer};
 pub use message::{
     AcceptedBatch, Audience, CommitInfo, DeliveryScope, Item, MessageBatch, PublishOutcome,
     Publisher,

@@ -34,11 +34,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct BlobConnection {
     server: Arc<Server>,
     client: Arc<Client>,
-    state: State,
+    state: BlobState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum BlobState {
     /// Too few bytes to detect the framing.
     Undetected,
     Framed,
@@ -83,7 +83,7 @@ impl BlobConnection {
         BlobConnection {
             server: server.clone(),
             client: client.clone(),
-            state: State::Undetected,
+            state: BlobState::Undetected,
         }
     }
 
@@ -94,14 +94,14 @@ impl BlobConnection {
         unread: &'a [u8],
         max: usize,
     ) -> Option<Result<(&'a [u8], usize), ProtocolError>> {
-        if self.state == State::Undetected {
+        if self.state == BlobState::Undetected {
             self.state = detect_framing(unread)?;
-            if matches!(self.state, State::Bare(_)) {
+            if matches!(self.state, BlobState::Bare(_)) {
                 self.client.set_format(&BARE);
             }
         }
         match &mut self.state {
-            State::Bare(scanner) => match scanner.find_end(unread) {
+            BlobState::Bare(scanner) => match scanner.find_end(unread) {
                 Some(length) if length <= max => Some(Ok((&unread[..length], length))),
                 None if unread.len() <= max => None,
                 _ => Some(Err(too_large(max))),
@@ -121,7 +121,7 @@ impl BlobConnection {
 
     fn submit_request(&mut self, body: &[u8], turn: &mut TurnContext) {
         let server = &self.server;
-        self.state = State::AwaitingReply;
+        self.state = BlobState::AwaitingReply;
         // The reply is the last message, so no close frame follows it.
         self.client.set_close_frame(Box::default());
         server.hub.flush_counters(turn);
@@ -158,8 +158,8 @@ impl BlobConnection {
     }
 
     fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
-        if self.state != State::Closed {
-            self.state = State::Closed;
+        if self.state != BlobState::Closed {
+            self.state = BlobState::Closed;
             self.server.hub.close(&self.client, reason, turn);
         }
     }
@@ -169,17 +169,17 @@ impl BlobConnection {
 ///
 /// A length prefix can also start with the byte `{` (123). However, every permitted length has a
 /// zero byte in its prefix, and JSON never contains one.
-fn detect_framing(unread: &[u8]) -> Option<State> {
+fn detect_framing(unread: &[u8]) -> Option<BlobState> {
     let first_bytes = &unread[..unread.len().min(LENGTH_PREFIX_BYTES)];
     match first_bytes.first()? {
-        b'{' if first_bytes.contains(&0) => Some(State::Framed),
+        b'{' if first_bytes.contains(&0) => Some(BlobState::Framed),
         b'{' if first_bytes.len() == LENGTH_PREFIX_BYTES
             || BraceScanner::default().find_end(first_bytes).is_some() =>
         {
-            Some(State::Bare(BraceScanner::default()))
+            Some(BlobState::Bare(BraceScanner::default()))
         }
         b'{' => None,
-        _ => Some(State::Framed),
+        _ => Some(BlobState::Framed),
     }
 }
 
@@ -233,9 +233,9 @@ impl Protocol for BlobConnection {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();
         match self.state {
-            State::Closed => unread.len(),
+            BlobState::Closed => unread.len(),
             // Ignore anything after the request.
-            State::AwaitingReply => {
+            BlobState::AwaitingReply => {
                 self.close_if_replied(turn);
                 unread.len()
             }
@@ -254,12 +254,12 @@ impl Protocol for BlobConnection {
     }
 
     fn is_finished(&self) -> bool {
-        self.state == State::Closed
+        self.state == BlobState::Closed
     }
 
     /// Returns `true` once the service has replied, so that the connection can be closed.
     fn has_work(&self) -> bool {
-        self.state == State::AwaitingReply && !self.client.is_waiting()
+        self.state == BlobState::AwaitingReply && !self.client.is_waiting()
     }
 
     /// Interactive clients such as `nc` half-close after sending the request, so the server waits
@@ -274,7 +274,7 @@ impl Protocol for BlobConnection {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let awaits_request = !matches!(self.state, State::AwaitingReply | State::Closed);
+        let awaits_request = !matches!(self.state, BlobState::AwaitingReply | BlobState::Closed);
         let timeout = Duration::from_secs(self.server.hub.limits.idle_timeout_s);
         awaits_request.then(|| self.client.connected.instant + timeout)
     }
@@ -284,7 +284,8 @@ impl Protocol for BlobConnection {
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
-        if !matches!(self.state, State::AwaitingReply | State::Closed) && !unread.is_empty() {
+        if !matches!(self.state, BlobState::AwaitingReply | BlobState::Closed) && !unread.is_empty()
+        {
             if unread.starts_with(b"{") && detect_framing(unread).is_none() {
                 self.client.set_format(&BARE);
             }
@@ -355,13 +356,13 @@ mod tests {
         for first_bytes in framed {
             assert_eq!(
                 detect_framing(first_bytes),
-                Some(State::Framed),
+                Some(BlobState::Framed),
                 "{first_bytes:?}"
             );
         }
         for first_bytes in [&b"{\"fa"[..], b"{}", b"{ }\n"] {
             assert!(
-                matches!(detect_framing(first_bytes), Some(State::Bare(_))),
+                matches!(detect_framing(first_bytes), Some(BlobState::Bare(_))),
                 "{first_bytes:?}"
             );
         }

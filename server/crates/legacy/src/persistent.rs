@@ -16,7 +16,8 @@ use hubbub_net::connection_handler::{
 use hubbub_runtime::logging::audit;
 use hubbub_shared::encoding::{Decoded, Decoder, Outgoing, Payload};
 use hubbub_shared::legacy::persistent::{
-    CLOSE, Dialect, Message, OPEN, PING, SHUTDOWN, classes, push_error, push_response, status_code,
+    CLOSE, Dialect, LegacyMessage, OPEN, PING, SHUTDOWN, classes, push_error, push_response,
+    status_code,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
@@ -44,7 +45,7 @@ struct PersistentConnection {
     server: Arc<Server>,
     client: Arc<Client>,
     dialect: Dialect,
-    state: State,
+    state: PersistentState,
     decoder: Decoder,
     /// When the last data arrived, or the last response was sent.
     last_activity: Instant,
@@ -54,7 +55,7 @@ struct PersistentConnection {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum PersistentState {
     AwaitingOpen,
     Open,
     /// Waiting for a service's reply.
@@ -85,7 +86,7 @@ pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detec
         server: server.clone(),
         client: client.clone(),
         dialect,
-        state: State::AwaitingOpen,
+        state: PersistentState::AwaitingOpen,
         decoder: Decoder::default(),
         last_activity: clock::now(),
         last_frame_was_large: false,
@@ -97,7 +98,7 @@ impl PersistentConnection {
     fn handle_frame(&mut self, frame: &[u8], turn: &mut TurnContext) {
         self.server.hub.flush_counters(turn);
         let parsed = match simdutf8::basic::from_utf8(frame) {
-            Ok(text) => Message::parse(text, self.dialect),
+            Ok(text) => LegacyMessage::parse(text, self.dialect),
             Err(_) => Err(ProtocolError::new(
                 Code::NotUtf8,
                 "message is not valid UTF-8",
@@ -105,7 +106,7 @@ impl PersistentConnection {
         };
         match parsed {
             Ok(message) => self.handle_message(&message, turn),
-            Err(error) if self.state == State::AwaitingOpen => {
+            Err(error) if self.state == PersistentState::AwaitingOpen => {
                 // An unparsable first frame has no name to echo, so report the parse error instead.
                 self.reject(&error, turn);
                 self.close(CloseReason::Silent("invalid open request"), turn);
@@ -114,12 +115,12 @@ impl PersistentConnection {
         }
     }
 
-    fn handle_message(&mut self, message: &Message<'_>, turn: &mut TurnContext) {
+    fn handle_message(&mut self, message: &LegacyMessage<'_>, turn: &mut TurnContext) {
         let request_name = message.request_name();
         let response_type = message.response_type_name();
         let request_name = request_name.as_deref().unwrap_or_default();
         let response_type = response_type.as_deref().unwrap_or_default();
-        if self.state == State::AwaitingOpen && request_name != OPEN {
+        if self.state == PersistentState::AwaitingOpen && request_name != OPEN {
             let description = match (self.dialect, request_name) {
                 (Dialect::Plain, _) | (Dialect::Pickle, "") => truncate_name(&message.type_name),
                 (Dialect::Pickle, name) => truncate_name(&format!("{name}-req")),
@@ -152,21 +153,26 @@ impl PersistentConnection {
                     idempotency_key: None,
                 };
                 match self.server.request(&self.client, &request, turn) {
-                    Ok(()) => self.state = State::AwaitingReply,
+                    Ok(()) => self.state = PersistentState::AwaitingReply,
                     Err(error) => self.reject(&error, turn),
                 }
             }
         }
     }
 
-    fn handle_open(&mut self, message: &Message<'_>, response_type: &str, turn: &mut TurnContext) {
+    fn handle_open(
+        &mut self,
+        message: &LegacyMessage<'_>,
+        response_type: &str,
+        turn: &mut TurnContext,
+    ) {
         if self.server.hub.is_draining() || self.server.drain_timeout().is_some() {
             let description = "Shutting down, not accepting connections.";
             self.send_legacy_error(status_code(Code::BadArgument), description, turn);
             return self.close(CloseReason::Silent("open request during shutdown"), turn);
         }
 
-        self.state = State::Open;
+        self.state = PersistentState::Open;
         self.client.set_close_frame(self.close_frame(message));
         let process_id = std::process::id();
         self.send_response(
@@ -179,7 +185,7 @@ impl PersistentConnection {
     /// Encodes the close response that is sent when the connection ends. In the jsonpickle dialect,
     /// the response's Python class must have the same module prefix as the class of the `open`
     /// request.
-    fn close_frame(&self, open: &Message<'_>) -> Box<[u8]> {
+    fn close_frame(&self, open: &LegacyMessage<'_>) -> Box<[u8]> {
         let response_type = match self.dialect {
             Dialect::Plain => "close-res".to_owned(),
             Dialect::Pickle => {
@@ -202,7 +208,7 @@ impl PersistentConnection {
     /// loopback address and the configuration allows that.
     fn handle_shutdown(
         &mut self,
-        message: &Message<'_>,
+        message: &LegacyMessage<'_>,
         response_type: &str,
         turn: &mut TurnContext,
     ) {
@@ -259,8 +265,8 @@ impl PersistentConnection {
     }
 
     fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
-        if self.state != State::Closed {
-            self.state = State::Closed;
+        if self.state != PersistentState::Closed {
+            self.state = PersistentState::Closed;
             self.server.hub.close(&self.client, reason, turn);
         }
     }
@@ -272,12 +278,12 @@ impl Protocol for PersistentConnection {
         let server = self.server.clone();
         self.last_activity = turn.now.instant;
         let mut used = 0;
-        while self.state != State::Closed && !turn.should_yield() {
-            if self.state == State::AwaitingReply {
+        while self.state != PersistentState::Closed && !turn.should_yield() {
+            if self.state == PersistentState::AwaitingReply {
                 if !self.has_reply() {
                     break;
                 }
-                self.state = State::Open;
+                self.state = PersistentState::Open;
             }
             // Stop if the hub has closed the client, for example because it is not reading its
             // responses.
@@ -302,21 +308,21 @@ impl Protocol for PersistentConnection {
     }
 
     fn is_finished(&self) -> bool {
-        self.state == State::Closed
+        self.state == PersistentState::Closed
     }
 
     /// Reading continues while a request is pending, so that a disconnect is detected and cancels
     /// the request. It pauses only once more input has arrived.
     fn is_blocked(&self) -> bool {
-        self.state == State::AwaitingReply && self.has_buffered_input && !self.has_reply()
+        self.state == PersistentState::AwaitingReply && self.has_buffered_input && !self.has_reply()
     }
 
     fn has_work(&self) -> bool {
-        self.state == State::AwaitingReply && self.has_reply()
+        self.state == PersistentState::AwaitingReply && self.has_reply()
     }
 
     fn needs_quick_ack(&self) -> bool {
-        self.state != State::AwaitingReply
+        self.state != PersistentState::AwaitingReply
     }
 
     fn half_close_timeout(&self) -> Duration {
@@ -328,7 +334,7 @@ impl Protocol for PersistentConnection {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        (self.state != State::AwaitingReply).then(|| self.last_activity + self.timeout())
+        (self.state != PersistentState::AwaitingReply).then(|| self.last_activity + self.timeout())
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
@@ -340,7 +346,7 @@ impl Protocol for PersistentConnection {
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
-        if !unread.is_empty() && self.state != State::Closed {
+        if !unread.is_empty() && self.state != PersistentState::Closed {
             let message = "the last frame is incomplete and was not executed";
             self.reject(&ProtocolError::new(Code::BadCommand, message), turn);
         }

@@ -1,6 +1,6 @@
 //! MQTT topic filters, their subscription options, and their translation to hub patterns.
 
-use super::codec::message::{Delivery, MessageAttributes};
+use super::codec::message::{MessageAttributes, PublishFields};
 use hubbub_core::translate::{self, TOPICS};
 use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -118,13 +118,13 @@ impl TopicFilter {
     }
 
     /// Returns the `PUBLISH` fields for a live message that matches this filter.
-    pub fn delivery(&self, attrs: &MessageAttributes) -> Delivery {
+    pub fn delivery(&self, attrs: &MessageAttributes) -> PublishFields {
         let retain = attrs.retain && self.has_option(RETAIN_AS_PUBLISHED);
-        Delivery {
+        PublishFields {
             qos: self.qos().min(attrs.qos),
             retain,
             subscription_id: self.subscription_id,
-            ..Delivery::default()
+            ..PublishFields::default()
         }
     }
 }

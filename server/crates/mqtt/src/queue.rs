@@ -3,7 +3,7 @@
 //! It holds the QoS 1 and 2 messages that are in flight or waiting to be sent. It also holds
 //! *deferred* messages, which wait until a new subscription's retained messages have been sent.
 
-use super::codec::message::Delivery;
+use super::codec::message::PublishFields;
 use super::codec::packet::{PUBACK, PUBCOMP, PUBREC, reason};
 use super::session::is_live_only;
 use super::sessions::hold::AckHold;
@@ -34,7 +34,7 @@ pub(super) struct SharedGroup {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct QueueEntry {
     pub id: EntryId,
-    pub delivery: Delivery,
+    pub delivery: PublishFields,
     /// The channel and content, or `None` if the message will not be sent again.
     pub message: Option<Box<(String, ItemBuf<'static>)>>,
     /// The group, if the subscription is shared.
@@ -61,7 +61,7 @@ pub(super) struct QueueEntry {
 
 impl QueueEntry {
     /// Creates an entry without content.
-    pub(super) fn new(id: EntryId, delivery: Delivery) -> QueueEntry {
+    pub(super) fn new(id: EntryId, delivery: PublishFields) -> QueueEntry {
         QueueEntry {
             id,
             delivery,
@@ -291,7 +291,7 @@ mod tests {
             for (n, (qos, kind, packet_id)) in (0..).zip(steps) {
                 // Force the packet IDs to wrap around.
                 queue.last_packet_id = u16::MAX - 1;
-                let delivery = Delivery { qos, ..Delivery::default() };
+                let delivery = PublishFields { qos, ..PublishFields::default() };
                 let entry = QueueEntry::new((MessageId::default(), n), delivery);
                 queue.push(entry.with_message("a", &Item::new(Payload::Text("x"))));
                 let sent = queue.send_next().expect("an entry was just pushed");

@@ -13,19 +13,19 @@ pub(super) fn capacity(limits: &Limits) -> usize {
 
 /// The bytes that each tenant (an account or an anonymous address) uses for one kind of state.
 #[derive(Default)]
-pub(super) struct Usage {
+pub(super) struct TenantBytes {
     total: usize,
     by_tenant: HashMap<Tenant, usize>,
 }
 
-impl Usage {
+impl TenantBytes {
     /// Charges `bytes` to a tenant.
     pub(super) fn add(&mut self, owner: Tenant, bytes: usize) {
         self.total += bytes;
         *self.by_tenant.entry(owner).or_default() += bytes;
     }
 
-    /// Reverts [`Usage::add`].
+    /// Reverts [`TenantBytes::add`].
     pub(super) fn remove(&mut self, owner: Tenant, bytes: usize) {
         self.total -= bytes;
         if let Some(used) = self.by_tenant.remove(&owner).filter(|used| *used > bytes) {

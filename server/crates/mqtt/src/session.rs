@@ -9,7 +9,7 @@
 //! publish or subscribe while holding the session lock.
 
 use super::codec::encode::WireFormat;
-use super::codec::message::{self, Delivery, MessageAttributes};
+use super::codec::message::{self, MessageAttributes, PublishFields};
 use super::codec::packet::PUBREL;
 use super::filter::{NO_LOCAL, ParsedFilter, RETAIN_AS_PUBLISHED, TopicFilter};
 use super::queue::{AckOutcome, EntryId, OutboundQueue, QueueEntry, SharedGroup};
@@ -19,13 +19,13 @@ use hubbub_auth::ReadFilter;
 use hubbub_core::{Caller, Server};
 use hubbub_hub::quota::memory;
 use hubbub_hub::{
-    ChannelFilter, Client, Handler, HandlerAction, Item, Login, Subscription, TurnContext,
+    ChannelFilter, Client, ClientSubscription, Handler, HandlerAction, Item, Login, TurnContext,
 };
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::names::{is_dead_letter_channel, is_system_channel};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub(super) fn is_live_only(channel: &str) -> bool {
 }
 
 /// An MQTT session that is attached to a connection on this server.
-pub(super) struct Session {
+pub(super) struct LiveSession {
     pub key: SessionKey,
     pub server: Arc<Server>,
     pub client: Arc<Client>,
@@ -70,7 +70,7 @@ pub(super) struct Session {
     pub state: Mutex<SessionState>,
 }
 
-/// The mutable state of a [`Session`].
+/// The mutable state of a [`LiveSession`].
 #[derive(Default)]
 pub(super) struct SessionState {
     /// `None` once the connection has closed.
@@ -186,7 +186,7 @@ impl Outbound {
     }
 }
 
-impl Session {
+impl LiveSession {
     /// Returns `true` if the session is stored in the database, and outlives its connection.
     pub(super) fn is_persistent(&self) -> bool {
         self.fence.is_some()
@@ -281,17 +281,17 @@ impl Session {
                 uses_shared_encoding: filter.qos() == 0 && has_no_size_limit,
                 is_indexed: self.is_persistent() && group.is_none(),
             };
-            Subscription {
+            ClientSubscription {
                 group: group.clone(),
                 number: filter.number,
                 handler: Some(Arc::new(handler)),
-                ..Subscription::new(pattern)
+                ..ClientSubscription::new(pattern)
             }
         };
 
         // The MQTT filter `a/#` becomes the two patterns `a.>` and `a`. Permission for either is
         // enough to subscribe.
-        let is_authorized = |subscription: &Subscription| {
+        let is_authorized = |subscription: &ClientSubscription| {
             self.server
                 .authorize_subscribe(&self.client, std::slice::from_ref(subscription))
                 .is_ok()
@@ -338,7 +338,8 @@ impl Session {
             }
             state.superseded = HashSet::new();
             if let Some(fence) = self.fence {
-                let write = SessionWrite::Change(self.key, fence, vec![Change::RetainedSent], None);
+                let write =
+                    SessionWrite::Change(self.key, fence, vec![Mutation::RetainedSent], None);
                 self.buffer.push(write, turn.now.instant);
             }
         }
@@ -757,7 +758,7 @@ impl Session {
     fn write_publish(
         &self,
         (wire, max_packet_size): (WireFormat, usize),
-        delivery: Delivery,
+        delivery: PublishFields,
         channel: &str,
         item: &Item<'_>,
         turn: &mut TurnContext,
@@ -787,7 +788,7 @@ impl Session {
 
 /// The hub handler that forwards one subscription's messages to its session.
 struct SubscriptionHandler {
-    session: Arc<Session>,
+    session: Arc<LiveSession>,
     filter: TopicFilter,
     acl: Option<ReadFilter>,
     /// The subscription's group, if it is shared. The group's name changes with the client's

@@ -4,7 +4,7 @@
 //! a publish as a retry, the original may have been accepted by another server (a peer). The
 //! client's commands then block during a *peer lookup*, which asks the peers for their receipts.
 
-use super::{PendingBatch, Session};
+use super::{NativeSession, PendingBatch};
 use hubbub_core::{PublishGrant, Server};
 use hubbub_hub::dedup::IdempotencyKeys;
 use hubbub_hub::{Item, TurnContext};
@@ -31,7 +31,7 @@ pub(super) struct IdempotencyState {
     awaiting_peers: bool,
 }
 
-impl Session {
+impl NativeSession {
     /// Adds the command's idempotency key to `batch`.
     ///
     /// Returns `false` if a peer may have accepted the message already. The command is then retried

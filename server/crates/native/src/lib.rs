@@ -1,6 +1,6 @@
 //! The native protocol, in its text, JSON and framed encodings.
 //!
-//! A [`Session`] parses one client's commands and batches its publishes. It also handles the
+//! A [`NativeSession`] parses one client's commands and batches its publishes. It also handles the
 //! greeting, the idle timeout and heartbeats.
 
 mod idempotency;
@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The protocol state of one native connection.
-pub struct Session {
+pub struct NativeSession {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
@@ -89,7 +89,7 @@ impl PendingBatch<'_> {
 }
 
 /// The effect of a command on the connection.
-enum Action {
+enum ConnectionAction {
     Continue(Outcome),
     /// Send the reply, then close the connection.
     Close(Reply),
@@ -106,10 +106,10 @@ const REPLY: usize = 3;
 const IDEMPOTENCY_KEY: usize = 4;
 const RESUME: usize = 6;
 
-impl Session {
+impl NativeSession {
     /// Creates the session for a newly accepted client.
     pub fn new(server: &Arc<Server>, client: &Arc<Client>, now: Now) -> Self {
-        Session {
+        Self {
             server: server.clone(),
             client: client.clone(),
             caller: Caller::new(client.clone()),
@@ -195,18 +195,20 @@ impl Session {
         let action = match command.spec.op {
             Op::Hello => self.handle_hello(command, server, turn),
             Op::Quiet => self.set_quiet(command),
-            Op::Close => Ok(Action::Close(Reply::Done(Done::new("bye".to_owned())))),
+            Op::Close => Ok(ConnectionAction::Close(Reply::Done(Done::new(
+                "bye".to_owned(),
+            )))),
             _ => hubbub_core::run(Call {
                 server: &self.server,
                 caller: &mut self.caller,
                 command,
                 turn,
             })
-            .map(Action::Continue),
+            .map(ConnectionAction::Continue),
         };
 
         match action {
-            Ok(Action::Continue(outcome)) => {
+            Ok(ConnectionAction::Continue(outcome)) => {
                 self.command_slot
                     .handle_outcome(&self.client, command.id, outcome, server, turn);
                 if command.spec.op == Op::Hello {
@@ -214,11 +216,11 @@ impl Session {
                     self.send_welcome(&welcome, server, turn);
                 }
             }
-            Ok(Action::Redirect(error, targets)) => {
+            Ok(ConnectionAction::Redirect(error, targets)) => {
                 self.reject(command.id, &error, server, turn);
                 self.close_after_turn(CloseReason::Reconnect(error, 0, targets));
             }
-            Ok(Action::Close(reply)) => {
+            Ok(ConnectionAction::Close(reply)) => {
                 server
                     .hub
                     .send(&self.client, &Outgoing::Ok(command.id, &reply), 0, turn);
@@ -249,7 +251,7 @@ impl Session {
         command: &Command<'_>,
         server: &Server,
         turn: &mut TurnContext,
-    ) -> Result<Action, ProtocolError> {
+    ) -> Result<ConnectionAction, ProtocolError> {
         let hub = &server.hub;
         let cluster = &server.cluster;
         let name = command
@@ -287,7 +289,7 @@ impl Session {
             let message = format!(
                 "{hub} has more than its share of the clients; reconnect to {alternatives}"
             );
-            return Ok(Action::Redirect(
+            return Ok(ConnectionAction::Redirect(
                 ProtocolError::new(Code::TooMany, message),
                 targets,
             ));
@@ -329,9 +331,9 @@ impl Session {
             let reply = server.hello(&client, name, turn);
             // The login has taken effect even if the name was rejected.
             self.caller.refresh();
-            return Ok(Action::Continue(Outcome::Reply(reply?)));
+            return Ok(ConnectionAction::Continue(Outcome::Reply(reply?)));
         };
-        Ok(Action::Continue(Outcome::Suspended(Box::new(
+        Ok(ConnectionAction::Continue(Outcome::Suspended(Box::new(
             move |RequestContext { server, turn, .. }| {
                 let result = pending_login.poll(server, &client, turn)?;
                 // Logging in has already renamed the client to its account name.
@@ -341,9 +343,10 @@ impl Session {
         ))))
     }
 
-    fn set_quiet(&mut self, command: &Command<'_>) -> Result<Action, ProtocolError> {
+    fn set_quiet(&mut self, command: &Command<'_>) -> Result<ConnectionAction, ProtocolError> {
         self.quiet = command.choice("state", &["on", "off"])? == Some("on");
-        reply_done(if self.quiet { "quiet on" } else { "quiet off" }).map(Action::Continue)
+        reply_done(if self.quiet { "quiet on" } else { "quiet off" })
+            .map(ConnectionAction::Continue)
     }
 
     /// Adds a publish to `batch`, flushing the batch first if the channel differs.
@@ -700,7 +703,7 @@ impl Session {
     }
 }
 
-impl Protocol for Session {
+impl Protocol for NativeSession {
     /// Stops early if the turn's budget is exhausted or the client is not reading its replies.
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();

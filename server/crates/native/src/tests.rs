@@ -1,7 +1,7 @@
 //! Checks that batching and the fast path do not change the effect of a publish.
 
 use super::*;
-use hubbub_hub::Subscription;
+use hubbub_hub::ClientSubscription;
 use hubbub_hub::outbox::NextWrite;
 use hubbub_shared::names::Pattern;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 struct Fixture {
     server: Arc<Server>,
     subscriber: Arc<Client>,
-    session: Session,
+    session: NativeSession,
     now: Now,
 }
 
@@ -26,7 +26,8 @@ impl Fixture {
         let subscriber = open(&format::TEXT);
         let client = open(&format::BEFORE_HANDSHAKE);
         for pattern in [">", "$inbox.>"] {
-            let subscription = Subscription::new(Pattern::parse(pattern).expect("valid pattern"));
+            let subscription =
+                ClientSubscription::new(Pattern::parse(pattern).expect("valid pattern"));
             server
                 .hub
                 .channels
@@ -43,7 +44,7 @@ impl Fixture {
             )
             .expect("name is unused");
         Fixture {
-            session: Session::new(&server, &client, now),
+            session: NativeSession::new(&server, &client, now),
             server,
             subscriber,
             now,

@@ -20,12 +20,12 @@ use encode::{permissions_violation, push_error};
 use hubbub_auth::ReadFilter;
 use hubbub_core::translate::{self, SUBJECTS};
 use hubbub_core::{Caller, CommandSlot, PendingLogin, PublishBatch, Server, validate_short_text};
-use hubbub_hub::{Client, CloseReason, Handler, Subscription, TurnContext};
+use hubbub_hub::{Client, ClientSubscription, CloseReason, Handler, TurnContext};
 use hubbub_net::connection_handler::{Input, LARGE_FRAME_THRESHOLD, Protocol};
 use hubbub_net::listener::ProtocolFactory;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_ID_BYTES, MAX_PENDING_COMMANDS};
-use options::Options;
+use options::NatsOptions;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -68,11 +68,11 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
             nats.send_info(client, turn);
         }
 
-        Box::new(Connection {
+        Box::new(NatsSession {
             nats: nats.clone(),
             client: client.clone(),
             caller: Caller::new(client.clone()),
-            options: Options::default(),
+            options: NatsOptions::default(),
             awaits_tls,
             pending_login: None,
             is_connected: false,
@@ -91,11 +91,11 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
 }
 
 /// The protocol state of one NATS connection.
-struct Connection {
+struct NatsSession {
     nats: Arc<Nats>,
     client: Arc<Client>,
     caller: Caller,
-    options: Options,
+    options: NatsOptions,
     /// Whether `INFO` is withheld until the TLS handshake has completed.
     awaits_tls: bool,
     /// The password verification in progress, if any.
@@ -123,7 +123,7 @@ struct Connection {
     pings_out: u8,
 }
 
-impl Connection {
+impl NatsSession {
     fn send_line(&self, line: &[u8], turn: &mut TurnContext) {
         send(&self.client, 0, turn, |out| out.extend_from_slice(line));
     }
@@ -286,11 +286,11 @@ impl Connection {
         });
         let group = group.map(translate::group_name);
         let number = sub.number;
-        let subscription = Subscription {
+        let subscription = ClientSubscription {
             group,
             number,
             handler: Some(sub.clone()),
-            ..Subscription::new(pattern)
+            ..ClientSubscription::new(pattern)
         };
         server.subscribe(&self.client, &[subscription], turn)?;
 
@@ -388,7 +388,7 @@ fn is_literal_subject(subject: &str) -> bool {
     !tokens.any(|token| matches!(token, b"" | b"*" | b">"))
 }
 
-impl Protocol for Connection {
+impl Protocol for NatsSession {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();
         let server = self.nats.server.clone();

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The `CONNECT` options that apply for the lifetime of the connection.
-pub(super) struct Options {
+pub(super) struct NatsOptions {
     /// Whether each operation is acknowledged with `+OK`.
     pub verbose: bool,
     /// Whether an invalid subject in `PUB` is reported.
@@ -23,7 +23,7 @@ pub(super) struct Options {
 
 /// The credentials and client description from a `CONNECT`. Absent fields are empty.
 #[derive(Default)]
-pub(super) struct Identity {
+pub(super) struct ConnectIdentity {
     pub user: String,
     pub pass: String,
     pub auth_token: String,
@@ -32,9 +32,9 @@ pub(super) struct Identity {
     pub version: String,
 }
 
-impl Default for Options {
+impl Default for NatsOptions {
     fn default() -> Self {
-        Options {
+        Self {
             verbose: true,
             pedantic: true,
             echo: true,
@@ -45,14 +45,14 @@ impl Default for Options {
     }
 }
 
-impl Options {
+impl NatsOptions {
     /// Applies the JSON argument of a `CONNECT`. Keys are case-insensitive, and absent or null
     /// options keep their value.
     ///
     /// # Errors
     /// Fails if nats-server would reject the options.
-    pub(super) fn update(&mut self, json: &[u8]) -> Result<Identity, ProtocolError> {
-        let mut identity = Identity::default();
+    pub(super) fn update(&mut self, json: &[u8]) -> Result<ConnectIdentity, ProtocolError> {
+        let mut identity = ConnectIdentity::default();
         let mut protocol = i64::from(self.supports_async_info);
         let mut selects_account = false;
         for (key, value) in parse_json_object(json)?

@@ -10,7 +10,7 @@ use super::services::{
     SERVICE_DESCRIPTION,
 };
 use super::subscription::send;
-use super::{Connection, SUBSCRIPTION_SCAN_COST, has_empty_token, is_literal_subject};
+use super::{NatsSession, SUBSCRIPTION_SCAN_COST, has_empty_token, is_literal_subject};
 use hubbub_core::translate::SUBJECTS;
 use hubbub_core::{Call, NewRequest, PublishBatch, Server};
 use hubbub_hub::{Handler, TurnContext, check_size};
@@ -27,7 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// millisecond of work.
 const MAX_INBOX_LOOKUPS: usize = 10_000;
 
-impl Connection {
+impl NatsSession {
     /// Handles a `PUB` or `HPUB`.
     #[inline]
     pub(super) fn publish<'b>(

@@ -3,7 +3,7 @@
 //!
 //! Prints its port and runs until killed.
 
-use hubbub_net::websocket::{Decoded, Decoder, push_frame, push_pong};
+use hubbub_net::websocket::{WsDecoded, WsDecoder, push_frame, push_pong};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use tungstenite::handshake::derive_accept_key;
@@ -37,7 +37,7 @@ fn echo(mut socket: &TcpStream) -> io::Result<()> {
     let head = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade";
     socket.write_all(format!("{head}\r\nSec-WebSocket-Accept: {accept}\r\n\r\n").as_bytes())?;
 
-    let mut decoder = Decoder::default();
+    let mut decoder = WsDecoder::default();
     let mut unread = Vec::new();
     let mut buffer = [0; 8192];
     while !decoder.is_closed() {
@@ -49,12 +49,12 @@ fn echo(mut socket: &TcpStream) -> io::Result<()> {
         while let Some((received, consumed)) = decoder.next(&unread, MAX_MESSAGE) {
             unread.drain(..consumed);
             match received {
-                Decoded::Pending => {}
-                Decoded::Message(kind, payload) => {
+                WsDecoded::Pending => {}
+                WsDecoded::Message(kind, payload) => {
                     push_frame(OpCode::Data(kind), &mut out, |out| out.extend(payload));
                 }
-                Decoded::Ping(payload) => push_pong(&payload, &mut out),
-                Decoded::Close(close) => close.push(&mut out),
+                WsDecoded::Ping(payload) => push_pong(&payload, &mut out),
+                WsDecoded::Close(close) => close.push(&mut out),
             }
         }
         socket.write_all(&out)?;

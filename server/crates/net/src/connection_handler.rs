@@ -8,7 +8,7 @@ use super::listener::Port;
 use super::writer::{PendingFlush, Writer};
 use futures::future::BoxFuture;
 use hubbub_hub::outbox::buffers::{MAX_PINNED_RATIO, ReceiveBuffer};
-use hubbub_hub::quota::{Lease, memory};
+use hubbub_hub::quota::{QuotaLease, memory};
 use hubbub_hub::{Client, CloseReason, Hub, Now, Stream, TurnContext};
 use hubbub_runtime::logging::audit;
 use hubbub_runtime::{rt, supervisor};
@@ -429,7 +429,7 @@ impl ConnectionHandler {
     /// Charges the input buffer to the client's memory quota, closing the connection if the quota
     /// is exhausted.
     fn charge_input(&mut self, turn: &mut TurnContext) {
-        self.client.admission.lock().input = Lease::default();
+        self.client.admission.lock().input = QuotaLease::default();
         match lease_input(&self.client, self.unread.capacity()) {
             Ok(lease) => self.client.admission.lock().input = lease,
             Err(error) => {
@@ -616,9 +616,9 @@ impl ConnectionHandler {
 
 /// Charges a buffer of `bytes` to the client's memory quota, unless it is no larger than one read.
 /// Fails with `too-many` if the quota is exhausted.
-pub fn lease_input(client: &Client, bytes: usize) -> Result<Lease, ProtocolError> {
+pub fn lease_input(client: &Client, bytes: usize) -> Result<QuotaLease, ProtocolError> {
     if bytes <= UNCHARGED_INPUT {
-        return Ok(Lease::default());
+        return Ok(QuotaLease::default());
     }
     client.lease_memory(bytes)
 }

@@ -155,9 +155,9 @@ impl From<Code> for Close {
     }
 }
 
-/// The result of one step of a [`Decoder`].
+/// The result of one step of a [`WsDecoder`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Decoded {
+pub enum WsDecoded {
     /// Nothing to deliver: the input was a pong or an incomplete message.
     Pending,
     /// A complete message, and whether it is text or binary. Text is valid UTF-8.
@@ -173,7 +173,7 @@ pub enum Decoded {
 /// Validates a client's frames and reassembles its messages. The buffer for a message grows only as
 /// its bytes arrive.
 #[derive(Debug, Default)]
-pub struct Decoder {
+pub struct WsDecoder {
     partial: Option<PartialMessage>,
     is_closed: bool,
 }
@@ -192,7 +192,7 @@ struct PartialMessage {
     is_final: bool,
 }
 
-impl Decoder {
+impl WsDecoder {
     /// Returns the number of bytes allocated for an incomplete message.
     pub fn buffered(&self) -> usize {
         self.partial
@@ -200,7 +200,7 @@ impl Decoder {
             .map_or(0, |partial| partial.payload.capacity())
     }
 
-    /// Returns `true` once the decoder has produced [`Decoded::Close`].
+    /// Returns `true` once the decoder has produced [`WsDecoded::Close`].
     pub fn is_closed(&self) -> bool {
         self.is_closed
     }
@@ -210,24 +210,28 @@ impl Decoder {
     ///
     /// A message larger than `max_size` bytes is rejected as soon as a frame header shows that it
     /// will exceed the limit.
-    pub fn next(&mut self, bytes: &[u8], max_size: usize) -> Option<(Decoded, usize)> {
+    pub fn next(&mut self, bytes: &[u8], max_size: usize) -> Option<(WsDecoded, usize)> {
         if bytes.is_empty() {
             return None;
         }
         if self.is_closed {
-            return Some((Decoded::Pending, bytes.len()));
+            return Some((WsDecoded::Pending, bytes.len()));
         }
 
         self.decode(bytes, max_size).unwrap_or_else(|close| {
-            *self = Decoder {
+            *self = Self {
                 partial: None,
                 is_closed: true,
             };
-            Some((Decoded::Close(close), bytes.len()))
+            Some((WsDecoded::Close(close), bytes.len()))
         })
     }
 
-    fn decode(&mut self, bytes: &[u8], max_size: usize) -> Result<Option<(Decoded, usize)>, Close> {
+    fn decode(
+        &mut self,
+        bytes: &[u8],
+        max_size: usize,
+    ) -> Result<Option<(WsDecoded, usize)>, Close> {
         if let Some(partial) = self.partial.take_if(|partial| partial.remaining > 0) {
             return self.append(partial, bytes).map(Some);
         }
@@ -262,8 +266,8 @@ impl Decoder {
                 unmask(&mut payload, mask);
                 let decoded = match kind {
                     Control::Close => return Err(close_response(&payload)),
-                    Control::Ping => Decoded::Ping(payload),
-                    _ => Decoded::Pending,
+                    Control::Ping => WsDecoded::Ping(payload),
+                    _ => WsDecoded::Pending,
                 };
                 return Ok(Some((decoded, start + length)));
             }
@@ -294,7 +298,7 @@ impl Decoder {
         &mut self,
         mut partial: PartialMessage,
         bytes: &[u8],
-    ) -> Result<(Decoded, usize), Close> {
+    ) -> Result<(WsDecoded, usize), Close> {
         let start = partial.payload.len();
         let consumed = partial.remaining.min(bytes.len());
         partial.payload.extend_from_slice(&bytes[..consumed]);
@@ -316,10 +320,10 @@ impl Decoder {
         }
 
         if is_complete {
-            return Ok((Decoded::Message(partial.kind, partial.payload), consumed));
+            return Ok((WsDecoded::Message(partial.kind, partial.payload), consumed));
         }
         self.partial = Some(partial);
-        Ok((Decoded::Pending, consumed))
+        Ok((WsDecoded::Pending, consumed))
     }
 }
 
@@ -381,8 +385,8 @@ mod tests {
     }
 
     /// Decodes `bytes` as if they arrived in reads of `read_size`.
-    fn decode(bytes: &[u8], read_size: usize) -> Vec<Decoded> {
-        let mut decoder = Decoder::default();
+    fn decode(bytes: &[u8], read_size: usize) -> Vec<WsDecoded> {
+        let mut decoder = WsDecoder::default();
         let mut unread = Vec::new();
         let mut events = Vec::new();
         for read in bytes.chunks(read_size) {
@@ -392,13 +396,13 @@ mod tests {
                 events.push(decoded);
             }
         }
-        events.retain(|decoded| *decoded != Decoded::Pending);
+        events.retain(|decoded| *decoded != WsDecoded::Pending);
         events
     }
 
     fn close_code(bytes: &[u8]) -> Option<u16> {
         match decode(bytes, usize::MAX)[..] {
-            [Decoded::Close(close)] => close.code.map(u16::from),
+            [WsDecoded::Close(close)] => close.code.map(u16::from),
             ref other => panic!("{other:?}"),
         }
     }
@@ -440,7 +444,7 @@ mod tests {
         let binary = frame(OpCode::Data(Data::Binary), true, b"\xff");
         assert_eq!(
             decode(&binary, 1),
-            [Decoded::Message(Data::Binary, vec![0xff])]
+            [WsDecoded::Message(Data::Binary, vec![0xff])]
         );
     }
 
@@ -461,7 +465,7 @@ mod tests {
         let bytes = [frame(CLOSE, true, b""), frame(TEXT, true, b"late")].concat();
         assert_eq!(
             decode(&bytes, 1),
-            [Decoded::Close(Close {
+            [WsDecoded::Close(Close {
                 code: None,
                 reason: ""
             })]
@@ -483,15 +487,15 @@ mod tests {
             Some(1009)
         );
 
-        let mut decoder = Decoder::default();
+        let mut decoder = WsDecoder::default();
         assert_eq!(
             decoder.next(&bytes[..24], usize::MAX),
-            Some((Decoded::Pending, 24))
+            Some((WsDecoded::Pending, 24))
         );
         assert!((10..100).contains(&decoder.buffered()));
         assert!(matches!(
             decoder.next(&bytes[24..], usize::MAX),
-            Some((Decoded::Message(..), _))
+            Some((WsDecoded::Message(..), _))
         ));
         assert_eq!(decoder.buffered(), 0);
     }
@@ -527,8 +531,8 @@ mod tests {
             ];
             let bytes = frames.concat();
             let expected = [
-                Decoded::Ping(b"?".to_vec()),
-                Decoded::Message(Data::Text, text.into_bytes()),
+                WsDecoded::Ping(b"?".to_vec()),
+                WsDecoded::Message(Data::Text, text.into_bytes()),
             ];
             prop_assert_eq!(decode(&bytes, read_size), expected);
         }

@@ -9,7 +9,7 @@ use url::Url;
 
 /// A URL to post to. It implements neither `Display` nor `Debug`, so that it cannot be logged.
 #[derive(Clone)]
-pub(crate) struct Endpoint {
+pub(crate) struct PostUrl {
     /// The URL without its user information and fragment.
     url: Url,
     /// The value of the `Authorization` header.
@@ -18,9 +18,9 @@ pub(crate) struct Endpoint {
     secrets: Vec<String>,
 }
 
-impl Endpoint {
+impl PostUrl {
     /// Parses an `http` or `https` URL. Its user information becomes Basic authentication.
-    pub(crate) fn parse(text: &str) -> Result<Endpoint, Invalid> {
+    pub(crate) fn parse(text: &str) -> Result<PostUrl, Invalid> {
         let mut url =
             Url::parse(text).map_err(|error| Invalid(format!("the URL is invalid ({error})")))?;
         if !matches!(url.scheme(), "http" | "https") {
@@ -39,7 +39,7 @@ impl Endpoint {
             ));
         }
 
-        let mut endpoint = Endpoint {
+        let mut endpoint = Self {
             secrets: url_secrets(&url),
             url,
             authorization: None,
@@ -58,7 +58,7 @@ impl Endpoint {
     }
 
     /// Appends `path`, which must be URL-safe, to the URL's path.
-    pub(crate) fn join(mut self, path: &str) -> Endpoint {
+    pub(crate) fn join(mut self, path: &str) -> Self {
         let path = format!("{}/{path}", self.url.path().trim_end_matches('/'));
         self.url.set_path(&path);
         self.secrets.extend(url_secrets(&self.url));
@@ -66,13 +66,13 @@ impl Endpoint {
     }
 
     /// Adds a text to redact from responses.
-    pub(crate) fn with_secret(mut self, secret: &str) -> Endpoint {
+    pub(crate) fn with_secret(mut self, secret: &str) -> Self {
         self.secrets.push(secret.to_owned());
         self
     }
 
     /// Replaces the `Authorization` header.
-    pub(crate) fn with_authorization(mut self, scheme: &str, credentials: &str) -> Endpoint {
+    pub(crate) fn with_authorization(mut self, scheme: &str, credentials: &str) -> Self {
         self.authorization = Some(format!("{scheme} {credentials}"));
         self.with_secret(credentials)
     }

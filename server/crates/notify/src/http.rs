@@ -1,8 +1,8 @@
 //! The HTTP client, and the classification of its responses.
 
 use crate::address::{Network, is_public};
-use crate::endpoint::Endpoint;
-use crate::outcome::{Outcome, Verdict, redact};
+use crate::endpoint::PostUrl;
+use crate::outcome::{SendOutcome, Verdict, redact};
 use crate::transport::TransportOptions;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::HOPS_HTTP_HEADER;
@@ -60,15 +60,15 @@ pub(crate) struct HttpClient {
 }
 
 /// A POST request.
-pub(crate) struct Request<'a> {
-    pub(crate) endpoint: &'a Endpoint,
+pub(crate) struct PostRequest<'a> {
+    pub(crate) endpoint: &'a PostUrl,
     pub(crate) headers: &'a [(&'a str, &'a str)],
     pub(crate) body: &'a [u8],
     pub(crate) network: Network,
     pub(crate) hops: u8,
 }
 
-pub(crate) struct Response {
+pub(crate) struct PostResponse {
     pub(crate) status: StatusCode,
     /// The delay that the service asked for.
     pub(crate) retry_after: Option<Duration>,
@@ -104,7 +104,7 @@ impl HttpClient {
     /// # Errors
     ///
     /// Returns the outcome of the attempt if there was no response.
-    pub(crate) fn post(&self, request: &Request<'_>) -> Result<Response, Outcome> {
+    pub(crate) fn post(&self, request: &PostRequest<'_>) -> Result<PostResponse, SendOutcome> {
         let agent = self.agent(request.network);
         let deadline = clock::now() + self.options.timeout;
         let build = || {
@@ -142,7 +142,7 @@ impl HttpClient {
             .take(MAX_BODY_BYTES)
             .read_to_end(&mut body);
         let retry_after = response.headers().get("retry-after");
-        Ok(Response {
+        Ok(PostResponse {
             status: response.status(),
             retry_after: retry_after.and_then(|value| {
                 parse_retry_after(value.to_str().ok()?, clock::wall().try_into().ok()?)
@@ -198,14 +198,17 @@ impl HttpClient {
             .build()
     }
 
-    fn failure(&self, error: &ureq::Error, secrets: &[String]) -> Outcome {
+    fn failure(&self, error: &ureq::Error, secrets: &[String]) -> SendOutcome {
         let reason = match error {
             ureq::Error::Other(error) if error.is::<PrivateAddress>() => {
-                return Outcome::new(Verdict::Rejected, &error.to_string());
+                return SendOutcome::new(Verdict::Rejected, &error.to_string());
             }
             // The messages of these errors can quote the URL.
             ureq::Error::BadUri(_) | ureq::Error::Http(_) | ureq::Error::RequireHttpsOnly(_) => {
-                return Outcome::new(Verdict::Rejected, "the URL or a request header is invalid");
+                return SendOutcome::new(
+                    Verdict::Rejected,
+                    "the URL or a request header is invalid",
+                );
             }
             ureq::Error::Timeout(_) => format!("timed out after {:?}", self.options.timeout),
             ureq::Error::Io(error) => {
@@ -213,13 +216,13 @@ impl HttpClient {
             }
             error => redact(&error.to_string(), secrets),
         };
-        Outcome::new(Verdict::Retry(None), &reason)
+        SendOutcome::new(Verdict::Retry(None), &reason)
     }
 }
 
-impl Response {
+impl PostResponse {
     /// Classifies the response by the rules that most services share.
-    pub(crate) fn outcome(&self) -> Outcome {
+    pub(crate) fn outcome(&self) -> SendOutcome {
         let verdict = match self.status.as_u16() {
             200..300 => Verdict::Accepted,
             300..400 => {
@@ -237,18 +240,18 @@ impl Response {
     }
 
     /// Returns an outcome that quotes the status and the body.
-    pub(crate) fn with_verdict(&self, verdict: Verdict) -> Outcome {
+    pub(crate) fn with_verdict(&self, verdict: Verdict) -> SendOutcome {
         self.explained(verdict, &self.redacted)
     }
 
     /// Returns an outcome with the status and an explanation in place of the body.
-    pub(crate) fn explained(&self, verdict: Verdict, explanation: &str) -> Outcome {
+    pub(crate) fn explained(&self, verdict: Verdict, explanation: &str) -> SendOutcome {
         let reason = self.status.canonical_reason().unwrap_or_default();
         let status = format!("{} {reason}", self.status.as_u16());
         if explanation.trim().is_empty() {
-            Outcome::new(verdict, &status)
+            SendOutcome::new(verdict, &status)
         } else {
-            Outcome::new(verdict, &format!("{}: {explanation}", status.trim_end()))
+            SendOutcome::new(verdict, &format!("{}: {explanation}", status.trim_end()))
         }
     }
 

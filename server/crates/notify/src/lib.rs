@@ -21,9 +21,9 @@ mod transport;
 pub use address::Network;
 pub use http::HttpOverride;
 pub use keys::{LinkKey, VapidKey, new_signing_secret};
-pub use notification::{Alert, Kind, Notification};
-pub use outcome::{Outcome, Verdict};
-pub use sender::{Context, SEND_TIMEOUT, Sender, Settings};
+pub use notification::{AlertDetails, OutboundKind, OutboundMessage};
+pub use outcome::{SendOutcome, Verdict};
+pub use sender::{Context, SEND_TIMEOUT, Sender, SenderConfig};
 pub use smtp::{MailFrom, SmtpUrl};
 pub use targets::Target;
 

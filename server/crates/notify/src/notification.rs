@@ -24,7 +24,7 @@ const ELLIPSIS: &str = "…";
 
 /// The content of one delivery.
 #[derive(Debug, Clone)]
-pub struct Notification {
+pub struct OutboundMessage {
     /// Identifies the notification. It is the same in every attempt, so that receivers can discard
     /// duplicates. It contains only ASCII letters, digits, `_` and `-`.
     pub id: String,
@@ -38,16 +38,16 @@ pub struct Notification {
     pub at_ms: i64,
     /// The payload and headers. For an alert, these are from the message that opened it.
     pub message: ItemBuf<'static>,
-    pub kind: Kind,
+    pub kind: OutboundKind,
     /// The number of other messages that were collapsed into this notification.
     pub more: u64,
     /// The number of routes that the message has passed through, including this one.
     pub hops: u8,
 }
 
-/// What a [`Notification`] is about.
+/// What a [`OutboundMessage`] is about.
 #[derive(Debug, Clone)]
-pub enum Kind {
+pub enum OutboundKind {
     /// A message in a channel.
     Message,
     /// A message in a channel that mentions the recipient.
@@ -57,12 +57,12 @@ pub enum Kind {
     /// The result of `route test`.
     Test,
     /// An alert, or a change of its state.
-    Alert(Alert),
+    Alert(AlertDetails),
 }
 
-/// The alert that a [`Notification`] is about.
+/// The alert that a [`OutboundMessage`] is about.
 #[derive(Debug, Clone)]
-pub struct Alert {
+pub struct AlertDetails {
     /// The id of the occurrence.
     pub id: u64,
     /// The key that identifies the alert within its channel.
@@ -78,16 +78,16 @@ pub struct Alert {
 }
 
 /// The plain text below a title.
-pub(crate) struct Body {
+pub(crate) struct BodyText {
     text: String,
     /// Lines that follow the text and survive its truncation, each with a leading line feed.
     footer: String,
 }
 
-impl Notification {
-    pub(crate) fn alert(&self) -> Option<&Alert> {
+impl OutboundMessage {
+    pub(crate) fn alert(&self) -> Option<&AlertDetails> {
         match &self.kind {
-            Kind::Alert(alert) => Some(alert),
+            OutboundKind::Alert(alert) => Some(alert),
             _ => None,
         }
     }
@@ -128,16 +128,18 @@ impl Notification {
         let headline = self.header("title").map(|title| first_line(&title));
 
         let title = match (&self.kind, headline) {
-            (Kind::Message, Some(headline)) => format!("{headline} ({channel})"),
-            (Kind::Message, None) => format!("{from} in {channel}"),
-            (Kind::Mention, Some(headline)) => {
+            (OutboundKind::Message, Some(headline)) => format!("{headline} ({channel})"),
+            (OutboundKind::Message, None) => format!("{from} in {channel}"),
+            (OutboundKind::Mention, Some(headline)) => {
                 format!("{from} mentioned you in {channel}: {headline}")
             }
-            (Kind::Mention, None) => format!("{from} mentioned you in {channel}"),
-            (Kind::Direct, Some(headline)) => format!("Message from {from}: {headline}"),
-            (Kind::Direct, None) => format!("Message from {from}"),
-            (Kind::Test, headline) => headline.unwrap_or_else(|| "Hubbub test notification".into()),
-            (Kind::Alert(alert), headline) => {
+            (OutboundKind::Mention, None) => format!("{from} mentioned you in {channel}"),
+            (OutboundKind::Direct, Some(headline)) => format!("Message from {from}: {headline}"),
+            (OutboundKind::Direct, None) => format!("Message from {from}"),
+            (OutboundKind::Test, headline) => {
+                headline.unwrap_or_else(|| "Hubbub test notification".into())
+            }
+            (OutboundKind::Alert(alert), headline) => {
                 let headline = headline
                     .or_else(|| Some(first_line(&self.text())).filter(|line| !line.is_empty()))
                     .unwrap_or_else(|| first_line(&alert.key));
@@ -147,7 +149,7 @@ impl Notification {
         single_line(&title)
     }
 
-    pub(crate) fn body(&self) -> Body {
+    pub(crate) fn body(&self) -> BodyText {
         let mut footer = String::new();
         let attachment = self
             .header("attachment")
@@ -162,7 +164,7 @@ impl Notification {
             footer += &format!("\nand {} more", self.more);
         }
 
-        Body {
+        BodyText {
             text: self.text(),
             footer,
         }
@@ -190,9 +192,11 @@ impl Notification {
     /// Returns the URL of the web client's page for the notification. It contains no credential.
     pub(crate) fn link(&self, hub_url: &str) -> String {
         match (&self.kind, &self.channel) {
-            (Kind::Alert(alert), _) => format!("{hub_url}/?alerts={}", alert.id),
-            (Kind::Test, _) => format!("{hub_url}/?routes"),
-            (Kind::Direct, _) | (_, None) => conversation_url(hub_url, &format!("@{}", self.from)),
+            (OutboundKind::Alert(alert), _) => format!("{hub_url}/?alerts={}", alert.id),
+            (OutboundKind::Test, _) => format!("{hub_url}/?routes"),
+            (OutboundKind::Direct, _) | (_, None) => {
+                conversation_url(hub_url, &format!("@{}", self.from))
+            }
             (_, Some(channel)) => conversation_url(hub_url, channel),
         }
     }
@@ -215,7 +219,7 @@ impl Notification {
     }
 }
 
-impl Alert {
+impl AlertDetails {
     fn prefix(&self) -> String {
         let state = match self.reason {
             DeliveryReason::Opened => "Alert",
@@ -231,7 +235,7 @@ impl Alert {
     }
 }
 
-impl Body {
+impl BodyText {
     /// Returns the body in at most `max_bytes`, without control characters other than line feeds
     /// and tabs.
     pub(crate) fn fit(&self, max_bytes: usize) -> String {
@@ -306,7 +310,7 @@ mod tests {
 
     #[test]
     fn truncation_keeps_the_footer_and_whole_characters() {
-        let notification = Notification {
+        let notification = OutboundMessage {
             more: 40,
             ..message(&"🔥".repeat(100))
         };
@@ -320,7 +324,7 @@ mod tests {
     #[test]
     fn binary_payloads_are_described() {
         let message = ItemBuf::from_bytes(b"\xff\xfe\x01", Headers::default(), None);
-        let notification = Notification {
+        let notification = OutboundMessage {
             message,
             ..crate::tests::message("")
         };
@@ -334,14 +338,14 @@ mod tests {
             ("v1", "/#v1"),
             ("a/b%2E", "/#a%2Fb%252E"),
         ] {
-            let notification = Notification {
+            let notification = OutboundMessage {
                 channel: Some(channel.into()),
                 ..message("")
             };
             assert_eq!(notification.link(""), link);
         }
-        let direct = Notification {
-            kind: Kind::Direct,
+        let direct = OutboundMessage {
+            kind: OutboundKind::Direct,
             channel: None,
             ..message("")
         };

@@ -15,7 +15,7 @@ const REDACTED: &str = "***";
 
 /// The result of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct SendOutcome {
     pub verdict: Verdict,
     /// The status and the start of the response, or the reason that there was none. It is one line
     /// of at most 500 bytes, and contains no secret.
@@ -39,11 +39,11 @@ pub enum Verdict {
     Gone,
 }
 
-impl Outcome {
+impl SendOutcome {
     /// Creates an outcome from a response whose secrets have already been redacted.
-    pub(crate) fn new(verdict: Verdict, response: &str) -> Outcome {
+    pub(crate) fn new(verdict: Verdict, response: &str) -> Self {
         let response = truncate(&single_line(response), MAX_RESPONSE_BYTES).into_owned();
-        Outcome {
+        Self {
             verdict,
             response,
             moved_to: None,
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn response_is_one_bounded_line() {
-        let outcome = Outcome::new(Verdict::Rejected, &"é\r\n\x1b".repeat(500));
+        let outcome = SendOutcome::new(Verdict::Rejected, &"é\r\n\x1b".repeat(500));
         assert!(outcome.response.starts_with("é é "));
         assert!(outcome.response.len() <= MAX_RESPONSE_BYTES);
     }

@@ -1,11 +1,11 @@
 //! The configuration and the connections that all attempts share.
 
-use crate::endpoint::Endpoint;
-use crate::http::{HttpClient, HttpOverride, Request, Response};
+use crate::endpoint::PostUrl;
+use crate::http::{HttpClient, HttpOverride, PostRequest, PostResponse};
 use crate::jwt_cache::JwtCache;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
-use crate::{MailFrom, Network, Notification, Outcome, SmtpUrl, VapidKey};
+use crate::{MailFrom, Network, OutboundMessage, SendOutcome, SmtpUrl, VapidKey};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub struct Context<'a> {
 
 /// The configuration of a [`Sender`].
 #[derive(Clone, Default)]
-pub struct Settings {
+pub struct SenderConfig {
     /// The hub's public URL, without a trailing slash, if the operator has configured one.
     pub base_url: Option<String>,
     /// The URL of this server's listener. Links use it if there is no `base_url`.
@@ -36,23 +36,23 @@ pub struct Settings {
 
 /// Sends notifications, and holds the connections that they share.
 pub struct Sender {
-    pub(crate) settings: Settings,
+    pub(crate) settings: SenderConfig,
     pub(crate) http: HttpClient,
     pub(crate) relay: Option<Arc<Relay>>,
     pub(crate) jwt_cache: JwtCache,
 }
 
 /// Everything that a target needs to make one attempt.
-pub(crate) struct Attempt<'a> {
+pub(crate) struct SendAttempt<'a> {
     pub(crate) sender: &'a Sender,
-    pub(crate) notification: &'a Notification,
+    pub(crate) notification: &'a OutboundMessage,
     pub(crate) context: Context<'a>,
 }
 
 impl Sender {
     /// Creates a sender. This performs no I/O: the system's root certificates are loaded on first
     /// use.
-    pub fn new(settings: Settings) -> Sender {
+    pub fn new(settings: SenderConfig) -> Sender {
         Sender::with_options(
             settings,
             TransportOptions {
@@ -62,7 +62,7 @@ impl Sender {
         )
     }
 
-    pub(crate) fn with_options(settings: Settings, options: TransportOptions) -> Sender {
+    pub(crate) fn with_options(settings: SenderConfig, options: TransportOptions) -> Sender {
         let relay = settings
             .mail
             .clone()
@@ -84,15 +84,15 @@ impl Sender {
     }
 }
 
-impl Attempt<'_> {
+impl SendAttempt<'_> {
     /// Sends a POST request. Returns the attempt's outcome as the error if there was no response.
     pub(crate) fn post(
         &self,
-        endpoint: &Endpoint,
+        endpoint: &PostUrl,
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> Result<Response, Outcome> {
-        self.sender.http.post(&Request {
+    ) -> Result<PostResponse, SendOutcome> {
+        self.sender.http.post(&PostRequest {
             endpoint,
             headers,
             body,
@@ -101,12 +101,12 @@ impl Attempt<'_> {
         })
     }
 
-    /// Like [`Attempt::post`], with a JSON body.
+    /// Like [`SendAttempt::post`], with a JSON body.
     pub(crate) fn post_json(
         &self,
-        endpoint: &Endpoint,
+        endpoint: &PostUrl,
         body: &serde_json::Value,
-    ) -> Result<Response, Outcome> {
+    ) -> Result<PostResponse, SendOutcome> {
         self.post(
             endpoint,
             &[("content-type", "application/json")],

@@ -8,7 +8,7 @@
 use crate::endpoint::percent_decode;
 use crate::outcome::redact;
 use crate::transport::TransportOptions;
-use crate::{Invalid, Outcome, Verdict};
+use crate::{Invalid, SendOutcome, Verdict};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_shared::clock;
 use lettre::Address;
@@ -205,7 +205,7 @@ impl Relay {
     }
 
     /// Submits a formatted message over a new connection. Returns within the timeout.
-    pub(crate) fn send(self: &Arc<Self>, to: Address, message: Vec<u8>) -> Outcome {
+    pub(crate) fn send(self: &Arc<Self>, to: Address, message: Vec<u8>) -> SendOutcome {
         let deadline = clock::now() + self.options.timeout;
         let Some(permit) = self.acquire(deadline) else {
             return retry("all connections to the mail relay are busy");
@@ -279,7 +279,7 @@ impl Relay {
         to: Address,
         message: &[u8],
         deadline: Instant,
-    ) -> Result<Outcome, Outcome> {
+    ) -> Result<SendOutcome, SendOutcome> {
         let url = &self.url;
         let needs_tls =
             url.tls == TlsMode::Required || (url.login.is_some() && !is_loopback(&url.host));
@@ -327,7 +327,7 @@ impl Relay {
             .map_err(|error| refusal("DATA", error))?;
 
         let text = self.redact(reply.first_line().unwrap_or_default());
-        Ok(Outcome::new(
+        Ok(SendOutcome::new(
             Verdict::Accepted,
             &format!("{} {text}", reply.code()),
         ))
@@ -346,14 +346,14 @@ impl Relay {
         Ok(self.tls.get_or_init(|| parameters))
     }
 
-    fn failure(&self, step: &str, error: &SmtpError, verdict: Verdict) -> Outcome {
-        Outcome::new(
+    fn failure(&self, step: &str, error: &SmtpError, verdict: Verdict) -> SendOutcome {
+        SendOutcome::new(
             verdict,
             &format!("mail relay, {step}: {}", self.redact(&error.to_string())),
         )
     }
 
-    fn timed_out(&self) -> Outcome {
+    fn timed_out(&self) -> SendOutcome {
         retry(&format!(
             "the mail relay timed out after {:?}",
             self.options.timeout
@@ -373,8 +373,8 @@ impl Relay {
     }
 }
 
-fn retry(reason: &str) -> Outcome {
-    Outcome::new(Verdict::Retry(None), reason)
+fn retry(reason: &str) -> SendOutcome {
+    SendOutcome::new(Verdict::Retry(None), reason)
 }
 
 fn is_loopback(host: &str) -> bool {

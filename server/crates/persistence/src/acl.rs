@@ -6,7 +6,7 @@
 //! deny rule or a ban.
 
 use super::people;
-use hubbub_auth::records::{Account, Ban, Changes, EVERYONE, Role, Token};
+use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::{AccessControl, AclCache, new_ping_key};
 use hubbub_hub::Principal;
 use hubbub_shared::names::fold_case;
@@ -93,7 +93,7 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
 ///
 /// Deleting an account also deletes its inbox, the jobs that it owns, and the routes from and to it.
 /// Its other routes and its monitors pass to the operator.
-pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<i64, Error> {
+pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<i64, Error> {
     write_accounts(sql, cache, changes)?;
     write_tokens(sql, &changes.tokens)?;
     delete_logged_out_devices(sql, cache, changes)?;
@@ -156,7 +156,7 @@ pub fn load_if_changed(
 /// Records who has set the rules and bans in `changes`.
 pub fn write_authors(
     sql: &mut dyn Sql,
-    changes: &Changes,
+    changes: &AclChanges,
     author: &Principal,
 ) -> Result<(), Error> {
     let rules = changes
@@ -273,7 +273,7 @@ fn merge_keys(changes: Vec<ChangedKeys>) -> Option<ChangedKeys> {
 
 /// Reads the rows with the given keys, or all rows if `keys` is `None`. Keys without a row are
 /// reported as deletions.
-fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> {
+fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Error> {
     /// Selects and decodes rows whose first column is their key.
     macro_rules! rows {
         ($table:literal, $select:literal, $column:literal, $keys:expr, $decode:expr) => {{
@@ -296,7 +296,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
     }
     let list = |keys: &BTreeSet<String>| keys.iter().cloned().collect();
 
-    let mut changes = Changes::default();
+    let mut changes = AclChanges::default();
     if let Some(keys) = &keys {
         changes
             .accounts
@@ -433,7 +433,7 @@ fn decode_token(row: &Row) -> Result<Token, Error> {
     })
 }
 
-fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<(), Error> {
+fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<(), Error> {
     let upsert = "INSERT INTO account_name (key, deleted_ms) VALUES ($1, $2)
         ON CONFLICT (key) DO UPDATE SET deleted_ms = excluded.deleted_ms";
     execute_all(
@@ -502,7 +502,7 @@ pub fn stored_owner(account: &Account) -> String {
 fn delete_logged_out_devices(
     sql: &mut dyn Sql,
     cache: &AclCache,
-    changes: &Changes,
+    changes: &AclChanges,
 ) -> Result<(), Error> {
     let ended: Vec<String> = changes
         .tokens
@@ -566,7 +566,7 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
 
 fn write_rules_and_bans(
     sql: &mut dyn Sql,
-    Changes { rules, bans, .. }: &Changes,
+    AclChanges { rules, bans, .. }: &AclChanges,
 ) -> Result<(), Error> {
     let old: Vec<_> = deleted(rules)
         .map(|(grantee, subject)| [grantee.clone(), subject.to_string()])

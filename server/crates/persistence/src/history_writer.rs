@@ -660,9 +660,9 @@ fn write_channel(
 pub fn to_stored_record<'a>(
     seq: u64,
     origin: &'a str,
-    record: &'a hubbub_hub::Record<'_>,
+    record: &'a hubbub_hub::CachedRecord<'_>,
 ) -> Record<'a> {
-    let hubbub_hub::Record {
+    let hubbub_hub::CachedRecord {
         hlc,
         at_ms,
         from,

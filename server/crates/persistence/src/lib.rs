@@ -172,9 +172,9 @@ pub struct Store {
     pub is_in_memory: bool,
     /// The number that identifies this server in the IDs of stored messages.
     pub server: u16,
-    shared: Arc<Shared>,
+    shared: Arc<StoreShared>,
     hub: Arc<Hub>,
-    /// Wakes the reader thread, once per entry in [`Shared::reads`].
+    /// Wakes the reader thread, once per entry in [`StoreShared::reads`].
     read_signal: async_channel::Sender<()>,
     next_read_id: AtomicU64,
     callbacks: async_channel::Receiver<Vec<Callback>>,
@@ -184,7 +184,7 @@ pub struct Store {
 
 /// State shared between the [`Store`] handle and its threads.
 #[derive(Default)]
-struct Shared {
+struct StoreShared {
     queue: Mutex<WriteQueue>,
     /// Wakes the writer thread after a change to `queue`.
     wakeup: AtomicWaker,
@@ -218,7 +218,7 @@ impl Store {
         marker: Option<Marker>,
         hub: &Arc<Hub>,
     ) -> Result<Store, Error> {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(StoreShared::default());
         let is_in_memory = marker.is_none();
         let (callbacks, callback_receiver) = async_channel::unbounded();
         let callback_sender = callbacks.downgrade();
@@ -396,7 +396,7 @@ struct WriterThread {
     timer: rt::LazyTimer,
     /// The earliest time at which to serve calls of [`Store::flush`].
     next_flush_round: Instant,
-    shared: Arc<Shared>,
+    shared: Arc<StoreShared>,
     callbacks: async_channel::Sender<Vec<Callback>>,
 }
 

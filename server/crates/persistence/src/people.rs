@@ -2,7 +2,7 @@
 //! with the other access control tables.
 
 use super::acl::{from_json, to_json};
-use hubbub_auth::records::{Changes, Invitation, PrivateChannel};
+use hubbub_auth::records::{AclChanges, Invitation, PrivateChannel};
 use hubbub_store::repository::conversations;
 use hubbub_store::{Error, Row, Sql};
 
@@ -28,7 +28,7 @@ pub(super) fn decode_private_channel(row: &Row) -> Result<PrivateChannel, Error>
 
 /// Writes the invitations, private channels and conversations of `changes`. Its accounts must have
 /// been written already.
-pub(super) fn write(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
+pub(super) fn write(sql: &mut dyn Sql, changes: &AclChanges) -> Result<(), Error> {
     for (id, invitation) in &changes.invitations {
         let Some(invitation) = invitation else {
             sql.execute("DELETE FROM invitation WHERE id = $1", &[id])?;

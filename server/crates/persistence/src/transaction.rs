@@ -17,7 +17,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 type AnyOutput = Box<dyn Any + Send>;
-type Receiver = oneshot::Receiver<Result<AnyOutput, ProtocolError>>;
+type ResultReceiver = oneshot::Receiver<Result<AnyOutput, ProtocolError>>;
 type ReadWork = Box<dyn FnOnce(&mut dyn Reader) -> Result<AnyOutput, Error> + Send>;
 /// Returns the output, and whether access control has changed.
 type WriteWork = Box<dyn FnMut(&mut dyn Transaction) -> Result<(AnyOutput, bool), Error> + Send>;
@@ -106,7 +106,7 @@ impl Store {
         PendingResult(self.queue_read(tenant, work), PhantomData)
     }
 
-    fn queue_read(&self, tenant: u64, work: ReadWork) -> Receiver {
+    fn queue_read(&self, tenant: u64, work: ReadWork) -> ResultReceiver {
         let (sender, receiver) = oneshot::channel();
         self.read_for(tenant, move |reader| {
             if !sender.is_canceled() {
@@ -140,7 +140,7 @@ impl Store {
         durability: Durability,
         channels: Vec<String>,
         work: WriteWork,
-    ) -> Receiver {
+    ) -> ResultReceiver {
         let (sender, receiver) = oneshot::channel();
         self.write(Box::new(TransactionOp {
             work,
@@ -155,7 +155,7 @@ impl Store {
 }
 
 /// The future result of queued work whose output has type `T`.
-struct PendingResult<T>(Receiver, PhantomData<fn() -> T>);
+struct PendingResult<T>(ResultReceiver, PhantomData<fn() -> T>);
 
 impl<T: 'static> Future for PendingResult<T> {
     type Output = Result<T, ProtocolError>;
@@ -167,7 +167,7 @@ impl<T: 'static> Future for PendingResult<T> {
 }
 
 fn poll_output(
-    receiver: &mut Receiver,
+    receiver: &mut ResultReceiver,
     cx: &mut Context<'_>,
 ) -> Poll<Result<AnyOutput, ProtocolError>> {
     let stopping = || ProtocolError::new(Code::Storage, "this server is stopping; try another one");

@@ -199,7 +199,7 @@ pub async fn acquire_time_slice() {
 /// deadline moves later, the timer is left to fire early and is re-armed then. If the deadline
 /// moves earlier, it is re-armed immediately.
 #[derive(Default)]
-pub struct LazyTimer(Option<Box<(Instant, Timer)>>);
+pub struct LazyTimer(Option<Box<(Instant, TimerFuture)>>);
 
 impl LazyTimer {
     /// Returns `Poll::Ready` once `deadline` has passed. `None` disarms the timer.
@@ -232,9 +232,9 @@ pub async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -
     }
 }
 
-type Timer = Either<async_io::Timer, BoxTimer>;
+type TimerFuture = Either<async_io::Timer, BoxTimer>;
 
-fn timer(deadline: Instant) -> Timer {
+fn timer(deadline: Instant) -> TimerFuture {
     match INJECTED.get() {
         None => Either::Left(async_io::Timer::at(deadline)),
         Some(runtime) => Either::Right(runtime.timer(deadline)),

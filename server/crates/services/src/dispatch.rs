@@ -1,7 +1,9 @@
 //! Routes service requests to providers and sends replies to callers.
 
 use super::fair_queue::Flow;
-use super::pending::{GatheredResponses, Pending, PendingKind, PendingReplies, ReplyTo, Request};
+use super::pending::{
+    GatheredResponses, Pending, PendingKind, PendingReplies, ReplyTo, RoutedRequest,
+};
 use super::pool::WorkerPool;
 use super::remote::{RemoteRequest, RemoteServer};
 use super::service::{Provider, Service};
@@ -32,7 +34,7 @@ pub(super) fn find_builtin(name: &str) -> Option<&'static Builtin> {
 }
 
 /// The state of all services and pending replies, guarded by one lock.
-pub(super) struct Dispatcher {
+pub(super) struct ServiceDispatcher {
     pub services: BTreeMap<Arc<str>, Service>,
     /// Services whose local providers changed since peers were last updated. `None` while there are
     /// no peers.
@@ -51,7 +53,7 @@ pub(super) struct Dispatcher {
     pub authorizer: Authorizer,
 }
 
-impl Dispatcher {
+impl ServiceDispatcher {
     /// Checks that `client` still has `permission` on the service of a pending request.
     pub(super) fn reauthorize(
         &self,
@@ -250,7 +252,7 @@ pub(super) fn reply(
 ) {
     let Pending { reply_to, kind, .. } = *pending;
     match kind {
-        PendingKind::Request(Request {
+        PendingKind::Request(RoutedRequest {
             service,
             charged_bytes,
             idempotency_key,

@@ -16,7 +16,7 @@ pub use remote::{
     GatherRequest, GatherTargets, Offer, PEER_QUERY_SERVICE, RemoteRequest, RemoteServer,
 };
 
-use dispatch::{Dispatcher, builtins, find_builtin, reply};
+use dispatch::{ServiceDispatcher, builtins, find_builtin, reply};
 use event_listener::Event;
 use hubbub_builtin::{Builtin, Cost, Task};
 use hubbub_hub::quota::memory;
@@ -29,8 +29,8 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT_BYTES};
 use hubbub_shared::protocol::reply::{ClientInfo, ServiceInfo};
 use parking_lot::{Mutex, MutexGuard};
-use pending::{Pending, PendingKind, PendingReplies, Request};
-use pool::{Outcome, WorkerPool};
+use pending::{Pending, PendingKind, PendingReplies, RoutedRequest};
+use pool::{ServiceResult, WorkerPool};
 use service::{LocalProvider, Service};
 use std::collections::{HashMap, VecDeque};
 use std::ops::Bound;
@@ -85,7 +85,7 @@ pub type Authorizer =
 
 /// The service registry and request router of one server.
 pub struct Services {
-    dispatcher: Mutex<Dispatcher>,
+    dispatcher: Mutex<ServiceDispatcher>,
     /// Notified when a new deadline is earlier than all others.
     pub deadline_changed: Event,
     /// While the server is draining, notified after each turn that completed a pending reply.
@@ -104,7 +104,7 @@ impl Services {
     /// provider's response is accepted.
     pub fn new(workers: usize, authorizer: Authorizer) -> Self {
         let pool = Arc::new(WorkerPool::new(pool::Priority::Low, workers));
-        let dispatcher = Dispatcher {
+        let dispatcher = ServiceDispatcher {
             services: builtins()
                 .map(|builtin| (builtin.name.into(), Service::new(builtin.about)))
                 .collect(),
@@ -355,7 +355,7 @@ impl Services {
             reply_to: ReplyTo::Client(caller.clone(), command_id.map(Into::into)),
             started: turn.now.instant,
             deadline: turn.now.instant + timeout,
-            kind: PendingKind::Request(Request {
+            kind: PendingKind::Request(RoutedRequest {
                 from,
                 service: service.clone(),
                 payload: payload.to_buf().into(),
@@ -408,7 +408,7 @@ impl Services {
     }
 
     /// Completes a request with a result from the worker pool, unless it is no longer pending.
-    pub fn on_pool_outcome(&self, outcome: &Outcome, hub: &Hub, turn: &mut TurnContext) {
+    pub fn on_pool_outcome(&self, outcome: &ServiceResult, hub: &Hub, turn: &mut TurnContext) {
         let result = outcome
             .response
             .as_ref()
@@ -425,7 +425,7 @@ impl Services {
     /// idempotency key, the lock is held until the response is cached. A retry thus always finds
     /// either the pending request or its response.
     fn complete(
-        mut dispatcher: MutexGuard<'_, Dispatcher>,
+        mut dispatcher: MutexGuard<'_, ServiceDispatcher>,
         pending: Box<Pending>,
         result: Result<Payload<'_>, &ProtocolError>,
         hub: &Hub,
@@ -439,7 +439,7 @@ impl Services {
     /// Counts a new request and routes it to a provider.
     fn start_request(
         &self,
-        dispatcher: &mut Dispatcher,
+        dispatcher: &mut ServiceDispatcher,
         pending: Box<Pending>,
         hub: &Hub,
         turn: &mut TurnContext,
@@ -456,7 +456,7 @@ impl Services {
     }
 
     /// Wakes the expiry task if `deadline` is earlier than all pending deadlines.
-    fn notify_if_earliest(&self, deadline: Instant, dispatcher: &Dispatcher) {
+    fn notify_if_earliest(&self, deadline: Instant, dispatcher: &ServiceDispatcher) {
         if dispatcher
             .pending
             .next_deadline()
@@ -488,7 +488,7 @@ impl Services {
         }
 
         let result = response.map_err(|text| match &pending.kind {
-            PendingKind::Request(Request { service, .. }) => {
+            PendingKind::Request(RoutedRequest { service, .. }) => {
                 ProtocolError::new(Code::Internal, format!("{service}: {text}"))
             }
             PendingKind::ScatterGather(_) => ProtocolError::new(Code::Internal, text.to_owned()),
@@ -545,7 +545,7 @@ impl Services {
                 .saturating_duration_since(pending.started)
                 .as_millis();
             match &mut pending.kind {
-                PendingKind::Request(Request { service, .. }) => {
+                PendingKind::Request(RoutedRequest { service, .. }) => {
                     let error = if is_queued {
                         let message = format!(
                             "{service} did not start within {ms} ms, because the server is busy"

@@ -4,8 +4,8 @@
 //! the table before acting on it, so an entry is completed exactly once.
 
 use super::RemoteServer;
-use super::pool::Ticket;
-use hubbub_hub::quota::Lease;
+use super::pool::JobHandle;
+use hubbub_hub::quota::QuotaLease;
 use hubbub_hub::{Client, Hub, PendingCommand, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::names::ClientName;
@@ -57,13 +57,13 @@ impl Pending {
 /// The operation that a pending reply is waiting for.
 pub(super) enum PendingKind {
     /// A request to one provider at a time, with failover to the next.
-    Request(Request),
+    Request(RoutedRequest),
     /// A query to several servers.
     ScatterGather(ScatterGather),
 }
 
 /// A request to a service.
-pub(super) struct Request {
+pub(super) struct RoutedRequest {
     /// The caller's name.
     pub from: ClientName,
     pub service: Arc<str>,
@@ -72,14 +72,14 @@ pub(super) struct Request {
     /// Bytes counted toward the caller's limit on pending requests.
     pub charged_bytes: u64,
     /// Reserves `charged_bytes` of the caller's memory quota until the request is dropped.
-    pub _memory_charge: Lease,
+    pub _memory_charge: QuotaLease,
     /// Identifies the caller for fair queuing in the pool.
     pub fairness_key: u64,
     /// The keys of all providers tried so far, ending with the current one.
     pub tried: Vec<u64>,
     pub idempotency_key: Option<Box<str>>,
     /// The job in the worker pool, for a built-in service. Dropping it cancels the job.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<JobHandle>,
 }
 
 /// An in-flight query to several servers.

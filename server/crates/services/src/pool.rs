@@ -2,7 +2,7 @@
 //!
 //! The queue is bounded and serves callers round-robin. Threads start on demand, run at low
 //! priority by default, and take no hub locks. Results return to the executor through a channel.
-//! Dropping a [`Ticket`] cancels its job, even after it has started.
+//! Dropping a [`JobHandle`] cancels its job, even after it has started.
 
 use super::fair_queue::{EntryKey, FairQueue, Flow};
 use event_listener::Event;
@@ -30,7 +30,7 @@ pub enum Priority {
 }
 
 /// The result of a request.
-pub struct Outcome {
+pub struct ServiceResult {
     /// The request's ID in the table of pending replies.
     pub request_id: u64,
     /// The response as JSON, or an error.
@@ -38,20 +38,20 @@ pub struct Outcome {
 }
 
 /// A handle to a queued or running job. Dropping it cancels the job.
-pub struct Ticket {
-    shared: Arc<Shared>,
+pub struct JobHandle {
+    shared: Arc<PoolShared>,
     key: EntryKey,
     cancelled: Arc<CancellationFlag>,
 }
 
-impl Ticket {
+impl JobHandle {
     /// Returns `true` if the job has not started yet.
     pub fn is_waiting(&self) -> bool {
         self.shared.queue.lock().waiting.contains(self.key)
     }
 }
 
-impl Drop for Ticket {
+impl Drop for JobHandle {
     fn drop(&mut self) {
         self.cancelled.set();
         self.shared.queue.lock().waiting.remove(self.key);
@@ -60,29 +60,29 @@ impl Drop for Ticket {
 
 /// A pool of worker threads with a fair queue.
 pub struct WorkerPool {
-    shared: Arc<Shared>,
-    outcomes: async_channel::Receiver<Outcome>,
+    shared: Arc<PoolShared>,
+    outcomes: async_channel::Receiver<ServiceResult>,
 }
 
-struct Shared {
+struct PoolShared {
     priority: Priority,
-    queue: Mutex<Queue>,
+    queue: Mutex<PoolQueue>,
     work_available: Event,
-    outcomes: async_channel::Sender<Outcome>,
+    outcomes: async_channel::Sender<ServiceResult>,
 }
 
 /// Computes the reply, as JSON.
 type Work = dyn FnOnce(&CancellationFlag) -> Result<String, ProtocolError> + Send;
 
-struct Job {
+struct PoolJob {
     work: Box<Work>,
     cancelled: Arc<CancellationFlag>,
 }
 
 /// The waiting jobs, and the state of the threads.
 #[derive(Default)]
-struct Queue {
-    waiting: FairQueue<Job>,
+struct PoolQueue {
+    waiting: FairQueue<PoolJob>,
     max_threads: usize,
     threads: usize,
     /// Threads without work.
@@ -94,11 +94,11 @@ impl WorkerPool {
     /// Creates a pool that starts up to `max_threads` threads, and at least one, on demand.
     pub fn new(priority: Priority, max_threads: usize) -> Self {
         let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
-        let queue = Queue {
+        let queue = PoolQueue {
             max_threads: max_threads.max(1),
-            ..Queue::default()
+            ..PoolQueue::default()
         };
-        let shared = Shared {
+        let shared = PoolShared {
             priority,
             queue: Mutex::new(queue),
             work_available: Event::new(),
@@ -117,7 +117,7 @@ impl WorkerPool {
         flow: Flow,
         request_id: u64,
         work: impl FnOnce(&CancellationFlag) -> Result<String, ProtocolError> + Send + 'static,
-    ) -> Result<Ticket, ProtocolError> {
+    ) -> Result<JobHandle, ProtocolError> {
         let mut queue = self.shared.queue.lock();
         if !queue.waiting.has_capacity_for(flow) {
             let message = "the queue for this service is full; try again later";
@@ -136,14 +136,14 @@ impl WorkerPool {
         let cancelled = Arc::<CancellationFlag>::default();
         queue.waiting.insert(
             key,
-            Job {
+            PoolJob {
                 work: Box::new(work),
                 cancelled: cancelled.clone(),
             },
         );
         drop(queue);
         self.shared.work_available.notify_additional(1);
-        Ok(Ticket {
+        Ok(JobHandle {
             shared: self.shared.clone(),
             key,
             cancelled,
@@ -157,11 +157,11 @@ impl WorkerPool {
     }
 
     /// Waits for the next result. Returns `None` after the threads have exited.
-    pub async fn next_outcome(&self) -> Option<Outcome> {
+    pub async fn next_outcome(&self) -> Option<ServiceResult> {
         self.outcomes.recv().await.ok()
     }
 
-    fn start_thread(&self, queue: &mut Queue) -> bool {
+    fn start_thread(&self, queue: &mut PoolQueue) -> bool {
         let niceness = (self.shared.priority == Priority::Low).then_some(NICENESS);
         let started = rt::spawn_thread("worker", niceness, self.shared.clone().run_worker());
         match started {
@@ -191,10 +191,10 @@ pub(crate) fn catch_panic(
     })
 }
 
-impl Shared {
+impl PoolShared {
     async fn run_worker(self: Arc<Self>) {
-        while let Some((key, Job { work, cancelled })) = self.next_job().await {
-            let outcome = Outcome {
+        while let Some((key, PoolJob { work, cancelled })) = self.next_job().await {
+            let outcome = ServiceResult {
                 request_id: key.1,
                 response: catch_panic(|| work(&cancelled)),
             };
@@ -204,7 +204,7 @@ impl Shared {
         }
     }
 
-    async fn next_job(&self) -> Option<(EntryKey, Job)> {
+    async fn next_job(&self) -> Option<(EntryKey, PoolJob)> {
         loop {
             let work_available = {
                 let mut queue = self.queue.lock();

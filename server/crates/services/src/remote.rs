@@ -3,7 +3,7 @@
 
 use super::Services;
 use super::dispatch::reply;
-use super::pending::{GatherCallback, Pending, PendingKind, ReplyTo, Request, ScatterGather};
+use super::pending::{GatherCallback, Pending, PendingKind, ReplyTo, RoutedRequest, ScatterGather};
 use super::service::Service;
 use hubbub_hub::{Hub, PendingCommand, Remote, TurnContext};
 use hubbub_shared::encoding::Payload;
@@ -223,7 +223,7 @@ impl Services {
             started: turn.now.instant,
             deadline: turn.now.instant
                 + timeout.min(hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT),
-            kind: PendingKind::Request(Request {
+            kind: PendingKind::Request(RoutedRequest {
                 from,
                 service: service.into(),
                 payload: payload.to_buf().into(),

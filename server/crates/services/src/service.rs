@@ -3,7 +3,7 @@
 use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
 use hubbub_hub::Client;
-use hubbub_hub::quota::Lease;
+use hubbub_hub::quota::QuotaLease;
 use indexmap::IndexMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct LocalProvider {
     /// The name under which the client knows the service, if it differs.
     pub alias: Option<Arc<str>>,
     /// The client's memory quota for this offer. Released on drop.
-    pub _memory_charge: Lease,
+    pub _memory_charge: QuotaLease,
 }
 
 /// The target of a request.

@@ -5,7 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_shared::clock;
-use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::retention;
 use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite};
 use std::time::Duration;
@@ -210,7 +210,7 @@ fn main() {
     };
     // The HLC value of the middle one of the 300,000 messages.
     let middle = ((NOW_MS as u64) << 13) + 150_000 * 7;
-    let query = |accept, max_messages| Query {
+    let query = |accept, max_messages| HistoryQuery {
         after: Some(middle),
         position: middle,
         names: None,

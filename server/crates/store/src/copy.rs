@@ -5,8 +5,8 @@
 
 use crate::migrations::TABLES;
 use crate::repository::channels;
-use crate::repository::history::{self, Query};
-use crate::sql::Dialect;
+use crate::repository::history::{self, HistoryQuery};
+use crate::sql::SqlDialect;
 use crate::{
     ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, Sqlite, ToParam, Transaction,
     WriteIntent,
@@ -81,8 +81,8 @@ pub fn copy(
     let position = history::last_position(&mut *reader)?;
     transact(target, Durability::Sync, |sql| {
         let raise = match sql.dialect() {
-            Dialect::Sqlite => "UPDATE deleted_position SET position = $1 WHERE position < $1",
-            Dialect::Postgres => "UPDATE durable_position SET position = $1 WHERE position < $1",
+            SqlDialect::Sqlite => "UPDATE deleted_position SET position = $1 WHERE position < $1",
+            SqlDialect::Postgres => "UPDATE durable_position SET position = $1 WHERE position < $1",
         };
         sql.execute(raise, &[&position])?;
         sql.advance_sequences()?;
@@ -143,7 +143,7 @@ fn copy_channel(
     while let Some(after) = next_page_after {
         let names = Some(&[name][..]);
         let accept = &|channel: &str| channel == name;
-        let query = Query {
+        let query = HistoryQuery {
             after: Some(after),
             position: after,
             names,

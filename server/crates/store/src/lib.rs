@@ -44,7 +44,7 @@ pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
 pub use postgres::{Postgres, PostgresUrl};
 pub use repository::retention::{Budget, Expiry};
-pub use sql::{Param, Row, Sql, ToParam, Value};
+pub use sql::{Param, Row, Sql, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check};
 pub use traits::{
     Database, Durability, HlcRange, Reader, Replication, Transaction, Watch, WriteIntent,

@@ -26,7 +26,7 @@ use crate::{Error, ErrorKind};
 /// only be rolled back.
 pub trait Sql {
     /// Returns the backend's dialect, for the few statements that this crate cannot share.
-    fn dialect(&self) -> Dialect;
+    fn dialect(&self) -> SqlDialect;
 
     /// Notes that this transaction deletes content for which [`crate::Database::scrub`] must run.
     /// Routine deletions, such as those of acknowledged jobs, are too frequent for that.
@@ -90,7 +90,7 @@ fn as_dyn<'a>(params: &'a [Param<'_>]) -> Vec<&'a dyn ToParam> {
 
 /// The SQL dialect of a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
+pub enum SqlDialect {
     Sqlite,
     Postgres,
 }
@@ -147,11 +147,11 @@ to_param! {
     Vec<i64> => |list| Param::Ints(list);
     [String] => |list| Param::Texts(list);
     Vec<String> => |list| Param::Texts(list);
-    Value => |value| match value {
-        Value::Null => Param::Null,
-        Value::Int(number) => Param::Int(*number),
-        Value::Text(text) => Param::Text(text),
-        Value::Bytes(bytes) => Param::Bytes(bytes),
+    SqlValue => |value| match value {
+        SqlValue::Null => Param::Null,
+        SqlValue::Int(number) => Param::Int(*number),
+        SqlValue::Text(text) => Param::Text(text),
+        SqlValue::Bytes(bytes) => Param::Bytes(bytes),
     };
 }
 
@@ -169,7 +169,7 @@ impl<T: ToParam> ToParam for Option<T> {
 
 /// The value of one column.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Value {
+pub enum SqlValue {
     /// `NULL`.
     Null,
     /// An integer, or a `BOOLEAN` as 0 or 1.
@@ -182,7 +182,7 @@ pub enum Value {
 
 /// One row of a result.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Row(pub Vec<Value>);
+pub struct Row(pub Vec<SqlValue>);
 
 impl Row {
     /// Returns the column at a zero-based index.
@@ -204,13 +204,13 @@ impl Row {
 /// A type that can be decoded from a column value.
 pub trait FromValue<'a>: Sized {
     /// Returns `None` if the value has the wrong type or is out of range.
-    fn from_value(value: &'a Value) -> Option<Self>;
+    fn from_value(value: &'a SqlValue) -> Option<Self>;
 }
 
 macro_rules! from_value {
     ($($type:ty => $pattern:pat => $result:expr;)*) => {
         $(impl<'a> FromValue<'a> for $type {
-            fn from_value(value: &'a Value) -> Option<Self> {
+            fn from_value(value: &'a SqlValue) -> Option<Self> {
                 let $pattern = value else { return None };
                 $result
             }
@@ -219,23 +219,23 @@ macro_rules! from_value {
 }
 
 from_value! {
-    i64 => Value::Int(number) => Some(*number);
-    u64 => Value::Int(number) => (*number).try_into().ok();
-    u32 => Value::Int(number) => (*number).try_into().ok();
-    u16 => Value::Int(number) => (*number).try_into().ok();
-    u8 => Value::Int(number) => (*number).try_into().ok();
-    usize => Value::Int(number) => (*number).try_into().ok();
-    bool => Value::Int(number) => Some(*number != 0);
-    &'a str => Value::Text(text) => Some(text);
-    String => Value::Text(text) => Some(text.clone());
-    &'a [u8] => Value::Bytes(bytes) => Some(bytes);
-    Vec<u8> => Value::Bytes(bytes) => Some(bytes.clone());
+    i64 => SqlValue::Int(number) => Some(*number);
+    u64 => SqlValue::Int(number) => (*number).try_into().ok();
+    u32 => SqlValue::Int(number) => (*number).try_into().ok();
+    u16 => SqlValue::Int(number) => (*number).try_into().ok();
+    u8 => SqlValue::Int(number) => (*number).try_into().ok();
+    usize => SqlValue::Int(number) => (*number).try_into().ok();
+    bool => SqlValue::Int(number) => Some(*number != 0);
+    &'a str => SqlValue::Text(text) => Some(text);
+    String => SqlValue::Text(text) => Some(text.clone());
+    &'a [u8] => SqlValue::Bytes(bytes) => Some(bytes);
+    Vec<u8> => SqlValue::Bytes(bytes) => Some(bytes.clone());
 }
 
 impl<'a, T: FromValue<'a>> FromValue<'a> for Option<T> {
-    fn from_value(value: &'a Value) -> Option<Self> {
+    fn from_value(value: &'a SqlValue) -> Option<Self> {
         match value {
-            Value::Null => Some(None),
+            SqlValue::Null => Some(None),
             value => T::from_value(value).map(Some),
         }
     }

@@ -4,8 +4,8 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_shared::Topic;
-use hubbub_store::repository::channels::{self, Metadata};
-use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::channels::{self, StoredMetadata};
+use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::retention;
 use hubbub_store::{
     Database, Durability, HlcRange, Payload, Reader, Record, RetentionLimits, Sqlite, Transaction,
@@ -263,11 +263,11 @@ impl Model {
                     by: "bob".to_owned(),
                     at_ms: NOW_MS,
                 });
-                let metadata = Metadata {
+                let metadata = StoredMetadata {
                     is_permanent: true,
                     topic,
                     retention,
-                    ..Metadata::default()
+                    ..StoredMetadata::default()
                 };
                 channels::put(transaction, CHANNELS[channel], &metadata).unwrap();
             }
@@ -369,7 +369,7 @@ impl Model {
             let accept = &|name: &str| name != CHANNELS[1];
             let page = history::read(
                 reader,
-                &Query {
+                &HistoryQuery {
                     after,
                     position: 0,
                     names: None,

@@ -15,7 +15,7 @@ use crate::control::{PidFile, ReadyInfo, describe_port_owner};
 use anyhow::{Context, bail};
 use hubbub_auth::operator::OperatorToken;
 use hubbub_auth::{AccessControl, AnonymousPolicy};
-use hubbub_cluster::discovery::runtime_dir::{Registration, RuntimeDir};
+use hubbub_cluster::discovery::runtime_dir::{RunFileLock, RuntimeDir};
 use hubbub_cluster::membership::member::origin;
 use hubbub_cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, bind_with_fallback, routable_addr};
 use hubbub_net::listener::Listener;
@@ -54,7 +54,7 @@ pub(crate) struct BoundServer {
 /// discovered, and its pid file is removed last.
 pub(crate) struct Guards {
     /// The entry in the runtime directory.
-    _registration: Registration,
+    _registration: RunFileLock,
     /// The lock on the data directory.
     _data_dir: std::fs::File,
     pub pid_file: PidFile,

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 /// A request or response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Message<'a> {
+pub struct LegacyMessage<'a> {
     /// The format that the message was sent in.
     pub dialect: Dialect,
     /// The value of `name` in the plain dialect, or the class name in the jsonpickle dialect.
@@ -25,7 +25,7 @@ pub struct Message<'a> {
 
 /// The raw values of the relevant members of a message object.
 #[derive(Default)]
-struct Members<'a> {
+struct RawMembers<'a> {
     op: Option<&'a str>,
     name: Option<&'a str>,
     class: Option<&'a str>,
@@ -35,10 +35,10 @@ struct Members<'a> {
     duplicate_key: Option<&'a str>,
 }
 
-impl<'a> Members<'a> {
+impl<'a> RawMembers<'a> {
     /// Scans `text`, returning the members found before any error, and the result of the scan.
     fn scan(text: &'a str) -> (Self, Result<(), ScanError>) {
-        let mut members = Members::default();
+        let mut members = RawMembers::default();
         let scanned = Scanner::new(text).object(|key, value| {
             let slot = match key {
                 "op" => &mut members.op,
@@ -68,13 +68,13 @@ impl<'a> Members<'a> {
 /// Detects the dialect from a connection's first frame. Syntax errors after the `name` or
 /// `py/object` member are ignored.
 pub(super) fn detect_dialect(text: &str) -> Option<Dialect> {
-    Members::scan(text).0.dialect()
+    RawMembers::scan(text).0.dialect()
 }
 
-impl<'a> Message<'a> {
+impl<'a> LegacyMessage<'a> {
     /// Parses a message. Fails if it is malformed or uses a different dialect.
     pub fn parse(text: &'a str, dialect: Dialect) -> Result<Self, ProtocolError> {
-        let (members, scanned) = Members::scan(text);
+        let (members, scanned) = RawMembers::scan(text);
         scanned.map_err(ScanError::into_protocol_error)?;
         if let Some(key) = members.duplicate_key {
             let message = format!("duplicate key {}", quote(key));
@@ -116,7 +116,7 @@ impl<'a> Message<'a> {
                 "py/id, py/state and py/reduce are not supported; send the data as plain members";
             return Err(ProtocolError::bad_argument(message));
         }
-        Ok(Message {
+        Ok(LegacyMessage {
             dialect,
             type_name,
             data,
@@ -125,7 +125,7 @@ impl<'a> Message<'a> {
 
     /// Parses a response in the exact layout that this crate emits, without validating its data.
     ///
-    /// Returns `None` for any other layout. The caller should then use [`Message::parse`].
+    /// Returns `None` for any other layout. The caller should then use [`LegacyMessage::parse`].
     pub fn parse_canonical(text: &'a str, dialect: Dialect) -> Option<Self> {
         let (key, type_name, rest) = Scanner::new(text).first_member().ok()?;
         let data = rest
@@ -138,7 +138,7 @@ impl<'a> Message<'a> {
             .trim_ascii_end()
             .strip_suffix('}')?;
         let type_name = parse_string(type_name)?;
-        (key == dialect.key()).then_some(Message {
+        (key == dialect.key()).then_some(LegacyMessage {
             dialect,
             type_name,
             data: data.trim_ascii(),
@@ -267,12 +267,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn plain(text: &str) -> Result<Message<'_>, Code> {
-        Message::parse(text, Dialect::Plain).map_err(|error| error.code)
+    fn plain(text: &str) -> Result<LegacyMessage<'_>, Code> {
+        LegacyMessage::parse(text, Dialect::Plain).map_err(|error| error.code)
     }
 
-    fn pickle(text: &str) -> Result<Message<'_>, Code> {
-        Message::parse(text, Dialect::Pickle).map_err(|error| error.code)
+    fn pickle(text: &str) -> Result<LegacyMessage<'_>, Code> {
+        LegacyMessage::parse(text, Dialect::Pickle).map_err(|error| error.code)
     }
 
     #[test]
@@ -399,14 +399,18 @@ mod tests {
 
     #[test]
     fn fast_path_accepts_only_canonical_layout() {
-        let response =
-            Message::parse_canonical(r#"{"name":"uuid-res","data":{"a":1} }"#, Dialect::Plain);
+        let response = LegacyMessage::parse_canonical(
+            r#"{"name":"uuid-res","data":{"a":1} }"#,
+            Dialect::Plain,
+        );
         assert_eq!(
             response.map(|a| (a.type_name, a.data)),
             Some(("uuid-res".into(), r#"{"a":1}"#))
         );
-        let response =
-            Message::parse_canonical(r#"{"py/object": "a.B", "data": null}"#, Dialect::Pickle);
+        let response = LegacyMessage::parse_canonical(
+            r#"{"py/object": "a.B", "data": null}"#,
+            Dialect::Pickle,
+        );
         assert_eq!(
             response.map(|a| (a.type_name, a.data)),
             Some(("a.B".into(), "null"))
@@ -420,7 +424,7 @@ mod tests {
             "",
         ] {
             assert_eq!(
-                Message::parse_canonical(other, Dialect::Plain),
+                LegacyMessage::parse_canonical(other, Dialect::Plain),
                 None,
                 "{other}"
             );
@@ -445,12 +449,12 @@ mod tests {
             text in r#"\{?("(name|py/object|data|op)":("[a-z.\\u]{0,9}"|null|\{("py/object":)?|[0-9]),?){0,4}\}?"#,
         ) {
             for dialect in [Dialect::Plain, Dialect::Pickle] {
-                if let Ok(message) = Message::parse(&text, dialect) {
+                if let Ok(message) = LegacyMessage::parse(&text, dialect) {
                     let payload = message.payload();
                     let parsed = serde_json::from_str::<serde_json::Value>(&payload);
                     prop_assert!(parsed.is_ok(), "{payload}");
                 }
-                let _ = Message::parse_canonical(&text, dialect);
+                let _ = LegacyMessage::parse_canonical(&text, dialect);
             }
             let _ = Dialect::detect(text.as_bytes());
         }
@@ -463,8 +467,8 @@ mod tests {
             prop_assume!(!data.starts_with('0') || data.len() == 1);
             let text = format!(r#"{{"name":"{name}","data":{data}}}"#);
             prop_assert_eq!(
-                Message::parse_canonical(&text, Dialect::Plain),
-                Message::parse(&text, Dialect::Plain).ok()
+                LegacyMessage::parse_canonical(&text, Dialect::Plain),
+                LegacyMessage::parse(&text, Dialect::Plain).ok()
             );
         }
     }

@@ -158,7 +158,7 @@ fn push_with_class<E>(
 #[cfg(test)]
 mod tests {
     use super::super::classes::DEFAULT_MODULE_PREFIX;
-    use super::super::{Message, PING};
+    use super::super::{LegacyMessage, PING};
     use super::*;
     use proptest::prelude::*;
 
@@ -276,7 +276,7 @@ mod tests {
                     out.extend_from_slice(object.as_bytes());
                     Ok::<(), ()>(())
                 }).expect("a request");
-                let message = Message::parse(body(&out), dialect).expect("a message");
+                let message = LegacyMessage::parse(body(&out), dialect).expect("a message");
                 let request_name = message.request_name();
                 prop_assert_eq!(request_name.as_deref(), Some("some-thing"));
                 let decoded: std::collections::BTreeMap<String, i32> =
@@ -284,7 +284,7 @@ mod tests {
                 prop_assert_eq!(&decoded, &pairs);
                 let type_name = message.response_type_name().expect("request has a response type");
                 let response = encode_response(dialect, &type_name, Payload::Text(&text));
-                let response = Message::parse(&response, dialect).expect("a message");
+                let response = LegacyMessage::parse(&response, dialect).expect("a message");
                 let decoded_text = serde_json::from_str::<String>(response.data).ok();
                 prop_assert_eq!(decoded_text, Some(text.clone()));
             }

@@ -9,7 +9,7 @@ pub mod classes;
 mod decode;
 mod encode;
 
-pub use decode::Message;
+pub use decode::LegacyMessage;
 pub use encode::{ERROR, ERROR_CLASS, push_error, push_request, push_response};
 
 use crate::protocol::error::Code;

@@ -8,7 +8,7 @@ use super::coordinator::Watcher;
 use crate::legacy::{
     EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_SIGTERM, EXIT_USAGE, with_legacy,
 };
-use hubbub_shared::legacy::fleet::{Report, Status};
+use hubbub_shared::legacy::fleet::{FleetReport, FleetStatus};
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::process::Process;
 use hubbub_tests::process::program::hubbub_command;
@@ -152,7 +152,7 @@ fn client_writes_files_and_passes() {
     let report = watcher.report();
     let row = &report.clients[0];
     assert!(
-        row.status == Status::Pass && row.heartbeats >= 1 && row.files >= 2,
+        row.status == FleetStatus::Pass && row.heartbeats >= 1 && row.files >= 2,
         "{row:?}"
     );
     // The run times measured by the client and by the coordinator must agree.
@@ -170,7 +170,7 @@ fn client_writes_files_and_passes() {
     let json = hubbub(&hub, ["fleet", "report", &report.run, "--json"])
         .json()
         .remove(0);
-    assert_eq!(serde_json::from_value::<Report>(json).unwrap(), report);
+    assert_eq!(serde_json::from_value::<FleetReport>(json).unwrap(), report);
     let runs = hubbub(&hub, ["fleet", "runs"]);
     assert!(
         runs.ok()
@@ -374,7 +374,7 @@ fn killed_client_is_aborted_and_writer_cleans_up() {
     program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
     program.process().signal(Signal::KILL);
-    assert_eq!(watcher.report().clients[0].status, Status::Aborted);
+    assert_eq!(watcher.report().clients[0].status, FleetStatus::Aborted);
     wait::until("the writer to exit", || (!writer.is_alive()).then_some(()));
     scratch.wait_until_empty();
 }
@@ -395,7 +395,7 @@ fn client_cleans_up_on_sigterm_and_sigint() {
                 && finished.stderr.contains("stopped by SIG")
         );
         assert!(!writer.is_alive());
-        assert_eq!(watcher.report().clients[0].status, Status::Aborted);
+        assert_eq!(watcher.report().clients[0].status, FleetStatus::Aborted);
         scratch.wait_until_empty();
     }
 }
@@ -448,7 +448,7 @@ fn writer_pauses_and_resumes_with_client() {
         (writer.bytes_written() > last_progress.0).then_some(())
     });
     assert!(program.finish().ok().starts_with("client 100 done: "));
-    assert_eq!(watcher.report().clients[0].status, Status::Pass);
+    assert_eq!(watcher.report().clients[0].status, FleetStatus::Pass);
     scratch.wait_until_empty();
 }
 
@@ -503,7 +503,7 @@ fn client_reports_all_writes_after_being_suspended_past_deadline() {
     let row = &watcher.report().clients[0];
     assert_eq!(
         (row.status, row.files),
-        (Status::Pass, files_written),
+        (FleetStatus::Pass, files_written),
         "{row:?}"
     );
     scratch.wait_until_empty();
@@ -525,7 +525,7 @@ fn hung_writer_fails_run_and_is_cleaned_up() {
         "{stderr}"
     );
     assert!(!writer.is_alive());
-    assert_eq!(watcher.report().clients[0].status, Status::Aborted);
+    assert_eq!(watcher.report().clients[0].status, FleetStatus::Aborted);
     scratch.wait_until_empty();
 }
 
@@ -630,7 +630,7 @@ fn client_fails_when_writer_is_killed() {
             .contains("terminated unexpectedly with signal 9"),
         "{finished:?}"
     );
-    assert_eq!(watcher.report().clients[0].status, Status::Aborted);
+    assert_eq!(watcher.report().clients[0].status, FleetStatus::Aborted);
     scratch.wait_until_empty();
 }
 
@@ -670,7 +670,7 @@ fn full_disk_error_reports_free_and_needed_space() {
         stderr.contains("the disk is full: file") && stderr.contains("were free in"),
         "{stderr}"
     );
-    assert_eq!(watcher.report().clients[0].status, Status::Aborted);
+    assert_eq!(watcher.report().clients[0].status, FleetStatus::Aborted);
     std::fs::remove_file(&ballast).unwrap();
     scratch.wait_until_empty();
 }

@@ -6,7 +6,7 @@
 
 use crate::legacy::{with_legacy, with_legacy_options};
 use hubbub_shared::Encoding;
-use hubbub_shared::legacy::fleet::{ALL_CHANNELS, Report, Status};
+use hubbub_shared::legacy::fleet::{ALL_CHANNELS, FleetReport, FleetStatus};
 use hubbub_tests::{Client, Cluster, Hub, Socket, wait};
 use serde_json::Value;
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ impl Watcher {
     }
 
     /// Waits for the next run to finish and returns its report.
-    pub(crate) fn report(&mut self) -> Report {
+    pub(crate) fn report(&mut self) -> FleetReport {
         serde_json::from_value(self.wait_for("report")).unwrap()
     }
 }
@@ -82,7 +82,7 @@ fn full_session_produces_events_and_report() {
 
     let mut events = Vec::new();
     let mut first_sender = None;
-    let report: Report = loop {
+    let report: FleetReport = loop {
         let (sender, channel, data) = watcher.next_message();
         let run = channel.split('.').nth(1).unwrap().to_owned();
         assert_eq!(
@@ -117,7 +117,7 @@ fn full_session_produces_events_and_report() {
     let row = &report.clients[0];
     assert_eq!(
         (row.id, row.status, row.files, row.heartbeats),
-        (100, Status::Pass, 2, 2)
+        (100, FleetStatus::Pass, 2, 2)
     );
     assert_eq!(
         (row.cpu_percent, row.memory_percent),
@@ -127,7 +127,7 @@ fn full_session_produces_events_and_report() {
 
     let (text, json) = report_files(&hub, &report.run);
     assert_eq!(text, report.to_text());
-    assert_eq!(serde_json::from_str::<Report>(&json).unwrap(), report);
+    assert_eq!(serde_json::from_str::<FleetReport>(&json).unwrap(), report);
     hub.wait_for_log("1 passed, 0 aborted");
     let history = hub
         .client(Encoding::Json)
@@ -135,7 +135,7 @@ fn full_session_produces_events_and_report() {
         .json()
         .clone();
     let last = history["messages"][0]["data"].clone();
-    assert_eq!(serde_json::from_value::<Report>(last).unwrap(), report);
+    assert_eq!(serde_json::from_value::<FleetReport>(last).unwrap(), report);
 }
 
 #[test]
@@ -240,8 +240,15 @@ fn client_disconnecting_without_done_is_aborted() {
     finished.send("done\n");
     assert_eq!(finished.read_to_end(), b"");
     let report = watcher.report();
-    let statuses: Vec<Status> = report.clients.iter().map(|client| client.status).collect();
-    assert_eq!(statuses, [Status::Pass, Status::Aborted, Status::Aborted]);
+    let statuses: Vec<FleetStatus> = report.clients.iter().map(|client| client.status).collect();
+    assert_eq!(
+        statuses,
+        [
+            FleetStatus::Pass,
+            FleetStatus::Aborted,
+            FleetStatus::Aborted
+        ]
+    );
     assert_eq!(report.clients[1].cpu_percent, Some(5.0));
 }
 
@@ -274,7 +281,7 @@ fn invalid_lines_are_ignored_without_ending_run() {
     let row = &report.clients[0];
     assert_eq!(
         (row.status, row.cpu_percent, row.files),
-        (Status::Pass, None, 0)
+        (FleetStatus::Pass, None, 0)
     );
     let log = hub.wait_for_log("invalid line from fleet client: get_cid must be sent first");
     assert!(
@@ -310,7 +317,7 @@ fn input_from_queued_client_is_processed_on_admission() {
     let passed: Vec<u64> = report
         .clients
         .iter()
-        .filter(|c| c.status == Status::Pass)
+        .filter(|c| c.status == FleetStatus::Pass)
         .map(|c| c.id)
         .collect();
     assert_eq!(passed, [105, 106]);
@@ -482,7 +489,7 @@ fn report_is_written_before_shutdown() {
     let json = reports
         .map(|entry| entry.path())
         .find(|path| path.extension().is_some_and(|e| e == "json"));
-    let report: Report =
+    let report: FleetReport =
         serde_json::from_str(&std::fs::read_to_string(json.unwrap()).unwrap()).unwrap();
     assert_eq!((report.passed, report.aborted), (1, 1));
     assert_eq!(report.clients[1].reason, "the server stopped");
@@ -530,7 +537,7 @@ fn concurrent_clients_are_served_and_reported_in_order() {
 
     let mut active = 0;
     let mut ended = 0;
-    let report: Report = loop {
+    let report: FleetReport = loop {
         let (_, _, data) = watcher.next_message();
         match data["event"].as_str().unwrap() {
             "joined" => active += 1,

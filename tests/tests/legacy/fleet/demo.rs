@@ -3,7 +3,7 @@
 
 use super::client::{ScratchDir, children_of};
 use crate::legacy::{EXIT_SIGINT, EXIT_USAGE};
-use hubbub_shared::legacy::fleet::Report;
+use hubbub_shared::legacy::fleet::FleetReport;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Program, wait};
 use rustix::process::Signal;
@@ -37,7 +37,7 @@ fn demo_runs_three_clients_and_cleans_up() {
         &["--runtime", &scratch.run_time_s(4).to_string(), "--json"],
     )
     .finish();
-    let report: Report = serde_json::from_value(finished.json().remove(0)).unwrap();
+    let report: FleetReport = serde_json::from_value(finished.json().remove(0)).unwrap();
     assert_eq!(
         (report.passed, report.aborted, report.clients.len()),
         (3, 0, 3),

@@ -4,15 +4,15 @@
 use super::{Connection, FORMATS, Format};
 use crate::legacy::{EXIT_NO_CONNECTION, EXIT_REJECTED};
 use futures::executor::block_on;
-use hubbub_client::legacy::persistent::{Error, Options};
+use hubbub_client::legacy::persistent::{Error, PersistentOptions};
 use hubbub_tests::{Hub, hubbub};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-fn options(hub: &Hub, format: Format) -> Options {
+fn options(hub: &Hub, format: Format) -> PersistentOptions {
     match format {
-        Format::Plain => Options::new(hub.addr().to_string()),
-        Format::Pickle => Options::new(hub.addr().to_string()).pickle(),
+        Format::Plain => PersistentOptions::new(hub.addr().to_string()),
+        Format::Pickle => PersistentOptions::new(hub.addr().to_string()).pickle(),
     }
 }
 

@@ -270,7 +270,10 @@ fn out_of_range_durations_are_rejected() {
         Ok(Duration::from_millis(5_401_500))
     );
     for text in [OVERFLOWING_DURATION, "1000y 1ns"] {
-        assert_eq!(duration::parse(text), Err(duration::ParseError::OutOfRange));
+        assert_eq!(
+            duration::parse(text),
+            Err(duration::DurationError::OutOfRange)
+        );
     }
     for option in ["--idle-timeout=", "--keep=ops="] {
         let error = hub::builder()

@@ -2,7 +2,7 @@
 //! every server.
 
 use crate::safety::fixture::{add_account, add_admin, create_token, history, login};
-use hubbub_store::repository::channels::{self, Metadata};
+use hubbub_store::repository::channels::{self, StoredMetadata};
 use hubbub_store::{Durability, WriteIntent};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::{Cluster, Hub, Storage, on_every_store, wait};
@@ -69,9 +69,9 @@ fn unflushed_messages_do_not_survive_channel_recreation(storage: &Storage) {
     channels::put(
         &mut *transaction,
         "ops",
-        &Metadata {
+        &StoredMetadata {
             is_permanent: true,
-            ..Metadata::default()
+            ..StoredMetadata::default()
         },
     )
     .unwrap();

@@ -2,7 +2,7 @@
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::channels::sequence_watermark;
-use hubbub_store::repository::history::{self, Query};
+use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::{
     Budget, Database, Durability, Expiry, HlcRange, Payload, Reader, Record, WriteIntent,
 };
@@ -66,7 +66,7 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
         accept(name)
     };
     while after.is_some() {
-        let query = Query {
+        let query = HistoryQuery {
             after,
             position: u64::MAX,
             names: None,
@@ -139,7 +139,7 @@ fn selective_replay_examines_only_its_prefixes(storage: &Storage) {
     let mut seqs = Vec::new();
     let mut after = Some(0);
     while let Some(position) = after {
-        let query = Query {
+        let query = HistoryQuery {
             after,
             position,
             names: None,
@@ -185,7 +185,7 @@ fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
         let mut pages = 0;
         let mut after = Some(0);
         while let Some(position) = after {
-            let query = Query {
+            let query = HistoryQuery {
                 after,
                 position,
                 names: query_by_name.then_some(&names),
@@ -280,7 +280,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
                 let names = [channel];
                 let accept = |name: &str| name == channel;
                 let [by_name, by_predicate] = [Some(&names[..]), None].map(|names| {
-                    let query = Query {
+                    let query = HistoryQuery {
                         after: Some(0),
                         position: 0,
                         names,

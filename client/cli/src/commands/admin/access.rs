@@ -1,7 +1,7 @@
 //! `hubbub access`, `account list` and `token list`, which display accounts and permissions.
 
 use crate::commands::messaging::schedules::format_timestamp;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use clap::Args;
 use hubbub_client::reply::{AccessReply, DecisionReply, RuleInfo, TokenInfo};
 use hubbub_console::connect::Globals;
@@ -37,7 +37,7 @@ pub(crate) struct AccessArgs {
 
 /// Runs `hubbub access`.
 pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
 
     if let [who, permission, subject] = args.check.as_slice() {
         // On the wire, `who` is the account name and `right` is the permission to check.
@@ -186,7 +186,7 @@ pub(crate) async fn list_tokens(globals: &Globals, account: Option<&str>) -> Res
 }
 
 async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
-    let client = Runner::connect(globals, Role::Admin).await?.client;
+    let client = Runner::connect(globals, TokenUse::Admin).await?.client;
     let reply = client.command("access", ()).await?;
     let _ = client.close().await;
     Ok(reply)

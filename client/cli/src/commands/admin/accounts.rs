@@ -2,7 +2,7 @@
 
 use crate::commands::admin::access;
 use crate::commands::messaging::schedules::format_timestamp;
-use crate::commands::runner::{Role, Runner, joined};
+use crate::commands::runner::{Runner, TokenUse, joined};
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, Done, TokenReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
@@ -121,7 +121,7 @@ pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Resul
         AccountCommand::Delete { account } => {
             let params = json!({ "action": "delete", "name": account });
             let message = format!("deleted {account}");
-            let hub = Runner::connect(globals, Role::Admin).await?;
+            let hub = Runner::connect(globals, TokenUse::Admin).await?;
             hub.confirm(Op::Account, params, &message).await
         }
         AccountCommand::Password => change_password(globals).await,
@@ -129,7 +129,7 @@ pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Resul
 }
 
 async fn add(globals: &Globals, args: AddAccountArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
 
     // Check for predictable errors before prompting for a password.
     let existing: AccessReply = hub.client.command("access", ()).await?;
@@ -189,7 +189,7 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
         "password": password,
     });
     let message = format!("updated the account {}", args.account);
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     hub.confirm(Op::Account, params, &message).await
 }
 
@@ -306,7 +306,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
                 &id
             };
             let message = format!("deleted {label}");
-            let hub = Runner::connect(globals, Role::Admin).await?;
+            let hub = Runner::connect(globals, TokenUse::Admin).await?;
             return hub.confirm(Op::Token, params, &message).await;
         }
         TokenCommand::List { account } => {
@@ -322,7 +322,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
         "can": joined(&args.can, ","),
         "expires": args.expires,
     });
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     hub.print(Op::Token, params, |reply: &TokenReply, out| {
         out.line(&reply.token)?;
         out.flush()?;
@@ -368,7 +368,7 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
         .transpose();
     let message = confirmation_message(&who, &subject, granted.unwrap_or_default());
     let params = json!({ "who": who, "subject": subject, "access": access });
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     hub.confirm(Op::Allow, params, &message).await
 }
 
@@ -401,7 +401,7 @@ pub(crate) struct DenyArgs {
 pub(crate) async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
     let message = confirmation_message(&args.who, &args.subject, Some(Access::None));
     let params = json!({ "who": args.who, "subject": args.subject });
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     hub.confirm(Op::Deny, params, &message).await
 }
 
@@ -426,7 +426,7 @@ pub(crate) struct KickArgs {
 pub(crate) async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
     let message = format!("kicked {}", args.client);
     let params = json!({ "name": args.client, "reason": joined(&args.reason, " ") });
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     hub.confirm(Op::Kick, params, &message).await
 }
 
@@ -459,7 +459,7 @@ pub(crate) async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure>
         "for": args.until,
         "reason": joined(&args.reason, " "),
     });
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     hub.confirm(Op::Ban, params, &message).await
 }
 
@@ -478,6 +478,6 @@ pub(crate) struct UnbanArgs {
 pub(crate) async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
     let message = format!("unbanned {}", args.target);
     let params = json!({ "target": args.target });
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     hub.confirm(Op::Unban, params, &message).await
 }

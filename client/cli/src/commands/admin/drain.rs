@@ -1,6 +1,6 @@
 //! `hubbub drain`: graceful server shutdown.
 
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use clap::Args;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
@@ -27,7 +27,7 @@ pub(crate) struct DrainArgs {
 
 /// Runs `hubbub drain`.
 pub(crate) async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     let params = json!({ "deadline_ms": args.deadline.map(|time| time.as_millis() as u64) });
     let message = format!("{} is draining", hub.client.server_info().server);
     hub.confirm(Op::Drain, params, &message).await

@@ -1,7 +1,7 @@
 //! `hubbub mqtt`: lists and deletes retained messages and persistent sessions.
 
 use crate::commands::lists::print_list;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{RetainedReply, SessionsReply};
 use hubbub_console::ansi::plain_text;
@@ -46,7 +46,7 @@ pub(crate) struct RetainedArgs {
 
 /// Runs `hubbub mqtt`.
 pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     match command {
         MqttCommand::Retained(args) => {
             let params = json!({ "match": args.pattern });

@@ -3,7 +3,7 @@
 use super::priority_name;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use chrono::{DateTime, Local};
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryInfo};
@@ -51,7 +51,7 @@ Example:
 
 A notification is accepted once the other service has taken it. Only an acknowledgment shows that \
 a person has seen it.")]
-    Show(Selector),
+    Show(AlertKeyArgs),
     /// Acknowledge an alert, which stops its repeats and escalation
     #[command(after_help = "\
 Examples:
@@ -59,18 +59,18 @@ Examples:
   hubbub alerts ack ops db1-disk --for 2h")]
     Ack {
         #[command(flatten)]
-        alert: Selector,
+        alert: AlertKeyArgs,
         /// Reopen the alert after this time, unless it has been resolved
         #[arg(long = "for", value_name = "DURATION", value_parser = parse_timeout)]
         duration: Option<Duration>,
     },
     /// Resolve an alert
     #[command(after_help = "Example:\n  hubbub alerts resolve ops db1-disk")]
-    Resolve(Selector),
+    Resolve(AlertKeyArgs),
 }
 
 #[derive(Debug, Args)]
-struct Selector {
+struct AlertKeyArgs {
     /// Channel name
     channel: String,
     /// Key of the alert [default: the channel's only unresolved alert]
@@ -86,7 +86,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         ));
     }
 
-    let client = Runner::connect(globals, Role::Author).await?.client;
+    let client = Runner::connect(globals, TokenUse::Author).await?.client;
     match &args.action {
         None => list(globals, &client, &args).await?,
         Some(AlertsCommand::Show(alert)) => show(globals, &client, alert).await?,
@@ -129,7 +129,7 @@ async fn list(globals: &Globals, client: &Client, args: &AlertsArgs) -> Result<(
     })
 }
 
-async fn show(globals: &Globals, client: &Client, selector: &Selector) -> Result<(), Failure> {
+async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Result<(), Failure> {
     let channel = validate_channel_name(&selector.channel)?;
     // The operator also sees the errors of deliveries. Other users need no such login.
     let _ = globals.login_as_operator(client).await;

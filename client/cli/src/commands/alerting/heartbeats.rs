@@ -5,7 +5,7 @@ use super::{duration_argument, time_cell};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use clap::{ArgGroup, Args, Subcommand};
 use hubbub_client::delivery::{HeartbeatInfo, HeartbeatReply, HeartbeatsReply};
 use hubbub_console::connect::Globals;
@@ -77,7 +77,7 @@ pub(crate) async fn heartbeat(globals: &Globals, command: HeartbeatCommand) -> R
     match command {
         HeartbeatCommand::Add(args) => add(globals, args).await,
         HeartbeatCommand::Delete { channel } => {
-            let hub = Runner::connect(globals, Role::Author).await?;
+            let hub = Runner::connect(globals, TokenUse::Author).await?;
             let params = json!({ "action": "delete", "channel": channel });
             let message = format!("deleted the monitor of {channel}");
             hub.confirm(Op::Heartbeat, params, &message).await
@@ -88,7 +88,7 @@ pub(crate) async fn heartbeat(globals: &Globals, command: HeartbeatCommand) -> R
 /// Runs `hubbub heartbeats`.
 pub(crate) async fn heartbeats(globals: &Globals, args: HeartbeatsArgs) -> Result<(), Failure> {
     let params = json!({ "match": args.pattern });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Heartbeats, params, print_monitors).await
 }
 
@@ -115,7 +115,7 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         "grace": args.grace.map(duration_argument),
         "priority": args.priority,
     });
-    let hub = Runner::connect(globals, Role::Author).await?;
+    let hub = Runner::connect(globals, TokenUse::Author).await?;
     hub.print(Op::Heartbeat, params, |reply: &HeartbeatReply, out| {
         let monitor = &reply.heartbeat;
         let verb = if reply.created { "added" } else { "updated" };

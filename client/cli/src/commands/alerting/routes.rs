@@ -3,7 +3,7 @@
 use super::{duration_argument, time_cell};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::{RouteInfo, RouteReply, RoutesReply};
 use hubbub_console::connect::Globals;
@@ -34,10 +34,10 @@ Example:
   hubbub route test 3
 
 Exits with 1 unless every target accepted the notification.")]
-    Test(RouteId),
+    Test(RouteIdArg),
     /// Send a route's waiting notifications now, instead of at their next retry
     #[command(after_help = "Example:\n  hubbub route retry 3")]
-    Retry(RouteId),
+    Retry(RouteIdArg),
 }
 
 #[derive(Debug, Args)]
@@ -50,7 +50,7 @@ pub(crate) struct DeleteRouteArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct RouteId {
+pub(crate) struct RouteIdArg {
     /// Route ID, as shown by hubbub routes
     id: u64,
 }
@@ -118,7 +118,7 @@ pub(crate) struct RoutesArgs {
 pub(crate) async fn route(globals: &Globals, command: RouteCommand) -> Result<(), Failure> {
     let (params, confirmation) = match command {
         RouteCommand::Add(args) => return add(globals, *args).await,
-        RouteCommand::Test(RouteId { id }) => return test(globals, id).await,
+        RouteCommand::Test(RouteIdArg { id }) => return test(globals, id).await,
         RouteCommand::Delete(DeleteRouteArgs { route, target }) => {
             // The target may contain a secret, so it is not printed.
             let confirmation = match target {
@@ -128,19 +128,19 @@ pub(crate) async fn route(globals: &Globals, command: RouteCommand) -> Result<()
             let params = json!({ "action": "delete", "source": route, "target": target });
             (params, confirmation)
         }
-        RouteCommand::Retry(RouteId { id }) => (
+        RouteCommand::Retry(RouteIdArg { id }) => (
             json!({ "action": "retry", "route_id": id }),
             format!("retrying route {id}"),
         ),
     };
-    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     hub.confirm(Op::Route, params, &confirmation).await
 }
 
 /// Runs `hubbub routes`.
 pub(crate) async fn routes(globals: &Globals, args: RoutesArgs) -> Result<(), Failure> {
     let params = json!({ "match": args.pattern });
-    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     hub.print(Op::Routes, params, print_routes).await
 }
 
@@ -163,7 +163,7 @@ async fn add(globals: &Globals, args: AddRouteArgs) -> Result<(), Failure> {
         "until": args.until.map(duration_argument),
     });
 
-    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     hub.print(Op::Route, params, |reply: &RouteReply, out| {
         out.line(&confirmation(reply))?;
         if let Some(secret) = &reply.secret {
@@ -193,7 +193,9 @@ fn confirmation(reply: &RouteReply) -> String {
 }
 
 async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
-    let client = Runner::connect(globals, Role::PreferOperator).await?.client;
+    let client = Runner::connect(globals, TokenUse::PreferOperator)
+        .await?
+        .client;
     let reply = client.test_route(id).await?;
     let _ = client.close().await;
 

@@ -3,7 +3,7 @@
 use super::duration_argument;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
-use crate::commands::runner::{Role, Runner, joined};
+use crate::commands::runner::{Runner, TokenUse, joined};
 use crate::text_args::free_text;
 use clap::Args;
 use hubbub_client::delivery::SilencesReply;
@@ -45,7 +45,7 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
     let reason = joined(&args.reason, " ");
     let params = json!({ "channel": args.pattern, "for": args.time, "reason": reason });
 
-    let hub = Runner::connect(globals, Role::Author).await?;
+    let hub = Runner::connect(globals, TokenUse::Author).await?;
     if args.time == "off" {
         let confirmation = format!("ended the silence of {}", args.pattern);
         return hub.confirm(Op::Silence, params, &confirmation).await;
@@ -64,7 +64,7 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
 
 /// Runs `hubbub silences`.
 pub(crate) async fn silences(globals: &Globals, _: SilencesArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Silences, (), print_silences).await
 }
 

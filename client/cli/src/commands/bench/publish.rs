@@ -5,7 +5,7 @@ use super::common::{
 };
 use super::receiver::{Arrival, BenchSubscriber};
 use super::report::{BenchReport, Latencies, RoleTotals};
-use super::schedule::{Schedule, client_share};
+use super::schedule::{SendSchedule, client_share};
 use super::stamp::{self, Stamp};
 use super::tally::Tally;
 use super::window::Window;
@@ -73,7 +73,7 @@ pub(super) struct BenchPubArgs {
 struct PubBenchmark {
     args: BenchPubArgs,
     start: Instant,
-    schedule: Schedule,
+    schedule: SendSchedule,
     /// Flow control for the publishers. Present only with subscribers and without `--rate`.
     window: Option<Window>,
     idle_timeout: Duration,
@@ -102,7 +102,7 @@ pub(super) async fn run(globals: &Globals, args: BenchPubArgs) -> Result<(), Fai
     let start = clock::now();
     let bench = Arc::new(PubBenchmark {
         start,
-        schedule: Schedule::new(start, args.rate),
+        schedule: SendSchedule::new(start, args.rate),
         window: needs_window
             .then(|| Window::new(args.pubs, args.subs, window_size(&args) / args.pubs)),
         idle_timeout,

@@ -5,7 +5,7 @@ use super::common::{
     DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
 };
 use super::report::{BenchReport, Latencies, RoleTotals};
-use super::schedule::Schedule;
+use super::schedule::SendSchedule;
 use super::stamp::{self, Stamp};
 use clap::Args;
 use futures::StreamExt;
@@ -67,7 +67,7 @@ pub(super) struct BenchRequestArgs {
 /// The state shared by all benchmark tasks.
 struct RequestBenchmark {
     args: BenchRequestArgs,
-    schedule: Schedule,
+    schedule: SendSchedule,
     timeout: Duration,
     /// The number of the next request to send.
     next_number: AtomicU64,
@@ -112,7 +112,7 @@ pub(super) async fn run(globals: &Globals, args: BenchRequestArgs) -> Result<(),
 
     let start = clock::now();
     let bench = Arc::new(RequestBenchmark {
-        schedule: Schedule::new(start, args.rate),
+        schedule: SendSchedule::new(start, args.rate),
         timeout,
         next_number: AtomicU64::new(0),
         succeeded: AtomicU64::new(0),

@@ -4,15 +4,15 @@ use std::time::{Duration, Instant};
 
 /// A pacing schedule that spaces send times evenly. Without a rate, messages are not paced.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Schedule {
+pub(super) struct SendSchedule {
     start: Instant,
     /// Messages per second.
     rate: Option<u64>,
 }
 
-impl Schedule {
+impl SendSchedule {
     pub(super) fn new(start: Instant, rate: Option<u64>) -> Self {
-        Schedule { start, rate }
+        Self { start, rate }
     }
 
     /// Returns the send time of message `number`, counting from 0, or `None` if there is no rate.
@@ -37,13 +37,13 @@ mod tests {
     #[test]
     fn send_times_are_evenly_spaced_without_drift() {
         let start = clock::now();
-        let schedule = Schedule::new(start, Some(3));
+        let schedule = SendSchedule::new(start, Some(3));
         let offset_nanos = |n| schedule.send_time(n).map(|due| (due - start).as_nanos());
         assert_eq!(offset_nanos(0), Some(0));
         assert_eq!(offset_nanos(1), Some(333_333_333));
         assert_eq!(offset_nanos(3), Some(1_000_000_000));
         assert_eq!(offset_nanos(3_000_000_000), Some(1_000_000_000_000_000_000));
-        assert_eq!(Schedule::new(start, None).send_time(7), None);
+        assert_eq!(SendSchedule::new(start, None).send_time(7), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::commands::messaging::direct::text_or_stdin;
 use crate::commands::messaging::publish::message_payload;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use crate::commands::target;
 use crate::text_args::free_text;
 use clap::Args;
@@ -63,7 +63,9 @@ pub(crate) struct RedactArgs {
 
 /// Runs `hubbub redact`.
 pub(crate) async fn redact(globals: &Globals, args: RedactArgs) -> Result<(), Failure> {
-    let client = Runner::connect(globals, Role::PreferAccount).await?.client;
+    let client = Runner::connect(globals, TokenUse::PreferAccount)
+        .await?
+        .client;
     let channel = target::resolve(&client, &args.channel).await?;
     client.redact(&channel, args.id).await?;
     let _ = client.close().await;

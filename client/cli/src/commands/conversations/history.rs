@@ -2,7 +2,7 @@
 
 use crate::commands::lists::{report_empty, warn_missing_servers};
 use crate::commands::messaging::transfer;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use crate::commands::target;
 use clap::Args;
 use hubbub_client::direct::is_direct_channel;
@@ -58,7 +58,7 @@ pub(crate) async fn run(globals: &Globals, args: HistoryArgs) -> Result<(), Fail
         return transfer::export(globals, &args.channel, args.since).await;
     }
 
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     let channel = target::resolve(&hub.client, &args.channel).await?;
     let mut params = json!({ "channel": channel, "limit": args.limit });
     if let Some(since) = &args.since {

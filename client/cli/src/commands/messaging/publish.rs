@@ -105,8 +105,8 @@ pub(crate) struct PubArgs {
 
 impl PubArgs {
     /// Returns the content of the message with this `number`, from 1, with any templates expanded.
-    fn content<'a>(&'a self, text: &'a str, number: u64) -> Content<'a> {
-        let mut content = Content {
+    fn content<'a>(&'a self, text: &'a str, number: u64) -> MessageContent<'a> {
+        let mut content = MessageContent {
             text: text.into(),
             headers: self.headers.as_slice().into(),
         };
@@ -125,7 +125,7 @@ impl PubArgs {
 }
 
 /// The text and headers of one message.
-struct Content<'a> {
+struct MessageContent<'a> {
     text: Cow<'a, str>,
     headers: Cow<'a, [(String, String)]>,
 }
@@ -297,7 +297,8 @@ async fn publish_or_schedule(globals: &Globals, args: &PubArgs, text: &str) -> R
         return schedules::schedule(globals, request, args.quiet).await;
     }
 
-    let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
+    let mut publisher =
+        PublishPipeline::new(globals, args, RetryingConnection::open(globals).await?);
     let count = args.count.map_or(1, NonZeroU64::get);
     if count == 1 {
         return publisher.publish_one(text).await;
@@ -317,7 +318,8 @@ async fn publish_or_schedule(globals: &Globals, args: &PubArgs, text: &str) -> R
 }
 
 async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure> {
-    let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
+    let mut publisher =
+        PublishPipeline::new(globals, args, RetryingConnection::open(globals).await?);
     let input = input::stdin_lines();
     let mut line_number = 0u64;
     loop {
@@ -397,7 +399,7 @@ pub(crate) fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
 }
 
 /// Publishes messages in a pipeline and tracks how many were accepted.
-struct Publisher<'a> {
+struct PublishPipeline<'a> {
     connection: RetryingConnection,
     args: &'a PubArgs,
     json: bool,
@@ -407,9 +409,9 @@ struct Publisher<'a> {
     progress: MessageCounter,
 }
 
-impl<'a> Publisher<'a> {
+impl<'a> PublishPipeline<'a> {
     fn new(globals: &Globals, args: &'a PubArgs, connection: RetryingConnection) -> Self {
-        Publisher {
+        PublishPipeline {
             connection,
             args,
             json: globals.json,

@@ -2,7 +2,7 @@
 
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::OutgoingPayload;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use clap::Args;
 use hubbub_client::reply::{ScheduleReply, SchedulesReply};
@@ -75,7 +75,7 @@ pub(crate) async fn schedule(
     quiet: bool,
 ) -> Result<(), Failure> {
     let channel = request.channel;
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     if quiet {
         let _: ScheduleReply = hub.client.command("schedule", request).await?;
         let _ = hub.client.close().await;
@@ -130,7 +130,7 @@ pub(crate) struct SchedulesArgs {
 /// Runs `hubbub schedules`.
 pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Failure> {
     if let Some(id) = args.cancel {
-        let hub = Runner::connect(globals, Role::PreferOperator).await?;
+        let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
         let params = json!({ "schedule_id": id });
         let message = format!("canceled {id}");
         return hub.confirm(Op::Cancel, params, &message).await;
@@ -138,14 +138,14 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
     if let Some(key) = args.cancel_key {
         // Each user has separate keys. Do not log in as the server's operator, because the hub
         // would then search the operator's keys instead.
-        let hub = Runner::connect(globals, Role::User).await?;
+        let hub = Runner::connect(globals, TokenUse::User).await?;
         let params = json!({ "channel": args.pattern, "key": key });
         let message = format!("canceled {key}");
         return hub.confirm(Op::Cancel, params, &message).await;
     }
 
     let params = json!({ "match": args.pattern });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Schedules, params, print_schedules).await
 }
 

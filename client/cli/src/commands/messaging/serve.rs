@@ -155,8 +155,8 @@ async fn handle_request(request: IncomingRequest, command: &str, json: bool, tim
         .await
         .map_err(|error| error.to_string());
     let sent = match outcome.and_then(|output| to_response(output, json)) {
-        Ok(Response::Text(text)) => request.respond(text).await,
-        Ok(Response::Json(value)) => request.respond(value).await,
+        Ok(ExecResponse::Text(text)) => request.respond(text).await,
+        Ok(ExecResponse::Json(value)) => request.respond(value).await,
         Err(reason) => {
             print_notice(&format!("{label}: {reason}"));
             request.fail(&reason).await
@@ -169,13 +169,13 @@ async fn handle_request(request: IncomingRequest, command: &str, json: bool, tim
     }
 }
 
-enum Response {
+enum ExecResponse {
     Text(String),
     Json(Box<RawValue>),
 }
 
 /// Converts the output of a command to a response, or to an error message for the caller.
-fn to_response(output: ExecOutput, json: bool) -> Result<Response, String> {
+fn to_response(output: ExecOutput, json: bool) -> Result<ExecResponse, String> {
     if !output.status.success() {
         let status = describe_status(output.status);
         return Err(output
@@ -185,13 +185,13 @@ fn to_response(output: ExecOutput, json: bool) -> Result<Response, String> {
     let mut text = lossy::decode(&output.stdout).into_owned();
     if json {
         return serde_json::from_str(text.trim())
-            .map(Response::Json)
+            .map(ExecResponse::Json)
             .map_err(|e| format!("the command's output is not valid JSON: {e}"));
     }
     if text.ends_with('\n') {
         text.pop();
     }
-    Ok(Response::Text(text))
+    Ok(ExecResponse::Text(text))
 }
 
 #[cfg(test)]
@@ -213,8 +213,8 @@ mod tests {
             last_error_line,
         };
         to_response(output, json).map(|response| match response {
-            Response::Text(text) => text,
-            Response::Json(value) => value.get().to_owned(),
+            ExecResponse::Text(text) => text,
+            ExecResponse::Json(value) => value.get().to_owned(),
         })
     }
 

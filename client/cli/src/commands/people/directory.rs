@@ -1,7 +1,7 @@
 //! `hubbub people` and `hubbub profile`, which list accounts and set their display names.
 
 use crate::commands::lists::print_list;
-use crate::commands::runner::{Role, Runner, joined};
+use crate::commands::runner::{Runner, TokenUse, joined};
 use crate::commands::target;
 use clap::Args;
 use hubbub_client::people::PeopleReply;
@@ -27,7 +27,7 @@ pub(crate) struct PeopleArgs {
 /// Runs `hubbub people`.
 pub(crate) async fn people(globals: &Globals, args: PeopleArgs) -> Result<(), Failure> {
     let params = json!({ "name": args.account.as_deref().map(target::person) });
-    let hub = Runner::connect(globals, Role::User).await?;
+    let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::People, params, print_people).await
 }
 
@@ -55,7 +55,7 @@ pub(crate) async fn profile(globals: &Globals, args: ProfileArgs) -> Result<(), 
         "account": args.account.as_deref().map(target::person),
         "display_name": joined(&args.display_name, " "),
     });
-    let hub = Runner::connect(globals, Role::PreferAccount).await?;
+    let hub = Runner::connect(globals, TokenUse::PreferAccount).await?;
     hub.print(Op::Profile, params, print_people).await
 }
 

@@ -1,7 +1,7 @@
 //! `hubbub invite`: creates, lists and deletes single-use invitations.
 
 use crate::commands::lists::print_list;
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
 use hubbub_client::Client;
 use hubbub_client::people::{InviteReply, InvitesReply, QrReply};
@@ -61,7 +61,7 @@ pub(crate) async fn run(globals: &Globals, args: InviteArgs) -> Result<(), Failu
         ));
     }
 
-    let hub = Runner::connect(globals, Role::Admin).await?;
+    let hub = Runner::connect(globals, TokenUse::Admin).await?;
     match &args.command {
         None => create(globals, hub.client, &args).await,
         Some(InviteCommand::List) => hub.print(Op::Invites, (), print_invitations).await,

@@ -1,6 +1,6 @@
 //! `hubbub private` and `hubbub members`, which manage and list the members of a channel.
 
-use crate::commands::runner::{Role, Runner};
+use crate::commands::runner::{Runner, TokenUse};
 use crate::commands::target;
 use clap::{Args, Subcommand};
 use hubbub_client::people::MembersReply;
@@ -63,7 +63,7 @@ pub(crate) async fn private(globals: &Globals, command: PrivateCommand) -> Resul
         params["members"] = Value::from_iter(members.iter().map(|name| target::person(name)));
     }
 
-    let hub = Runner::connect(globals, Role::PreferAccount).await?;
+    let hub = Runner::connect(globals, TokenUse::PreferAccount).await?;
     hub.print(Op::Private, params, |reply: &MembersReply, out| {
         let channel = render::channel_label(&reply.channel);
         let status = match (reply.private, reply.members.as_slice()) {
@@ -90,7 +90,7 @@ pub(crate) struct MembersArgs {
 
 /// Runs `hubbub members`.
 pub(crate) async fn members(globals: &Globals, args: MembersArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, Role::PreferAccount).await?;
+    let hub = Runner::connect(globals, TokenUse::PreferAccount).await?;
     let params = json!({ "channel": args.channel });
     hub.print(Op::Members, params, print_members).await
 }

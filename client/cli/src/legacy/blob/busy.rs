@@ -4,7 +4,7 @@
 //! sends four requests, one per connection, and verifies the responses. The original server's
 //! published results are printed for comparison.
 
-use super::wire::{Endpoint, Framing};
+use super::wire::{BlobEndpoint, Framing};
 use crate::commands::bench::common::with_progress;
 use crate::commands::bench::report::{Latencies, format_rate, per_second, round};
 use crate::legacy::connection::raise_fd_limit;
@@ -105,7 +105,7 @@ struct BusyReport {
 pub(super) async fn run(
     globals: &Globals,
     args: BusyArgs,
-    server: impl Future<Output = Result<Endpoint, Failure>>,
+    server: impl Future<Output = Result<BlobEndpoint, Failure>>,
 ) -> Result<(), Failure> {
     if args.processes && args.clients > MAX_PROCESSES {
         return Err(Failure::usage(format!(
@@ -160,7 +160,7 @@ pub(super) async fn run(
 
 /// Runs `hubbub legacy blob busy-client`, the child process of `busy --processes`. Prints its
 /// result as one line of JSON.
-pub(super) async fn run_child(server: &Endpoint) -> Result<(), Failure> {
+pub(super) async fn run_child(server: &BlobEndpoint) -> Result<(), Failure> {
     let result = run_client(server).await;
     let mut out = Output::lock();
     out.value(&result)?;
@@ -168,7 +168,7 @@ pub(super) async fn run_child(server: &Endpoint) -> Result<(), Failure> {
 }
 
 /// Sends the benchmark's requests sequentially and verifies the responses.
-async fn run_client(server: &Endpoint) -> ClientResult {
+async fn run_client(server: &BlobEndpoint) -> ClientResult {
     let mut result = ClientResult::default();
     for (request, prefix, suffix, length) in WORKLOAD {
         let started = clock::now();
@@ -200,7 +200,7 @@ async fn run_client(server: &Endpoint) -> ClientResult {
 }
 
 /// Runs one client in a child process. If the process fails, all of its requests count as failed.
-async fn run_client_process(server: &Endpoint) -> ClientResult {
+async fn run_client_process(server: &BlobEndpoint) -> ClientResult {
     spawn_and_collect(server).await.unwrap_or_else(|message| {
         let failure = (
             Exit::Usage as u8,
@@ -213,7 +213,7 @@ async fn run_client_process(server: &Endpoint) -> ClientResult {
     })
 }
 
-async fn spawn_and_collect(server: &Endpoint) -> Result<ClientResult, String> {
+async fn spawn_and_collect(server: &BlobEndpoint) -> Result<ClientResult, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = Command::new(program);
     command.args([

@@ -31,7 +31,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A running server with a blob listener.
-pub(super) struct RunningServer {
+pub(super) struct BlobServer {
     /// The server's entry in the runtime directory.
     pub run_file: RunFile,
     /// The address of the blob listener.
@@ -39,7 +39,7 @@ pub(super) struct RunningServer {
     process: LiveServer,
 }
 
-impl RunningServer {
+impl BlobServer {
     /// Returns `true` if the server was launched by `hubbub legacy blob start`.
     pub(super) fn is_managed(&self) -> bool {
         let is_blob = |name: &str| name.eq_ignore_ascii_case(BLOB);
@@ -116,16 +116,16 @@ impl RunningServer {
 
 /// Returns the running servers that have a blob listener. A server launched by
 /// `hubbub legacy blob start` is listed first.
-pub(super) fn find_servers(globals: &Globals) -> Vec<RunningServer> {
+pub(super) fn find_servers(globals: &Globals) -> Vec<BlobServer> {
     let to_server = |run_file: RunFile| {
         let addr = *run_file.ready.legacy.get(BLOB)?;
-        Some(RunningServer {
+        Some(BlobServer {
             addr,
             process: LiveServer::from_run_file(&run_file)?,
             run_file,
         })
     };
-    let mut servers: Vec<RunningServer> = run_files(&globals.runtime_dir())
+    let mut servers: Vec<BlobServer> = run_files(&globals.runtime_dir())
         .into_iter()
         .filter_map(to_server)
         .collect();
@@ -134,7 +134,7 @@ pub(super) fn find_servers(globals: &Globals) -> Vec<RunningServer> {
 }
 
 /// Returns the running servers that listen on `at`, or all running servers if `at` is `None`.
-fn find_servers_at(globals: &Globals, at: Option<SocketAddr>) -> Vec<RunningServer> {
+fn find_servers_at(globals: &Globals, at: Option<SocketAddr>) -> Vec<BlobServer> {
     let mut servers = find_servers(globals);
     servers.retain(|server| at.is_none_or(|at| server.listens_on(at)));
     servers
@@ -182,13 +182,13 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
     let mut servers = find_servers_at(globals, at);
     let Some(server) = servers
         .iter()
-        .position(RunningServer::is_managed)
+        .position(BlobServer::is_managed)
         .map(|index| servers.swap_remove(index))
     else {
         let not_running = || format!("the blob server is not running{}", addr_suffix(at));
         let message = servers
             .first()
-            .map_or_else(not_running, RunningServer::unmanaged_message);
+            .map_or_else(not_running, BlobServer::unmanaged_message);
         return Err(Failure::new(Exit::Rejected, message));
     };
 
@@ -250,7 +250,7 @@ mod tests {
     use chrono::TimeDelta;
     use std::fs::File;
 
-    fn server(dir: &std::path::Path, name: &str, cluster: &str) -> RunningServer {
+    fn server(dir: &std::path::Path, name: &str, cluster: &str) -> BlobServer {
         let id = Uuid::now_v7().to_string();
         let content = json!({
             "id": id, "cluster": cluster, "pid": 7, "name": name, "origin": "blob-1",
@@ -267,7 +267,7 @@ mod tests {
             ..run_file.clone()
         })
         .unwrap();
-        RunningServer {
+        BlobServer {
             addr: run_file.ready.legacy["blob"],
             run_file,
             process,

@@ -1,7 +1,7 @@
 //! `hubbub legacy blob demo`: sends one request of each kind and logs the traffic in the same
 //! format as the protocol's original clients.
 
-use super::wire::{self, Endpoint, Request};
+use super::wire::{self, BlobEndpoint, BlobRequest};
 use chrono::{DateTime, Local};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
@@ -12,13 +12,13 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 /// Runs `hubbub legacy blob demo`.
-pub(super) async fn run(globals: &Globals, server: &Endpoint) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, server: &BlobEndpoint) -> Result<(), Failure> {
     let mut out = Output::lock();
     let mut first_error = None;
     for request in [
-        Request::Factor("75".into()),
-        Request::Palindrome("was it a cat i saw".into()),
-        Request::Fibonacci("12".into()),
+        BlobRequest::Factor("75".into()),
+        BlobRequest::Palindrome("was it a cat i saw".into()),
+        BlobRequest::Fibonacci("12".into()),
     ] {
         let response = send_logged(server, &request.json(), globals.json, &mut out).await?;
         first_error = first_error.or(wire::parse_error(&response));
@@ -27,7 +27,7 @@ pub(super) async fn run(globals: &Globals, server: &Endpoint) -> Result<(), Fail
 }
 
 async fn send_logged(
-    server: &Endpoint,
+    server: &BlobEndpoint,
     request: &str,
     json: bool,
     out: &mut Output,

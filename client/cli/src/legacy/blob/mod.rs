@@ -19,7 +19,7 @@ use hubbub_shared::legacy::BLOB;
 use serde_json::value::RawValue;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
-use wire::{Endpoint, Framing, Request, parse_integer};
+use wire::{BlobEndpoint, BlobRequest, Framing, parse_integer};
 
 /// The default `--timeout` for each step of a request: connecting, sending and receiving. The
 /// server computes even the largest allowed request much faster than this, but the request may be
@@ -121,7 +121,7 @@ pub(super) async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failu
     };
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let server = async {
-        Ok(Endpoint {
+        Ok(BlobEndpoint {
             addr: select_address(at, &BLOB, timeout).await?,
             framing,
             timeout,
@@ -130,13 +130,18 @@ pub(super) async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failu
 
     match args.command {
         BlobCommand::Factor { number } => {
-            send_and_print(globals, &server.await?, Request::Factor(number)).await
+            send_and_print(globals, &server.await?, BlobRequest::Factor(number)).await
         }
         BlobCommand::Palindrome { text } => {
-            send_and_print(globals, &server.await?, Request::Palindrome(text.join(" "))).await
+            send_and_print(
+                globals,
+                &server.await?,
+                BlobRequest::Palindrome(text.join(" ")),
+            )
+            .await
         }
         BlobCommand::Fibonacci { index } => {
-            send_and_print(globals, &server.await?, Request::Fibonacci(index)).await
+            send_and_print(globals, &server.await?, BlobRequest::Fibonacci(index)).await
         }
         BlobCommand::Demo => demo::run(globals, &server.await?).await,
         BlobCommand::Busy(args) => busy::run(globals, args, server).await,
@@ -176,8 +181,8 @@ fn resolve_listen_addr(at: Option<&str>) -> Result<Option<SocketAddr>, Failure> 
 /// Sends one request and prints the response verbatim, or compacted with `--json`.
 async fn send_and_print(
     globals: &Globals,
-    server: &Endpoint,
-    request: Request,
+    server: &BlobEndpoint,
+    request: BlobRequest,
 ) -> Result<(), Failure> {
     let response = server
         .request(&request.json())

@@ -3,7 +3,7 @@
 //! The server runs in a new session (`setsid`), so that it outlives this command and its terminal.
 //! Only one instance runs at a time.
 
-use super::control::{BLOB, RunningServer, find_servers};
+use super::control::{BLOB, BlobServer, find_servers};
 use crate::legacy::connection::{RequestError, with_timeout};
 use crate::legacy::hubbubd::{
     PROGRAM, find_program, last_log_lines, path_failure, wait_until_ready,
@@ -233,7 +233,7 @@ fn set_cloexec_on_inherited_fds() -> io::Result<()> {
     Ok(())
 }
 
-fn already_running_failure(server: &RunningServer) -> Failure {
+fn already_running_failure(server: &BlobServer) -> Failure {
     let location = server.pid_and_addr();
     let suffix = if server.is_managed() {
         String::new()

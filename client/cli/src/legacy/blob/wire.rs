@@ -1,7 +1,7 @@
 //! The client side of the blob protocol.
 //!
 //! Each connection carries one request and one response. The response decoder performs no I/O;
-//! [`BlobConnection`] owns the socket.
+//! [`BlobStream`] owns the socket.
 
 use crate::legacy::connection::{RequestError, with_timeout};
 use async_io::Async;
@@ -18,7 +18,7 @@ pub(super) const MAX_RESPONSE_LEN: usize = 16 << 20;
 const READ_BUFFER_SIZE: usize = 8 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Request {
+pub(super) enum BlobRequest {
     /// Requests the prime factors of a decimal number.
     Factor(String),
     /// Checks whether a text is a palindrome.
@@ -27,13 +27,13 @@ pub(super) enum Request {
     Fibonacci(String),
 }
 
-impl Request {
+impl BlobRequest {
     /// Encodes the request like Python's `json.dumps`: ASCII only, with a space after the colon.
     pub(super) fn json(&self) -> String {
         match self {
-            Request::Factor(number) => format!("{{\"factor\": {number}}}"),
-            Request::Palindrome(text) => format!("{{\"palindrome\": {}}}", quote_ascii(text)),
-            Request::Fibonacci(number) => format!("{{\"fibonacci\": {number}}}"),
+            Self::Factor(number) => format!("{{\"factor\": {number}}}"),
+            Self::Palindrome(text) => format!("{{\"palindrome\": {}}}", quote_ascii(text)),
+            Self::Fibonacci(number) => format!("{{\"fibonacci\": {number}}}"),
         }
     }
 }
@@ -174,7 +174,7 @@ pub(super) fn parse_error(response: &str) -> Option<Failure> {
 
 /// The address of a blob server and the settings for connecting to it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Endpoint {
+pub(super) struct BlobEndpoint {
     pub addr: SocketAddr,
     pub framing: Framing,
     /// The timeout that applies separately to connecting, sending and receiving.
@@ -182,15 +182,15 @@ pub(super) struct Endpoint {
 }
 
 /// A connection, which carries one request and its response.
-pub(super) struct BlobConnection {
+pub(super) struct BlobStream {
     stream: Async<TcpStream>,
-    endpoint: Endpoint,
+    endpoint: BlobEndpoint,
 }
 
-impl Endpoint {
-    pub(super) async fn connect(&self) -> Result<BlobConnection, RequestError> {
+impl BlobEndpoint {
+    pub(super) async fn connect(&self) -> Result<BlobStream, RequestError> {
         let connect = async { Ok(Async::<TcpStream>::connect(self.addr).await?) };
-        Ok(BlobConnection {
+        Ok(BlobStream {
             stream: with_timeout(self.timeout, connect).await?,
             endpoint: *self,
         })
@@ -204,7 +204,7 @@ impl Endpoint {
     }
 }
 
-impl BlobConnection {
+impl BlobStream {
     /// Frames and sends the request.
     pub(super) async fn send(&mut self, request: &str) -> Result<(), RequestError> {
         let mut bytes = Vec::with_capacity(4 + request.len());
@@ -222,7 +222,7 @@ impl BlobConnection {
 
     /// Reads the response and closes the connection.
     pub(super) async fn receive(self) -> Result<String, RequestError> {
-        let BlobConnection {
+        let Self {
             mut stream,
             endpoint,
         } = self;
@@ -258,18 +258,18 @@ mod tests {
 
     #[test]
     fn request_encoding_matches_original_clients() {
-        assert_eq!(Request::Factor("75".into()).json(), "{\"factor\": 75}");
-        assert_eq!(Request::Factor("75".into()).json().len(), 14);
+        assert_eq!(BlobRequest::Factor("75".into()).json(), "{\"factor\": 75}");
+        assert_eq!(BlobRequest::Factor("75".into()).json().len(), 14);
         assert_eq!(
-            Request::Palindrome("was it a cat i saw".into()).json(),
+            BlobRequest::Palindrome("was it a cat i saw".into()).json(),
             "{\"palindrome\": \"was it a cat i saw\"}"
         );
         assert_eq!(
-            Request::Palindrome("é \"😀\"\n".into()).json(),
+            BlobRequest::Palindrome("é \"😀\"\n".into()).json(),
             r#"{"palindrome": "\u00e9 \"\ud83d\ude00\"\n"}"#
         );
         assert_eq!(
-            Request::Fibonacci("12".into()).json(),
+            BlobRequest::Fibonacci("12".into()).json(),
             "{\"fibonacci\": 12}"
         );
     }

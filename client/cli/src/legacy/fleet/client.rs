@@ -7,7 +7,7 @@
 use super::abort::{Abort, interruptible, local_error, register_stop_signals};
 use super::monitor::{ProcessMonitor, Sample};
 use super::plan::{MB, Plan};
-use super::wire::{Coordinator, Stage};
+use super::wire::{CoordinatorLink, FleetStage};
 use super::work_dir::{self, WorkDir};
 use super::writer_process::{Progress, WRITER_GRACE_PERIOD, WriterProcess, hang_error};
 use crate::progress::{REFRESH_INTERVAL, elapsed_fraction, fraction_bar, set_fraction};
@@ -129,7 +129,7 @@ fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abo
 }
 
 /// The results of a completed test.
-struct Summary {
+struct TestSummary {
     id: String,
     elapsed: Duration,
     files: u64,
@@ -140,7 +140,7 @@ struct Summary {
     memory_samples: Vec<f64>,
 }
 
-impl Summary {
+impl TestSummary {
     fn mean_memory(&self) -> f64 {
         self.memory_samples.iter().sum::<f64>() / self.memory_samples.len().max(1) as f64
     }
@@ -186,11 +186,11 @@ async fn run_test(
     plan: &Plan,
     writer: &mut WriterProcess,
     signals: &mut Signals,
-) -> Result<Summary, Abort> {
+) -> Result<TestSummary, Abort> {
     let trial_time = interruptible(signals, writer.wait_for_trial()).await??;
     plan.check_feasible(trial_time).map_err(local_error)?;
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let coordinator = interruptible(signals, Coordinator::connect(at, timeout)).await??;
+    let coordinator = interruptible(signals, CoordinatorLink::connect(at, timeout)).await??;
 
     let mut session = FleetSession {
         plan,
@@ -209,7 +209,7 @@ async fn run_test(
 struct FleetSession<'a> {
     plan: &'a Plan,
     quiet: bool,
-    coordinator: Coordinator,
+    coordinator: CoordinatorLink,
     /// The progress bar, while it is displayed.
     bar: Option<ProgressBar>,
     next_heartbeat: Instant,
@@ -227,7 +227,7 @@ impl FleetSession<'_> {
         signals: &mut Signals,
         timeout: Duration,
         queue_timeout: Option<Duration>,
-    ) -> Result<Summary, Abort> {
+    ) -> Result<TestSummary, Abort> {
         let id = self.request_id(signals, queue_timeout).await?;
         self.log(&format!(
             "id {} from {}",
@@ -241,7 +241,7 @@ impl FleetSession<'_> {
         self.wait_for_run_tests(signals, timeout).await?;
 
         self.coordinator.send("start").await?;
-        self.coordinator.stage = Stage::Writing;
+        self.coordinator.stage = FleetStage::Writing;
         let mut monitor = writer.start_writing().await?;
         let started = clock::now();
         let runtime = humantime::format_duration(self.plan.runtime);
@@ -267,7 +267,7 @@ impl FleetSession<'_> {
         self.wait_for_close(signals, timeout).await?;
         self.log("done");
         let memory_samples = std::mem::take(&mut self.memory_samples);
-        Ok(Summary {
+        Ok(TestSummary {
             id,
             elapsed,
             files: self.files,
@@ -312,7 +312,7 @@ impl FleetSession<'_> {
                 .map(|line| (line, line.strip_prefix("set_cid:")))
             {
                 Some((_, Some(id))) => {
-                    self.coordinator.stage = Stage::IdAssigned;
+                    self.coordinator.stage = FleetStage::IdAssigned;
                     return Ok(id.to_owned());
                 }
                 Some((other, None)) => return Err(self.coordinator.not_a_coordinator_error(other)),
@@ -322,7 +322,7 @@ impl FleetSession<'_> {
                 }
                 None => {
                     notice_at = None;
-                    self.coordinator.stage = Stage::Queued;
+                    self.coordinator.stage = FleetStage::Queued;
                     self.log("waiting in line: the maximum number of clients is already running");
                 }
             }
@@ -413,30 +413,30 @@ impl FleetSession<'_> {
                 .min(next_redraw);
             let event = {
                 select_biased! {
-                    line = self.coordinator.recv(signals).fuse() => Event::Coordinator(line?),
-                    progress = writer.next_progress().fuse() => Event::Writer(progress?),
+                    line = self.coordinator.recv(signals).fuse() => FleetInput::Coordinator(line?),
+                    progress = writer.next_progress().fuse() => FleetInput::Writer(progress?),
                     // The timer has the lowest priority. After being suspended and resumed, the
                     // client must read the writer's pending output before it checks the deadline.
-                    _ = FutureExt::fuse(Timer::at(due)) => Event::Tick,
+                    _ = FutureExt::fuse(Timer::at(due)) => FleetInput::Tick,
                 }
             };
             match event {
-                Event::Tick if clock::now() >= deadline => {
+                FleetInput::Tick if clock::now() >= deadline => {
                     return Err(hang_error("its run time ended"));
                 }
-                Event::Tick => {}
-                Event::Coordinator(line) => self.log(&unexpected_line_message(&line)),
-                Event::Writer(Progress::Finished(elapsed)) => return Ok(elapsed),
-                Event::Writer(Progress::ChunkWritten(bytes)) => {
+                FleetInput::Tick => {}
+                FleetInput::Coordinator(line) => self.log(&unexpected_line_message(&line)),
+                FleetInput::Writer(Progress::Finished(elapsed)) => return Ok(elapsed),
+                FleetInput::Writer(Progress::ChunkWritten(bytes)) => {
                     writer.acknowledge().await;
                     self.bytes = bytes;
                 }
-                Event::Writer(Progress::FileCompleted(files)) => {
+                FleetInput::Writer(Progress::FileCompleted(files)) => {
                     self.files = files;
                     self.coordinator.send("file_roll").await?;
                     self.log(&format!("file {files} is full"));
                 }
-                Event::Writer(Progress::Trial(_)) => {}
+                FleetInput::Writer(Progress::Trial(_)) => {}
             }
         }
     }
@@ -502,7 +502,7 @@ impl FleetSession<'_> {
     }
 }
 
-enum Event {
+enum FleetInput {
     Tick,
     Coordinator(String),
     Writer(Progress),

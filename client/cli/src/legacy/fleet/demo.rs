@@ -25,7 +25,7 @@ use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::units::parse_timeout;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::legacy::fleet::{ALL_CHANNELS, Event, Report};
+use hubbub_shared::legacy::fleet::{ALL_CHANNELS, FleetEvent, FleetReport};
 use hubbub_shared::run_file::ReadyInfo;
 use indicatif::{MultiProgress, ProgressBar};
 use rustix::process::{Pid, Signal, kill_process};
@@ -111,7 +111,7 @@ async fn run_demo(
     dir: &Path,
     children: &mut Vec<Child>,
     signals: &mut Signals,
-) -> Result<Report, Abort> {
+) -> Result<FleetReport, Abort> {
     let hub = start_hub(args, dir, children, signals).await?;
     let fleet_addr = hub
         .legacy
@@ -330,12 +330,12 @@ async fn terminate(child: &mut Child) {
 struct RunMonitor {
     events: Subscription,
     bars: MultiProgress,
-    rows: Vec<ClientRow>,
-    report: Option<Report>,
+    rows: Vec<ProgressRow>,
+    report: Option<FleetReport>,
 }
 
 /// The progress bar and state of one test client.
-struct ClientRow {
+struct ProgressRow {
     id: u64,
     bar: ProgressBar,
     chunk_mb: u32,
@@ -364,10 +364,10 @@ impl RunMonitor {
         }
     }
 
-    fn apply(&mut self, event: Event) {
+    fn apply(&mut self, event: FleetEvent) {
         match event {
-            Event::Joined { id, .. } => {
-                let row = ClientRow {
+            FleetEvent::Joined { id, .. } => {
+                let row = ProgressRow {
                     id,
                     bar: self.bars.add(fraction_bar().with_prefix(format!("{id}  "))),
                     chunk_mb: 0,
@@ -379,7 +379,7 @@ impl RunMonitor {
                 };
                 self.rows.push(row);
             }
-            Event::FileStats {
+            FleetEvent::FileStats {
                 id,
                 chunk_mb,
                 file_mb,
@@ -388,20 +388,22 @@ impl RunMonitor {
                     (row.chunk_mb, row.file_mb) = (chunk_mb as u32, file_mb as u32)
                 });
             }
-            Event::Started { id } => self.update_row(id, |row| row.started = Some(clock::now())),
-            Event::Stats {
+            FleetEvent::Started { id } => {
+                self.update_row(id, |row| row.started = Some(clock::now()))
+            }
+            FleetEvent::Stats {
                 id, cpu_percent, ..
             } => self.update_row(id, |row| row.cpu = Some(cpu_percent)),
-            Event::FileRoll { id, files } => self.update_row(id, |row| row.files = files),
-            Event::Ended(client) => {
+            FleetEvent::FileRoll { id, files } => self.update_row(id, |row| row.files = files),
+            FleetEvent::Ended(client) => {
                 self.update_row(client.id, |row| row.status = Some(client.status.as_str()))
             }
-            Event::Report(report) => self.report = Some(report),
+            FleetEvent::Report(report) => self.report = Some(report),
             _ => {}
         }
     }
 
-    fn update_row(&mut self, id: u64, update: impl FnOnce(&mut ClientRow)) {
+    fn update_row(&mut self, id: u64, update: impl FnOnce(&mut ProgressRow)) {
         if let Some(row) = self.rows.iter_mut().find(|row| row.id == id) {
             update(row);
         }
@@ -414,7 +416,7 @@ impl RunMonitor {
     }
 }
 
-impl ClientRow {
+impl ProgressRow {
     fn draw(&self, runtime: Duration) {
         let settings = CLIENTS
             .iter()

@@ -10,7 +10,7 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_result};
 use hubbub_console::table::{Table, format_seconds};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::legacy::fleet::{REPORTS_CHANNEL, Report};
+use hubbub_shared::legacy::fleet::{FleetReport, REPORTS_CHANNEL};
 use hubbub_shared::protocol::error::Code;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -88,7 +88,7 @@ pub(super) async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> 
 
 /// Formats a report for the terminal. Control characters are escaped because any client can publish
 /// to the reports channel.
-pub(super) fn format_report(report: &Report) -> String {
+pub(super) fn format_report(report: &FleetReport) -> String {
     report
         .to_text()
         .lines()
@@ -97,7 +97,7 @@ pub(super) fn format_report(report: &Report) -> String {
 }
 
 /// Fetches the reports in the hub's history, oldest first, each as raw JSON and in parsed form.
-async fn fetch_reports(globals: &Globals) -> Result<Vec<(Box<RawValue>, Report)>, Failure> {
+async fn fetch_reports(globals: &Globals) -> Result<Vec<(Box<RawValue>, FleetReport)>, Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     let result: Result<HistoryReply, Error> = client
         .command("history", json!({ "channel": REPORTS_CHANNEL }))

@@ -21,7 +21,7 @@ const START_COORDINATOR_HINT: &str = "start one with: hubbubd --legacy fleet";
 /// How far the client has progressed through the protocol. The stage determines the error message
 /// for a lost connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum FleetStage {
     /// The client has requested an id and has no response yet.
     IdRequested,
     /// The client is queued, because the maximum number of clients is already running.
@@ -33,20 +33,20 @@ pub(super) enum Stage {
 }
 
 /// The connection to the coordinator.
-pub(super) struct Coordinator {
+pub(super) struct CoordinatorLink {
     /// The coordinator's address, as `HOST:PORT`.
     pub addr: String,
     stream: TcpStream,
-    pub stage: Stage,
+    pub stage: FleetStage,
     pub lines: Lines<TcpStream>,
 }
 
-impl Coordinator {
+impl CoordinatorLink {
     /// Connects to `at`, or to the default address.
     pub(super) async fn connect(
         at: Option<&str>,
         timeout: Duration,
-    ) -> Result<Coordinator, Failure> {
+    ) -> Result<CoordinatorLink, Failure> {
         let at = &at.map_or_else(
             || FLEET.addr().to_string(),
             |at| with_default_port(at, FLEET.port),
@@ -65,11 +65,11 @@ impl Coordinator {
         })?;
         // Disable Nagle's algorithm so that heartbeats are not delayed.
         let _ = stream.set_nodelay(true);
-        Ok(Coordinator {
+        Ok(Self {
             addr: at.to_owned(),
             lines: Lines::new(stream.clone()),
             stream,
-            stage: Stage::IdRequested,
+            stage: FleetStage::IdRequested,
         })
     }
 
@@ -102,21 +102,21 @@ impl Coordinator {
     fn connection_lost_error(&self, reason: &str) -> Abort {
         let addr = &self.addr;
         let message = match self.stage {
-            Stage::IdRequested => format!(
+            FleetStage::IdRequested => format!(
                 "no id from {addr} ({reason}), so nothing was written: it is not a coordinator, \
                  or its queue is full; {START_COORDINATOR_HINT}"
             ),
-            Stage::Queued => {
+            FleetStage::Queued => {
                 format!(
                     "the coordinator disconnected while this client was queued ({reason}); \
                      nothing was written"
                 )
             }
-            Stage::IdAssigned => format!(
+            FleetStage::IdAssigned => format!(
                 "the coordinator disconnected before the test started ({reason}); nothing was \
                  written"
             ),
-            Stage::Writing => {
+            FleetStage::Writing => {
                 format!(
                     "the coordinator disconnected ({reason}); writing was stopped and the files \
                      were removed"

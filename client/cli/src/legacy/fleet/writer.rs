@@ -71,7 +71,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
         .and(death_signal.map_err(io::Error::from))
         .map_err(|error| Failure::usage(format!("cannot monitor the parent process: {error}")))?;
 
-    let mut writer = Writer::new(args);
+    let mut writer = FileWriter::new(args);
     let mut stdin = io::stdin().lock();
     let result = (|| {
         let started = clock::now();
@@ -150,7 +150,7 @@ fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<
         .map(drop)
 }
 
-struct Writer<'a> {
+struct FileWriter<'a> {
     args: &'a WriterArgs,
     /// The block that is written repeatedly. It is random so that the storage cannot compress it.
     block: Vec<u8>,
@@ -160,11 +160,11 @@ struct Writer<'a> {
     bytes_written: u64,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> FileWriter<'a> {
     fn new(args: &'a WriterArgs) -> Self {
         let mut block = vec![0; BLOCK_SIZE];
         fastrand::fill(&mut block);
-        Writer {
+        FileWriter {
             args,
             block,
             current_file: None,

@@ -1,15 +1,15 @@
 //! Submits input lines, runs local commands and displays the results.
 
 use super::{
-    App, Confirmation, Confirmed, Effect, MAX_HISTORY_LINES, Mode, PasswordPrompt, Query,
-    SearchState,
+    App, Confirmation, Confirmed, HubQuery, MAX_HISTORY_LINES, Mode, PasswordPrompt, SearchState,
+    UiEffect,
 };
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::EntryKind;
 use crate::full::text::sanitize::sanitize_line;
 use crate::history::contains_secret;
 use crate::local_commands::{LocalCommand, LocalOp};
-use crate::parser::{Target, needs_password_prompt};
+use crate::parser::{Addressee, needs_password_prompt};
 use crate::session::SentDirect;
 use crate::upload::split_path;
 use hubbub_client::MessageId;
@@ -170,10 +170,10 @@ impl App {
         let active = self.active();
         let target = active.target();
         let source = active.kind.clone();
-        if let Some(Target::User(_)) = target {
+        if let Some(Addressee::User(_)) = target {
             self.active_mut().pinned = true;
         }
-        self.emit(Effect::Execute {
+        self.emit(UiEffect::Execute {
             line,
             target,
             source,
@@ -200,7 +200,7 @@ impl App {
                     .find_direct(name)
                     .and_then(|index| self.conversations[index].target());
                 match target {
-                    Some(Target::User(qualified_name)) if !text.is_empty() => {
+                    Some(Addressee::User(qualified_name)) if !text.is_empty() => {
                         format!("/{word} {qualified_name} {text}")
                     }
                     _ => line,
@@ -222,7 +222,7 @@ impl App {
         }
         // The history file cannot represent multi-line entries.
         if !line.contains('\n') {
-            self.emit(Effect::SaveHistory(line.to_owned()));
+            self.emit(UiEffect::SaveHistory(line.to_owned()));
         }
     }
 
@@ -338,7 +338,7 @@ impl App {
             LocalOp::Redact => {
                 self.show_error("usage: /redact, or /redact #CHANNEL MESSAGE_ID".to_owned())
             }
-            LocalOp::Upload => self.send_query(Query::PreviewFile {
+            LocalOp::Upload => self.send_query(HubQuery::PreviewFile {
                 path: split_path(rest).0.to_owned(),
                 args: rest.to_owned(),
                 label: self.active().label(),

@@ -1,10 +1,10 @@
 //! Manages the conversation list: lookup, creation, eviction and persistence.
 
-use super::{App, Query};
+use super::{App, HubQuery};
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::model::entry::{ChatMessage, EntryKind};
 use crate::full::model::saved_state::{SavedMessage, SavedState, recent_messages};
-use crate::parser::Target;
+use crate::parser::Addressee;
 use hubbub_client::conversation::NotifyLevel;
 use hubbub_client::direct::other_participant;
 use hubbub_client::people::PersonInfo;
@@ -34,14 +34,14 @@ pub(super) fn is_anonymous(name: &str) -> bool {
 
 impl App {
     /// Activates the conversation for `target`, creating it if the target is a user.
-    pub(crate) fn activate_target(&mut self, target: &Target) {
+    pub(crate) fn activate_target(&mut self, target: &Addressee) {
         match target {
-            Target::Channel(name) => {
+            Addressee::Channel(name) => {
                 if let Some(index) = self.find_channel(name) {
                     self.activate(index);
                 }
             }
-            Target::User(name) => {
+            Addressee::User(name) => {
                 let index = self.open_direct(name);
                 // If the name has no `@SERVER` suffix, look up the server again, because the name
                 // may now belong to a different user.
@@ -64,9 +64,9 @@ impl App {
             _ => return,
         };
         if self.identity.account.is_some() {
-            self.send_query(Query::Person(name.to_owned()));
+            self.send_query(HubQuery::Person(name.to_owned()));
         } else if c.server.is_none() {
-            self.send_query(Query::UserServer(name.to_owned()));
+            self.send_query(HubQuery::UserServer(name.to_owned()));
         }
     }
 
@@ -78,7 +78,7 @@ impl App {
         match person.and_then(|person| Some((person.channel?, person.name))) {
             Some((channel, name)) => drop(self.open_stored_direct(&channel, Some(&name))),
             None if self.conversations[index].server.is_none() => {
-                self.send_query(Query::UserServer(name.to_owned()));
+                self.send_query(HubQuery::UserServer(name.to_owned()));
             }
             None => {}
         }
@@ -410,7 +410,7 @@ impl App {
         let saved_user = |c: &Conversation| match c.target() {
             _ if c.direct_channel.is_some() => None,
             // Generated names do not outlive their connection.
-            Some(Target::User(name)) if c.pinned && !is_anonymous(&name) => Some(name),
+            Some(Addressee::User(name)) if c.pinned && !is_anonymous(&name) => Some(name),
             _ => None,
         };
         let anonymous = all().find(|c| c.kind == ConversationKind::Anonymous);

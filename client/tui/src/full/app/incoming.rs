@@ -1,6 +1,6 @@
 //! Routes incoming messages and events to their conversations, and decides when to ring the bell.
 
-use super::{App, Query, SessionIdentity};
+use super::{App, HubQuery, SessionIdentity};
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::{ChatMessage, EntryKind, id_before, parse_timestamp, text_payload};
@@ -328,7 +328,7 @@ impl App {
         self.poll_times = super::queries::PollTimes::default();
         if let Some(away) = &self.away {
             let text = away.text.clone();
-            self.send_query(Query::SetWelcome(text));
+            self.send_query(HubQuery::SetWelcome(text));
         }
     }
 

@@ -1,9 +1,9 @@
 //! Handles key presses, pastes and mouse events.
 
-use super::{App, DOUBLE_INTERRUPT_WINDOW_MS, Effect, Mode, Selection};
+use super::{App, DOUBLE_INTERRUPT_WINDOW_MS, Mode, Selection, UiEffect};
 use crate::full::input::draft::MAX_DRAFT_BYTES;
 use crate::full::input::keys::{KeyAction, KeyContext};
-use crate::full::model::paging::Page;
+use crate::full::model::paging::PageSpec;
 use crate::full::model::scroll_position::ScrollPosition;
 use crate::full::text::sanitize::sanitize;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
@@ -180,8 +180,8 @@ impl App {
             KeyAction::CopyMode => self.enter_copy_mode(),
             KeyAction::Expand => self.toggle_expand_all(),
             KeyAction::Mute => self.toggle_mute(""),
-            KeyAction::Redraw => self.emit(Effect::Redraw),
-            KeyAction::Suspend => self.emit(Effect::Suspend),
+            KeyAction::Redraw => self.emit(UiEffect::Redraw),
+            KeyAction::Suspend => self.emit(UiEffect::Suspend),
             KeyAction::Interrupt => self.interrupt(),
 
             KeyAction::Send => self.send_draft(),
@@ -274,7 +274,7 @@ impl App {
             .interrupted_at
             .is_some_and(|at| self.now - at < DOUBLE_INTERRUPT_WINDOW_MS)
         {
-            return self.emit(Effect::Quit);
+            return self.emit(UiEffect::Quit);
         }
         self.interrupted_at = Some(self.now);
         match self.mode {
@@ -340,7 +340,7 @@ impl App {
 
     fn scroll_to_oldest(&mut self) {
         if self.active().scrollback.older.is_some() && self.connection.lost_at.is_none() {
-            self.request_page(self.active_index, Page::Around(MessageId::default()));
+            self.request_page(self.active_index, PageSpec::Around(MessageId::default()));
         }
         let width = self.last_frame.messages.width;
         let height = usize::from(self.last_frame.messages.height);
@@ -560,7 +560,7 @@ impl App {
         let lines: Vec<String> = entries
             .map(|entry| sanitize(&entry.plain_text()).into_owned())
             .collect();
-        self.emit(Effect::Copy(lines.join("\n")));
+        self.emit(UiEffect::Copy(lines.join("\n")));
         self.exit_copy_mode();
         self.flash(format!(
             "copied {count} message{}",

@@ -1,7 +1,7 @@
 //! The sans-I/O state machine of the full-screen interface.
 //!
 //! Its inputs are terminal events, hub events, query results and the current time. Its outputs are
-//! [`Effect`]s for the event loop to perform. All times are Unix milliseconds.
+//! [`UiEffect`]s for the event loop to perform. All times are Unix milliseconds.
 
 mod amend;
 mod commands;
@@ -18,7 +18,7 @@ mod sync;
 #[cfg(test)]
 pub(super) mod tests;
 
-use super::config::Config;
+use super::config::TuiConfig;
 use super::config::theme::Theme;
 use super::input::completion::CompletionMenu;
 use super::input::keys::{KeyAction, Keymap};
@@ -27,11 +27,11 @@ use super::input::switcher::Switcher;
 use super::model::conversation::{Conversation, ConversationKind};
 use super::model::scroll_position::ScrollPosition;
 use super::view::layout::{LayoutOptions, local_clock};
-use crate::parser::Target;
+use crate::parser::Addressee;
 pub(super) use commands::LineResult;
 use hubbub_client::MessageId;
 use hubbub_shared::names::Pattern;
-pub(super) use queries::{NameCache, Query, QueryResult};
+pub(super) use queries::{HubQuery, NameCache, QueryResult};
 use ratatui::layout::Rect;
 pub(super) use reading::PageRequest;
 pub(super) use results::SearchResults;
@@ -46,17 +46,17 @@ const DOUBLE_INTERRUPT_WINDOW_MS: i64 = 2_000;
 
 /// A side effect for the event loop to perform.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Effect {
+pub(super) enum UiEffect {
     /// Executes an input line.
     Execute {
         line: String,
         /// The recipient if the line is not a command.
-        target: Option<Target>,
+        target: Option<Addressee>,
         /// The conversation in which the line was typed, and which displays the result.
         source: ConversationKind,
     },
     /// Queues a background query.
-    Query(Query),
+    Query(HubQuery),
     /// Discards all queued queries, because the connection was lost.
     CancelQueries,
     /// Subscribes to channels that are among the account's conversations.
@@ -211,7 +211,7 @@ pub(super) struct FrameLayout {
 
 /// The complete state of the full-screen interface.
 pub(super) struct App {
-    pub config: Config,
+    pub config: TuiConfig,
     pub theme: Theme,
     pub keymap: Keymap,
     pub identity: SessionIdentity,
@@ -269,7 +269,7 @@ pub(super) struct App {
     last_search: Option<String>,
     /// The label of the conversation to activate at startup, if the hub has yet to list it.
     initial_label: Option<String>,
-    effects: Vec<Effect>,
+    effects: Vec<UiEffect>,
 }
 
 /// The user's away status.
@@ -283,7 +283,12 @@ pub(super) struct Away {
 }
 
 impl App {
-    pub(super) fn new(config: Config, theme: Theme, identity: SessionIdentity, now: i64) -> Self {
+    pub(super) fn new(
+        config: TuiConfig,
+        theme: Theme,
+        identity: SessionIdentity,
+        now: i64,
+    ) -> Self {
         let hub = Conversation::new(ConversationKind::Hub, config.scrollback);
         let live_servers = vec![identity.server.clone()];
         App {
@@ -338,7 +343,7 @@ impl App {
     pub(super) fn switch_after_command(
         &mut self,
         source: &ConversationKind,
-        target: Option<&Target>,
+        target: Option<&Addressee>,
         created: Option<usize>,
     ) {
         // The switcher and the search results join a channel without submitting the draft.
@@ -351,14 +356,14 @@ impl App {
             return;
         }
         match (target, created) {
-            (Some(Target::User(_)), None) | (None, None) => {}
-            (Some(target @ Target::Channel(_)), _) => self.activate_target(target),
+            (Some(Addressee::User(_)), None) | (None, None) => {}
+            (Some(target @ Addressee::Channel(_)), _) => self.activate_target(target),
             (_, Some(index)) => self.activate(index),
         }
     }
 
     /// Issues the requests that the current state calls for, and returns all pending effects.
-    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+    pub(super) fn take_effects(&mut self) -> Vec<UiEffect> {
         self.sync_with_hub();
         self.open_active();
 
@@ -366,12 +371,12 @@ impl App {
         // entering or leaving copy mode.
         let copying = matches!(self.mode, Mode::Copy(_));
         if std::mem::replace(&mut self.mouse_released, copying) != copying {
-            self.effects.push(Effect::CaptureMouse(!copying));
+            self.effects.push(UiEffect::CaptureMouse(!copying));
         }
         std::mem::take(&mut self.effects)
     }
 
-    fn emit(&mut self, effect: Effect) {
+    fn emit(&mut self, effect: UiEffect) {
         self.effects.push(effect);
     }
 
@@ -509,7 +514,7 @@ impl App {
     fn ring_bell(&mut self) {
         if self.now - self.last_bell_at >= 1_000 {
             self.last_bell_at = self.now;
-            self.emit(Effect::Bell);
+            self.emit(UiEffect::Bell);
         }
     }
 }

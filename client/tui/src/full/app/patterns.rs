@@ -1,10 +1,10 @@
 //! Loads the unread messages of a wildcard conversation. The hub cannot page through a pattern, so
 //! they are replayed all at once.
 
-use super::{App, Effect};
+use super::{App, UiEffect};
 use crate::full::model::conversation::Conversation;
 use crate::full::model::entry::id_before;
-use crate::full::model::paging::{Page, PageBounds};
+use crate::full::model::paging::{PageBounds, PageSpec};
 use hubbub_client::{Message, MessageId};
 use hubbub_shared::encoding::text::pluralize;
 use std::collections::HashSet;
@@ -40,8 +40,9 @@ impl App {
         match starts.into_iter().min() {
             Some(since) if c.unread <= limit as u64 => {
                 (c.paging.loaded, c.paging.replay_from) = (false, Some(since));
-                c.paging.loading = Some((marker.map_or(Page::Latest, Page::Around), serial));
-                self.emit(Effect::Replay {
+                c.paging.loading =
+                    Some((marker.map_or(PageSpec::Latest, PageSpec::Around), serial));
+                self.emit(UiEffect::Replay {
                     pattern,
                     since,
                     serial,
@@ -54,7 +55,7 @@ impl App {
         }
     }
 
-    /// Applies the result of the [`Effect::Replay`] with this `serial`.
+    /// Applies the result of the [`UiEffect::Replay`] with this `serial`.
     pub(crate) fn handle_replayed(&mut self, serial: u64, result: Result<Vec<Message>, String>) {
         // New messages were not counted while the subscription was being replaced, even if the
         // replay has failed or was canceled.

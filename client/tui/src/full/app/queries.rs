@@ -6,7 +6,7 @@
 use super::sync::COUNT_RETRY_MS;
 use super::{App, Away, CountRequest, PageRequest};
 use crate::full::input::completion::ArgType;
-use crate::full::model::conversation::{ConversationKind, Member};
+use crate::full::model::conversation::{ConversationKind, Participant};
 use crate::full::model::paging::PageBounds;
 use hubbub_client::conversation::{ConversationsReply, NotifyLevel};
 use hubbub_client::people::PersonInfo;
@@ -32,7 +32,7 @@ const MAX_CACHED_NAMES: usize = 10_000;
 
 /// A request that the interface sends to the hub in the background.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Query {
+pub(crate) enum HubQuery {
     /// Measures the round-trip time.
     Ping,
     /// Lists the live servers.
@@ -87,23 +87,23 @@ pub(crate) enum Query {
     SetWelcome(String),
 }
 
-impl Query {
+impl HubQuery {
     /// Returns `true` for queries that can be numerous, because they are issued for every imported
     /// conversation.
     pub(crate) fn is_low_priority(&self) -> bool {
-        matches!(self, Query::Add { .. } | Query::Remove(_))
+        matches!(self, Self::Add { .. } | Self::Remove(_))
     }
 
     /// Returns `true` if the query changes what the hub stores for the account.
     pub(crate) fn is_change(&self) -> bool {
         matches!(
             self,
-            Query::Add { .. } | Query::Remove(_) | Query::MarkRead(..)
+            Self::Add { .. } | Self::Remove(_) | Self::MarkRead(..)
         )
     }
 }
 
-/// The result of a [`Query`].
+/// The result of a [`HubQuery`].
 #[derive(Debug)]
 pub(crate) enum QueryResult {
     /// The round-trip time in microseconds.
@@ -111,7 +111,7 @@ pub(crate) enum QueryResult {
     Servers(Vec<String>),
     /// A user's name and server. The server is `None` if the user is not connected.
     UserServer(String, Option<String>),
-    Members(String, Vec<Member>),
+    Members(String, Vec<Participant>),
     Topic(String, TopicReply),
     /// A channel, and the start of its retained message if it has one.
     Retained(String, Option<String>),
@@ -137,7 +137,7 @@ pub(crate) enum QueryResult {
     /// The query succeeded without returning data.
     Done,
     /// The query failed, with the hub's reason if the hub rejected it.
-    Failed(Query, Option<String>),
+    Failed(HubQuery, Option<String>),
 }
 
 /// Names fetched from the hub for tab completion and the switcher.
@@ -166,8 +166,8 @@ pub(super) struct PollTimes {
 }
 
 impl App {
-    pub(super) fn send_query(&mut self, query: Query) {
-        self.emit(super::Effect::Query(query));
+    pub(super) fn send_query(&mut self, query: HubQuery) {
+        self.emit(super::UiEffect::Query(query));
     }
 
     /// Expires timers and issues the periodic queries that are due. Call this several times per
@@ -196,18 +196,18 @@ impl App {
         if now - self.poll_times.ping >= STATUS_POLL_INTERVAL_MS {
             self.poll_times.ping = now;
             self.connection.ping_pending_since = self.connection.ping_pending_since.or(Some(now));
-            self.send_query(Query::Ping);
+            self.send_query(HubQuery::Ping);
         }
         if now - self.poll_times.servers >= STATUS_POLL_INTERVAL_MS {
             self.poll_times.servers = now;
-            self.send_query(Query::Servers);
+            self.send_query(HubQuery::Servers);
         }
         if self.identity.account.is_some()
             && now - self.poll_times.people >= PEOPLE_POLL_INTERVAL_MS
             && self.away.is_none()
         {
             self.poll_times.people = now;
-            self.send_query(Query::People);
+            self.send_query(HubQuery::People);
         }
 
         let active = self.active();
@@ -222,7 +222,7 @@ impl App {
             && due
         {
             self.active_mut().members_polled_at = now;
-            self.send_query(Query::Members(channel));
+            self.send_query(HubQuery::Members(channel));
         }
 
         self.poll_topic();
@@ -241,9 +241,9 @@ impl App {
         };
         active.topic_polled_at = now;
         if std::mem::take(&mut active.retained_stale) || active.retained.is_some() {
-            self.send_query(Query::Retained(channel.clone()));
+            self.send_query(HubQuery::Retained(channel.clone()));
         }
-        self.send_query(Query::Topic(channel));
+        self.send_query(HubQuery::Topic(channel));
     }
 
     /// Marks all topics as stale, so that they are fetched again.
@@ -257,9 +257,9 @@ impl App {
     pub(crate) fn handle_query_result(&mut self, result: QueryResult) {
         // The index into the `requested_at` and `in_flight` arrays of the name cache.
         let slot = match result {
-            QueryResult::Channels(_) | QueryResult::Failed(Query::Channels, _) => Some(0),
-            QueryResult::Clients(_) | QueryResult::Failed(Query::Clients, _) => Some(1),
-            QueryResult::Services(_) | QueryResult::Failed(Query::Services, _) => Some(2),
+            QueryResult::Channels(_) | QueryResult::Failed(HubQuery::Channels, _) => Some(0),
+            QueryResult::Clients(_) | QueryResult::Failed(HubQuery::Clients, _) => Some(1),
+            QueryResult::Services(_) | QueryResult::Failed(HubQuery::Services, _) => Some(2),
             _ => None,
         };
         if let Some(slot) = slot {
@@ -312,7 +312,7 @@ impl App {
                             previous_welcome: Some(previous_welcome),
                         }
                     }
-                    None => self.send_query(Query::SetWelcome(previous_welcome)),
+                    None => self.send_query(HubQuery::SetWelcome(previous_welcome)),
                 }
             }
             QueryResult::Done => {}
@@ -327,30 +327,32 @@ impl App {
 
     /// Handles a query that the hub rejected for `reason`, or did not answer. A periodic query is
     /// simply issued again at its next interval.
-    fn handle_failure(&mut self, query: Query, reason: Option<String>) {
+    fn handle_failure(&mut self, query: HubQuery, reason: Option<String>) {
         match (query, reason) {
-            (Query::History(request), reason) => {
+            (HubQuery::History(request), reason) => {
                 self.handle_page_failed(request.serial, reason.as_deref())
             }
-            (Query::Counts(_), _) => self.handle_counts_failed(),
-            (Query::Search(serial, _), reason) => {
+            (HubQuery::Counts(_), _) => self.handle_counts_failed(),
+            (HubQuery::Search(serial, _), reason) => {
                 let reason = reason.unwrap_or_else(|| "no reply from the hub".to_owned());
                 self.handle_results(serial, Err(reason));
             }
-            (Query::Add { channel, .. }, Some(reason)) => self.handle_added(&channel, Err(reason)),
-            (Query::Add { channel, .. }, None) => {
+            (HubQuery::Add { channel, .. }, Some(reason)) => {
+                self.handle_added(&channel, Err(reason))
+            }
+            (HubQuery::Add { channel, .. }, None) => {
                 if let Some(index) = self.find_synced(&channel) {
                     self.conversations[index].sync.unsaved = true;
                 }
             }
             // The reply to the next count has the hub's marker, so this one is then sent again.
-            (Query::MarkRead(channel, _), _) => {
+            (HubQuery::MarkRead(channel, _), _) => {
                 if let Some(index) = self.find_synced(&channel) {
                     let sync = &mut self.conversations[index].sync;
                     (sync.stale, sync.retry_marker_at) = (true, self.now + COUNT_RETRY_MS);
                 }
             }
-            (Query::Remove(_), _) => {
+            (HubQuery::Remove(_), _) => {
                 self.flash("the conversation is still open on your other devices")
             }
             _ => {}
@@ -387,9 +389,9 @@ impl App {
     /// still fresh.
     pub(super) fn fetch_names(&mut self, arg_type: ArgType) {
         let (slot, query) = match arg_type {
-            ArgType::Channel => (0, Query::Channels),
-            ArgType::User => (1, Query::Clients),
-            ArgType::Service => (2, Query::Services),
+            ArgType::Channel => (0, HubQuery::Channels),
+            ArgType::User => (1, HubQuery::Clients),
+            ArgType::Service => (2, HubQuery::Services),
             _ => return,
         };
         if self.now - self.name_cache.requested_at[slot] >= NAME_CACHE_TTL_MS
@@ -399,7 +401,7 @@ impl App {
             self.name_cache.in_flight[slot] = true;
             self.send_query(query);
             if arg_type == ArgType::User {
-                self.send_query(Query::People);
+                self.send_query(HubQuery::People);
             }
         }
     }
@@ -416,7 +418,7 @@ impl App {
         for conversation in &mut self.conversations {
             conversation.paging.cancel();
         }
-        self.emit(super::Effect::CancelQueries);
+        self.emit(super::UiEffect::CancelQueries);
     }
 
     /// Marks the user as away. Other users see `text` in `/whois` and when they send a direct
@@ -427,7 +429,7 @@ impl App {
                 text: text.clone(),
                 previous_welcome: None,
             });
-            self.send_query(Query::SetAway(text));
+            self.send_query(HubQuery::SetAway(text));
         }
     }
 
@@ -435,7 +437,7 @@ impl App {
     pub(super) fn clear_away(&mut self) {
         // If the previous text is not known yet, `handle_query_result` restores it later.
         if let Some(previous_welcome) = self.away.take().and_then(|away| away.previous_welcome) {
-            self.send_query(Query::SetWelcome(previous_welcome));
+            self.send_query(HubQuery::SetWelcome(previous_welcome));
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Opens a conversation at its first unread message, pages through its history, and advances its
 //! read marker as messages are displayed.
 
-use super::{App, Query};
+use super::{App, HubQuery};
 use crate::full::model::entry::{Entry, id_before, parse_timestamp};
-use crate::full::model::paging::{Page, PageBounds};
+use crate::full::model::paging::{PageBounds, PageSpec};
 use crate::full::model::scroll_position::ScrollPosition;
 use hubbub_client::{Message, MessageId};
 
@@ -15,7 +15,7 @@ const PAGE_MESSAGES: usize = 200;
 pub(crate) struct PageRequest {
     /// The channel or pattern.
     pub channel: String,
-    pub page: Page,
+    pub page: PageSpec,
     /// The maximum number of messages.
     pub limit: usize,
     /// Distinguishes the request from earlier ones, whose replies are obsolete.
@@ -68,12 +68,12 @@ impl App {
         let c = self.active();
         let page = match (&jump, c.read.marker) {
             (Some(jump), _) if c.scrollback.find_message(jump.id).is_none() || needs_page => {
-                Some(Page::Around(id_before(jump.id)))
+                Some(PageSpec::Around(id_before(jump.id)))
             }
             (None, Some(marker)) if c.unread > 0 && (needs_page || !c.has_first_unread()) => {
-                Some(Page::Around(marker))
+                Some(PageSpec::Around(marker))
             }
-            _ => needs_page.then_some(Page::Latest),
+            _ => needs_page.then_some(PageSpec::Latest),
         };
         if page.is_some() && self.connection.lost_at.is_some() {
             self.jump = jump;
@@ -86,7 +86,7 @@ impl App {
             self.active_mut().highlighted = Some(jump.id);
         }
         match (page, jump) {
-            (Some(Page::Latest), _) if self.config.history_limit == 0 => {
+            (Some(PageSpec::Latest), _) if self.config.history_limit == 0 => {
                 self.active_mut().paging.loaded = true;
             }
             (Some(page), _) => self.request_page(index, page),
@@ -137,9 +137,9 @@ impl App {
 
     /// Requests `page` for the conversation at `index`, replacing any request in flight. Has no
     /// effect if its history cannot be paged through.
-    pub(super) fn request_page(&mut self, index: usize, page: Page) {
+    pub(super) fn request_page(&mut self, index: usize, page: PageSpec) {
         let limit = match page {
-            Page::Latest => self.config.history_limit as usize,
+            PageSpec::Latest => self.config.history_limit as usize,
             _ => self.page_messages(),
         };
         self.page_serial += 1;
@@ -149,14 +149,14 @@ impl App {
             return;
         };
 
-        if matches!(page, Page::Latest | Page::Around(_)) {
+        if matches!(page, PageSpec::Latest | PageSpec::Around(_)) {
             if c.scrollback.newer.is_some() {
                 c.unload();
             }
             c.paging.loaded = false;
         }
         c.paging.loading = Some((page, serial));
-        self.send_query(Query::History(PageRequest {
+        self.send_query(HubQuery::History(PageRequest {
             channel,
             page,
             limit,
@@ -180,9 +180,9 @@ impl App {
         let screen = usize::from(self.last_frame.messages.height);
         let (remaining, page) = if older {
             let above = c.scrollback.len().saturating_sub(below + screen);
-            (above, c.scrollback.older.map(Page::Before))
+            (above, c.scrollback.older.map(PageSpec::Before))
         } else {
-            (below, c.scrollback.newer.map(Page::After))
+            (below, c.scrollback.newer.map(PageSpec::After))
         };
         if let Some(page) = page
             && remaining <= self.page_messages() / 2
@@ -193,7 +193,7 @@ impl App {
 
     /// Returns the index of the conversation that is waiting for the request with this `serial`,
     /// and the page that it has requested.
-    pub(super) fn find_loading(&self, serial: u64) -> Option<(usize, Page)> {
+    pub(super) fn find_loading(&self, serial: u64) -> Option<(usize, PageSpec)> {
         self.conversations
             .iter()
             .enumerate()
@@ -218,7 +218,7 @@ impl App {
     pub(super) fn apply_page(
         &mut self,
         index: usize,
-        page: Page,
+        page: PageSpec,
         messages: Vec<Message>,
         bounds: PageBounds,
     ) {
@@ -234,7 +234,7 @@ impl App {
             self.conversations[index].scrollback.mark_expired(self.now);
         }
 
-        if let Page::Around(after) = page {
+        if let PageSpec::Around(after) = page {
             self.place_unread_separator(index);
             self.scroll_to(index, |entry| entry.message_id() > Some(after));
             self.conversations[index].undrawn = 0;
@@ -253,16 +253,16 @@ impl App {
             reason.unwrap_or("no reply from the hub")
         );
         match page {
-            Page::Latest | Page::Around(_) => c.push_gap(self.now, text),
-            Page::Before(_) | Page::After(_) => self.flash(text),
+            PageSpec::Latest | PageSpec::Around(_) => c.push_gap(self.now, text),
+            PageSpec::Before(_) | PageSpec::After(_) => self.flash(text),
         }
     }
 
     /// Returns `true` if the user presumably sees the active conversation, at the position where
     /// it is meant to be read.
     pub(super) fn is_watching(&self) -> bool {
-        let is_positioned =
-            !self.opening && !matches!(self.active().paging.loading, Some((Page::Around(_), _)));
+        let is_positioned = !self.opening
+            && !matches!(self.active().paging.loading, Some((PageSpec::Around(_), _)));
         self.focused && self.away.is_none() && is_positioned
     }
 

@@ -1,10 +1,10 @@
 //! Searches the messages on the hub, and jumps to a result.
 
 use super::reading::Jump;
-use super::{App, Mode, Query};
+use super::{App, HubQuery, Mode};
 use crate::full::model::entry::{ChatMessage, parse_timestamp};
 use crate::full::text::mention::find_ignore_case;
-use crate::parser::{Action, InputMode, ParseContext, parse_line};
+use crate::parser::{InputMode, ParseContext, ParsedLine, parse_line};
 use hubbub_client::direct::{is_direct_channel, other_participant};
 use hubbub_client::reply::SearchReply;
 use hubbub_client::{Message, MessageId};
@@ -72,7 +72,7 @@ impl App {
             mode: InputMode::Interactive,
             joined: &[],
         };
-        let Ok(Action::Forward(command)) = parse_line(&line, context) else {
+        let Ok(ParsedLine::Forward(command)) = parse_line(&line, context) else {
             // The session reports what is wrong with the line.
             return self.execute(line);
         };
@@ -99,7 +99,7 @@ impl App {
         self.page_serial += 1;
         (results.serial, results.outdated) = (self.page_serial, false);
         (results.loading, results.error) = (true, None);
-        let query = Query::Search(results.serial, results.args.clone());
+        let query = HubQuery::Search(results.serial, results.args.clone());
         self.send_query(query);
     }
 

@@ -1,10 +1,10 @@
 //! Fills the conversation switcher, and opens what the user chooses in it.
 
-use super::{App, Effect, Mode};
+use super::{App, Mode, UiEffect};
 use crate::full::input::completion::ArgType;
-use crate::full::input::switcher::{Choice, Directory, Item, Switcher};
+use crate::full::input::switcher::{Choice, Directory, Switcher, SwitcherItem};
 use crate::full::model::conversation::{Conversation, ConversationKind, PRIVATE_MARK};
-use crate::parser::Target;
+use crate::parser::Addressee;
 use hubbub_client::people::PersonInfo;
 use hubbub_client::reply::ChannelInfo;
 use hubbub_console::render::channel_label;
@@ -52,7 +52,7 @@ impl App {
                 let index = self.conversations.iter().position(|c| c.label() == label);
                 self.activate(index.unwrap_or(self.active_index));
             }
-            Choice::Person(name) => self.activate_target(&Target::User(name)),
+            Choice::Person(name) => self.activate_target(&Addressee::User(name)),
             Choice::Join(name) | Choice::Create(name) => self.join_channel(&name),
             Choice::CreatePrivate(name) => {
                 self.replace_draft(&format!("/private create {} ", quoted(&name)));
@@ -65,7 +65,7 @@ impl App {
     /// Joins `channel`, and shows it once the hub has confirmed.
     pub(super) fn join_channel(&mut self, channel: &str) {
         self.draft_at_join = Some(self.active().draft.text());
-        self.emit(Effect::Execute {
+        self.emit(UiEffect::Execute {
             line: format!("/join {}", quoted(channel)),
             target: None,
             source: self.active().kind.clone(),
@@ -85,7 +85,7 @@ impl App {
             let urgency = Reverse((c.mentions > 0, c.unread > 0));
             (*index == self.active_index, urgency)
         });
-        let mut items: Vec<Item> = open.iter().map(|(_, c)| self.open_item(c)).collect();
+        let mut items: Vec<SwitcherItem> = open.iter().map(|(_, c)| self.open_item(c)).collect();
         let mut labels: HashSet<String> = open.iter().map(|(_, c)| c.label()).collect();
 
         let channels = self.name_cache.channels.iter();
@@ -119,7 +119,7 @@ impl App {
             || (!has_accounts && !channel.name.contains('.'))
     }
 
-    fn open_item(&self, conversation: &Conversation) -> Item {
+    fn open_item(&self, conversation: &Conversation) -> SwitcherItem {
         let choice = Choice::Show(conversation.label());
         let about = match &conversation.kind {
             ConversationKind::Direct(name) => return self.person_item(name, choice),
@@ -128,14 +128,14 @@ impl App {
             ConversationKind::Channel(_) => "channel",
             ConversationKind::Hub | ConversationKind::Anonymous => "",
         };
-        Item {
+        SwitcherItem {
             title: conversation.title(),
             about: about.to_owned(),
             choice,
         }
     }
 
-    fn person_item(&self, name: &str, choice: Choice) -> Item {
+    fn person_item(&self, name: &str, choice: Choice) -> SwitcherItem {
         let person = self.person(name);
         let title = match person.and_then(|person| person.display_name.as_ref()) {
             Some(display_name) => format!("@{name} ({display_name})"),
@@ -146,7 +146,7 @@ impl App {
             Some(_) => "person, offline",
             None => "person",
         };
-        Item {
+        SwitcherItem {
             title,
             about: about.to_owned(),
             choice,
@@ -154,13 +154,13 @@ impl App {
     }
 }
 
-fn channel_item(channel: &ChannelInfo) -> Item {
+fn channel_item(channel: &ChannelInfo) -> SwitcherItem {
     let (mark, about) = if channel.private {
         (PRIVATE_MARK, "join private channel")
     } else {
         ("", "join channel")
     };
-    Item {
+    SwitcherItem {
         title: format!("{mark}{}", channel_label(&channel.name)),
         about: about.to_owned(),
         choice: Choice::Join(channel.name.clone()),

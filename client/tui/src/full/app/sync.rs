@@ -5,7 +5,7 @@
 //! them and passes its markers to the hub for counting. In both cases a conversation is counted
 //! only after it is subscribed, so that no message falls between the count and the subscription.
 
-use super::{App, Effect, Query};
+use super::{App, HubQuery, UiEffect};
 use crate::account::feed_patterns;
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::model::entry::EntryKind;
@@ -69,13 +69,13 @@ impl App {
             return;
         }
         if self.sync.has_feeds {
-            let additions: Vec<Query> = self
+            let additions: Vec<HubQuery> = self
                 .conversations
                 .iter_mut()
                 .filter_map(take_addition)
                 .collect();
             self.effects
-                .extend(additions.into_iter().map(Effect::Query));
+                .extend(additions.into_iter().map(UiEffect::Query));
         }
 
         // A new conversation cannot be shown before it is counted, so it does not wait its turn.
@@ -108,7 +108,7 @@ impl App {
             }
         }
         self.sync.busy = true;
-        self.send_query(Query::Counts(CountRequest { markers, scope }));
+        self.send_query(HubQuery::Counts(CountRequest { markers, scope }));
     }
 
     /// Applies the reply to `request`.
@@ -116,7 +116,7 @@ impl App {
         self.sync.failed = false;
         if request.scope == CountScope::Markers && reply.changes.is_some() {
             // The hub stores the conversations. Subscribe to their changes, and then start over.
-            return self.emit(Effect::SubscribeFeeds(feed_patterns(reply)));
+            return self.emit(UiEffect::SubscribeFeeds(feed_patterns(reply)));
         }
         self.sync.busy = false;
         self.sync.next_count_at = self.now + COUNT_INTERVAL_MS;
@@ -144,7 +144,7 @@ impl App {
         unknown.retain(|pattern| !self.sync.joining.contains(pattern));
         if !unknown.is_empty() {
             self.sync.joining.extend(unknown.iter().cloned());
-            self.emit(Effect::Subscribe(unknown));
+            self.emit(UiEffect::Subscribe(unknown));
         }
 
         for channel in request.markers.keys() {
@@ -308,8 +308,8 @@ impl App {
                 continue;
             }
             if has_feeds {
-                let query = Query::MarkRead(channel.to_owned(), marker);
-                self.effects.push(Effect::Query(query));
+                let query = HubQuery::MarkRead(channel.to_owned(), marker);
+                self.effects.push(UiEffect::Query(query));
             }
             c.sync.saved_marker = Some(marker);
             self.sync.next_save_at = self.now + interval;
@@ -331,7 +331,7 @@ impl App {
         }
     }
 
-    /// Handles the end of an [`Effect::SubscribeFeeds`].
+    /// Handles the end of an [`UiEffect::SubscribeFeeds`].
     pub(crate) fn handle_feeds_subscribed(&mut self, has_feeds: bool) {
         self.set_has_feeds(has_feeds);
         self.sync.busy = false;
@@ -354,7 +354,7 @@ impl App {
     /// Removes `channel` from the account's conversations, after the user has closed it.
     pub(crate) fn unlist(&mut self, channel: &str) {
         if self.sync.has_feeds {
-            self.send_query(Query::Remove(channel.to_owned()));
+            self.send_query(HubQuery::Remove(channel.to_owned()));
         }
     }
 
@@ -403,18 +403,18 @@ impl App {
     /// Closes a conversation that is no longer among the account's.
     fn drop_conversation(&mut self, index: usize) {
         if let ConversationKind::Channel(pattern) = &self.conversations[index].kind {
-            self.emit(Effect::Unsubscribe(pattern.clone()));
+            self.emit(UiEffect::Unsubscribe(pattern.clone()));
         }
         self.remove_conversation(index);
     }
 }
 
 /// Returns the query that saves `conversation` on the hub, if it has unsaved changes.
-fn take_addition(conversation: &mut Conversation) -> Option<Query> {
+fn take_addition(conversation: &mut Conversation) -> Option<HubQuery> {
     if !std::mem::take(&mut conversation.sync.unsaved) {
         return None;
     }
-    Some(Query::Add {
+    Some(HubQuery::Add {
         channel: conversation.synced_channel()?.to_owned(),
         notify: conversation.notify,
         read: conversation.read.marker,

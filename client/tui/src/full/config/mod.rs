@@ -26,7 +26,7 @@ pub(super) const EXAMPLE: &str = include_str!("example.toml");
 /// The settings of the full-screen interface. `example.toml` documents them for users, with their
 /// defaults.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Config {
+pub(super) struct TuiConfig {
     /// The client name, unless `--name` is given. If `None`, the hub generates one.
     pub name: Option<String>,
     pub theme: theme::ThemeChoice,
@@ -75,9 +75,9 @@ pub(super) enum BellPolicy {
     Never,
 }
 
-impl Default for Config {
+impl Default for TuiConfig {
     fn default() -> Self {
-        Config {
+        Self {
             name: None,
             theme: theme::ThemeChoice::Auto,
             join: Vec::new(),
@@ -102,7 +102,7 @@ impl Default for Config {
 /// A TOML value with its position in the file.
 type ConfigValue<'a> = &'a Spanned<DeValue<'a>>;
 /// Validates a value and stores it in the configuration.
-type Setter = fn(&mut Config, ConfigValue<'_>) -> Result<(), ConfigError>;
+type Setter = fn(&mut TuiConfig, ConfigValue<'_>) -> Result<(), ConfigError>;
 
 /// All top-level keys, including the `[keys]` table. The `people` key controls the member list.
 const OPTIONS: &[(&str, Setter)] = &[
@@ -186,13 +186,13 @@ impl ConfigError {
 
 /// Loads the file at `explicit_path`, which must exist, or else the user's configuration file,
 /// which is optional.
-pub(super) fn load(explicit_path: Option<&Path>) -> Result<Config, Failure> {
+pub(super) fn load(explicit_path: Option<&Path>) -> Result<TuiConfig, Failure> {
     let Some(path) = explicit_path.map(Path::to_owned).or_else(default_path) else {
-        return Ok(Config::default());
+        return Ok(TuiConfig::default());
     };
     let text = match config_file::read(&path) {
         Err(e) if e.kind() == ErrorKind::NotFound && explicit_path.is_none() => {
-            return Ok(Config::default());
+            return Ok(TuiConfig::default());
         }
         text => text.map_err(|e| Failure::usage(e.to_string()))?,
     };
@@ -207,21 +207,21 @@ pub(super) fn default_path() -> Option<PathBuf> {
 
 /// Parses a configuration. The error lists all problems, one per line.
 #[cfg(test)]
-pub(super) fn parse(text: &str) -> Result<Config, String> {
+pub(super) fn parse(text: &str) -> Result<TuiConfig, String> {
     parse_with_locations(text, |line, column| format!("line {line}, column {column}"))
 }
 
 fn parse_with_locations(
     text: &str,
     location: impl Fn(usize, usize) -> String,
-) -> Result<Config, String> {
+) -> Result<TuiConfig, String> {
     let mut errors = Vec::new();
     let mut report = |offset: usize, message: String| {
         let (line, column) = config_file::position(text, offset);
         errors.push((offset, format!("{}: {message}", location(line, column))));
     };
 
-    let mut config = Config::default();
+    let mut config = TuiConfig::default();
     match config_file::parse(text) {
         Err((offset, message)) => report(offset, message),
         Ok(table) => {

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 #[test]
 fn empty_file_and_example_yield_defaults() {
-    assert_eq!(parse(""), Ok(Config::default()));
-    assert_eq!(parse(EXAMPLE), Ok(Config::default()));
+    assert_eq!(parse(""), Ok(TuiConfig::default()));
+    assert_eq!(parse(EXAMPLE), Ok(TuiConfig::default()));
     // In the example, a commented-out setting has no space after the `#`, whereas an explanatory
     // comment does.
     let is_setting = |line: &str| line.starts_with('#') && !line.starts_with("# ");
@@ -26,7 +26,11 @@ fn empty_file_and_example_yield_defaults() {
         .map(uncomment)
         .collect::<Vec<_>>()
         .join("\n");
-    assert_eq!(parse(&uncommented), Ok(Config::default()), "{uncommented}");
+    assert_eq!(
+        parse(&uncommented),
+        Ok(TuiConfig::default()),
+        "{uncommented}"
+    );
     for (name, _) in OPTIONS
         .iter()
         .filter(|(name, _)| *name != "name" && *name != "keys")

@@ -28,7 +28,7 @@ pub(crate) enum Choice {
 
 /// A row of the switcher.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Item {
+pub(crate) struct SwitcherItem {
     /// The text that is displayed and matched.
     pub title: String,
     /// The kind of thing that the row stands for.
@@ -40,7 +40,7 @@ pub(crate) struct Item {
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     /// Conversations, people and people's channels, in order of preference.
-    pub items: Vec<Item>,
+    pub items: Vec<SwitcherItem>,
     /// The names of all other channels, which machines presumably use.
     pub other_channels: Vec<String>,
     pub can_create_private: bool,
@@ -53,7 +53,7 @@ pub(crate) struct Switcher {
     query: String,
     /// The prefixes whose channels are shown.
     expanded: HashSet<String>,
-    rows: Vec<Item>,
+    rows: Vec<SwitcherItem>,
     /// The row that the user has moved to, if any.
     cursor: Option<Choice>,
 }
@@ -84,16 +84,17 @@ impl Switcher {
         self.rebuild();
     }
 
-    pub(crate) fn rows(&self) -> &[Item] {
+    pub(crate) fn rows(&self) -> &[SwitcherItem] {
         &self.rows
     }
 
     /// Returns the index of the selected row. A row that creates a channel is selected only if the
     /// user has moved to it, so that a mistyped name creates nothing.
     pub(crate) fn selected(&self) -> Option<usize> {
-        let is_cursor = |row: &Item| Some(&row.choice) == self.cursor.as_ref();
-        let is_existing =
-            |row: &Item| !matches!(row.choice, Choice::Create(_) | Choice::CreatePrivate(_));
+        let is_cursor = |row: &SwitcherItem| Some(&row.choice) == self.cursor.as_ref();
+        let is_existing = |row: &SwitcherItem| {
+            !matches!(row.choice, Choice::Create(_) | Choice::CreatePrivate(_))
+        };
         let rows = || self.rows.iter();
         rows()
             .position(is_cursor)
@@ -129,7 +130,7 @@ impl Switcher {
         let items = &self.directory.items;
         let titles: Vec<&str> = items.iter().map(|item| item.title.as_str()).collect();
         let ranked = rank(query, &titles).into_iter();
-        let mut rows: Vec<Item> = ranked.map(|index| items[index].clone()).collect();
+        let mut rows: Vec<SwitcherItem> = ranked.map(|index| items[index].clone()).collect();
 
         let lowercase = query.to_lowercase();
         let others = self.directory.other_channels.iter().map(String::as_str);
@@ -146,7 +147,7 @@ impl Switcher {
         // An exact name comes first. If a person and a channel share it, the person does.
         let wants_channel = self.query.starts_with('#');
         let name = query.trim_start_matches('@');
-        let exact_rank = |row: &Item| match &row.choice {
+        let exact_rank = |row: &SwitcherItem| match &row.choice {
             Choice::Person(person) if !wants_channel && person.eq_ignore_ascii_case(name) => 0,
             Choice::Show(label) => match label.strip_prefix('@') {
                 Some(person) if !wants_channel && person.eq_ignore_ascii_case(name) => 0,
@@ -175,7 +176,7 @@ impl Switcher {
     }
 
     /// Appends the rows for `names`, grouped by the token that starts at the byte offset `start`.
-    fn push_tree(&self, names: &[&str], start: usize, depth: usize, rows: &mut Vec<Item>) {
+    fn push_tree(&self, names: &[&str], start: usize, depth: usize, rows: &mut Vec<SwitcherItem>) {
         let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for name in names {
             // A prefix includes its final dot, so a channel is never in a group of its own name.
@@ -192,7 +193,7 @@ impl Switcher {
             }
             let is_expanded = self.expanded.contains(prefix);
             let arrow = if is_expanded { '▾' } else { '▸' };
-            rows.push(Item {
+            rows.push(SwitcherItem {
                 title: format!(
                     "{}{arrow} {}",
                     "  ".repeat(depth),
@@ -208,16 +209,16 @@ impl Switcher {
     }
 }
 
-fn channel_row(name: &str, depth: usize) -> Item {
-    Item {
+fn channel_row(name: &str, depth: usize) -> SwitcherItem {
+    SwitcherItem {
         title: format!("{}{name}", "  ".repeat(depth)),
         about: "join channel".to_owned(),
         choice: Choice::Join(name.to_owned()),
     }
 }
 
-fn create_row(visibility: &str, choice: Choice, name: &str) -> Item {
-    Item {
+fn create_row(visibility: &str, choice: Choice, name: &str) -> SwitcherItem {
+    SwitcherItem {
         title: format!("+ {name}"),
         about: format!("create a {visibility} channel"),
         choice,

@@ -6,7 +6,7 @@ use super::scroll_position::ScrollPosition;
 use super::scrollback::Scrollback;
 use super::unread::ReadState;
 use crate::full::input::draft::Draft;
-use crate::parser::Target;
+use crate::parser::Addressee;
 use hubbub_client::MessageId;
 use hubbub_client::conversation::NotifyLevel;
 use hubbub_console::render::channel_label;
@@ -36,7 +36,7 @@ pub(crate) enum ConversationKind {
 
 /// A subscriber of a channel, or an account that has it among its conversations.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Member {
+pub(crate) struct Participant {
     /// Whether the member is not subscribed on any device. This field and the next come first, so
     /// that the derived `Ord` sorts by them.
     pub absent: bool,
@@ -47,9 +47,9 @@ pub(crate) struct Member {
     pub server: String,
 }
 
-impl Member {
+impl Participant {
     pub(crate) fn new(name: &str, server: &str) -> Self {
-        Member {
+        Self {
             absent: server.is_empty(),
             sort_key: name.to_lowercase(),
             name: name.to_owned(),
@@ -104,7 +104,7 @@ pub(crate) struct Conversation {
     /// Whether `retained` may have changed since it was requested.
     pub retained_stale: bool,
     /// The channel's members, sorted by name, with the absent ones last.
-    pub members: Vec<Member>,
+    pub members: Vec<Participant>,
     /// When `members` was last requested, in Unix milliseconds.
     pub members_polled_at: i64,
     /// When `topic` was last requested, in Unix milliseconds.
@@ -239,13 +239,13 @@ impl Conversation {
     }
 
     /// Returns the recipient of text typed in this conversation.
-    pub(crate) fn target(&self) -> Option<Target> {
+    pub(crate) fn target(&self) -> Option<Addressee> {
         match &self.kind {
             ConversationKind::Hub | ConversationKind::Anonymous => None,
-            ConversationKind::Channel(_) => self.channel().map(Target::Channel),
+            ConversationKind::Channel(_) => self.channel().map(Addressee::Channel),
             // Include the other user's server if it is known. Given only a name, the hub searches
             // our own server first, and might find a different user there.
-            ConversationKind::Direct(name) => Some(Target::User(match &self.server {
+            ConversationKind::Direct(name) => Some(Addressee::User(match &self.server {
                 Some(server) if !name.contains('@') && self.direct_channel.is_none() => {
                     format!("{name}@{server}")
                 }

@@ -11,7 +11,7 @@ const MAX_HELD_MESSAGES: usize = 1_000;
 
 /// A range of a conversation's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Page {
+pub(crate) enum PageSpec {
     /// The newest messages.
     Latest,
     /// The first messages after an id, and a few before them for context.
@@ -39,18 +39,18 @@ pub(crate) struct Paging {
     /// Whether the first page has been loaded.
     pub loaded: bool,
     /// The page that is being loaded, and the serial number of its request.
-    pub loading: Option<(Page, u64)>,
+    pub loading: Option<(PageSpec, u64)>,
     /// For a pattern that was unloaded or is being replayed, the id after which it needs messages.
     pub replay_from: Option<MessageId>,
-    /// The live messages received while a [`Page::After`] is being loaded. If that page turns out
-    /// to be the last, they follow it.
+    /// The live messages received while a [`PageSpec::After`] is being loaded. If that page turns
+    /// out to be the last, they follow it.
     held: Option<Scrollback>,
 }
 
 impl Paging {
     /// Keeps a live message that cannot be appended yet, if it may be needed.
     pub(super) fn hold(&mut self, timestamp: i64, message: ChatMessage) {
-        if matches!(self.loading, Some((Page::After(_), _))) {
+        if matches!(self.loading, Some((PageSpec::After(_), _))) {
             let new = || Scrollback::new(MAX_HELD_MESSAGES);
             let held = self.held.get_or_insert_with(new);
             held.push_live(timestamp, message);
@@ -75,7 +75,7 @@ impl Conversation {
     /// Merges the `messages` of `page`, with their timestamps, into the scrollback.
     pub(crate) fn merge_page(
         &mut self,
-        page: Page,
+        page: PageSpec,
         mut messages: Vec<(i64, ChatMessage)>,
         bounds: PageBounds,
     ) {
@@ -85,11 +85,11 @@ impl Conversation {
 
         let mut evict = Evict::Oldest;
         match page {
-            Page::Before(_) => {
+            PageSpec::Before(_) => {
                 self.scrollback.older = bounds.older;
                 evict = Evict::Newest;
             }
-            Page::After(_) => {
+            PageSpec::After(_) => {
                 // Keep the view in place, instead of following to the end of the page.
                 let last = self.scrollback.iter().rev().find(|e| e.message().is_some());
                 if let Some(id) = last.map(|e| e.id)
@@ -107,7 +107,7 @@ impl Conversation {
                     messages.extend(copies);
                 }
             }
-            Page::Latest | Page::Around(_) => {
+            PageSpec::Latest | PageSpec::Around(_) => {
                 if bounds.newer.is_some() {
                     // The live messages received so far are not adjacent to the page.
                     self.scrollback.drop_stored();

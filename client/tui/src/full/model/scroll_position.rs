@@ -2,7 +2,7 @@
 //! screen is resized.
 
 use super::scrollback::Scrollback;
-use crate::full::view::layout::{LayoutOptions, Row, layout_entry};
+use crate::full::view::layout::{LayoutOptions, ScreenRow, layout_entry};
 
 /// Identifies the bottom row of the viewport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -49,14 +49,14 @@ impl ScrollPosition {
         scrollback: &Scrollback,
         options: &LayoutOptions<'_>,
         height: usize,
-    ) -> Vec<Row> {
+    ) -> Vec<ScreenRow> {
         let anchor = self
             .resolve(scrollback, options)
             .and_then(|anchor| fill_viewport(anchor, scrollback, options, height));
         let Some(anchor) = anchor else {
             return Vec::new();
         };
-        let mut visible: Vec<Row> = Vec::new();
+        let mut visible: Vec<ScreenRow> = Vec::new();
         let mut hidden = anchor.rows_below;
         for index in (0..=anchor.index).rev() {
             let mut entry_rows = layout_entry_at(scrollback, index, options);
@@ -179,7 +179,11 @@ impl ScrollPosition {
 }
 
 /// Lays out the entry at `index` and returns its rows.
-fn layout_entry_at(scrollback: &Scrollback, index: usize, options: &LayoutOptions<'_>) -> Vec<Row> {
+fn layout_entry_at(
+    scrollback: &Scrollback,
+    index: usize,
+    options: &LayoutOptions<'_>,
+) -> Vec<ScreenRow> {
     let previous = index
         .checked_sub(1)
         .and_then(|previous| scrollback.get(previous));

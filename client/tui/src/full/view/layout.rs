@@ -54,7 +54,7 @@ pub(crate) type Segment = (String, Style);
 
 /// One screen row of a conversation.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Row {
+pub(crate) struct ScreenRow {
     pub segments: Vec<Segment>,
     /// The ID of the entry that the row belongs to.
     pub entry_id: Option<u64>,
@@ -71,7 +71,7 @@ pub(crate) fn layout_entry(
     entry: &Entry,
     previous: Option<&Entry>,
     options: &LayoutOptions<'_>,
-) -> Vec<Row> {
+) -> Vec<ScreenRow> {
     let mut rows = Vec::new();
     let day = |entry: &Entry| (options.clock)(entry.timestamp).date();
     if previous.is_none_or(|previous| day(previous) != day(entry)) {
@@ -121,13 +121,13 @@ pub(crate) fn layout_entry(
 }
 
 /// Returns a horizontal rule that contains `label`.
-pub(crate) fn horizontal_rule(label: &str, style: Style, columns: usize) -> Row {
+pub(crate) fn horizontal_rule(label: &str, style: Style, columns: usize) -> ScreenRow {
     let label = truncate(&sanitize_line(label), columns.saturating_sub(6)).into_owned();
     let left = 3.min(columns);
     let mut line = format!("{} {label} ", "─".repeat(left));
     let used = width(&line);
     line.push_str(&"─".repeat(columns.saturating_sub(used)));
-    Row {
+    ScreenRow {
         segments: vec![(truncate(&line, columns).into_owned(), style)],
         entry_id: None,
     }
@@ -137,7 +137,7 @@ fn push_message(
     message: &ChatMessage,
     entry: &Entry,
     options: &LayoutOptions<'_>,
-    rows: &mut Vec<Row>,
+    rows: &mut Vec<ScreenRow>,
 ) {
     let name_style = if message.own {
         options.theme.own
@@ -190,13 +190,13 @@ fn push_block(
     style: Style,
     entry: &Entry,
     options: &LayoutOptions<'_>,
-    rows: &mut Vec<Row>,
+    rows: &mut Vec<ScreenRow>,
 ) {
     let label = SenderLabel {
         name: marker.to_owned(),
         name_style: marker_style,
     };
-    let body = Body {
+    let body = StyledText {
         text: sanitize(trim_end(text)).into_owned(),
         spans: Vec::new(),
         truncated_bytes: 0,
@@ -221,14 +221,14 @@ struct SenderLabel {
 }
 
 /// Sanitized text with styled ranges.
-struct Body {
+struct StyledText {
     text: String,
     spans: Vec<(Range<usize>, Style)>,
     /// The number of bytes omitted from the end.
     truncated_bytes: usize,
 }
 
-impl Body {
+impl StyledText {
     /// Prepends styled text.
     fn prepend(&mut self, prefix: &str, style: Style) {
         for (range, _) in &mut self.spans {
@@ -239,7 +239,7 @@ impl Body {
     }
 }
 
-fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> Body {
+fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> StyledText {
     let raw = message.data.get();
     if json::is_structured(raw) {
         let highlighted = message.highlighted_json(expanded);
@@ -258,7 +258,7 @@ fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> Body {
         let spans = spans
             .map(|(range, token)| (range.clone(), style(*token)))
             .collect();
-        return Body {
+        return StyledText {
             text: highlighted.text[..end].to_owned(),
             spans,
             truncated_bytes: highlighted.text.len() - end,
@@ -272,7 +272,7 @@ fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> Body {
         MAX_FOLDED_BYTES
     };
     let end = floor_boundary(&text, max_bytes);
-    Body {
+    StyledText {
         text: sanitize(&text[..end]).into_owned(),
         spans: Vec::new(),
         truncated_bytes: text.len() - end,
@@ -289,11 +289,11 @@ fn floor_boundary(text: &str, max_bytes: usize) -> usize {
 /// Wraps `body` and appends its rows, followed by a note if it was truncated.
 fn push_rows(
     label: &SenderLabel,
-    body: &Body,
+    body: &StyledText,
     style: Style,
     entry: &Entry,
     options: &LayoutOptions<'_>,
-    rows: &mut Vec<Row>,
+    rows: &mut Vec<ScreenRow>,
 ) {
     let time = (options.clock)(entry.timestamp)
         .format(options.time_format)
@@ -332,7 +332,7 @@ fn push_rows(
             (&matches, options.theme.search_match),
             &mut segments,
         );
-        rows.push(Row {
+        rows.push(ScreenRow {
             segments,
             entry_id: None,
         });
@@ -356,7 +356,7 @@ fn push_rows(
             truncate(&truncation_note, available).into_owned(),
             options.theme.dim,
         ));
-        rows.push(Row {
+        rows.push(ScreenRow {
             segments,
             entry_id: None,
         });

@@ -1,6 +1,6 @@
 //! Draws the title bar and the message pane.
 
-use super::layout::{Row, draw_segments, horizontal_rule, layout_entry, pad_or_truncate};
+use super::layout::{ScreenRow, draw_segments, horizontal_rule, layout_entry, pad_or_truncate};
 use crate::full::app::{App, Mode};
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::text::sanitize::{sanitize_line, width};
@@ -182,7 +182,7 @@ fn scroll_indicator(conversation: &Conversation) -> Option<String> {
 }
 
 /// Returns `true` if the visible `rows` start with the first row of the scrollback.
-fn is_at_top(app: &App, rows: &[Row], area: Rect) -> bool {
+fn is_at_top(app: &App, rows: &[ScreenRow], area: Rect) -> bool {
     let Some(first) = app.active().scrollback.get(0) else {
         return true;
     };
@@ -195,7 +195,7 @@ fn is_at_top(app: &App, rows: &[Row], area: Rect) -> bool {
 }
 
 /// Inserts a "new" separator above the first unread row.
-fn insert_unread_separator(app: &App, rows: &mut Vec<Row>, area: Rect, is_at_top: bool) {
+fn insert_unread_separator(app: &App, rows: &mut Vec<ScreenRow>, area: Rect, is_at_top: bool) {
     if matches!(app.mode, Mode::Copy(_)) {
         return;
     }

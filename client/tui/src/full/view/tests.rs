@@ -5,7 +5,7 @@
 use super::draw;
 use crate::full::app::tests::{join, new_app, press, receive, receive_notification, type_text};
 use crate::full::app::{App, QueryResult};
-use crate::full::model::conversation::Member;
+use crate::full::model::conversation::Participant;
 use crate::inbox::InboxItem;
 use hubbub_client::{Event, Gap};
 use proptest::prelude::*;
@@ -39,7 +39,10 @@ fn sample_app() -> App {
         "ops".into(),
         serde_json::from_value(topic).unwrap(),
     ));
-    let members = vec![Member::new("eve", "beta"), Member::new("bob", "alpha")];
+    let members = vec![
+        Participant::new("eve", "beta"),
+        Participant::new("bob", "alpha"),
+    ];
     app.handle_query_result(QueryResult::Members("ops".into(), members));
     receive(
         &mut app,

@@ -23,14 +23,14 @@ const MAX_PASSES: usize = 32;
 /// The kind of entity that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Kind {
+enum EntityKind {
     Person,
     #[serde(rename = "organisation")]
     Organization,
 }
 
 #[derive(Deserialize)]
-struct Request<'a> {
+struct NormalizeRequest<'a> {
     #[serde(borrow)]
     name: &'a RawValue,
     #[serde(borrow)]
@@ -38,10 +38,10 @@ struct Request<'a> {
 }
 
 #[derive(Serialize)]
-struct Response<'a> {
+struct NormalizeResponse<'a> {
     name: &'a RawValue,
     normalized: &'a str,
-    kind: Kind,
+    kind: EntityKind,
 }
 
 pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
@@ -56,12 +56,12 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
         return Ok(to_json(Payload::Text(&name)));
     };
 
-    let request: Request<'_> = serde_json::from_str(&object).map_err(|_| usage_error())?;
+    let request: NormalizeRequest<'_> = serde_json::from_str(&object).map_err(|_| usage_error())?;
     let name = json::parse_string(request.name.get()).ok_or_else(usage_error)?;
     let kind = match request.kind.map(RawValue::get) {
         None => None,
-        Some(r#""person""#) => Some(Kind::Person),
-        Some(r#""organisation""#) => Some(Kind::Organization),
+        Some(r#""person""#) => Some(EntityKind::Person),
+        Some(r#""organisation""#) => Some(EntityKind::Organization),
         Some(_) => {
             let message = "kind must be \"person\" or \"organisation\"; \
                            omit it to detect the kind automatically";
@@ -69,7 +69,7 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
         }
     };
     let (normalized, kind) = normalize(&name, kind)?;
-    serde_json::to_string(&Response {
+    serde_json::to_string(&NormalizeResponse {
         name: request.name,
         normalized: &normalized,
         kind,
@@ -79,7 +79,7 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
 
 /// Returns the canonical form of a name and its kind, enforcing the length limit. Detects the kind
 /// if `kind` is `None`.
-fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolError> {
+fn normalize(name: &str, kind: Option<EntityKind>) -> Result<(String, EntityKind), ProtocolError> {
     let check_length = |name: &str| match name.chars().nth(MAX_NAME_CHARS) {
         None => Ok(()),
         Some(_) => Err(ProtocolError::new(
@@ -99,18 +99,18 @@ fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolE
 
 /// Applies the rules until the name stops changing. Returns `None` if the name has no visible
 /// characters.
-fn canonicalize(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
+fn canonicalize(name: &str, kind: Option<EntityKind>) -> Option<(String, EntityKind)> {
     let apply_rules = |name: &str| {
         let name = clean(name);
         let detected = if is_organization(&name) {
-            Kind::Organization
+            EntityKind::Organization
         } else {
-            Kind::Person
+            EntityKind::Person
         };
         let kind = kind.unwrap_or(detected);
         let name = match kind {
-            Kind::Person => normalize_person(&name),
-            Kind::Organization => normalize_organization(&name),
+            EntityKind::Person => normalize_person(&name),
+            EntityKind::Organization => normalize_organization(&name),
         };
         Some((name, kind)).filter(|(name, _)| !name.is_empty())
     };

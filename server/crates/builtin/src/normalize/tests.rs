@@ -83,8 +83,10 @@ const ORGANIZATIONS: &[(&str, &str)] = &[
 
 #[test]
 fn normalizes_example_names() {
-    let people = PEOPLE.iter().map(|case| (case, Kind::Person));
-    let organizations = ORGANIZATIONS.iter().map(|case| (case, Kind::Organization));
+    let people = PEOPLE.iter().map(|case| (case, EntityKind::Person));
+    let organizations = ORGANIZATIONS
+        .iter()
+        .map(|case| (case, EntityKind::Organization));
     let cases = people
         .chain(organizations)
         .map(|((input, expected), kind)| {
@@ -100,19 +102,19 @@ fn normalizes_example_names() {
 fn explicit_kind_overrides_detection() {
     let name = |name, kind| canonicalize(name, Some(kind)).map(|(name, _)| name);
     assert_eq!(
-        name("MELISSA BANK", Kind::Person).as_deref(),
+        name("MELISSA BANK", EntityKind::Person).as_deref(),
         Some("Melissa Bank")
     );
     assert_eq!(
-        name("Marks, Spencer", Kind::Organization).as_deref(),
+        name("Marks, Spencer", EntityKind::Organization).as_deref(),
         Some("Marks, Spencer")
     );
     assert_eq!(
-        name("Smith Co", Kind::Organization).as_deref(),
+        name("Smith Co", EntityKind::Organization).as_deref(),
         Some("Smith Co.")
     );
     assert_eq!(
-        name("mr. smith", Kind::Organization).as_deref(),
+        name("mr. smith", EntityKind::Organization).as_deref(),
         Some("Mr. Smith")
     );
 }
@@ -186,7 +188,7 @@ fn invalid_requests_are_rejected() {
     );
 }
 
-fn assert_idempotent(name: &str, kind: Option<Kind>) -> Result<(), TestCaseError> {
+fn assert_idempotent(name: &str, kind: Option<EntityKind>) -> Result<(), TestCaseError> {
     if let Some(normalized) = canonicalize(name, kind) {
         prop_assert!(!normalized.0.is_empty());
         prop_assert_eq!(
@@ -251,7 +253,7 @@ proptest! {
     #[test]
     fn normalization_is_idempotent(
         name in arbitrary_name(),
-        kind in prop_oneof![Just(None), Just(Some(Kind::Person)), Just(Some(Kind::Organization))],
+        kind in prop_oneof![Just(None), Just(Some(EntityKind::Person)), Just(Some(EntityKind::Organization))],
     ) {
         assert_idempotent(&name, kind)?;
     }

@@ -78,7 +78,7 @@ struct RedirectCount {
 
 /// A server that can accept a client.
 #[derive(Debug, Clone, Copy)]
-struct Candidate {
+struct EligibleServer {
     id: Uuid,
     addr: SocketAddr,
     report_seq: u32,
@@ -153,7 +153,7 @@ impl Balancer {
     }
 
     /// Returns the addresses of the best candidates, and records a redirect to the first.
-    fn choose(&mut self, mut candidates: Vec<Candidate>) -> Vec<String> {
+    fn choose(&mut self, mut candidates: Vec<EligibleServer>) -> Vec<String> {
         // Break ties differently on each server, so that they do not all choose the same target.
         let own = self.own_id.as_u128();
         candidates.sort_by(|a, b| {
@@ -201,9 +201,9 @@ impl Balancer {
         let score = |load: &Load, clients: u32| {
             f64::from(clients) + mean_clients * utilization_penalty(load)
         };
-        let candidates: Vec<Candidate> = eligible
+        let candidates: Vec<EligibleServer> = eligible
             .into_iter()
-            .map(|(PeerLoad { id, addr, load }, clients)| Candidate {
+            .map(|(PeerLoad { id, addr, load }, clients)| EligibleServer {
                 id: *id,
                 addr: *addr,
                 report_seq: load.seq,
@@ -257,7 +257,7 @@ struct Scores {
     /// redirected to it.
     fair_share: f64,
     margin: f64,
-    candidates: Vec<Candidate>,
+    candidates: Vec<EligibleServer>,
 }
 
 /// Returns the score penalty for CPU usage and queued bytes, as a fraction of the mean client count

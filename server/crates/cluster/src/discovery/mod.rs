@@ -1,7 +1,7 @@
 //! Peer discovery through the database, the runtime directory, `--join` addresses and multicast
 //! beacons.
 //!
-//! Each discovered address is passed to the [`Driver`] as a seed: an address that the driver
+//! Each discovered address is passed to the [`NodeDriver`] as a seed: an address that the driver
 //! contacts in order to join the gossip.
 
 pub(crate) mod multicast;
@@ -11,7 +11,7 @@ pub mod runtime_dir;
 use self::multicast::beacon;
 use self::runtime_dir::RuntimeDir;
 use super::crypto::SEAL_OVERHEAD;
-use super::driver::Driver;
+use super::driver::NodeDriver;
 use super::peer_port::on_loopback;
 use crate::config::ClusterConfig;
 use hubbub_runtime::rt::{self, DatagramSocket};
@@ -32,7 +32,7 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(2);
 const BEACON_AAD: &[u8] = b"hubbub beacon 1";
 
 /// Spawns the tasks for `--join` and `--lan`. They run until the process exits.
-pub(crate) fn start(driver: &Arc<Driver>, config: &ClusterConfig) -> io::Result<()> {
+pub(crate) fn start(driver: &Arc<NodeDriver>, config: &ClusterConfig) -> io::Result<()> {
     for addr in &config.join {
         driver.join(addr.to_string());
     }
@@ -48,7 +48,7 @@ pub(crate) fn start(driver: &Arc<Driver>, config: &ClusterConfig) -> io::Result<
 }
 
 /// Multicasts this server's peer address periodically.
-async fn send_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>, peer_addr: SocketAddr) {
+async fn send_beacons(driver: Arc<NodeDriver>, socket: Arc<DatagramSocket>, peer_addr: SocketAddr) {
     let beacon = beacon::encode(&driver.cluster, driver.view.id, peer_addr);
     for sent in 0.. {
         rt::sleep(multicast::beacon_delay(sent)).await;
@@ -68,7 +68,7 @@ async fn send_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>, peer_add
 
 /// Adds the senders of this cluster's beacons as seeds. Beacons of other clusters fail to decrypt
 /// and are ignored.
-async fn receive_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>) {
+async fn receive_beacons(driver: Arc<NodeDriver>, socket: Arc<DatagramSocket>) {
     let mut sealed = vec![0; MAX_SEALED_BEACON + 1];
     loop {
         let Ok((length, source)) = socket.recv_from(&mut sealed).await else {
@@ -87,7 +87,7 @@ async fn receive_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>) {
 
 /// Periodically adds the servers listed in the runtime directory as seeds. Runs until the process
 /// exits.
-pub(crate) async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
+pub(crate) async fn watch_runtime_dir(driver: Arc<NodeDriver>, runtime_dir: RuntimeDir) {
     loop {
         let peers = local_peers(&driver, &runtime_dir).await;
         let addrs = peers
@@ -102,7 +102,7 @@ pub(crate) async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeD
 
 /// Returns the other servers in the runtime directory that belong to this cluster and run without a
 /// shared database.
-pub(crate) async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
+pub(crate) async fn local_peers(driver: &NodeDriver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
     let dir = runtime_dir.clone();
     let cluster = driver.cluster.clone();
     let mut peers = rt::unblock(move || dir.running_in_cluster(&cluster))

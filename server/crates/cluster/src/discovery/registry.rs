@@ -5,13 +5,13 @@
 
 use crate::Member;
 use crate::crypto::KeyRing;
-use crate::driver::Driver;
+use crate::driver::NodeDriver;
 use hubbub_hub::quota::Tenant;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::peers::{self, Peer};
+use hubbub_store::repository::peers::{self, PeerRow};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,9 +34,9 @@ const GRACE_PERIOD: Duration = Duration::from_secs(600);
 pub(crate) struct PeerRegistry {
     store: Arc<Store>,
     keys: KeyRing,
-    own_row: Peer,
+    own_row: PeerRow,
     /// The other servers, as of the last read.
-    peers: Vec<Peer>,
+    peers: Vec<PeerRow>,
     /// When each run ID was last seen in the registry.
     last_seen: HashMap<Uuid, Instant>,
     is_registered: bool,
@@ -54,7 +54,7 @@ impl PeerRegistry {
         cluster: &str,
         member: &Member,
     ) -> Result<PeerRegistry, ProtocolError> {
-        let own_row = Peer {
+        let own_row = PeerRow {
             id: member.id.to_string(),
             name: member.name.clone(),
             address: member.peer_addr.to_string(),
@@ -89,7 +89,7 @@ impl PeerRegistry {
     }
 
     /// Contacts the registered servers and keeps the registration alive, until the server drains.
-    pub(crate) async fn run(mut self, driver: Arc<Driver>) {
+    pub(crate) async fn run(mut self, driver: Arc<NodeDriver>) {
         let mut next_renewal = clock::now() + RENEW_INTERVAL;
         let mut unregistered = driver.unregistered_peer.listen();
         while !driver.hub.is_draining() {
@@ -165,7 +165,7 @@ impl PeerRegistry {
 
     /// Logs a warning for each server that has renewed its registration, and is therefore alive,
     /// but has no TCP link to this server.
-    fn warn_about_unlinked_peers(&self, previous: &[Peer], driver: &Driver) {
+    fn warn_about_unlinked_peers(&self, previous: &[PeerRow], driver: &NodeDriver) {
         for peer in &self.peers {
             let has_renewed = previous
                 .iter()

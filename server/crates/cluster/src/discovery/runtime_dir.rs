@@ -38,7 +38,7 @@ pub struct DirLock {
 
 /// This server's locked run file. The file is removed on drop.
 #[derive(Debug)]
-pub struct Registration {
+pub struct RunFileLock {
     path: PathBuf,
     _file: File,
 }
@@ -145,28 +145,28 @@ impl RuntimeDir {
     }
 
     /// Registers this server until the returned value is dropped.
-    pub fn register(&self, run_file: &RunFile, _guard: &DirLock) -> io::Result<Registration> {
+    pub fn register(&self, run_file: &RunFile, _guard: &DirLock) -> io::Result<RunFileLock> {
         let path = self.0.join(format!("{}{RUN_FILE_SUFFIX}", run_file.id));
         // Lock before the final rename, so that the file never appears stale.
         let lock = |file: &File| Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?);
         let locked = files::write_atomic_with(&path, &run_file.to_json(), 0o600, lock)?;
-        Ok(Registration {
+        Ok(RunFileLock {
             path,
             _file: locked,
         })
     }
 
-    fn entries(&self) -> io::Result<Vec<Entry>> {
+    fn entries(&self) -> io::Result<Vec<RunFileEntry>> {
         let names = fs::read_dir(&self.0)?
             .take(MAX_RUN_FILES)
             .filter_map(Result::ok);
         Ok(names
-            .filter_map(|entry| Entry::parse(entry.file_name().to_str()?))
+            .filter_map(|entry| RunFileEntry::parse(entry.file_name().to_str()?))
             .collect())
     }
 
     /// Parses a run file. Returns `None` if it is invalid or its server is not running.
-    fn read(&self, entry: &Entry) -> Option<RunFile> {
+    fn read(&self, entry: &RunFileEntry) -> Option<RunFile> {
         if entry.is_temporary {
             return None;
         }
@@ -203,28 +203,28 @@ impl RuntimeDir {
     }
 }
 
-impl Drop for Registration {
+impl Drop for RunFileLock {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }
 }
 
 /// A directory entry that is named like a run file.
-struct Entry {
+struct RunFileEntry {
     file_name: String,
     id: String,
     /// Whether the file is still under its temporary name.
     is_temporary: bool,
 }
 
-impl Entry {
-    fn parse(file_name: &str) -> Option<Entry> {
+impl RunFileEntry {
+    fn parse(file_name: &str) -> Option<RunFileEntry> {
         let (id, rest) = file_name.split_once(RUN_FILE_SUFFIX)?;
         // The file is named after the server's run ID, a UUID. Accept only the canonical format, so
         // that each ID maps to one file.
         let is_canonical = Uuid::parse_str(id).is_ok_and(|uuid| uuid.to_string() == id);
         let temporary = rest.ends_with(files::TEMPORARY_SUFFIX);
-        (is_canonical && (rest.is_empty() || temporary)).then(|| Entry {
+        (is_canonical && (rest.is_empty() || temporary)).then(|| Self {
             file_name: file_name.into(),
             id: id.into(),
             is_temporary: temporary,

@@ -1,7 +1,7 @@
 //! The task that sends heartbeats over the TCP links to other servers. It also detects dead links
 //! and measures this server's load.
 
-use super::{Driver, member_statuses};
+use super::{NodeDriver, member_statuses};
 use crate::Load;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
@@ -20,7 +20,7 @@ const SUSPEND_THRESHOLD: Duration = Duration::from_millis(2_500);
 
 /// Sends heartbeats, closes dead links and updates the load once per [`HEARTBEAT_INTERVAL`]. Never
 /// returns.
-pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
+pub(super) async fn send_heartbeats(driver: Arc<NodeDriver>) {
     let mut last_tick = clock::now();
     let mut last_cpu = cpu_time();
     loop {
@@ -80,7 +80,7 @@ fn cpu_time() -> Duration {
 }
 
 /// Builds this server's load report. `cpu` is the CPU usage in thousandths of one core.
-pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
+pub(super) fn measure_load(driver: &NodeDriver, cpu: u16, now: Now) -> Load {
     let hub = &driver.hub;
     let view = &driver.view;
     let clients = hub.clients.all();

@@ -11,8 +11,8 @@ use super::link::arbiter::DialError;
 use super::link::frame;
 use super::link::handshake::RejectCode;
 use super::membership::member::{Load, Member};
-use super::membership::{self, Settings};
-use super::node::{Effect, Node};
+use super::membership::{self, GossipConfig};
+use super::node::{Node, NodeEffect};
 use super::peers::peer::Peer;
 use super::peers::{enqueue, local_subscribers, notify_gap};
 use super::view::MemberStatus;
@@ -43,7 +43,7 @@ const JOIN_ATTEMPTS_BEFORE_WARNING: u32 = 4;
 /// log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The identity, keys and sockets that a [`Driver`] starts with.
+/// The identity, keys and sockets that a [`NodeDriver`] starts with.
 pub struct DriverConfig {
     /// This server's identity.
     pub me: Member,
@@ -57,7 +57,7 @@ pub struct DriverConfig {
 }
 
 /// Runs a [`Node`] on the peer port's sockets.
-pub struct Driver {
+pub struct NodeDriver {
     pub hub: Arc<Hub>,
     pub view: Arc<ClusterView>,
     pub writer: Arc<Writer>,
@@ -85,14 +85,14 @@ pub struct Driver {
     conflict_detected: Event,
 }
 
-impl Driver {
+impl NodeDriver {
     /// Creates the driver and spawns its accept, gossip, timer and heartbeat tasks.
     pub fn start(
         writer: &Arc<Writer>,
         view: &Arc<ClusterView>,
         config: DriverConfig,
         now: Now,
-    ) -> io::Result<Arc<Driver>> {
+    ) -> io::Result<Arc<NodeDriver>> {
         let DriverConfig {
             me,
             cluster,
@@ -100,12 +100,12 @@ impl Driver {
             tcp,
             udp,
         } = config;
-        let settings = Settings {
+        let settings = GossipConfig {
             seed: None,
             keys: keys.clone(),
             max_packet: MAX_PACKET,
         };
-        let driver = Arc::new(Driver {
+        let driver = Arc::new(Self {
             hub: writer.hub.clone(),
             view: view.clone(),
             writer: writer.clone(),
@@ -334,7 +334,10 @@ impl Driver {
 
         let mut members_changed = false;
         while let Some(effect) = node.poll() {
-            members_changed |= matches!(effect, Effect::MemberUp(_) | Effect::MemberDown { .. });
+            members_changed |= matches!(
+                effect,
+                NodeEffect::MemberUp(_) | NodeEffect::MemberDown { .. }
+            );
             self.apply(effect, &mut turn);
         }
 
@@ -386,11 +389,11 @@ impl Driver {
     }
 
     /// Applies one effect. The caller holds the node lock, which keeps effects in order.
-    fn apply(self: &Arc<Self>, effect: Effect, turn: &mut TurnContext) {
+    fn apply(self: &Arc<Self>, effect: NodeEffect, turn: &mut TurnContext) {
         let hub = &self.hub;
         let peers = &self.view.peers;
         match effect {
-            Effect::Send { to, packet } => {
+            NodeEffect::Send { to, packet } => {
                 // A full socket buffer drops the packet, which gossip tolerates like any other
                 // loss.
                 if let Err(e) = self.udp.get_ref().send_to(&packet, to) {
@@ -398,16 +401,16 @@ impl Driver {
                 }
             }
             // Open no new links during shutdown.
-            Effect::Dial { .. } if self.leaving.load(Ordering::Acquire) => {}
-            Effect::Dial { peer, addr } => rt::spawn(link::dial(self.clone(), peer, addr)),
-            Effect::Adopt { link } => {
+            NodeEffect::Dial { .. } if self.leaving.load(Ordering::Acquire) => {}
+            NodeEffect::Dial { peer, addr } => rt::spawn(link::dial(self.clone(), peer, addr)),
+            NodeEffect::Adopt { link } => {
                 let mut bytes = Vec::new();
                 frame::encode_adopt(&mut bytes);
                 if let Some(peer) = self.link(link) {
                     enqueue(&peer, &EncodedBlock::new(Block::from(bytes)), turn);
                 }
             }
-            Effect::Activate { link } => {
+            NodeEffect::Activate { link } => {
                 let Some(peer) = self.link(link) else {
                     return;
                 };
@@ -418,21 +421,21 @@ impl Driver {
                 peers.activate(hub, &peer, turn);
                 link::spawn_backlog_task(self, &peer);
             }
-            Effect::Close { link, reason } => {
+            NodeEffect::Close { link, reason } => {
                 let Some(peer) = self.link(link) else {
                     return;
                 };
                 log::debug!(server = &*peer.name, link, reason:? = reason; "closing link");
                 peer.close();
             }
-            Effect::LinkLost { peer: id } => {
+            NodeEffect::LinkLost { peer: id } => {
                 let Some(peer) = peers.get(id) else {
                     return;
                 };
                 log::info!(server = &*peer.name; "link lost");
                 peers.deactivate(hub, &peer, turn);
             }
-            Effect::MemberUp(member) => {
+            NodeEffect::MemberUp(member) => {
                 let name = member.name.as_str();
                 let origin = member.origin();
                 log::info!(
@@ -448,7 +451,7 @@ impl Driver {
                     turn,
                 );
             }
-            Effect::MemberDown { member, left } => {
+            NodeEffect::MemberDown { member, left } => {
                 let name = member.name.as_str();
                 let origin = member.origin();
                 let may_have_lost_messages = peers.take_interrupted(member.id);
@@ -490,10 +493,10 @@ impl Driver {
                 peers.remove_server(hub, member.id, name, reason, turn);
                 hub.publish_sys_event_for(name, &event, turn);
             }
-            Effect::Rejoined => {
+            NodeEffect::Rejoined => {
                 log::warn!("rejoined the cluster after peers declared this server dead")
             }
-            Effect::Conflict { message, fatal } => {
+            NodeEffect::Conflict { message, fatal } => {
                 log::error!("{message}");
                 if fatal {
                     *self.fatal_conflict.lock() = Some(message);

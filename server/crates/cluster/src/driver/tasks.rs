@@ -1,6 +1,6 @@
 //! The driver's loops, which accept TCP links from other servers, receive gossip and fire timers.
 
-use super::{Driver, MAX_PACKET};
+use super::{MAX_PACKET, NodeDriver};
 use crate::link;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
@@ -21,7 +21,7 @@ const PACKETS_PER_YIELD: usize = 64;
 /// trips, so idle connections cannot lock it out.
 const MAX_HANDSHAKES: usize = 48;
 
-pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {
+pub(super) async fn accept_links(driver: Arc<NodeDriver>, acceptor: Acceptor) {
     // Dropping a sender aborts its handshake.
     let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
     loop {
@@ -60,7 +60,7 @@ pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {
     }
 }
 
-pub(super) async fn receive_gossip(driver: Arc<Driver>) {
+pub(super) async fn receive_gossip(driver: Arc<NodeDriver>) {
     let mut packet = vec![0; MAX_PACKET + 1];
     loop {
         let received = driver.udp.recv_from(&mut packet).await;
@@ -77,7 +77,11 @@ pub(super) async fn receive_gossip(driver: Arc<Driver>) {
     }
 }
 
-fn handle_datagram(driver: &Arc<Driver>, packet: &[u8], received: io::Result<(usize, SocketAddr)>) {
+fn handle_datagram(
+    driver: &Arc<NodeDriver>,
+    packet: &[u8],
+    received: io::Result<(usize, SocketAddr)>,
+) {
     match received {
         Ok((length, from)) => {
             let packet = &packet[..length];
@@ -92,7 +96,7 @@ fn handle_datagram(driver: &Arc<Driver>, packet: &[u8], received: io::Result<(us
     }
 }
 
-pub(super) async fn run_timers(driver: Arc<Driver>) {
+pub(super) async fn run_timers(driver: Arc<NodeDriver>) {
     loop {
         let deadline_changed = driver.deadline_changed.listen();
         let deadline = driver.node.lock().deadline();

@@ -97,7 +97,7 @@ pub type Items<'a> = SmallVec<[Item<'a>; 2]>;
 
 /// An update to one of the tables that each server replicates to its peers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Row {
+pub enum RowUpdate {
     /// A summary of the sender's subscribers to a pattern, or `None` if it has none left.
     Interest(String, Option<Interest>),
     /// The sender's providers of a service, or `None` if it has none left.
@@ -112,7 +112,7 @@ pub enum Row {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Control {
     /// Table updates, to be applied in order.
-    Rows(Vec<Row>),
+    Rows(Vec<RowUpdate>),
     /// Starts a snapshot of the sender's tables. At [`Control::SnapshotEnd`], the receiver removes
     /// any rows that the snapshot did not include.
     SnapshotBegin,
@@ -373,7 +373,7 @@ fn encode_long_bytes(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
 }
 
 fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
-    let mut reader = Reader { rest: body };
+    let mut reader = FrameReader { rest: body };
     let flags = reader.byte()?;
     let groups = u16::from_be_bytes(reader.array()?);
     // Collecting does not preallocate, so a forged count cannot cause a large allocation.
@@ -448,7 +448,7 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
 }
 
 fn decode_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
-    let mut reader = Reader { rest: body };
+    let mut reader = FrameReader { rest: body };
     let id = u64::from_be_bytes(reader.array()?);
     let timeout_ms = u64::from_be_bytes(reader.array()?);
     let service = reader.channel()?;
@@ -466,7 +466,7 @@ fn decode_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
 }
 
 fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
-    let mut reader = Reader { rest: body };
+    let mut reader = FrameReader { rest: body };
     let id = u64::from_be_bytes(reader.array()?);
     let flags = reader.byte()?;
     let result = if flags & IS_ERROR != 0 {
@@ -486,11 +486,11 @@ fn validate_json(raw: &str) -> Result<&str, &'static str> {
         .map_err(|_| "invalid JSON payload")
 }
 
-struct Reader<'a> {
+struct FrameReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> FrameReader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], &'static str> {
         let (bytes, rest) = self
             .rest

@@ -8,8 +8,8 @@ pub mod handshake;
 
 use self::arbiter::DialError;
 use self::frame::Frame;
-use self::handshake::{Decryptor, Encryptor, HandshakeConfig, Initiator, Responder, Session};
-use super::driver::Driver;
+use self::handshake::{Decryptor, Encryptor, HandshakeConfig, Initiator, LinkSession, Responder};
+use super::driver::NodeDriver;
 use super::peers::peer::Peer;
 use super::rpc::responses;
 use hubbub_hub::{Hub, Now, Remote, Stream, TurnContext};
@@ -41,7 +41,7 @@ const MAX_BYTES_PER_TURN: usize = 4 << 20;
 
 /// Connects to the server at `addr`, performs the handshake and runs the link until it closes. `to`
 /// is the run ID that the server is expected to have; a restarted server has a different one.
-pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
+pub async fn dial(driver: Arc<NodeDriver>, to: Uuid, addr: SocketAddr) {
     let report_failure = |error| driver.on_dial_failed(to, error);
     let socket = match rt::timeout_at(clock::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
         Some(Ok(socket)) => socket,
@@ -94,10 +94,10 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
 /// Returns the session, the socket and any bytes received after the handshake, or `None` if the
 /// handshake fails.
 pub async fn accept(
-    driver: &Arc<Driver>,
+    driver: &Arc<NodeDriver>,
     socket: Socket,
     addr: SocketAddr,
-) -> Option<(Session, Socket, Vec<u8>)> {
+) -> Option<(LinkSession, Socket, Vec<u8>)> {
     let me = driver.me();
     let is_local = is_local(&socket);
     if !is_local && !driver.keys.has_secret() {
@@ -151,7 +151,7 @@ fn is_local(socket: &Socket) -> bool {
 struct LinkStream {
     tcp: Tcp,
     hub: Arc<Hub>,
-    encryption: Option<(Mutex<WriteState>, Mutex<ReadState>)>,
+    encryption: Option<(Mutex<WriteState>, Mutex<LinkReadState>)>,
 }
 
 struct WriteState {
@@ -163,7 +163,7 @@ struct WriteState {
     sent: usize,
 }
 
-struct ReadState {
+struct LinkReadState {
     decryptor: Decryptor,
     /// Ciphertext that has not been decrypted yet. After each read, at most one incomplete record
     /// remains.
@@ -196,7 +196,7 @@ impl Stream for LinkStream {
         let Some((_, read_state)) = &self.encryption else {
             return self.tcp.try_read(buffer).map(count_bytes);
         };
-        let ReadState {
+        let LinkReadState {
             decryptor,
             received,
         } = &mut *read_state.lock();
@@ -258,13 +258,13 @@ impl Stream for LinkStream {
 /// Runs an established link until it closes. `early_data` holds any bytes that were read past the
 /// end of the handshake.
 pub async fn run(
-    driver: Arc<Driver>,
+    driver: Arc<NodeDriver>,
     socket: Socket,
-    session: Session,
+    session: LinkSession,
     mut early_data: Vec<u8>,
     outbound: bool,
 ) {
-    let Session {
+    let LinkSession {
         peer: member,
         tls,
         is_plaintext,
@@ -288,7 +288,7 @@ pub async fn run(
         };
         Some((
             Mutex::new(write_state),
-            Mutex::new(ReadState {
+            Mutex::new(LinkReadState {
                 decryptor,
                 received: early_data,
             }),
@@ -320,7 +320,7 @@ pub async fn run(
 }
 
 struct LinkReader {
-    driver: Arc<Driver>,
+    driver: Arc<NodeDriver>,
     peer: Arc<Peer>,
     /// Received bytes that have not been processed yet.
     bytes: Vec<u8>,
@@ -413,7 +413,7 @@ impl LinkReader {
 
 /// Spawns a task that sends the peer's backlog: the rest of the snapshot of this server's tables,
 /// and any pending responses. Does nothing if there is no backlog or the task is already running.
-pub fn spawn_backlog_task(driver: &Arc<Driver>, peer: &Arc<Peer>) {
+pub fn spawn_backlog_task(driver: &Arc<NodeDriver>, peer: &Arc<Peer>) {
     let has_snapshot = peer.snapshot.lock().is_some();
     let responses = &mut *peer.responses.lock();
     if (has_snapshot || responses.has_pending())
@@ -423,7 +423,7 @@ pub fn spawn_backlog_task(driver: &Arc<Driver>, peer: &Arc<Peer>) {
     }
 }
 
-async fn send_backlog(driver: Arc<Driver>, peer: Arc<Peer>) {
+async fn send_backlog(driver: Arc<NodeDriver>, peer: Arc<Peer>) {
     loop {
         let mut turn = TurnContext::new(Now::read());
         let has_more = driver

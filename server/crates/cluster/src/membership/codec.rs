@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 /// A member's identity in foca. Equality considers only the run ID, generation and address.
 #[derive(Debug, Clone)]
-pub(super) struct Identity {
+pub(super) struct FocaId {
     pub(super) member: Arc<Member>,
     /// A copy of `member.peer_addr`, which foca compares frequently.
     pub(super) addr: SocketAddr,
@@ -27,11 +27,11 @@ pub(super) struct Identity {
     pub(super) left: bool,
 }
 
-impl Identity {
-    pub(super) fn new(mut member: Member) -> Identity {
+impl FocaId {
+    pub(super) fn new(mut member: Member) -> Self {
         member.peer_addr = canonical_addr(member.peer_addr);
         member.client_addr = canonical_addr(member.client_addr);
-        Identity {
+        Self {
             addr: member.peer_addr,
             member: Arc::new(member),
             left: false,
@@ -39,11 +39,11 @@ impl Identity {
     }
 
     /// Returns an identity for contacting an address whose member is not yet known.
-    pub(super) fn placeholder(addr: SocketAddr) -> Identity {
+    pub(super) fn placeholder(addr: SocketAddr) -> Self {
         Self::from_key(Uuid::nil(), 0, canonical_addr(addr))
     }
 
-    fn from_key(id: Uuid, generation: u16, addr: SocketAddr) -> Identity {
+    fn from_key(id: Uuid, generation: u16, addr: SocketAddr) -> Self {
         let name = String::new();
         let version = String::new();
         let member = Member {
@@ -55,7 +55,7 @@ impl Identity {
             peer_addr: addr,
             version,
         };
-        Identity {
+        Self {
             member: Arc::new(member),
             addr,
             left: false,
@@ -72,20 +72,20 @@ fn canonical_addr(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-impl PartialEq for Identity {
+impl PartialEq for FocaId {
     fn eq(&self, other: &Self) -> bool {
         self.addr == other.addr && self.precedence() == other.precedence()
     }
 }
 
-impl Eq for Identity {}
+impl Eq for FocaId {}
 
-impl foca::Identity for Identity {
+impl foca::Identity for FocaId {
     type Addr = SocketAddr;
 
     fn renew(&self) -> Option<Self> {
         let generation = self.member.generation.checked_add(1)?;
-        Some(Identity::new(Member {
+        Some(Self::new(Member {
             generation,
             ..(*self.member).clone()
         }))
@@ -174,7 +174,7 @@ impl Codec {
     /// The maximum size of a member's short encoding.
     const MAX_KEY_LEN: usize = 1 + 16 + 2 + 18;
 
-    fn put_full(&self, id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
+    fn put_full(&self, id: &FocaId, buf: &mut impl BufMut) -> Result<(), CodecError> {
         let member = &*id.member;
         let version = member
             .version
@@ -212,7 +212,7 @@ impl Codec {
         Ok(())
     }
 
-    fn get_full(&self, buf: &mut impl Buf) -> Result<Identity, CodecError> {
+    fn get_full(&self, buf: &mut impl Buf) -> Result<FocaId, CodecError> {
         ensure_remaining(buf, 1 + 16 + 2 + 4)?;
         let flags = buf.get_u8();
         let id = Uuid::from_u128(buf.get_u128());
@@ -236,7 +236,7 @@ impl Codec {
         if !version.bytes().all(|b| b.is_ascii_graphic()) {
             return Err(CodecError("version is not printable ASCII"));
         }
-        Ok(Identity::new(Member {
+        Ok(FocaId::new(Member {
             id,
             generation,
             name,
@@ -247,7 +247,7 @@ impl Codec {
         }))
     }
 
-    fn put_key(id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
+    fn put_key(id: &FocaId, buf: &mut impl BufMut) -> Result<(), CodecError> {
         if buf.remaining_mut() < Self::MAX_KEY_LEN {
             return Err(CodecError("packet is full"));
         }
@@ -261,18 +261,18 @@ impl Codec {
         Ok(())
     }
 
-    fn get_key(&self, buf: &mut impl Buf) -> Result<Identity, CodecError> {
+    fn get_key(&self, buf: &mut impl Buf) -> Result<FocaId, CodecError> {
         ensure_remaining(buf, 16)?;
         let id = Uuid::from_u128(buf.get_u128());
         if id.is_nil() {
-            return Ok(Identity::placeholder(self.local_addr));
+            return Ok(FocaId::placeholder(self.local_addr));
         }
         ensure_remaining(buf, 3)?;
         let generation = buf.get_u16();
         let v6 = buf.get_u8() != 0;
         let addr = SocketAddr::new(get_ip(buf, v6)?, get_port(buf)?);
         self.check_addr(addr)?;
-        Ok(Identity::from_key(id, generation, addr))
+        Ok(FocaId::from_key(id, generation, addr))
     }
 
     fn check_addr(&self, addr: SocketAddr) -> Result<(), CodecError> {
@@ -286,12 +286,12 @@ impl Codec {
     }
 }
 
-impl foca::Codec<Identity> for Codec {
+impl foca::Codec<FocaId> for Codec {
     type Error = CodecError;
 
     fn encode_header(
         &mut self,
-        header: &Header<Identity>,
+        header: &Header<FocaId>,
         mut buf: impl BufMut,
     ) -> Result<(), CodecError> {
         self.put_full(&header.src, &mut buf)?;
@@ -330,7 +330,7 @@ impl foca::Codec<Identity> for Codec {
         third_party.map_or(Ok(()), |id| Self::put_key(id, &mut buf))
     }
 
-    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Identity>, CodecError> {
+    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<FocaId>, CodecError> {
         let src = self.get_full(&mut buf)?;
         ensure_remaining(&buf, 2)?;
         let src_incarnation = buf.get_u16();
@@ -375,7 +375,7 @@ impl foca::Codec<Identity> for Codec {
 
     fn encode_member(
         &mut self,
-        member: &foca::Member<Identity>,
+        member: &foca::Member<FocaId>,
         mut buf: impl BufMut,
     ) -> Result<(), CodecError> {
         let id = member.id();
@@ -393,7 +393,7 @@ impl foca::Codec<Identity> for Codec {
         self.put_full(id, &mut buf)
     }
 
-    fn decode_member(&mut self, mut buf: impl Buf) -> Result<foca::Member<Identity>, CodecError> {
+    fn decode_member(&mut self, mut buf: impl Buf) -> Result<foca::Member<FocaId>, CodecError> {
         ensure_remaining(&buf, 3)?;
         let kind = buf.get_u8();
         let incarnation = buf.get_u16();
@@ -425,13 +425,13 @@ mod tests {
         }
     }
 
-    fn member(name: &str, peer: &str, client: &str) -> Identity {
+    fn member(name: &str, peer: &str, client: &str) -> FocaId {
         let peer_addr = peer.parse().expect("valid address");
         let client_addr = client.parse().expect("valid address");
         let id = Uuid::from_u128(7);
         let version = "0.1.0".to_owned();
         let name = name.to_owned();
-        Identity::new(Member {
+        FocaId::new(Member {
             id,
             generation: 3,
             name,

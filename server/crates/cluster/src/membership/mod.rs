@@ -28,7 +28,7 @@ use super::crypto::{
 };
 use super::{Load, Member};
 use bytes::{Buf, BufMut};
-use codec::{Codec, Identity};
+use codec::{Codec, FocaId};
 use foca::{BroadcastHandler as _, Codec as _, Config, Foca, PeriodicParams, Timer, TimerToken};
 use hubbub_hub::Now;
 use loads::{LoadHandler, LoadTable};
@@ -42,10 +42,10 @@ use std::num::{NonZeroU8, NonZeroUsize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use timers::{BufferedRuntime, Notice, TimerKind, Timers};
+use timers::{BufferedRuntime, FocaNotice, TimerKind, Timers};
 use uuid::Uuid;
 
-pub use types::{Effect, Event, MemberRef, Settings, State, Traffic};
+pub use types::{GossipConfig, GossipEffect, GossipTraffic, MemberEvent, MemberRef, MemberState};
 
 /// The maximum number of members, including dead ones. Four times the cluster size that gossip is
 /// tuned for.
@@ -54,7 +54,8 @@ pub const MAX_MEMBERS: usize = 4096;
 const MAX_SEEDS: usize = 64;
 /// The number of seeds that an isolated server contacts in each round.
 const MAX_SEEDS_PER_ROUND: usize = 4;
-/// The lower bound for [`Settings::max_packet`]. Every IPv4 host accepts datagrams of this size.
+/// The lower bound for [`GossipConfig::max_packet`]. Every IPv4 host accepts datagrams of this
+/// size.
 const MIN_PACKET_LIMIT: usize = 576;
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 const PROBE_RTT: Duration = Duration::from_millis(400);
@@ -72,7 +73,7 @@ const MIN_LOAD_PERIOD: Duration = Duration::from_secs(1);
 /// The number of members that are notified directly of a graceful leave. Gossip reaches the rest.
 const LEAVE_FANOUT: u8 = 64;
 
-type Swim = Foca<Identity, Codec, StdRng, LoadHandler>;
+type Swim = Foca<FocaId, Codec, StdRng, LoadHandler>;
 
 /// One server's view of the cluster membership.
 pub struct Membership {
@@ -107,8 +108,8 @@ pub struct Membership {
     replay_filter: ReplayFilter,
     sequence: u64,
     max_packet: usize,
-    effects: VecDeque<Effect>,
-    traffic: Traffic,
+    effects: VecDeque<GossipEffect>,
+    traffic: GossipTraffic,
 }
 
 fn foca_config(max_data: usize) -> Config {
@@ -145,13 +146,13 @@ impl Membership {
     /// Creates a membership with no other members.
     ///
     /// `me` must have addresses that peers can reach and a name that is a valid client name.
-    pub fn new(me: Member, settings: Settings, now: Now) -> Self {
-        let Settings {
+    pub fn new(me: Member, settings: GossipConfig, now: Now) -> Self {
+        let GossipConfig {
             seed,
             keys,
             max_packet,
         } = settings;
-        let identity = Identity::new(me);
+        let identity = FocaId::new(me);
         let me = identity.member.clone();
         // 65,507 bytes is the largest UDP payload over IPv4.
         let max_packet = max_packet.clamp(MIN_PACKET_LIMIT, 65_507);
@@ -211,13 +212,13 @@ impl Membership {
             sequence: 0,
             max_packet,
             effects: VecDeque::new(),
-            traffic: Traffic::default(),
+            traffic: GossipTraffic::default(),
         }
     }
 
     /// Announces this server to `seed`, and retries periodically while no member has that address.
     pub fn announce(&mut self, now: Now, seed: SocketAddr) {
-        let seed = Identity::placeholder(seed);
+        let seed = FocaId::placeholder(seed);
         if self.has_left || seed.addr == self.me.peer_addr {
             return;
         }
@@ -232,7 +233,7 @@ impl Membership {
     pub fn add_members(&mut self, now: Now, members: impl IntoIterator<Item = Member>) {
         let members = members
             .into_iter()
-            .map(|member| foca::Member::alive(Identity::new(member)));
+            .map(|member| foca::Member::alive(FocaId::new(member)));
         let _ = self.with_foca(now, |foca, runtime| {
             foca.apply_many(
                 members.take(MAX_MEMBERS),
@@ -304,7 +305,7 @@ impl Membership {
         };
         let update_count = if data.len() < 2 { 0 } else { data.get_u16() };
         let updates = (0..update_count).map_while(|_| self.codec.decode_member(&mut data).ok());
-        let is_unknown = |id: &Identity| id.addr != self.me.peer_addr && !known.contains(&id.addr);
+        let is_unknown = |id: &FocaId| id.addr != self.me.peer_addr && !known.contains(&id.addr);
         let updates: Vec<_> = updates.collect();
         is_unknown(&header.src) || updates.iter().any(|member| is_unknown(member.id()))
     }
@@ -327,7 +328,7 @@ impl Membership {
         }
     }
 
-    fn handle_foca_timer(&mut self, now: Now, timer: Timer<Identity>) {
+    fn handle_foca_timer(&mut self, now: Now, timer: Timer<FocaId>) {
         // Drop the timer if the suspicion was refuted. Otherwise foca would send the member a
         // notice that it has been declared down.
         if let Timer::ChangeSuspectToDown {
@@ -400,7 +401,7 @@ impl Membership {
         self.load.seq += 1;
         let bytes = loads::encode(self.me.id, &self.load);
         if self.foca.num_members() == 0 {
-            let _ = LoadHandler(self.loads.clone()).receive_item(&bytes, None::<&Identity>);
+            let _ = LoadHandler(self.loads.clone()).receive_item(&bytes, None::<&FocaId>);
             // The report was not sent because there are no other members. Reset the rate limit, so
             // that the first member to join receives a report immediately.
             self.last_load_broadcast = None;
@@ -446,8 +447,8 @@ impl Membership {
         });
     }
 
-    fn find_live(&self, id: Uuid) -> Option<(Identity, foca::Incarnation, foca::State)> {
-        let is_match = |m: &&foca::Member<Identity>| !self.has_left && m.id().member.id == id;
+    fn find_live(&self, id: Uuid) -> Option<(FocaId, foca::Incarnation, foca::State)> {
+        let is_match = |m: &&foca::Member<FocaId>| !self.has_left && m.id().member.id == id;
         let member = self.foca.iter_members().find(is_match)?;
         Some((member.id().clone(), member.incarnation(), member.state()))
     }
@@ -474,13 +475,13 @@ impl Membership {
     }
 
     /// Returns the next pending effect.
-    pub fn poll(&mut self) -> Option<Effect> {
+    pub fn poll(&mut self) -> Option<GossipEffect> {
         self.effects.pop_front()
     }
 
     /// Returns all other members, including those that left or died within the last hour.
     pub fn members(&self) -> impl Iterator<Item = MemberRef<'_>> {
-        let is_suspect = |m: &&foca::Member<Identity>| m.state() == foca::State::Suspect;
+        let is_suspect = |m: &&foca::Member<FocaId>| m.state() == foca::State::Suspect;
         let suspects: BTreeSet<_> = self
             .foca
             .iter_members()
@@ -490,8 +491,10 @@ impl Membership {
         self.roster.iter().map(move |entry| {
             let load = self.loads.lock().get(entry.member.id);
             let state = match entry.state {
-                State::Alive if suspects.contains(&entry.member.peer_addr) => State::Suspect,
-                State::Down if load.draining => State::Left,
+                MemberState::Alive if suspects.contains(&entry.member.peer_addr) => {
+                    MemberState::Suspect
+                }
+                MemberState::Down if load.draining => MemberState::Left,
                 state => state,
             };
             MemberRef {
@@ -513,7 +516,7 @@ impl Membership {
     }
 
     /// Returns the traffic counters.
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> GossipTraffic {
         self.traffic
     }
 }

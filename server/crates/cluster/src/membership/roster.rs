@@ -4,8 +4,8 @@
 //! the cluster. The roster instead tracks each process by its unique run ID, so a change of
 //! generation does not emit a join or departure event.
 
-use super::codec::Identity;
-use super::{Event, State};
+use super::codec::FocaId;
+use super::{MemberEvent, MemberState};
 use crate::Member;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -18,23 +18,23 @@ pub(super) const DEPARTED_RETENTION: Duration = Duration::from_secs(3600);
 /// The maximum number of departed members listed. Enough for a full restart of a large cluster.
 const MAX_DEPARTED: usize = 256;
 
-pub(super) struct Entry {
+pub(super) struct RosterEntry {
     pub(super) member: Arc<Member>,
-    pub(super) state: State,
+    pub(super) state: MemberState,
     pub(super) since: Instant,
 }
 
 /// The live members by address, and the departed members from oldest to newest.
 #[derive(Default)]
 pub(super) struct Roster {
-    live: BTreeMap<SocketAddr, Entry>,
-    departed: VecDeque<Entry>,
+    live: BTreeMap<SocketAddr, RosterEntry>,
+    departed: VecDeque<RosterEntry>,
 }
 
 impl Roster {
     /// Records a live member and returns the event to emit. Returns `None` if the process is
     /// already listed as live, even under a different generation.
-    pub(super) fn mark_up(&mut self, id: &Identity, now: Instant) -> Option<Event> {
+    pub(super) fn mark_up(&mut self, id: &FocaId, now: Instant) -> Option<MemberEvent> {
         if let Some(entry) = self.live.get_mut(&id.addr)
             && entry.member.id == id.member.id
         {
@@ -43,13 +43,13 @@ impl Roster {
         }
         self.departed
             .retain(|entry| entry.member.id != id.member.id);
-        let entry = Entry {
+        let entry = RosterEntry {
             member: id.member.clone(),
-            state: State::Alive,
+            state: MemberState::Alive,
             since: now,
         };
         self.live.insert(id.addr, entry);
-        Some(Event::Up((*id.member).clone()))
+        Some(MemberEvent::Up((*id.member).clone()))
     }
 
     /// Records the departure of the member at `addr` and returns the event to emit. If the list of
@@ -59,12 +59,16 @@ impl Roster {
         addr: SocketAddr,
         left: bool,
         now: Instant,
-    ) -> (Option<Event>, Option<Uuid>) {
+    ) -> (Option<MemberEvent>, Option<Uuid>) {
         let Some(mut entry) = self.live.remove(&addr) else {
             return (None, None);
         };
         let member = (*entry.member).clone();
-        entry.state = if left { State::Left } else { State::Down };
+        entry.state = if left {
+            MemberState::Left
+        } else {
+            MemberState::Down
+        };
         entry.since = now;
         self.departed.push_back(entry);
         let evicted = if self.departed.len() > MAX_DEPARTED {
@@ -73,7 +77,7 @@ impl Roster {
             None
         };
         (
-            Some(Event::Down { member, left }),
+            Some(MemberEvent::Down { member, left }),
             evicted.map(|entry| entry.member.id),
         )
     }
@@ -92,7 +96,7 @@ impl Roster {
         .map(|entry| entry.member.id)
     }
 
-    pub(super) fn live_at(&self, addr: SocketAddr) -> Option<&Entry> {
+    pub(super) fn live_at(&self, addr: SocketAddr) -> Option<&RosterEntry> {
         self.live.get(&addr)
     }
 
@@ -100,7 +104,7 @@ impl Roster {
         self.iter().any(|entry| entry.member.id == run_id)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &RosterEntry> {
         self.live.values().chain(&self.departed)
     }
 }

@@ -33,22 +33,24 @@ impl Membership {
         let mut has_new_member = false;
         for notice in std::mem::take(&mut self.runtime.notices) {
             match notice {
-                Notice::Up(id) => has_new_member |= self.on_member_up(now, &id),
-                Notice::Down(id) => self.on_member_down(now, id.addr, id.left),
-                Notice::IdentityReplaced(new) => {
+                FocaNotice::Up(id) => has_new_member |= self.on_member_up(now, &id),
+                FocaNotice::Down(id) => self.on_member_down(now, id.addr, id.left),
+                FocaNotice::IdentityReplaced(new) => {
                     has_new_member |= self.on_identity_replaced(now, &new)
                 }
-                Notice::Rejoined(id) => {
+                FocaNotice::Rejoined(id) => {
                     self.me = id.member;
                     self.effects
-                        .push_back(Effect::Event(Event::Rejoined((*self.me).clone())));
+                        .push_back(GossipEffect::Event(MemberEvent::Rejoined(
+                            (*self.me).clone(),
+                        )));
                     self.schedule_member_request(now);
                 }
-                Notice::ProbeFailed => {
+                FocaNotice::ProbeFailed => {
                     self.probe_failed = true;
                     self.timers.health.degrade();
                 }
-                Notice::MemberListReceived => received_member_list = true,
+                FocaNotice::MemberListReceived => received_member_list = true,
             }
         }
 
@@ -63,11 +65,11 @@ impl Membership {
     }
 
     /// Records a live member. Returns `true` if it is new.
-    fn on_member_up(&mut self, now: Now, id: &Identity) -> bool {
+    fn on_member_up(&mut self, now: Now, id: &FocaId) -> bool {
         self.loads.lock().add_member(id.member.id);
         let event = self.roster.mark_up(id, now.instant);
         let is_new = event.is_some();
-        self.effects.extend(event.map(Effect::Event));
+        self.effects.extend(event.map(GossipEffect::Event));
         is_new
     }
 
@@ -77,7 +79,7 @@ impl Membership {
         };
         let left = announced_leave || self.loads.lock().get(run_id).draining;
         let (event, evicted) = self.roster.mark_down(addr, left, now.instant);
-        self.effects.extend(event.map(Effect::Event));
+        self.effects.extend(event.map(GossipEffect::Event));
         if let Some(run_id) = evicted {
             self.prune_load(run_id);
         }
@@ -85,7 +87,7 @@ impl Membership {
 
     /// Handles a new identity at a known address. It belongs either to a new process or to the same
     /// process after rejoining. Returns `true` if it is a new member.
-    fn on_identity_replaced(&mut self, now: Now, new: &Identity) -> bool {
+    fn on_identity_replaced(&mut self, now: Now, new: &FocaId) -> bool {
         if self
             .roster
             .live_at(new.addr)
@@ -140,7 +142,7 @@ impl Membership {
         let packet = self.keys.seal_packet(nonce, header, data);
         self.traffic.packets_out += 1;
         self.traffic.bytes_out += packet.len() as u64;
-        self.effects.push_back(Effect::Send { to, packet });
+        self.effects.push_back(GossipEffect::Send { to, packet });
     }
 
     fn nonce(&mut self) -> Option<[u8; 24]> {
@@ -157,7 +159,7 @@ impl Membership {
     pub(super) fn begin_suspicion(
         &mut self,
         now: Now,
-        member_id: Identity,
+        member_id: FocaId,
         incarnation: foca::Incarnation,
         timeout: Duration,
     ) {
@@ -180,7 +182,7 @@ impl Membership {
     /// refutes the suspicion or is declared down.
     pub(super) fn ping_suspect(&mut self, now: Now, addr: SocketAddr) {
         let is_suspect =
-            |m: &&foca::Member<Identity>| m.id().addr == addr && m.state() == foca::State::Suspect;
+            |m: &&foca::Member<FocaId>| m.id().addr == addr && m.state() == foca::State::Suspect;
         let Some(suspect) = self.foca.iter_members().find(is_suspect).cloned() else {
             self.pinged_suspects.remove(&addr);
             return;
@@ -251,7 +253,7 @@ impl Membership {
 
         for addr in targets {
             let _ = self.with_foca(now, |foca, runtime| {
-                foca.announce(Identity::placeholder(addr), runtime)
+                foca.announce(FocaId::placeholder(addr), runtime)
             });
         }
     }
@@ -283,7 +285,7 @@ impl Membership {
 
     /// Drops the `RemoveDown` timers of dead members whose address now belongs to a newer identity.
     fn drop_obsolete_timers(&mut self) {
-        let key = |id: &Identity| (id.addr, id.member.id, id.member.generation);
+        let key = |id: &FocaId| (id.addr, id.member.id, id.member.generation);
         let down = self
             .foca
             .iter_membership_state()

@@ -1,7 +1,7 @@
 //! The timer queue of the gossip protocol, the local health score, and the [`foca::Runtime`]
 //! implementation.
 
-use super::codec::Identity;
+use super::codec::FocaId;
 use foca::{Incarnation, Message, Notification, Timer, TimerToken};
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -24,7 +24,7 @@ const MIN_POSTPONE_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) enum TimerKind {
     /// Pass the timer back to foca.
-    Foca(Timer<Identity>),
+    Foca(Timer<FocaId>),
     /// Ping a suspect so that it can refute the suspicion.
     PingSuspect(SocketAddr),
     /// Request the member list from a random member.
@@ -163,11 +163,11 @@ impl LocalHealth {
 }
 
 /// An owned copy of a foca notification.
-pub(super) enum Notice {
-    Up(Identity),
-    Down(Identity),
-    IdentityReplaced(Identity),
-    Rejoined(Identity),
+pub(super) enum FocaNotice {
+    Up(FocaId),
+    Down(FocaId),
+    IdentityReplaced(FocaId),
+    Rejoined(FocaId),
     ProbeFailed,
     /// foca received a `Feed` message.
     MemberListReceived,
@@ -177,44 +177,44 @@ pub(super) enum Notice {
 #[derive(Default)]
 pub(super) struct BufferedRuntime {
     pub(super) packets: Vec<(SocketAddr, Vec<u8>)>,
-    pub(super) timers: Vec<(Timer<Identity>, Duration)>,
-    pub(super) notices: Vec<Notice>,
+    pub(super) timers: Vec<(Timer<FocaId>, Duration)>,
+    pub(super) notices: Vec<FocaNotice>,
     /// This server's SWIM incarnation number, taken from the last packet sent because foca has no
     /// getter for it.
     pub(super) incarnation: Incarnation,
 }
 
-impl foca::Runtime<Identity> for BufferedRuntime {
-    fn notify(&mut self, notification: Notification<'_, Identity>) {
+impl foca::Runtime<FocaId> for BufferedRuntime {
+    fn notify(&mut self, notification: Notification<'_, FocaId>) {
         self.notices.push(match notification {
-            Notification::MemberUp(id) => Notice::Up(id.clone()),
-            Notification::MemberDown(id) => Notice::Down(id.clone()),
-            Notification::Rename(_, new) => Notice::IdentityReplaced(new.clone()),
+            Notification::MemberUp(id) => FocaNotice::Up(id.clone()),
+            Notification::MemberDown(id) => FocaNotice::Down(id.clone()),
+            Notification::Rename(_, new) => FocaNotice::IdentityReplaced(new.clone()),
             Notification::Rejoin(id) => {
                 self.incarnation = 0;
-                Notice::Rejoined(id.clone())
+                FocaNotice::Rejoined(id.clone())
             }
-            Notification::ProbeFailed(..) => Notice::ProbeFailed,
+            Notification::ProbeFailed(..) => FocaNotice::ProbeFailed,
             Notification::DataReceived(header) if header.message == Message::Feed => {
-                Notice::MemberListReceived
+                FocaNotice::MemberListReceived
             }
             Notification::DataSent(header) => return self.incarnation = header.src_incarnation,
             _ => return,
         });
     }
 
-    fn send_to(&mut self, to: Identity, data: &[u8]) {
+    fn send_to(&mut self, to: FocaId, data: &[u8]) {
         self.packets.push((to.addr, data.to_vec()));
     }
 
-    fn submit_after(&mut self, timer: Timer<Identity>, after: Duration) {
+    fn submit_after(&mut self, timer: Timer<FocaId>, after: Duration) {
         self.timers.push((timer, after));
     }
 }
 
 /// Returns the token of `timer`, if it has one. foca invalidates its timers by changing its token,
 /// so the newest timer always carries the current token.
-pub(super) fn token(timer: &Timer<Identity>) -> Option<TimerToken> {
+pub(super) fn token(timer: &Timer<FocaId>) -> Option<TimerToken> {
     match timer {
         Timer::ProbeRandomMember(token)
         | Timer::PeriodicAnnounce(token)
@@ -245,7 +245,7 @@ mod tests {
     fn simultaneous_timers_fire_in_foca_order() {
         let mut timers = Timers::default();
         let now = clock::now();
-        let probed_id = Identity::placeholder(SocketAddr::from(([127, 0, 0, 1], 1)));
+        let probed_id = FocaId::placeholder(SocketAddr::from(([127, 0, 0, 1], 1)));
         timers.add(now, TimerKind::ContactSeeds);
         timers.add(now, TimerKind::Foca(Timer::PeriodicGossip(1)));
         timers.add(now, TimerKind::Foca(Timer::ProbeRandomMember(1)));

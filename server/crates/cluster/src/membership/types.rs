@@ -5,7 +5,7 @@ use crate::{Load, Member};
 use std::net::SocketAddr;
 
 /// The configuration of a [`Membership`](super::Membership).
-pub struct Settings {
+pub struct GossipConfig {
     /// A seed for all randomness, including nonces. Set it only in simulations. With `None`, nonces
     /// come from the OS.
     pub seed: Option<u64>,
@@ -16,7 +16,7 @@ pub struct Settings {
 
 /// A change in the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum MemberEvent {
     /// A server joined the cluster.
     Up(Member),
     /// A server left the cluster or was declared dead.
@@ -31,16 +31,16 @@ pub enum Event {
 
 /// An action for the caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum GossipEffect {
     /// Send an encrypted gossip packet.
     Send { to: SocketAddr, packet: Vec<u8> },
     /// Report a membership change.
-    Event(Event),
+    Event(MemberEvent),
 }
 
 /// The state of a member according to the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum MemberState {
     /// The member responds to probes.
     Alive,
     /// The member failed a probe. It is declared down unless it responds within a few seconds.
@@ -51,19 +51,19 @@ pub enum State {
     Left,
 }
 
-impl State {
+impl MemberState {
     /// Returns `true` if the member is alive or only suspected.
     pub fn is_live(self) -> bool {
-        matches!(self, State::Alive | State::Suspect)
+        matches!(self, Self::Alive | Self::Suspect)
     }
 
     /// Returns the state as shown by the `servers` command.
     pub fn as_str(self) -> &'static str {
         match self {
-            State::Alive => "alive",
-            State::Suspect => "suspect",
-            State::Down => "down",
-            State::Left => "left",
+            Self::Alive => "alive",
+            Self::Suspect => "suspect",
+            Self::Down => "down",
+            Self::Left => "left",
         }
     }
 }
@@ -72,14 +72,14 @@ impl State {
 #[derive(Debug, Clone, Copy)]
 pub struct MemberRef<'a> {
     pub member: &'a Member,
-    pub state: State,
+    pub state: MemberState,
     /// The latest load report, or all zeros if none has been received.
     pub load: Load,
 }
 
 /// Gossip traffic counters since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct GossipTraffic {
     /// Packets received, including rejected ones.
     pub packets_in: u64,
     pub packets_out: u64,

@@ -4,7 +4,7 @@
 //! are kept when the connection is lost, since a briefly unreachable server still has its clients.
 //! They are removed when the server leaves or is declared dead.
 
-use super::tables::{ClientRow, Table};
+use super::tables::{ClientRow, ReplicatedTable};
 use hubbub_hub::Owner;
 use hubbub_shared::names::fold_case;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 /// A change to a remote client that triggers a system event.
 #[derive(Debug, PartialEq)]
-pub enum Change {
+pub enum DirectoryChange {
     /// The client connected.
     Opened(ClientRow),
     /// The client changed its name. The string is the previous name.
@@ -39,7 +39,7 @@ struct NameEntry {
 
 struct ServerClients {
     name: Arc<str>,
-    clients: Table<ClientRow>,
+    clients: ReplicatedTable<ClientRow>,
     /// The client IDs received so far in the current snapshot, if one is in progress.
     snapshot: Option<HashSet<String>>,
 }
@@ -52,10 +52,10 @@ impl ClientDirectory {
         server_name: &Arc<str>,
         id: &str,
         row: ClientRow,
-    ) -> Option<Change> {
+    ) -> Option<DirectoryChange> {
         let table = self.servers.entry(server).or_insert_with(|| ServerClients {
             name: server_name.clone(),
-            clients: Table::default(),
+            clients: ReplicatedTable::default(),
             snapshot: None,
         });
         if let Some(snapshot) = &mut table.snapshot {
@@ -87,9 +87,9 @@ impl ClientDirectory {
         }
 
         match old {
-            None => Some(Change::Opened(row)),
+            None => Some(DirectoryChange::Opened(row)),
             Some(old) if old.name == row.name => None,
-            Some(old) => Some(Change::Renamed(old.name, row)),
+            Some(old) => Some(DirectoryChange::Renamed(old.name, row)),
         }
     }
 
@@ -219,7 +219,7 @@ mod tests {
         let b: Arc<str> = "beta".into();
         assert_eq!(
             directory.set(beta, &b, "1", row("Bob")),
-            Some(Change::Opened(row("Bob")))
+            Some(DirectoryChange::Opened(row("Bob")))
         );
         assert_eq!(directory.set(beta, &b, "1", row("Bob")), None);
         directory.set(alpha, &a, "2", row("bob"));
@@ -232,7 +232,10 @@ mod tests {
         };
         assert_eq!(names(&directory, "BOB"), ["alpha", "beta"]);
         let renamed = directory.set(alpha, &a, "2", row("ann"));
-        assert_eq!(renamed, Some(Change::Renamed("bob".into(), row("ann"))));
+        assert_eq!(
+            renamed,
+            Some(DirectoryChange::Renamed("bob".into(), row("ann")))
+        );
         assert_eq!(names(&directory, "bob"), ["beta"]);
         assert_eq!(directory.remove_client(beta, "1"), Some(row("Bob")));
         assert!(
@@ -284,7 +287,7 @@ mod tests {
         assert_eq!(directory.set(alpha, &name, "2", row("bob")), None);
         assert_eq!(
             directory.set(alpha, &name, "4", row("dan")),
-            Some(Change::Opened(row("dan")))
+            Some(DirectoryChange::Opened(row("dan")))
         );
         let removed: Vec<String> = directory
             .end_snapshot(alpha)

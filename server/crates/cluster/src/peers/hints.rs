@@ -30,11 +30,11 @@ pub enum Hint {
 /// Distributes hints to subscribers on this server and its peers.
 #[derive(Default)]
 pub struct Hints {
-    subscribers: Mutex<Vec<(Weak<HintQueue>, Filter)>>,
+    subscribers: Mutex<Vec<(Weak<HintQueue>, HintFilter)>>,
     outgoing: Arc<HintQueue>,
 }
 
-type Filter = Box<dyn Fn(&Hint) -> bool + Send>;
+type HintFilter = Box<dyn Fn(&Hint) -> bool + Send>;
 
 #[derive(Default)]
 struct HintQueue {

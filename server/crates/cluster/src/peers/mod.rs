@@ -13,12 +13,12 @@ pub(crate) mod peer;
 pub(crate) mod snapshot;
 pub mod tables;
 
-use self::directory::{Change, ClientDirectory};
+use self::directory::{ClientDirectory, DirectoryChange};
 use self::hints::{Hint, Hints};
 use self::peer::{Peer, Replicas, TableKind};
 use self::snapshot::Snapshot;
-use self::tables::{ClientRow, ClosedRow, Table};
-use super::link::frame::{self, Control, Frame, MAX_ROWS, Row};
+use self::tables::{ClientRow, ClosedRow, ReplicatedTable};
+use super::link::frame::{self, Control, Frame, MAX_ROWS, RowUpdate};
 use super::rpc::responses::{self, CallHandler};
 use crate::config::LocalServer;
 use event_listener::Event;
@@ -82,9 +82,9 @@ pub struct Peers {
 /// active.
 #[derive(Default)]
 struct LocalTables {
-    interest: Table<Interest>,
-    services: Table<Offer>,
-    clients: Table<ClientRow>,
+    interest: ReplicatedTable<Interest>,
+    services: ReplicatedTable<Offer>,
+    clients: ReplicatedTable<ClientRow>,
 }
 
 impl Peers {
@@ -219,7 +219,7 @@ impl Peers {
         turn.consume_budget(ROW_COST * rows.len().max(1));
         // A row that differs from `local_tables` has not been replicated yet, so every peer needs
         // it. The other rows go only to this peer.
-        let (new, existing): (Vec<Row>, Vec<Row>) =
+        let (new, existing): (Vec<RowUpdate>, Vec<RowUpdate>) =
             rows.into_iter().partition(|row| tables.apply(row));
         self.broadcast_rows(&new, turn);
         if !existing.is_empty() {
@@ -304,13 +304,13 @@ impl Peers {
         for pattern in hub.channels.interest.take() {
             let interest = local_interest(hub, &pattern);
             if tables.interest.set(pattern.as_str(), interest.clone()).0 {
-                rows.push(Row::Interest(pattern.to_string(), interest));
+                rows.push(RowUpdate::Interest(pattern.to_string(), interest));
             }
         }
         for name in self.services.take_changes() {
             let offer = self.services.local_offer(&name);
             if tables.services.set(&name, offer.clone()).0 {
-                rows.push(Row::Service(name.to_string(), offer));
+                rows.push(RowUpdate::Service(name.to_string(), offer));
             }
         }
         self.broadcast_rows(&rows, turn);
@@ -324,7 +324,7 @@ impl Peers {
             let mut tables = self.local_tables.lock();
             // Skip closed clients, since their `Closed` row may already have been sent.
             if !client.is_closed() && tables.clients.set(&id, Some(row.clone())).0 {
-                self.broadcast_rows(&[Row::Client(id, row)], turn);
+                self.broadcast_rows(&[RowUpdate::Client(id, row)], turn);
             }
         }
     }
@@ -340,7 +340,7 @@ impl Peers {
                 messages_in: info.messages_in.unwrap_or_default(),
                 messages_out: info.messages_out.unwrap_or_default(),
             };
-            self.broadcast_rows(&[Row::Closed(info.client_id.clone(), closed)], turn);
+            self.broadcast_rows(&[RowUpdate::Closed(info.client_id.clone(), closed)], turn);
         }
     }
 
@@ -387,7 +387,7 @@ impl Peers {
         }
     }
 
-    fn broadcast_rows(&self, rows: &[Row], turn: &mut TurnContext) {
+    fn broadcast_rows(&self, rows: &[RowUpdate], turn: &mut TurnContext) {
         for rows in rows.chunks(MAX_ROWS) {
             self.broadcast(&Control::Rows(rows.to_vec()), turn);
         }
@@ -507,9 +507,9 @@ impl Peers {
         }
     }
 
-    fn apply_row(&self, hub: &Hub, peer: &Arc<Peer>, row: Row, turn: &mut TurnContext) {
+    fn apply_row(&self, hub: &Hub, peer: &Arc<Peer>, row: RowUpdate, turn: &mut TurnContext) {
         match row {
-            Row::Interest(pattern, interest) => {
+            RowUpdate::Interest(pattern, interest) => {
                 let Ok(parsed) = Pattern::parse(&pattern) else {
                     return;
                 };
@@ -524,7 +524,7 @@ impl Peers {
                 let remote: Arc<dyn Remote> = peer.clone();
                 hub.channels.set_remote(&parsed, &remote, interest);
             }
-            Row::Service(name, offer) => {
+            RowUpdate::Service(name, offer) => {
                 if validate_channel_name(&name).is_err() {
                     return;
                 }
@@ -536,7 +536,7 @@ impl Peers {
                 let server: Arc<dyn RemoteServer> = peer.clone();
                 self.services.set_remote(&name, &server, offer);
             }
-            Row::Client(id, row) => {
+            RowUpdate::Client(id, row) => {
                 if validate_client_name(&row.name).is_err() {
                     return;
                 }
@@ -552,7 +552,7 @@ impl Peers {
                 };
                 let server = &*peer.name;
                 match &change {
-                    Change::Opened(ClientRow { name, ip, port, .. }) => {
+                    DirectoryChange::Opened(ClientRow { name, ip, port, .. }) => {
                         let opened = SysEvent::ClientOpened {
                             client_id,
                             name,
@@ -562,7 +562,7 @@ impl Peers {
                         };
                         hub.publish_sys_event_for(server, &opened, turn);
                     }
-                    Change::Renamed(old, row) => {
+                    DirectoryChange::Renamed(old, row) => {
                         let renamed = SysEvent::ClientNamed {
                             client_id,
                             old,
@@ -572,7 +572,7 @@ impl Peers {
                     }
                 }
             }
-            Row::Closed(id, closed) => {
+            RowUpdate::Closed(id, closed) => {
                 let row = self.directory.lock().remove_client(peer.member.id, &id);
                 if let Some(row) = row {
                     publish_client_closed(
@@ -640,12 +640,14 @@ impl LocalTables {
     }
 
     /// Applies a row that is about to be sent. Returns `true` if it changed the table.
-    fn apply(&mut self, row: &Row) -> bool {
+    fn apply(&mut self, row: &RowUpdate) -> bool {
         match row {
-            Row::Interest(pattern, interest) => self.interest.set(pattern, interest.clone()).0,
-            Row::Service(name, offer) => self.services.set(name, offer.clone()).0,
-            Row::Client(id, row) => self.clients.set(id, Some(row.clone())).0,
-            Row::Closed(..) => false,
+            RowUpdate::Interest(pattern, interest) => {
+                self.interest.set(pattern, interest.clone()).0
+            }
+            RowUpdate::Service(name, offer) => self.services.set(name, offer.clone()).0,
+            RowUpdate::Client(id, row) => self.clients.set(id, Some(row.clone())).0,
+            RowUpdate::Closed(..) => false,
         }
     }
 }

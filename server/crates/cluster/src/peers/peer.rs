@@ -2,7 +2,7 @@
 //! server's tables.
 
 use super::snapshot::Snapshot;
-use super::tables::Table;
+use super::tables::ReplicatedTable;
 use crate::link::frame;
 use crate::membership::member::Member;
 use crate::rpc::responses::ResponseQueue;
@@ -65,8 +65,8 @@ pub struct Peer {
 /// (`interest`), and its services.
 #[derive(Default)]
 pub struct Replicas {
-    pub interest: Table<Interest>,
-    pub services: Table<Offer>,
+    pub interest: ReplicatedTable<Interest>,
+    pub services: ReplicatedTable<Offer>,
     /// The keys received so far in the current snapshot, if one is in progress.
     pub snapshot: Option<HashSet<(TableKind, String)>>,
     /// Whether a full snapshot has been received and no resync is pending.

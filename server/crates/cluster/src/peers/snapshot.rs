@@ -5,7 +5,7 @@
 //! the meantime are sent as ordinary updates.
 
 use super::client_row;
-use crate::link::frame::Row;
+use crate::link::frame::RowUpdate;
 use hubbub_hub::{Client, Hub, is_server_local};
 use hubbub_services::Services;
 use hubbub_shared::names::Pattern;
@@ -48,7 +48,7 @@ impl Default for Snapshot {
 
 impl Snapshot {
     /// Returns the next chunk, which may be empty, or `None` once the snapshot is complete.
-    pub fn next_chunk(&mut self, hub: &Hub, services: &Services) -> Option<Vec<Row>> {
+    pub fn next_chunk(&mut self, hub: &Hub, services: &Services) -> Option<Vec<RowUpdate>> {
         let mut rows = Vec::new();
         let next_stage = match &mut self.stage {
             Stage::Channels(last) => {
@@ -56,7 +56,10 @@ impl Snapshot {
                 for channel in &chunk {
                     let interest = channel.interest();
                     if !interest.is_empty() && !is_server_local(&channel.name) {
-                        rows.push(Row::Interest(channel.name.to_string(), Some(interest)));
+                        rows.push(RowUpdate::Interest(
+                            channel.name.to_string(),
+                            Some(interest),
+                        ));
                     }
                 }
                 match chunk.last() {
@@ -74,7 +77,7 @@ impl Snapshot {
                 for pattern in patterns.by_ref().take(CHUNK_ROWS) {
                     let interest = hub.channels.interest(&pattern);
                     if !interest.is_empty() && !is_server_local(pattern.as_str()) {
-                        rows.push(Row::Interest(pattern.to_string(), Some(interest)));
+                        rows.push(RowUpdate::Interest(pattern.to_string(), Some(interest)));
                     }
                 }
                 if patterns.len() > 0 {
@@ -89,7 +92,7 @@ impl Snapshot {
                     .into_iter()
                     .filter_map(|(name, offer)| Some((name, offer?)));
                 rows.extend(
-                    offered.map(|(name, offer)| Row::Service(name.to_string(), Some(offer))),
+                    offered.map(|(name, offer)| RowUpdate::Service(name.to_string(), Some(offer))),
                 );
                 next_stage.unwrap_or_else(|| Stage::Clients(hub.clients.all().into_iter()))
             }
@@ -101,7 +104,8 @@ impl Snapshot {
                 // Skip closed clients, since their `Closed` row may already have been sent.
                 let connected = chunk.iter().filter(|client| !client.is_closed());
                 rows.extend(
-                    connected.map(|client| Row::Client(client.id.to_string(), client_row(client))),
+                    connected
+                        .map(|client| RowUpdate::Client(client.id.to_string(), client_row(client))),
                 );
                 return Some(rows);
             }

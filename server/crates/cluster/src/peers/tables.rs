@@ -40,7 +40,7 @@ pub struct ClosedRow {
     pub messages_out: u64,
 }
 
-/// A value that can be stored in a [`Table`].
+/// A value that can be stored in a [`ReplicatedTable`].
 pub trait TableRow: PartialEq {
     /// Hashes the fields that a replica must match. The result must be stable across servers and
     /// releases.
@@ -109,21 +109,21 @@ fn digest_of(key: &str, row: &impl TableRow) -> u64 {
 
 /// A map of rows with an incrementally maintained digest.
 #[derive(Debug)]
-pub struct Table<R> {
+pub struct ReplicatedTable<R> {
     rows: HashMap<String, R, foldhash::fast::RandomState>,
     digest: u64,
 }
 
-impl<R> Default for Table<R> {
+impl<R> Default for ReplicatedTable<R> {
     fn default() -> Self {
-        Table {
+        ReplicatedTable {
             rows: HashMap::default(),
             digest: 0,
         }
     }
 }
 
-impl<R: TableRow> Table<R> {
+impl<R: TableRow> ReplicatedTable<R> {
     /// Sets a row, or removes it if `row` is `None`. Returns whether the table changed and, if so,
     /// the previous row.
     pub fn set(&mut self, key: &str, row: Option<R>) -> (bool, Option<R>) {
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn setting_equal_row_changes_nothing() {
-        let mut table = Table::default();
+        let mut table = ReplicatedTable::default();
         assert_eq!(table.set("a", Some(interest(1))), (true, None));
         assert_eq!(table.set("a", Some(interest(1))), (false, None));
         assert_eq!(table.set("a", Some(interest(2))), (true, Some(interest(1))));
@@ -189,11 +189,11 @@ mod tests {
         fn equal_tables_have_equal_digests(
             changes in prop::collection::vec((0u8..6, 0u32..3), 0..40),
         ) {
-            let mut table = Table::default();
+            let mut table = ReplicatedTable::default();
             for (key, ungrouped) in changes {
                 table.set(&key.to_string(), (ungrouped > 0).then(|| interest(ungrouped)));
             }
-            let mut rebuilt = Table::default();
+            let mut rebuilt = ReplicatedTable::default();
             for (key, row) in table.sorted().into_iter().rev() {
                 rebuilt.set(key, Some(row.clone()));
             }

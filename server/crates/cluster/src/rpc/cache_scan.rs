@@ -7,7 +7,7 @@
 use super::history::{HistoryPage, message_bytes, to_messages};
 use super::lists::{ENTRY_COST, SCAN_CHUNK};
 use hubbub_hub::quota::memory;
-use hubbub_hub::{ActivityIndex, Channel, Hub, RecordBuffer, Since, TurnContext};
+use hubbub_hub::{ActivityIndex, Channel, Hub, ReadStart, RecordBuffer, TurnContext};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ const BACKLOG_ENTRY_BYTES: usize = 48;
 
 /// Channel names, each with a lower bound on the hybrid logical clock (HLC) value of its next
 /// message.
-type Backlog = BTreeSet<(u64, Arc<str>)>;
+type ScanBacklog = BTreeSet<(u64, Arc<str>)>;
 
 /// A scan of the messages that this server has accepted on the channels that match some patterns.
 pub struct CacheScan {
@@ -35,7 +35,7 @@ pub struct CacheScan {
     /// The search for channels, or `None` once it is complete.
     search: Option<ChannelSearch>,
     /// The channels that the current page has not read yet.
-    backlog: Backlog,
+    backlog: ScanBacklog,
     max_backlog: usize,
     /// The channels that it has read. They return to `backlog` when the page is complete.
     visited: Vec<(u64, Arc<str>)>,
@@ -66,7 +66,7 @@ impl CacheScan {
                 activity_key: ActivityIndex::first_key(hlc),
                 ..ChannelSearch::default()
             }),
-            backlog: Backlog::new(),
+            backlog: ScanBacklog::new(),
             max_backlog: max_channels.min(affordable.max(PAGE_MESSAGES)),
             visited: Vec::new(),
             complete_until: hub.channels.history.next_id(turn.now.unix_ms, 1).hlc,
@@ -155,7 +155,7 @@ impl CacheScan {
         turn: &mut TurnContext,
     ) -> RecordBuffer {
         let history = &hub.channels.history;
-        let since = Since::AfterId(MessageId { hlc, server: 0 });
+        let since = ReadStart::AfterId(MessageId { hlc, server: 0 });
         let cached = channel.read_history(since, usize::MAX, history);
         turn.consume_budget(ENTRY_COST / 4 * cached.len());
         if let Some(lost) = cached.evicted_hlc {

@@ -1,7 +1,7 @@
 //! Pages of history, and reads of the messages in this server's cache.
 
 use super::lists::ENTRY_COST;
-use hubbub_hub::{Channel, HistoryLimits, Hub, Record, Since, Timestamp, TurnContext};
+use hubbub_hub::{CachedRecord, Channel, HistoryLimits, Hub, ReadStart, Timestamp, TurnContext};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::event::Message;
@@ -121,7 +121,7 @@ pub fn latest_cached(
     hub: &Hub,
     name: &str,
     limit: usize,
-    since: Since,
+    since: ReadStart,
     turn: &mut TurnContext,
 ) -> (HistoryPage, Option<RetentionWindow>) {
     let history = &hub.channels.history;
@@ -139,7 +139,8 @@ pub fn latest_cached(
     let cached = channel.read_history(since, limit, history);
     page.is_known = true;
     page.messages = to_messages(hub, &channel, cached.iter(), usize::MAX, turn).0;
-    let size = |(_, record): (u64, Record<'_>)| (history.id(record.hlc), record.content_len());
+    let size =
+        |(_, record): (u64, CachedRecord<'_>)| (history.id(record.hlc), record.content_len());
     window.in_memory = cached.iter().map(size).collect();
     window.evicted_hlc = cached.evicted_hlc.unwrap_or(0);
     (page, (!channel.is_durable()).then_some(window))
@@ -158,7 +159,7 @@ pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
 pub(super) fn to_messages<'a>(
     hub: &Hub,
     channel: &Channel,
-    records: impl Iterator<Item = (u64, Record<'a>)>,
+    records: impl Iterator<Item = (u64, CachedRecord<'a>)>,
     limit: usize,
     turn: &mut TurnContext,
 ) -> (Vec<Message>, Option<u64>) {
@@ -169,7 +170,7 @@ pub(super) fn to_messages<'a>(
     let expired_before = hub.expired_before(&channel.name, turn.now);
     let mut expired = None;
     let mut bytes = 0;
-    let message = |(seq, record): (u64, Record<'_>)| {
+    let message = |(seq, record): (u64, CachedRecord<'_>)| {
         if record.at_ms < expired_before {
             expired = Some(record.hlc);
             return None;

@@ -15,7 +15,7 @@ use self::lists::Listing;
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_hub::dedup::PublishReceipt;
 use hubbub_hub::groups::GroupDefinition;
-use hubbub_hub::{Client, CloseReason, Hub, Principal, Since, Timestamp, TurnContext};
+use hubbub_hub::{Client, CloseReason, Hub, Principal, ReadStart, Timestamp, TurnContext};
 use hubbub_persistence::READ_TIMEOUT;
 use hubbub_services::Services;
 use hubbub_shared::encoding::scan::Scanner;
@@ -58,7 +58,7 @@ pub enum PeerRequest {
         /// The maximum number of messages.
         limit: usize,
         /// Only messages after this point are returned.
-        since: Since,
+        since: ReadStart,
     },
     /// Returns a [`history::HistoryPage`] of the messages that the server accepted after
     /// `id`, on all channels that match `patterns`.

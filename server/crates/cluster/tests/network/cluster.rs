@@ -6,7 +6,9 @@
 use super::{Conditions, Network};
 use hubbub_cluster::Member;
 use hubbub_cluster::crypto::KeyRing;
-use hubbub_cluster::membership::{Effect, Event, Membership, Settings, State};
+use hubbub_cluster::membership::{
+    GossipConfig, GossipEffect, MemberEvent, MemberState, Membership,
+};
 use hubbub_hub::Now;
 use hubbub_shared::clock;
 use std::cmp::Reverse;
@@ -24,7 +26,7 @@ pub(crate) struct SimServer {
     pub membership: Option<Membership>,
     pub addr: SocketAddr,
     /// The emitted events, each with the time since the simulation started.
-    pub events: Vec<(Duration, Event)>,
+    pub events: Vec<(Duration, MemberEvent)>,
     /// The offset of the server's wall clock from the simulated time.
     pub clock_skew_ms: i64,
     suspended: bool,
@@ -126,7 +128,7 @@ impl SimCluster {
         let seed = Some(self.seed ^ (self.incarnations << 20));
         let membership = Membership::new(
             member,
-            Settings {
+            GossipConfig {
                 seed,
                 keys: keys(),
                 max_packet: 1400,
@@ -200,13 +202,13 @@ impl SimCluster {
         };
         while let Some(effect) = membership.poll() {
             match effect {
-                Effect::Send { to, packet } => {
+                GossipEffect::Send { to, packet } => {
                     if let Some(captured) = &mut self.captured {
                         captured.push((node.addr, to, packet.clone()));
                     }
                     self.network.send(now, node.addr, to, packet);
                 }
-                Effect::Event(event) => node.events.push((time, event)),
+                GossipEffect::Event(event) => node.events.push((time, event)),
             }
         }
         let deadline = membership.deadline();
@@ -305,7 +307,7 @@ impl SimCluster {
 
     /// Returns the state of `other` as seen by `server`. If `other` has restarted, this is the
     /// state of its latest process.
-    pub(crate) fn state_of(&self, server: usize, other: usize) -> Option<State> {
+    pub(crate) fn state_of(&self, server: usize, other: usize) -> Option<MemberState> {
         let is_other =
             |m: &&hubbub_cluster::membership::MemberRef<'_>| m.member.peer_addr == addr(other);
         let members: Vec<_> = self.membership(server).members().collect();
@@ -318,7 +320,7 @@ impl SimCluster {
 
     /// Returns the addresses of the members that `server` considers alive or suspect.
     pub(crate) fn view(&self, server: usize) -> BTreeSet<SocketAddr> {
-        let is_live = |state| matches!(state, State::Alive | State::Suspect);
+        let is_live = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
         self.membership(server)
             .members()
             .filter(|m| is_live(m.state))
@@ -346,7 +348,7 @@ impl SimCluster {
 
     /// Returns the number of `Down` events recorded by all servers.
     pub(crate) fn down_event_count(&self) -> usize {
-        let down = |e: &&(Duration, Event)| matches!(e.1, Event::Down { .. });
+        let down = |e: &&(Duration, MemberEvent)| matches!(e.1, MemberEvent::Down { .. });
         self.servers
             .iter()
             .map(|node| node.events.iter().filter(down).count())

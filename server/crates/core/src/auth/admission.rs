@@ -1,14 +1,14 @@
 //! Admission control: assigns each connection to a tenant and charges it to that tenant's quota.
 //!
 //! A tenant is an account, or the address of an anonymous client. The connection holds its share of
-//! the quota as a `Lease`, which returns the share when it is dropped.
+//! the quota as a `QuotaLease`, which returns the share when it is dropped.
 //!
 //! A connection's account is unknown until it logs in, so an anonymous connection is never rejected
 //! outright. If it has no permissions, or its address is over quota, it is *provisional*. A
 //! provisional connection may log in, but it is closed after a timeout and may be evicted earlier.
 
 use crate::context::{Caller, Result, Server};
-use hubbub_hub::quota::{self, Admission, Lease, Resource, Tenant, Tier, network};
+use hubbub_hub::quota::{self, Admission, QuotaLease, Resource, Tenant, Tier, network};
 use hubbub_hub::{Client, CloseReason, Login, Principal, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -52,7 +52,7 @@ impl Server {
             .quota
             .as_ref()
             .is_some_and(|old| old.tenant.id == quota.tenant.id);
-        let reuse_or_acquire = |current: &Option<Lease>, resource| match current {
+        let reuse_or_acquire = |current: &Option<QuotaLease>, resource| match current {
             Some(lease) if is_same_tenant => Ok(lease.clone()),
             _ => quota.acquire(resource, 1),
         };

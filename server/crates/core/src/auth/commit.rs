@@ -2,7 +2,7 @@
 
 use super::revocation::{self, Consequences};
 use crate::context::{OwnedCall, Result};
-use hubbub_auth::records::{Account, Changes, Token};
+use hubbub_auth::records::{Account, AclChanges, Token};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::{Client, Credential, Principal, Timestamp};
 use hubbub_runtime::logging::audit::Actor;
@@ -21,7 +21,7 @@ impl OwnedCall {
     /// matches the database.
     pub(crate) async fn change_acl(
         self: &Arc<Self>,
-        plan: impl Fn(&OwnedCall, &AclCache, &mut Changes) -> Result<()> + Send + 'static,
+        plan: impl Fn(&OwnedCall, &AclCache, &mut AclChanges) -> Result<()> + Send + 'static,
     ) -> Result<Option<String>> {
         let server = &self.server;
         server.require_shared_database()?;
@@ -30,7 +30,7 @@ impl OwnedCall {
         let call = self.clone();
         let validate = move |access: &AccessControl| {
             call.reauthorize()?;
-            let mut changes = Changes::default();
+            let mut changes = AclChanges::default();
             plan(&call, &access.cache(), &mut changes)?;
             if adds_rows(&access.cache(), &changes) && !access.has_capacity(call.is_admin()) {
                 let message = "too many accounts, tokens, rules and bans";
@@ -39,10 +39,10 @@ impl OwnedCall {
             Ok(changes)
         };
         let call = self.clone();
-        let write = move |sql: &mut dyn Transaction, changes: &Changes| {
+        let write = move |sql: &mut dyn Transaction, changes: &AclChanges| {
             revocation::write(sql, &call.server.routes, changes, call.caller.principal())
         };
-        let on_commit = |changes: &Changes, consequences: &Consequences| {
+        let on_commit = |changes: &AclChanges, consequences: &Consequences| {
             audit(&self.caller.actor(), &server.access.cache(), changes);
             for (object, change) in &consequences.audit_entries {
                 self.audit(object, change);
@@ -66,13 +66,13 @@ pub(crate) fn done(summary: String, warning: Option<String>) -> Result<Reply> {
 
 fn adds_rows(
     cache: &AclCache,
-    Changes {
+    AclChanges {
         accounts,
         tokens,
         rules,
         bans,
         ..
-    }: &Changes,
+    }: &AclChanges,
 ) -> bool {
     accounts
         .iter()
@@ -90,7 +90,7 @@ fn adds_rows(
 
 /// Updates the login of a connection that has changed its own password. Otherwise the change would
 /// disconnect it, like every other connection that used the old password.
-fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
+fn renew_login(client: &Client, access: &AccessControl, changes: &AclChanges) {
     let Principal::Account(id, _) = client.principal() else {
         return;
     };
@@ -108,7 +108,7 @@ fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
 }
 
 /// Writes `changes` to the audit log, omitting secrets. `cache` must still hold the previous state.
-fn audit(actor: &Actor, cache: &AclCache, changes: &Changes) {
+fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
     let log = |object: String, change: &str| actor.log(&object, change);
     let expiry_suffix = |at_ms: Option<i64>| {
         at_ms

@@ -17,7 +17,7 @@ use super::context::task::BlockingTask;
 use super::context::{Caller, OwnedCall, Result, parse_time, validate_short_text};
 use futures::channel::oneshot;
 use futures::future::OptionFuture;
-use hubbub_auth::records::{Account, Ban, Changes, EVERYONE, Role, Token};
+use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::rules::sort;
 use hubbub_auth::{
     AclCache, OPERATOR_NAME, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
@@ -102,7 +102,7 @@ fn too_many_rules(max: usize) -> ProtocolError {
 
 /// Checks that `grantee` has at most [`MAX_ACCOUNT_RULES`] rules once `changes` is applied. All
 /// rules in `changes` must belong to `grantee`.
-fn check_rule_count(cache: &AclCache, grantee: &str, changes: &Changes) -> Result<()> {
+fn check_rule_count(cache: &AclCache, grantee: &str, changes: &AclChanges) -> Result<()> {
     let is_added = |((_, subject), access): &(&(String, Subject), &Option<Access>)| {
         access.is_some() && cache.rule(grantee, subject).is_none()
     };
@@ -263,7 +263,7 @@ pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Resul
 ///
 /// A new password normally revokes all tokens that were issued under the old one. If the caller
 /// changes its own password, the tokens that it issued to other accounts remain valid.
-fn set_password(call: &OwnedCall, account: &mut Account, hash: &str, changes: &mut Changes) {
+fn set_password(call: &OwnedCall, account: &mut Account, hash: &str, changes: &mut AclChanges) {
     account.set_password(hash.to_owned());
     if !call.is_own_account(&account.name) {
         return;

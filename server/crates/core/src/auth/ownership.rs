@@ -9,7 +9,7 @@ use hubbub_auth::{AccessControl, digest};
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::history::{HistoryPage, latest_cached};
 use hubbub_hub::groups::GroupKey;
-use hubbub_hub::{Client, Login, Principal, Since, Subscription, TurnContext};
+use hubbub_hub::{Client, ClientSubscription, Login, Principal, ReadStart, TurnContext};
 use hubbub_persistence::READ_TIMEOUT;
 use hubbub_persistence::acl::channel_owner;
 use hubbub_shared::names::{Pattern, is_system_channel};
@@ -17,7 +17,7 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_store::Sql;
-use hubbub_store::repository::channels::{Metadata, StoredChannel};
+use hubbub_store::repository::channels::{StoredChannel, StoredMetadata};
 use hubbub_store::repository::{monitors, silences};
 use std::sync::Arc;
 
@@ -82,7 +82,7 @@ impl ChannelPrivileges {
     }
 
     /// Checks that the caller is an admin, or owns the channel and may read it.
-    pub(crate) fn check_owner(&self, channel: &Metadata, action: &str) -> Result<()> {
+    pub(crate) fn check_owner(&self, channel: &StoredMetadata, action: &str) -> Result<()> {
         if self.is_admin() || self.can_read && channel.owner == self.identity {
             return Ok(());
         }
@@ -106,10 +106,10 @@ pub(crate) async fn is_unused(call: &OwnedCall, channel: &str) -> Result<bool> {
     let request = PeerRequest::History {
         channel: channel.to_owned(),
         limit: 1,
-        since: Since::Start,
+        since: ReadStart::Start,
     };
     let responses = call.gather(&request, READ_TIMEOUT).await?;
-    let (local, _) = call.turn(|turn| latest_cached(hub, channel, 1, Since::Start, turn));
+    let (local, _) = call.turn(|turn| latest_cached(hub, channel, 1, ReadStart::Start, turn));
     let is_empty = |response: &String| serde_json::from_str(response).is_ok_and(has_no_messages);
     Ok(has_no_messages(local) && responses.is_some_and(|all| all.iter().all(is_empty)))
 }
@@ -282,7 +282,7 @@ impl Server {
     pub(crate) fn update_queue_group(
         &self,
         client: &Arc<Client>,
-        subscription: &Subscription,
+        subscription: &ClientSubscription,
         turn: &mut TurnContext,
     ) {
         let (Some(name), Some(current)) = (&subscription.group_name, &subscription.group) else {
@@ -295,7 +295,7 @@ impl Server {
 
         let channels = &self.hub.channels;
         let max = self.hub.limits.max_subscriptions;
-        let moved = Subscription {
+        let moved = ClientSubscription {
             group: Some(group),
             ..subscription.clone()
         };

@@ -1,7 +1,7 @@
 //! Password verification on dedicated threads, subject to the login throttle.
 
 use crate::context::task::BlockingTask;
-use hubbub_auth::throttle::{Attempt, Throttle};
+use hubbub_auth::throttle::{LoginAttempt, Throttle};
 use hubbub_auth::verify_password;
 use hubbub_hub::Client;
 use hubbub_runtime::logging::audit;
@@ -58,7 +58,7 @@ impl PasswordVerifier {
         checked: Result<(), ProtocolError>,
     ) -> Result<(), ProtocolError> {
         // No account can have this name.
-        let attempt = Attempt::new(client.ip(), "$invitation", secret, None);
+        let attempt = LoginAttempt::new(client.ip(), "$invitation", secret, None);
         let mut throttle = self.throttle.lock();
         let now = clock::now();
         let admitted = match checked {
@@ -74,7 +74,7 @@ impl PasswordVerifier {
     /// Counts and logs a request whose `path` contains a wrong secret. Fails with `rate-limited` if
     /// the client's address is in a backoff.
     pub fn throttle_wrong_url(&self, client: &Client, path: &str) -> Result<(), ProtocolError> {
-        let attempt = Attempt::new(client.ip(), path, path, None);
+        let attempt = LoginAttempt::new(client.ip(), path, path, None);
         let result = self
             .url_throttle
             .lock()
@@ -97,7 +97,7 @@ impl PasswordVerifier {
     ) -> Result<Option<Verification>, ProtocolError> {
         let [name, password] = [name, password]
             .map(|text| text[..text.floor_char_boundary(MAX_INPUT_BYTES)].to_owned());
-        let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
+        let attempt = LoginAttempt::new(client.ip(), &name, &password, hash.as_deref());
         let throttle = self.throttle.clone();
         let log_client = client.clone();
         // Log only the names of real accounts. Any other name could be a password or token entered

@@ -4,7 +4,7 @@
 //! holds pages back ends with its author's permission. Whatever stops working, or outlives its
 //! author, is reported to the admins.
 
-use hubbub_auth::records::{Account, Changes, Role};
+use hubbub_auth::records::{Account, AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_paging::delivery::{Route, RouteTable, Routes, Wakeups, enqueue_report};
@@ -37,7 +37,7 @@ pub(super) struct Consequences {
 pub(super) fn write(
     sql: &mut dyn Transaction,
     routes: &Routes,
-    changes: &Changes,
+    changes: &AclChanges,
     author: &Principal,
 ) -> Result<(i64, Consequences), Error> {
     let cache = routes.access.cache();
@@ -96,7 +96,7 @@ struct Comparison<'a> {
     before: &'a AccessControl,
     /// Computed on first use, because that copies the cache.
     after: OnceCell<AccessControl>,
-    changes: &'a Changes,
+    changes: &'a AclChanges,
     author: &'a Principal,
     now_ms: i64,
 }
@@ -250,7 +250,7 @@ fn is_preference(route: &Route) -> bool {
 fn describe_departures(
     sql: &mut dyn Sql,
     cache: &AclCache,
-    changes: &Changes,
+    changes: &AclChanges,
 ) -> Result<Vec<String>, Error> {
     let mut report = Vec::new();
     for (key, new) in &changes.accounts {
@@ -295,7 +295,7 @@ fn describe_departures(
 }
 
 /// Describes the tokens that are revoked by a change to the account that issued them to another.
-fn describe_revoked_tokens(cache: &AclCache, changes: &Changes) -> Option<String> {
+fn describe_revoked_tokens(cache: &AclCache, changes: &AclChanges) -> Option<String> {
     let mut revoked = Vec::new();
     for name in changes.accounts.keys() {
         for (id, token) in cache.related_tokens(name) {

@@ -16,7 +16,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply};
-use hubbub_store::repository::channels::{self, Summary};
+use hubbub_store::repository::channels::{self, ChannelSummary};
 use hubbub_store::repository::conversations;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -145,8 +145,8 @@ impl StoredChannelsQuery {
     }
 
     /// Converts a stored channel to a row, or returns `None` if it is filtered out.
-    fn row(&self, channel: Summary) -> Option<ChannelInfo> {
-        let Summary {
+    fn row(&self, channel: ChannelSummary) -> Option<ChannelInfo> {
+        let ChannelSummary {
             name,
             topic,
             retention,

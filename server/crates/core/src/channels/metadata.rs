@@ -7,10 +7,10 @@ use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, i
 use crate::context::{
     Caller, OwnedCall, Result, Server, SqlResult, no_such_channel, text_reply, validate_short_text,
 };
-use crate::conversations::derived::{Cascade, Source};
+use crate::conversations::derived::{AmendedContent, Cascade};
 use futures::TryFutureExt;
 use hubbub_engine::channel_sync::ChannelChange;
-use hubbub_hub::quota::{Lease, Resource, Tenant, exceeded, memory};
+use hubbub_hub::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
 use hubbub_hub::{Hub, Now, Retention, Timestamp, retention};
 use hubbub_persistence::acl::channel_owner_name;
 use hubbub_persistence::to_stored_retention;
@@ -23,7 +23,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
 use hubbub_store::Sql;
-use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
+use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata};
 use hubbub_store::repository::{alerts, monitors, usage};
 use std::future::Future;
 use std::sync::Arc;
@@ -97,7 +97,7 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// Returns the name of a channel's owner, unless it has none or an admin has created it.
-fn non_admin_owner(metadata: &Metadata) -> Option<&str> {
+fn non_admin_owner(metadata: &StoredMetadata) -> Option<&str> {
     let creator = Tenant::parse(metadata.tenant.as_deref()?)?;
     let name = channel_owner_name(metadata.owner.as_deref()?).unwrap_or("an anonymous client");
     creator.is_limited().then_some(name)
@@ -173,7 +173,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let engine = &server.engine;
     let cascade = Cascade {
         channel: name.clone(),
-        source: Source::Channel,
+        source: AmendedContent::Channel,
         by: caller.name.clone(),
     };
     let dry_run = plan.clone();
@@ -267,7 +267,7 @@ impl Server {
 
     /// Reserves memory and quota for one more permanent channel. Dropping the returned guard
     /// releases the quota.
-    fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<Lease> {
+    fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<QuotaLease> {
         if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
             let message = format!(
                 "the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels"
@@ -293,7 +293,7 @@ struct UpdatePlan {
     /// The quota reserved for the channel, or the error from reserving it. The quota is held until
     /// the metadata cache has charged the channel to its tenant. The error is ignored if the
     /// channel is already permanent.
-    reservation: Result<Lease>,
+    reservation: Result<QuotaLease>,
     permanent_count: usize,
     is_in_memory: bool,
     /// The retention from the configured rule that matches the channel, if any.
@@ -321,7 +321,7 @@ impl UpdatePlan {
         let usage = match &self.privileges.identity {
             Some(identity) => {
                 let tenant = self.tenant.to_string();
-                let charged = usage::get(sql, usage::Resource::Channels, &tenant)?.own;
+                let charged = usage::get(sql, usage::StoredResource::Channels, &tenant)?.own;
                 let owned = if self.privileges.is_anonymous {
                     channels::count_owned(sql, &tenant, identity)?
                 } else {
@@ -338,7 +338,7 @@ impl UpdatePlan {
     }
 
     /// Authorizes the update and returns the channel's new metadata.
-    fn updated_metadata(&self, stored: &StoredChannel) -> Result<Metadata> {
+    fn updated_metadata(&self, stored: &StoredChannel) -> Result<StoredMetadata> {
         let UpdatePlan {
             update, privileges, ..
         } = self;
@@ -357,7 +357,7 @@ impl UpdatePlan {
             ));
         }
 
-        let mut metadata = Metadata {
+        let mut metadata = StoredMetadata {
             is_permanent: true,
             ..stored.metadata.clone()
         };

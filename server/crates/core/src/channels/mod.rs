@@ -12,7 +12,7 @@ use crate::context::{
 };
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::lists::{self, ENTRY_COST};
-use hubbub_hub::{Client, ConsumerConfig, Since, Subscription, TurnContext};
+use hubbub_hub::{Client, ClientSubscription, MemberConfig, ReadStart, TurnContext};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, quote, validate_channel_name};
@@ -47,7 +47,7 @@ impl super::Server {
     pub fn authorize_subscribe(
         &self,
         client: &Client,
-        subscriptions: &[Subscription],
+        subscriptions: &[ClientSubscription],
     ) -> Result<()> {
         let login = client.login();
         subscriptions.iter().try_for_each(|subscription| {
@@ -85,7 +85,7 @@ impl super::Server {
     pub fn subscribe(
         &self,
         client: &Arc<Client>,
-        subscriptions: &[Subscription],
+        subscriptions: &[ClientSubscription],
         turn: &mut TurnContext,
     ) -> Result<()> {
         self.authorize_subscribe(client, subscriptions)?;
@@ -125,8 +125,8 @@ impl super::Server {
     fn roll_back(
         &self,
         client: &Arc<Client>,
-        added: &[Subscription],
-        previous: &[Subscription],
+        added: &[ClientSubscription],
+        previous: &[ClientSubscription],
         turn: &TurnContext,
     ) {
         let channels = &self.hub.channels;
@@ -172,7 +172,7 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
             // Drop any existing subscription, which the replay replaces.
             call.server.hub.channels.unsubscribe(client, pattern);
         }
-        let subscriptions = patterns.into_iter().map(Subscription::new).collect();
+        let subscriptions = patterns.into_iter().map(ClientSubscription::new).collect();
         return call.server.subscribe_and_reply(
             call.caller,
             call.command.id,
@@ -189,7 +189,7 @@ fn add_subscriptions(
     ctx: RequestContext<'_>,
     patterns: Vec<Pattern>,
     group: Option<Arc<str>>,
-    consumer_config: Option<ConsumerConfig>,
+    consumer_config: Option<MemberConfig>,
 ) -> Result<Outcome> {
     let previous = ctx.caller.client()?.subscriptions();
     let mut added = 0;
@@ -205,10 +205,10 @@ fn add_subscriptions(
             if turn.should_yield() {
                 return None;
             }
-            let to_subscription = |pattern: &Pattern| Subscription {
+            let to_subscription = |pattern: &Pattern| ClientSubscription {
                 group: group.clone(),
                 consumer_config,
-                ..Subscription::new(pattern.clone())
+                ..ClientSubscription::new(pattern.clone())
             };
             let subscriptions: Vec<_> = chunk.iter().map(to_subscription).collect();
             if let Err(error) = server.subscribe(client, &subscriptions, turn) {
@@ -244,8 +244,8 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
         return Ok(Some(ReplayStart::AfterClientCursor(cursor)));
     }
     match parse_since(command, "since", now_ms)? {
-        Since::AfterId(id) => Ok(Some(ReplayStart::AfterClientCursor(id.into()))),
-        Since::Time(at_ms) => Ok(Some(ReplayStart::At(at_ms))),
+        ReadStart::AfterId(id) => Ok(Some(ReplayStart::AfterClientCursor(id.into()))),
+        ReadStart::Time(at_ms) => Ok(Some(ReplayStart::At(at_ms))),
         _ => Err(ProtocolError::bad_argument(
             "since must be a message id, a time or an age here, because seq differs between \
              servers",
@@ -283,7 +283,7 @@ impl super::Server {
         &self,
         caller: &Caller,
         id: Option<&str>,
-        subscriptions: Vec<Subscription>,
+        subscriptions: Vec<ClientSubscription>,
         since: Option<ReplayStart>,
         turn: &mut TurnContext,
     ) -> Result<Outcome> {
@@ -367,21 +367,23 @@ pub(super) fn who(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// Parses a `since` or `after` argument.
-pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Since> {
+pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<ReadStart> {
     let Ok(text) = command.text(name) else {
-        return Ok(command.number(name)?.map_or(Since::Start, Since::AfterSeq));
+        return Ok(command
+            .number(name)?
+            .map_or(ReadStart::Start, ReadStart::AfterSeq));
     };
     let Some(text) = text else {
-        return Ok(Since::Start);
+        return Ok(ReadStart::Start);
     };
     if let Ok(seq) = text.parse() {
-        return Ok(Since::AfterSeq(seq));
+        return Ok(ReadStart::AfterSeq(seq));
     }
     if let Ok(id) = text.parse() {
-        return Ok(Since::AfterId(id));
+        return Ok(ReadStart::AfterId(id));
     }
     if let Some(at_ms) = parse_time(&text, now_ms, -1) {
-        return Ok(Since::Time(at_ms));
+        return Ok(ReadStart::Time(at_ms));
     }
     let expected =
         "must be a message id or seq, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";

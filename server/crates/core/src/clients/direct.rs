@@ -4,7 +4,7 @@
 //! message then goes to the recipient's connections as a `direct` event, or to the recipient's
 //! inbox if none of them accepts it.
 
-use super::{Connections, collect_successes, offline, resolve_name};
+use super::{UserConnections, collect_successes, offline, resolve_name};
 use crate::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, payload, scatter_gather,
     scatter_gather_then, spawn_then,
@@ -40,7 +40,7 @@ const ROW_BYTES: usize = 256;
 
 /// A direct message on its way to the recipient.
 #[derive(Clone)]
-pub(super) struct Direct {
+pub(super) struct OutgoingDirect {
     /// The recipient's name, which may end with `@SERVER`.
     to: String,
     pub payload: PayloadBuf<'static>,
@@ -49,7 +49,7 @@ pub(super) struct Direct {
     pub stored: Option<StoredDirect>,
 }
 
-impl Direct {
+impl OutgoingDirect {
     /// Returns the recipient's name without a server. Accounts are the same on all servers.
     pub(super) fn account(&self) -> &str {
         self.to.split('@').next().unwrap_or_default()
@@ -72,7 +72,7 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
     let headers = parse_headers(call.caller, command)?;
     check_size(payload, headers.as_json(), &server.hub.limits)?;
 
-    let mut direct = Direct {
+    let mut direct = OutgoingDirect {
         to: command.required("to")?.into_owned(),
         payload: with_attachment_url(payload, &headers),
         idempotency_key: None,
@@ -145,11 +145,11 @@ fn with_attachment_url(payload: Payload<'_>, headers: &Headers<'_>) -> PayloadBu
 }
 
 /// Returns `true` if the recipient is an account without a connection that could accept a message.
-fn is_offline(server: &Server, direct: &Direct) -> bool {
+fn is_offline(server: &Server, direct: &OutgoingDirect) -> bool {
     let has_no_connection = |name: &str| match resolve_name(server, name) {
         Err(error) => error.code == Code::NoSuchClient,
         // Some connections, such as HTTP streams and scripts, do not receive direct messages.
-        Ok(Connections { local, remote, .. }) => {
+        Ok(UserConnections { local, remote, .. }) => {
             remote.servers.is_empty() && !local.iter().any(|client| client.accepts_direct())
         }
     };
@@ -159,7 +159,7 @@ fn is_offline(server: &Server, direct: &Direct) -> bool {
 }
 
 /// Sends a message to the recipient's routes, and to the recipient's connections or inbox.
-fn send_to_recipient(ctx: RequestContext<'_>, direct: Direct) -> Result<Outcome> {
+fn send_to_recipient(ctx: RequestContext<'_>, direct: OutgoingDirect) -> Result<Outcome> {
     let server = ctx.server;
     let routed = routed_copy(&ctx, &direct);
     if is_offline(server, &direct) {
@@ -192,7 +192,7 @@ fn send_to_recipient(ctx: RequestContext<'_>, direct: Direct) -> Result<Outcome>
 
 /// Returns the copy of a message for the recipient's routes, such as their devices. Returns `None`
 /// if there are none, if the message is a duplicate, or if storing it has queued that copy.
-fn routed_copy(ctx: &RequestContext<'_>, direct: &Direct) -> Option<DirectMessage> {
+fn routed_copy(ctx: &RequestContext<'_>, direct: &OutgoingDirect) -> Option<DirectMessage> {
     let hub = &ctx.server.hub;
     let to = fold_case(direct.account());
     let now = ctx.turn.now;
@@ -222,10 +222,10 @@ fn routed_copy(ctx: &RequestContext<'_>, direct: &Direct) -> Option<DirectMessag
 /// Delivers a message to its recipient's connections on all servers.
 fn send_to_connections(
     ctx: RequestContext<'_>,
-    connections: Connections,
-    direct: Direct,
+    connections: UserConnections,
+    direct: OutgoingDirect,
 ) -> Result<Outcome> {
-    let Connections {
+    let UserConnections {
         name,
         local,
         remote,

@@ -164,7 +164,7 @@ pub(super) fn connected(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// The connections that a name resolves to, all of which belong to the same user.
-struct Connections {
+struct UserConnections {
     /// The name without the `@server` suffix.
     name: String,
     /// The connections on this server, newest first.
@@ -193,7 +193,7 @@ fn not_connected(name: &str) -> ProtocolError {
 ///
 /// `bob@alpha` is the user named `bob` on the server `alpha`. A bare `bob` is the user on this
 /// server if there is one, and must otherwise be unique in the cluster.
-fn resolve_name(local_server: &Server, name: &str) -> Result<Connections> {
+fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
     let Server { hub, cluster, .. } = local_server;
     let (bare_name, server) = match name.split_once('@') {
         Some((bare_name, server)) => (bare_name, Some(server)),
@@ -216,7 +216,7 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<Connections> {
                 Some(location) => location.owner.clone(),
                 // The peer may not have announced the client yet.
                 None => {
-                    return Ok(Connections {
+                    return Ok(UserConnections {
                         name: bare_name.to_owned(),
                         local: Vec::new(),
                         remote: targets,
@@ -262,7 +262,7 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<Connections> {
         );
         return Err(ProtocolError::new(Code::Timeout, message));
     }
-    Ok(Connections {
+    Ok(UserConnections {
         name: bare_name.to_owned(),
         local,
         remote: GatherTargets {
@@ -306,7 +306,7 @@ fn collect_successes<T: DeserializeOwned>(
 
 pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
     let qualified_name = call.command.required("name")?;
-    let Connections {
+    let UserConnections {
         name,
         local,
         remote,
@@ -374,7 +374,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         Some(server_name) => (Vec::new(), peer_by_name(server, server_name)?),
         None if kick.is_account => (kick.find(&server.hub), server.cluster.all_targets()),
         None => {
-            let Connections { local, remote, .. } = resolve_name(call.server, name)?;
+            let UserConnections { local, remote, .. } = resolve_name(call.server, name)?;
             let missing = server.cluster.all_targets().missing;
             (local, GatherTargets { missing, ..remote })
         }

@@ -1,7 +1,7 @@
 //! Stores direct messages for offline accounts. [`hubbub_engine::Inboxes`] delivers them at the
 //! next login.
 
-use super::direct::Direct;
+use super::direct::OutgoingDirect;
 use crate::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_hub::Item;
@@ -13,7 +13,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::inbox::{self, OfflineEnvelope, Usage};
+use hubbub_store::repository::inbox::{self, InboxUsage, OfflineEnvelope};
 use hubbub_store::repository::{lock_hub, queue};
 
 /// Maximum payload size, in bytes.
@@ -38,7 +38,7 @@ const MEMORY_DIVISOR: usize = 16;
 /// one note that points to the conversation's history.
 pub(super) fn store(
     ctx: RequestContext<'_>,
-    direct: Direct,
+    direct: OutgoingDirect,
     routed: Option<DirectMessage>,
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
@@ -141,7 +141,7 @@ fn overflow_note(copy: &OfflineEnvelope) -> (String, (OfflineEnvelope, ItemBuf<'
     (format!("overflow/{channel}"), (copy.clone(), note))
 }
 
-fn is_within_quota(usage: Usage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
+fn is_within_quota(usage: InboxUsage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
     bytes <= MAX_BYTES
         && usage.conversation_messages < MAX_PER_CONVERSATION
         && usage.recipient_messages < MAX_PER_RECIPIENT

@@ -51,7 +51,7 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Database;
 use parking_lot::Mutex;
-use read_queue::{ReadQueue, Ticket};
+use read_queue::{ReadQueue, ReadTicket};
 use std::future::Future;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -99,7 +99,7 @@ pub struct ServerConfig {
     /// The maximum number of threads for CPU-intensive requests.
     pub workers: usize,
     pub invitation_defaults: InvitationDefaults,
-    pub delivery: hubbub_notify::Settings,
+    pub delivery: hubbub_notify::SenderConfig,
 }
 
 /// The components of a server that protocols and commands operate on.
@@ -372,7 +372,7 @@ pub struct Caller {
     /// The number of routes that the current HTTP request has passed through, if a route sent it.
     pub hops: Option<u8>,
     /// The current command's place in the [`ReadQueue`], if it runs in [`run_bulk_read`].
-    read_ticket: Option<Arc<Ticket>>,
+    read_ticket: Option<Arc<ReadTicket>>,
 }
 
 impl Caller {
@@ -642,7 +642,7 @@ pub fn spawn_then<T: Send + 'static>(
 pub(super) struct DeferredReply {
     pending: PendingCommand,
     id: Option<String>,
-    _read_ticket: Option<Arc<Ticket>>,
+    _read_ticket: Option<Arc<ReadTicket>>,
 }
 
 impl DeferredReply {

@@ -8,7 +8,7 @@ use super::{Call, Caller, Outcome, RequestContext, Result, Server, run_bulk_read
 use futures::FutureExt;
 use futures::channel::oneshot;
 use hubbub_cluster::rpc::PeerRequest;
-use hubbub_hub::quota::{Lease, Tenant};
+use hubbub_hub::quota::{QuotaLease, Tenant};
 use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_runtime::supervisor;
 use hubbub_services::{GatherRequest, ReplyTo};
@@ -35,7 +35,7 @@ pub(crate) struct OwnedCall {
     spec: &'static CommandSpec,
     /// Each argument, with whether it is JSON.
     arguments: [Option<(String, bool)>; MAX_ARGS],
-    _memory: Option<Lease>,
+    _memory: Option<QuotaLease>,
 }
 
 impl Call<'_> {

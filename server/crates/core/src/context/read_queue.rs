@@ -18,14 +18,14 @@ const MAX_UNSENT_BYTES: usize = 16 << 10;
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A tenant's ID, and a number that orders its reads.
-type Key = (u64, u64);
+type ReadKey = (u64, u64);
 
 /// The running and waiting bulk reads of one server.
 pub(crate) struct ReadQueue {
     /// The number of reads that one tenant may run at once.
     concurrency: usize,
     /// A waiting read has a guard, which wakes its connection when it is dropped.
-    reads: Mutex<BTreeMap<Key, Option<PendingCommand>>>,
+    reads: Mutex<BTreeMap<ReadKey, Option<PendingCommand>>>,
 }
 
 impl ReadQueue {
@@ -38,7 +38,7 @@ impl ReadQueue {
     }
 
     /// Adds a read behind the others of the client's tenant.
-    pub(crate) fn enter(self: &Arc<Self>, client: &Arc<Client>) -> Ticket {
+    pub(crate) fn enter(self: &Arc<Self>, client: &Arc<Client>) -> ReadTicket {
         let tenant = client.tenant().id;
         let mut reads = self.reads.lock();
         let last = reads.range(keys_of(tenant)).next_back();
@@ -48,14 +48,14 @@ impl ReadQueue {
             .nth(self.concurrency - 1)
             .is_some();
         reads.insert(key, must_wait.then(|| PendingCommand::new(client)));
-        Ticket {
+        ReadTicket {
             queue: self.clone(),
             client: client.clone(),
             key,
         }
     }
 
-    fn leave(&self, key: Key) {
+    fn leave(&self, key: ReadKey) {
         let mut reads = self.reads.lock();
         reads.remove(&key);
         for (_, waiting) in reads.range_mut(keys_of(key.0)).take(self.concurrency) {
@@ -66,20 +66,20 @@ impl ReadQueue {
 
 /// A place in the [`ReadQueue`]. It is released when the ticket has been dropped and the client has
 /// received its output.
-pub(crate) struct Ticket {
+pub(crate) struct ReadTicket {
     queue: Arc<ReadQueue>,
     client: Arc<Client>,
-    key: Key,
+    key: ReadKey,
 }
 
-impl Ticket {
+impl ReadTicket {
     /// Returns `true` if the read may not start yet.
     pub(crate) fn is_waiting(&self) -> bool {
         self.queue.reads.lock()[&self.key].is_some()
     }
 }
 
-impl Drop for Ticket {
+impl Drop for ReadTicket {
     fn drop(&mut self) {
         let queue = self.queue.clone();
         let client = self.client.clone();
@@ -93,6 +93,6 @@ impl Drop for Ticket {
     }
 }
 
-fn keys_of(tenant: u64) -> RangeInclusive<Key> {
+fn keys_of(tenant: u64) -> RangeInclusive<ReadKey> {
     (tenant, 0)..=(tenant, u64::MAX)
 }

@@ -5,7 +5,7 @@ use futures::future::{AbortHandle, BoxFuture, abortable};
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_runtime::{rt, supervisor};
 use hubbub_services::fair_queue::Flow;
-use hubbub_services::pool::{Ticket, WorkerPool};
+use hubbub_services::pool::{JobHandle, WorkerPool};
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;
 use std::future::Future;
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// handle cancels the work.
 pub struct BlockingTask<T> {
     result: Arc<Mutex<Option<T>>>,
-    _ticket: Ticket,
+    _ticket: JobHandle,
 }
 
 impl<T: Send + 'static> BlockingTask<T> {

@@ -4,7 +4,7 @@
 //! history cache and notified its subscribers.
 
 use super::copies::Original;
-use super::derived::{AlertContent, Cascade, Source, tombstone, tombstone_headers};
+use super::derived::{AlertContent, AmendedContent, Cascade, tombstone, tombstone_headers};
 use super::parse_id;
 use crate::clients::direct::charge_storage;
 use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
@@ -29,7 +29,7 @@ use std::sync::Arc;
 const MAX_CORRECTION_BYTES: usize = 16;
 
 /// A request to change one message, with the state that its transaction needs.
-struct Amendment {
+struct AmendRequest {
     channel: String,
     id: MessageId,
     /// The new payload, or `None` to delete the message.
@@ -82,7 +82,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
 
     let engine = &server.engine;
     let sync = &server.conversations;
-    let amendment = Arc::new(Amendment {
+    let amendment = Arc::new(AmendRequest {
         channel: channel.clone(),
         id,
         payload,
@@ -111,7 +111,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
         call.audit(&format!("message/{channel}/{id}"), "deleted");
     }
     engine.hints.broadcast(Hint::Retained);
-    let source = Source::Message(id, amendment.payload.clone());
+    let source = AmendedContent::Message(id, amendment.payload.clone());
     let result = amendment.cascade(source).run(engine, tenant).await;
     sync.propagate().await;
     result?;
@@ -119,7 +119,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
     Ok(text_reply(format!("{verb} message {id}")))
 }
 
-impl Amendment {
+impl AmendRequest {
     /// Changes the message, its copies and the later messages of its alert.
     async fn commit(
         self: &Arc<Self>,
@@ -137,7 +137,7 @@ impl Amendment {
         };
 
         if let Some(content) = write(false).await?? {
-            self.cascade(Source::Alert(self.id, content))
+            self.cascade(AmendedContent::Alert(self.id, content))
                 .run(engine, tenant)
                 .await?;
             write(true).await??;
@@ -149,7 +149,7 @@ impl Amendment {
         Ok(())
     }
 
-    fn cascade(&self, source: Source) -> Cascade {
+    fn cascade(&self, source: AmendedContent) -> Cascade {
         Cascade {
             channel: self.channel.clone(),
             source,

@@ -5,7 +5,7 @@
 
 use super::copies::Original;
 use crate::context::Result;
-use hubbub_engine::{Engine, Failure};
+use hubbub_engine::{Engine, JobFailure};
 use hubbub_paging::alerts::{monitor, transition};
 use hubbub_paging::delivery::job::truncate;
 use hubbub_shared::encoding::{Payload, PayloadBuf};
@@ -26,14 +26,14 @@ const MAX_CLOCK_SKEW_MS: i64 = 3_600_000;
 #[derive(Clone)]
 pub(crate) struct Cascade {
     pub channel: String,
-    pub source: Source,
+    pub source: AmendedContent,
     /// The name that the tombstones record.
     pub by: ClientName,
 }
 
 /// The edited or deleted content.
 #[derive(Clone)]
-pub(crate) enum Source {
+pub(crate) enum AmendedContent {
     /// All messages of the channel.
     Channel,
     /// One message, with its new payload if it was edited.
@@ -55,7 +55,7 @@ pub(crate) struct AlertContent {
 }
 
 /// The change to a derived message.
-enum Action<'a> {
+enum DerivedChange<'a> {
     Delete,
     Edit(Payload<'a>),
     /// The message is its publisher's own, but has inherited the title of its alert.
@@ -70,15 +70,15 @@ impl Cascade {
     /// `storage` if the database fails. Running the cascade again completes it.
     pub(crate) async fn run(mut self, engine: &Engine, tenant: u64) -> Result<()> {
         let mut after = match &self.source {
-            Source::Channel => 0,
-            Source::Message(id, _) => MessageId::hlc_at(id.unix_ms() - MAX_CLOCK_SKEW_MS),
-            Source::Alert(id, _) => id.hlc,
+            AmendedContent::Channel => 0,
+            AmendedContent::Message(id, _) => MessageId::hlc_at(id.unix_ms() - MAX_CLOCK_SKEW_MS),
+            AmendedContent::Alert(id, _) => id.hlc,
         };
         loop {
             let (channel, name, value) = match &self.source {
-                Source::Channel => (None, "channel", self.channel.clone()),
-                Source::Message(id, _) => (None, SOURCE_ID, id.to_string()),
-                Source::Alert(_, content) => {
+                AmendedContent::Channel => (None, "channel", self.channel.clone()),
+                AmendedContent::Message(id, _) => (None, SOURCE_ID, id.to_string()),
+                AmendedContent::Alert(_, content) => {
                     (Some(self.channel.clone()), alert::KEY, content.key.clone())
                 }
             };
@@ -122,19 +122,19 @@ impl Cascade {
 
         match self.source.action(&self.channel, &original, old.from) {
             None => Ok(()),
-            Some(Action::Delete) => {
+            Some(DerivedChange::Delete) => {
                 let headers = tombstone_headers(id, &old, &self.by);
                 amendments::rewrite(sql, channel, id, [&old, &tombstone(&old, &headers)], true)?;
                 original.delete_jobs(sql)?;
                 original.clear_alert(sql)
             }
-            Some(Action::Edit(new)) => {
+            Some(DerivedChange::Edit(new)) => {
                 // Unlimited growth would evict other dead letters.
                 let payload = truncate(new, old.payload.len().max(MAX_SHORT_TEXT_BYTES));
                 amendments::rewrite(sql, channel, id, [&old, &Record { payload, ..old }], false)?;
                 original.edit_copies(sql, payload)
             }
-            Some(Action::RemoveTitle) => {
+            Some(DerivedChange::RemoveTitle) => {
                 let mut headers = Headers::trusted(old.headers);
                 headers.remove("title");
                 let headers = headers.as_json();
@@ -145,7 +145,7 @@ impl Cascade {
     }
 }
 
-impl Source {
+impl AmendedContent {
     /// Returns what happens to `message`, or `None` unless it is derived from this source in
     /// `channel`.
     fn action(
@@ -153,17 +153,17 @@ impl Source {
         channel: &str,
         message: &Original<'_>,
         sender: &str,
-    ) -> Option<Action<'_>> {
+    ) -> Option<DerivedChange<'_>> {
         let headers = Headers::trusted(message.item.headers);
-        let source_id = Failure::source_in(channel, message.channel, &headers);
+        let source_id = JobFailure::source_in(channel, message.channel, &headers);
         if source_id.is_none() && message.channel != channel {
             return None;
         }
         match self {
-            Source::Message(id, _) if source_id != Some(*id) => None,
-            Source::Message(_, Some(payload)) => Some(Action::Edit(payload.get())),
-            Source::Message(_, None) | Source::Channel => Some(Action::Delete),
-            Source::Alert(_, content) => content.action(&message.item, sender, source_id.is_some()),
+            Self::Message(id, _) if source_id != Some(*id) => None,
+            Self::Message(_, Some(payload)) => Some(DerivedChange::Edit(payload.get())),
+            Self::Message(_, None) | Self::Channel => Some(DerivedChange::Delete),
+            Self::Alert(_, content) => content.action(&message.item, sender, source_id.is_some()),
         }
     }
 }
@@ -196,12 +196,12 @@ impl AlertContent {
         item: &Item<'_>,
         sender: &str,
         is_dead_letter: bool,
-    ) -> Option<Action<'static>> {
+    ) -> Option<DerivedChange<'static>> {
         let headers = Headers::trusted(item.headers);
         let text = item.payload.to_text();
         let Some(state) = AlertState::from_headers(item.headers) else {
             // This is the form of a notification that a route has given up on.
-            return (is_dead_letter && text == self.text).then_some(Action::Delete);
+            return (is_dead_letter && text == self.text).then_some(DerivedChange::Delete);
         };
         let alert_id = headers.get(alert::ID)?;
         if self.alert_id.as_ref().is_some_and(|own| *own != alert_id) {
@@ -221,17 +221,17 @@ impl AlertContent {
                 self.alert_id = Some(alert_id.into());
                 sender.clone_into(&mut self.sender);
             }
-            return Some(Action::Delete);
+            return Some(DerivedChange::Delete);
         }
         if text.starts_with(transition::change_prefix(state))
             && text.ends_with(&format!(": {}", self.text))
         {
-            return Some(Action::Delete);
+            return Some(DerivedChange::Delete);
         }
         // The alert may have shortened the title.
         let title = headers.get("title").filter(|title| !title.is_empty())?;
         let is_inherited = self.title.starts_with(&*title);
-        is_inherited.then_some(Action::RemoveTitle)
+        is_inherited.then_some(DerivedChange::RemoveTitle)
     }
 }
 

@@ -16,7 +16,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Sql;
-use hubbub_store::repository::conversations::{self, Conversation};
+use hubbub_store::repository::conversations::{self, ConversationRow};
 use hubbub_store::repository::unread::{self, Staged};
 use hubbub_store::repository::{amendments, search};
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub(crate) async fn conversations(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// Parses the conversations that a device keeps itself. A null marker stands for `now`.
-fn parse_markers(json: &str, now: MessageId) -> Result<Vec<Conversation>> {
+fn parse_markers(json: &str, now: MessageId) -> Result<Vec<ConversationRow>> {
     let markers: BTreeMap<String, Option<MessageId>> =
         serde_json::from_str(json).map_err(|_| {
             ProtocolError::bad_argument(
@@ -52,7 +52,7 @@ fn parse_markers(json: &str, now: MessageId) -> Result<Vec<Conversation>> {
     }
 
     let conversation = |(name, marker): (String, Option<MessageId>)| {
-        Ok(Conversation {
+        Ok(ConversationRow {
             channel: Pattern::parse(&name)?.to_string(),
             read: marker.unwrap_or(now),
             notify: Default::default(),
@@ -66,7 +66,7 @@ fn parse_markers(json: &str, now: MessageId) -> Result<Vec<Conversation>> {
 pub(super) async fn reply(
     call: Arc<OwnedCall>,
     only: Option<Pattern>,
-    markers: Vec<Conversation>,
+    markers: Vec<ConversationRow>,
 ) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     let sync = &server.conversations;
@@ -80,7 +80,7 @@ pub(super) async fn reply(
             format!("{DIRECT_PREFIX}*.{key}"),
         ];
     }
-    let counter = Arc::new(Counter {
+    let counter = Arc::new(UnreadCounter {
         call: call.clone(),
         name: account
             .map_or(caller.name.as_str(), |id| &id.name)
@@ -95,7 +95,7 @@ pub(super) async fn reply(
         }
         None => markers,
     };
-    list.retain(|Conversation { channel, .. }| {
+    list.retain(|ConversationRow { channel, .. }| {
         only.as_ref().is_none_or(|only| only.as_str() == channel)
             && call.may(Permission::Read, channel)
     });
@@ -110,24 +110,27 @@ pub(super) async fn reply(
 
 /// A conversation with those of its channels that one query counts.
 struct Part {
-    conversation: Conversation,
+    conversation: ConversationRow,
     channels: Vec<String>,
 }
 
 /// Counts messages on behalf of one caller.
-struct Counter {
+struct UnreadCounter {
     call: Arc<OwnedCall>,
     /// The name by which the caller is mentioned.
     name: String,
 }
 
-impl Counter {
+impl UnreadCounter {
     /// Counts the conversations in batches, and returns them sorted by channel.
-    async fn count_all(self: Arc<Self>, list: Vec<Conversation>) -> Result<Vec<ConversationInfo>> {
+    async fn count_all(
+        self: Arc<Self>,
+        list: Vec<ConversationRow>,
+    ) -> Result<Vec<ConversationInfo>> {
         let (patterns, channels): (Vec<_>, Vec<_>) = list
             .into_iter()
             .partition(|conversation| is_pattern(&conversation.channel));
-        let whole = |conversation: &Conversation| Part {
+        let whole = |conversation: &ConversationRow| Part {
             channels: vec![conversation.channel.clone()],
             conversation: conversation.clone(),
         };
@@ -186,7 +189,7 @@ impl Counter {
             channels,
         } in parts
         {
-            let Conversation { channel, read, .. } = conversation;
+            let ConversationRow { channel, read, .. } = conversation;
             let mut unread = unread::count(sql, channels, *read)?;
             staged.add_to(&mut unread, channels, *read);
             let mut row = ConversationInfo {
@@ -225,7 +228,7 @@ impl Counter {
     fn channels_of(
         &self,
         sql: &mut dyn Sql,
-        Conversation { channel, read, .. }: &Conversation,
+        ConversationRow { channel, read, .. }: &ConversationRow,
     ) -> SqlResult<(Vec<String>, u64)> {
         let Ok(pattern) = Pattern::parse(channel) else {
             return Ok(Default::default());

@@ -12,7 +12,7 @@ use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
-use hubbub_store::repository::groups::{self, Backfill, Group};
+use hubbub_store::repository::groups::{self, Backfill, GroupRow};
 use hubbub_store::{Sql, repository};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,17 +33,17 @@ struct CreateGroups {
 }
 
 /// The current rows of the groups in a [`CreateGroups`], and the backfills of the new ones.
-type GroupRows = (Vec<Group>, Vec<Backfill>);
+type GroupRows = (Vec<GroupRow>, Vec<Backfill>);
 
 /// Converts a database row. An unparsable owner is replaced by the operator, so that no other
 /// principal gains access.
 pub(crate) fn group_definition(
-    Group {
+    GroupRow {
         queue,
         name,
         pattern,
         owner,
-    }: Group,
+    }: GroupRow,
 ) -> GroupDefinition {
     let owner = owner.map(|owner| serde_json::from_str(&owner).unwrap_or(Principal::Operator));
     GroupDefinition {
@@ -147,7 +147,7 @@ impl CreateGroups {
     /// Commits the groups and returns their current rows. If `backfill_after` is set, each new
     /// group receives its first page of history, so that its members start with the oldest
     /// messages.
-    async fn commit(self, call: &Arc<OwnedCall>) -> Result<Vec<Group>> {
+    async fn commit(self, call: &Arc<OwnedCall>) -> Result<Vec<GroupRow>> {
         let engine = &call.server.engine;
         let private = &call.server.access.private;
         let tenant = call.tenant().id;
@@ -217,7 +217,7 @@ impl CreateGroups {
 
         for row in ownerless {
             groups::set_owner(sql, row.queue, owner)?;
-            rows.push(Group {
+            rows.push(GroupRow {
                 owner: owner.map(str::to_owned),
                 ..row
             });

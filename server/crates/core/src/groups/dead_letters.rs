@@ -7,7 +7,7 @@
 use crate::context::{Result, Server};
 use crate::publish::PublishFuture;
 use crate::publish::effects::AlertAuthor;
-use hubbub_engine::{Envelope, Failure};
+use hubbub_engine::{Envelope, JobFailure};
 use hubbub_hub::groups::ConsumerGroup;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Principal, TurnContext};
@@ -42,7 +42,7 @@ impl DeadLetterQuotas {
         &self,
         sql: &mut dyn Sql,
         lease: Lease,
-        failure: &Failure,
+        failure: &JobFailure,
     ) -> std::result::Result<StageOutcome, Error> {
         let Some((metadata, bytes)) = groups::lock_job(sql, lease)? else {
             return Ok(StageOutcome::LeaseLost);

@@ -12,7 +12,7 @@ use hubbub_auth::Visibility;
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
-use hubbub_hub::{ConsumerConfig, Principal, is_server_local};
+use hubbub_hub::{MemberConfig, Principal, is_server_local};
 use hubbub_shared::duration;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
@@ -37,7 +37,7 @@ const MAX_ATTEMPTS: u64 = 1_000_000;
 pub(super) fn parse_consumer_config(
     command: &Command<'_>,
     has_group: bool,
-) -> Result<Option<ConsumerConfig>> {
+) -> Result<Option<MemberConfig>> {
     let number = |name: &str, default: u64, max: u64| match command.number(name)? {
         Some(number) if !(1..=max).contains(&number) => Err(ProtocolError::bad_argument(format!(
             "{name} must be a number from 1 to {max}, not {number}"
@@ -59,7 +59,7 @@ pub(super) fn parse_consumer_config(
     if !has_group {
         return Err(ProtocolError::bad_argument("ack=on requires group=NAME"));
     }
-    Ok(Some(ConsumerConfig {
+    Ok(Some(MemberConfig {
         max_in_flight: number("in_flight", 1, MAX_IN_FLIGHT)? as usize,
         // `wait` is the protocol's name for the ack timeout.
         ack_timeout: parse_duration(command, "wait")?

@@ -12,7 +12,7 @@ use hubbub_cluster::rpc::cache_scan::CacheScan;
 use hubbub_cluster::rpc::history::{latest_cached, message_bytes, resume_hlc};
 use hubbub_cluster::rpc::lists::truncate_rows;
 use hubbub_engine::history::{ForwardRead, read_before, read_latest};
-use hubbub_hub::{Client, Since, Timestamp};
+use hubbub_hub::{Client, ReadStart, Timestamp};
 use hubbub_persistence::read_error;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{Pattern, is_inbox, validate_channel_name};
@@ -50,7 +50,12 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// Replies with the last `limit` messages of a channel.
-fn latest(ctx: RequestContext<'_>, channel: String, since: Since, limit: usize) -> Result<Outcome> {
+fn latest(
+    ctx: RequestContext<'_>,
+    channel: String,
+    since: ReadStart,
+    limit: usize,
+) -> Result<Outcome> {
     let patterns = [Pattern::parse(&channel)?];
     let (cached, window) = latest_cached(&ctx.server.hub, &channel, limit, since, ctx.turn);
     let request = PeerRequest::History {
@@ -85,16 +90,16 @@ fn page_after(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> 
     let since = parse_since(call.command, "after", call.turn.now.unix_ms)?;
     // The time within a message id can be ahead of the wall clock, so also filter by the message's
     // timestamp.
-    let not_before = Timestamp::from_unix_ms(if let Since::Time(at_ms) = since {
+    let not_before = Timestamp::from_unix_ms(if let ReadStart::Time(at_ms) = since {
         at_ms
     } else {
         0
     });
     let after = match since {
-        Since::AfterId(id) => id,
-        Since::Time(at_ms) => MessageId::last_before(at_ms),
-        Since::Start | Since::AfterSeq(0) => MessageId::default(),
-        Since::AfterSeq(_) => {
+        ReadStart::AfterId(id) => id,
+        ReadStart::Time(at_ms) => MessageId::last_before(at_ms),
+        ReadStart::Start | ReadStart::AfterSeq(0) => MessageId::default(),
+        ReadStart::AfterSeq(_) => {
             let message =
                 "after must be a message id, a time or an age, because seq differs between servers";
             return Err(ProtocolError::bad_argument(message));
@@ -186,10 +191,10 @@ fn parse_before(call: &Call<'_>) -> Result<MessageId> {
         return Ok(END);
     }
     match parse_since(command, "before", call.turn.now.unix_ms)? {
-        Since::Start => Ok(END),
-        Since::AfterId(id) => Ok(id),
-        Since::Time(at_ms) => Ok(MessageId::durable(MessageId::hlc_at(at_ms))),
-        Since::AfterSeq(_) => Err(ProtocolError::bad_argument(
+        ReadStart::Start => Ok(END),
+        ReadStart::AfterId(id) => Ok(id),
+        ReadStart::Time(at_ms) => Ok(MessageId::durable(MessageId::hlc_at(at_ms))),
+        ReadStart::AfterSeq(_) => Err(ProtocolError::bad_argument(
             "before must be now, a message id, a time or an age, because seq differs between servers",
         )),
     }

@@ -34,17 +34,17 @@ const TIMELINE_ROWS: usize = 200;
 
 /// Identifies one occurrence of an alert.
 #[derive(Clone)]
-enum Selector {
+enum AlertRef {
     Id(AlertId),
     /// The latest occurrence with this channel and key.
     Key(String, String),
 }
 
-impl Selector {
+impl AlertRef {
     fn find(&self, sql: &mut dyn Sql) -> SqlResult<Option<Alert>> {
         match self {
-            Selector::Id(id) => alerts::get(sql, *id),
-            Selector::Key(channel, key) => alerts::latest(sql, channel, key),
+            Self::Id(id) => alerts::get(sql, *id),
+            Self::Key(channel, key) => alerts::latest(sql, channel, key),
         }
     }
 }
@@ -135,8 +135,8 @@ pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
         _ => &[false],
     };
     let selector = match (command.number("alert_id")?, command.text("key")?, &pattern) {
-        (Some(id), ..) => Some(Selector::Id(id as AlertId)),
-        (None, Some(key), Some(channel)) if !channel.has_wildcards() => Some(Selector::Key(
+        (Some(id), ..) => Some(AlertRef::Id(id as AlertId)),
+        (None, Some(key), Some(channel)) if !channel.has_wildcards() => Some(AlertRef::Key(
             channel.to_string(),
             normalize_key(&key).into_owned(),
         )),
@@ -160,7 +160,7 @@ pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
     read.await.map(Reply::Alerts)
 }
 
-fn show(sql: &mut dyn Sql, call: &OwnedCall, selector: &Selector) -> SqlResult<Option<AlertInfo>> {
+fn show(sql: &mut dyn Sql, call: &OwnedCall, selector: &AlertRef) -> SqlResult<Option<AlertInfo>> {
     let is_visible = |alert: &Alert| {
         call.may(Permission::Read, &alert.channel) || call.may(Permission::Write, &alert.channel)
     };
@@ -205,7 +205,7 @@ async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         reply: None,
     };
 
-    let selector = Selector::Key(channel.clone(), key_of(&message.item()));
+    let selector = AlertRef::Key(channel.clone(), key_of(&message.item()));
     let OwnedCall { server, caller, .. } = &*call;
     let published =
         call.turn(|turn| server.publish_message(caller, &channel, &message, None, turn))?;
@@ -248,8 +248,8 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
     }
     let key = command.text("key")?.or(command.text("text")?);
     let selector = match (command.number("alert_id")?, key) {
-        (Some(id), _) => Some(Selector::Id(id as AlertId)),
-        (None, Some(key)) => Some(Selector::Key(
+        (Some(id), _) => Some(AlertRef::Id(id as AlertId)),
+        (None, Some(key)) => Some(AlertRef::Key(
             channel.clone(),
             normalize_key(key.trim()).into_owned(),
         )),
@@ -269,7 +269,7 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
     if may_write.is_err() && ack_for_s.is_some() {
         charge_snooze(&call, &alert)?;
     }
-    let change = Change {
+    let change = AlertChange {
         tenant: call.tenant(),
         state,
         ack_for_s,
@@ -277,7 +277,7 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
         by: caller.actor(),
     };
     let published = call.turn(|turn| server.change_alert(&alert, change, turn))?;
-    reply_after(&call, published, Selector::Id(alert.id)).await
+    reply_after(&call, published, AlertRef::Id(alert.id)).await
 }
 
 /// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
@@ -297,7 +297,7 @@ fn charge_snooze(call: &OwnedCall, alert: &Alert) -> Result<()> {
 fn find_to_change(
     sql: &mut dyn Sql,
     channel: &str,
-    selector: Option<&Selector>,
+    selector: Option<&AlertRef>,
 ) -> SqlResult<Result<Alert>> {
     let mut found = match selector {
         Some(selector) => {
@@ -307,8 +307,8 @@ fn find_to_change(
     };
     let problem = match (found.len(), selector) {
         (1, _) => return Ok(Ok(found.swap_remove(0))),
-        (0, Some(Selector::Key(_, key))) => format!("no alert with the key {}", quote(key)),
-        (0, Some(Selector::Id(id))) => format!("no alert with the id {id}"),
+        (0, Some(AlertRef::Key(_, key))) => format!("no alert with the key {}", quote(key)),
+        (0, Some(AlertRef::Id(id))) => format!("no alert with the id {id}"),
         (0, None) => "no unresolved alert".to_owned(),
         _ => "several unresolved alerts, so name one by its key".to_owned(),
     };
@@ -321,7 +321,7 @@ fn find_to_change(
 async fn reply_after(
     call: &Arc<OwnedCall>,
     published: PublishFuture,
-    selector: Selector,
+    selector: AlertRef,
 ) -> Result<Reply> {
     let receivers = published.await?.map_or(0, |published| published.receivers);
     let read = call.query(move |sql, call| {
@@ -342,7 +342,7 @@ async fn reply_after(
 }
 
 /// An acknowledgment or a resolution that has been authorized.
-pub(super) struct Change {
+pub(super) struct AlertChange {
     /// The tenant whose rate limit is charged for the bytes of the message.
     pub tenant: Tenant,
     pub state: AlertState,
@@ -360,10 +360,10 @@ impl Server {
     pub(super) fn change_alert(
         &self,
         alert: &Alert,
-        change: Change,
+        change: AlertChange,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
-        let Change {
+        let AlertChange {
             tenant,
             state,
             ack_for_s,

@@ -21,7 +21,7 @@ use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Transaction;
 use hubbub_store::repository::monitors::{self, Monitor, TIMER_QUEUE};
-use hubbub_store::repository::usage::{self, Resource, Usage};
+use hubbub_store::repository::usage::{self, StoredResource, StoredUsage};
 use hubbub_store::repository::{self, alerts, lock_hub};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::HashMap;
@@ -229,7 +229,8 @@ fn write(
         monitors::update(sql, &monitor)?;
         monitor
     } else {
-        let Usage { total, own } = usage::get(sql, Resource::Monitors, &requested.tenant)?;
+        let StoredUsage { total, own } =
+            usage::get(sql, StoredResource::Monitors, &requested.tenant)?;
         if total >= MAX_MONITORS
             || call.tenant().is_limited() && own >= MAX_MONITORS_PER_TENANT
             || !call.tenant().may_hold(own + 1, total, MAX_MONITORS)

@@ -3,7 +3,7 @@
 //! A link's token names one occurrence of an alert and the route that the page took. It is valid
 //! for as long as both exist and the route may send the alert's channel.
 
-use super::alerts::{Change, describe};
+use super::alerts::{AlertChange, describe};
 use crate::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_hub::Login;
 use hubbub_notify::LinkKey;
@@ -92,7 +92,7 @@ pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Ou
     let login = link.actor?;
     let tenant = ctx.server.tenant(Some(&login), ctx.caller.client()?.ip());
     ctx.server.quotas.charge(tenant, 1, 0, ctx.turn.now.instant);
-    let change = Change {
+    let change = AlertChange {
         tenant,
         state: AlertState::Acked,
         ack_for_s: None,

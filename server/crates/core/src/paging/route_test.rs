@@ -4,7 +4,7 @@ use crate::context::{OwnedCall, Result};
 use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::Resource;
-use hubbub_notify::{Kind, Notification, Verdict};
+use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
 use hubbub_paging::delivery::{self, Route, Routes};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -54,14 +54,14 @@ pub(super) async fn run(call: Arc<OwnedCall>, route: Arc<Route>) -> Result<Reply
         "{} sent this message to test route {}.",
         caller.name, route.id
     );
-    let notification = Notification {
+    let notification = OutboundMessage {
         id: format!("test_{}", uuid::Uuid::now_v7().simple()),
         message_id: None,
         channel: route.source.example_channel(),
         from: caller.name.to_string(),
         at_ms: clock::unix_ms(),
         message: Item::new(Payload::Text(&text)).to_message(),
-        kind: Kind::Test,
+        kind: OutboundKind::Test,
         more: 0,
         hops: 1,
     };
@@ -89,7 +89,7 @@ pub(super) async fn run(call: Arc<OwnedCall>, route: Arc<Route>) -> Result<Reply
 async fn send(
     cache: Arc<Routes>,
     route: Arc<Route>,
-    notification: Notification,
+    notification: OutboundMessage,
 ) -> RouteTestResult {
     rt::unblock(move || {
         let outcome = delivery::send(

@@ -7,7 +7,7 @@ use hubbub_engine::Hint;
 use hubbub_hub::{Login, Principal, is_server_local};
 use hubbub_notify::{Network, new_signing_secret};
 use hubbub_paging::delivery::hours::{Hours, time_zone};
-use hubbub_paging::delivery::{Endpoint, Route, RouteTable, SigningKeys, Source, Wakeups};
+use hubbub_paging::delivery::{Route, RouteSource, RouteTable, RouteTarget, SigningKeys, Wakeups};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::direct::is_personal_channel;
@@ -55,7 +55,7 @@ pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     require_manager(server, caller)?;
     let filter = call.command().text("match")?;
-    let filter = filter.as_deref().map(Source::parse).transpose()?;
+    let filter = filter.as_deref().map(RouteSource::parse).transpose()?;
 
     let max_bytes = lists::max_bytes(caller)?;
     let read = call.query(move |sql, call| {
@@ -119,13 +119,13 @@ fn can_manage(access: &AccessControl, login: Option<&Login>, route: &Route) -> b
 }
 
 /// Returns `true` if a route's source overlaps `filter`, or the route names the same person.
-fn matches(route: &Route, filter: &Source) -> bool {
+fn matches(route: &Route, filter: &RouteSource) -> bool {
     match (filter, &route.source) {
-        (Source::Person(name), _) => route.person() == Some(name),
-        (Source::Channels(filter), Source::Channels(source)) => {
+        (RouteSource::Person(name), _) => route.person() == Some(name),
+        (RouteSource::Channels(filter), RouteSource::Channels(source)) => {
             overlap(filter.as_str(), source.as_str()).is_some()
         }
-        (Source::Channels(_), Source::Person(_)) => false,
+        (RouteSource::Channels(_), RouteSource::Person(_)) => false,
     }
 }
 
@@ -143,8 +143,8 @@ fn find(call: &OwnedCall) -> Result<Vec<Arc<Route>>> {
         &target,
     ) {
         (_, Some(source), Some(target)) => {
-            let source = Source::parse(source)?.to_string();
-            let fingerprint = Endpoint::parse(target)?.fingerprint();
+            let source = RouteSource::parse(source)?.to_string();
+            let fingerprint = RouteTarget::parse(target)?.fingerprint();
             let is_named = |route: &&Arc<Route>| {
                 route.definition.source == source && route.definition.fingerprint == fingerprint
             };
@@ -213,8 +213,8 @@ fn describe(
 
 /// An authorized `route add`.
 struct NewRoute {
-    source: Source,
-    endpoint: Endpoint,
+    source: RouteSource,
+    endpoint: RouteTarget,
     /// The target as it was entered.
     target: String,
     conditions: RouteConditions,
@@ -225,9 +225,9 @@ struct NewRoute {
 async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     let command = &call.command();
-    let source = Source::parse(&command.required("source")?)?;
+    let source = RouteSource::parse(&command.required("source")?)?;
     let target = command.required("target")?.into_owned();
-    let endpoint = Endpoint::parse(&target)?;
+    let endpoint = RouteTarget::parse(&target)?;
     let route = NewRoute {
         person: authorize_add(server, caller, &source, &endpoint)?,
         conditions: parse_conditions(command)?,
@@ -253,8 +253,8 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
 fn authorize_add(
     server: &Server,
     caller: &Caller,
-    source: &Source,
-    endpoint: &Endpoint,
+    source: &RouteSource,
+    endpoint: &RouteTarget,
 ) -> Result<Option<(Box<str>, u64)>> {
     let access = &server.access;
     let login = caller.login.as_deref();
@@ -263,7 +263,7 @@ fn authorize_add(
         account.is_some_and(|account| account.name.eq_ignore_ascii_case(name))
     };
 
-    if let Source::Channels(pattern) = source {
+    if let RouteSource::Channels(pattern) = source {
         if is_personal_channel(pattern.as_str()) {
             let message = "direct conversations cannot have routes; use the source person:NAME";
             return Err(ProtocolError::new(Code::NotAllowed, message));
@@ -285,35 +285,35 @@ fn authorize_add(
     }
 
     let person = match (source, endpoint) {
-        (Source::Person(_), Endpoint::Person(_)) => {
+        (RouteSource::Person(_), RouteTarget::Person(_)) => {
             return Err(ProtocolError::bad_argument(
                 "a route from a person must lead out of the hub, such as to mailto:ann@example.org",
             ));
         }
-        (Source::Channels(_), Endpoint::Person(name)) => {
+        (RouteSource::Channels(_), RouteTarget::Person(name)) => {
             if !is_caller(name) {
                 caller.authorize(Permission::Write, SubjectKind::Person, name, access)?;
             }
             Some(name)
         }
-        (Source::Channels(_), Endpoint::External(target)) if target.is_device() => {
+        (RouteSource::Channels(_), RouteTarget::External(target)) if target.is_device() => {
             return Err(ProtocolError::bad_argument(
                 "a device belongs to a person; use person:NAME as the source",
             ));
         }
-        (Source::Person(name), Endpoint::External(target))
+        (RouteSource::Person(name), RouteTarget::External(target))
             if target.is_device() && is_caller(name) =>
         {
             Some(name)
         }
-        (Source::Person(name), Endpoint::External(_)) => {
+        (RouteSource::Person(name), RouteTarget::External(_)) => {
             access.require_admin(
                 login,
                 "a route from a person, other than to your own device,",
             )?;
             Some(name)
         }
-        (Source::Channels(_), Endpoint::External(_)) => {
+        (RouteSource::Channels(_), RouteTarget::External(_)) => {
             access.require_admin(login, "a route out of the hub")?;
             None
         }
@@ -555,7 +555,7 @@ impl NewRoute {
             && routes::count_owned(sql, &definition.owner)? >= MAX_ROUTES_PER_ACCOUNT
         {
             format!("an account may own at most {MAX_ROUTES_PER_ACCOUNT} routes")
-        } else if matches!(self.source, Source::Person(_))
+        } else if matches!(self.source, RouteSource::Person(_))
             && routes::count_from_person(sql, definition)? >= MAX_ROUTES_PER_PERSON
         {
             format!("a person may have at most {MAX_ROUTES_PER_PERSON} devices and other targets")
@@ -570,11 +570,11 @@ impl NewRoute {
 }
 
 /// Makes the alerts that are already open reach the routes from `source` now.
-fn page_open_alerts(sql: &mut dyn Sql, source: &Source) -> SqlResult<()> {
+fn page_open_alerts(sql: &mut dyn Sql, source: &RouteSource) -> SqlResult<()> {
     let patterns = match source {
-        Source::Channels(pattern) => vec![pattern.clone()],
-        Source::Person(name) => {
-            let to_person = Endpoint::Person(name.clone()).fingerprint();
+        RouteSource::Channels(pattern) => vec![pattern.clone()],
+        RouteSource::Person(name) => {
+            let to_person = RouteTarget::Person(name.clone()).fingerprint();
             routes::with_fingerprint(sql, &to_person)?
                 .iter()
                 .filter_map(|route| Pattern::parse(&route.definition.source).ok())

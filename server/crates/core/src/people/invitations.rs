@@ -8,7 +8,7 @@ use super::private::add_member;
 use crate::auth::commit::done;
 use crate::auth::{hash_new_password, new_account, parse_account_name, parse_expiry};
 use crate::context::{Call, Outcome, OwnedCall, Result, text_reply, validate_short_text};
-use hubbub_auth::records::{Account, Changes, Invitation, Role};
+use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
 use hubbub_auth::{AccessControl, random_secret, token_id_and_hash};
 use hubbub_hub::Timestamp;
 use hubbub_runtime::rt;
@@ -155,7 +155,7 @@ pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
         server.check_not_system_name(display_name)?;
     }
     // Do not hash the password of an attempt that is bound to fail.
-    signup.plan(&server.access, "", &mut Changes::default())?;
+    signup.plan(&server.access, "", &mut AclChanges::default())?;
     let hash = hash_new_password(&call, &password).await?;
 
     let summary = format!("created the account {}; log in next", signup.name);
@@ -197,7 +197,7 @@ impl Signup {
         &self,
         access: &AccessControl,
         password_hash: &str,
-        changes: &mut Changes,
+        changes: &mut AclChanges,
     ) -> Result<()> {
         let name = self.name.as_str();
         let cache = access.cache();

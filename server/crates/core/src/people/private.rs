@@ -5,9 +5,9 @@ use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, i
 use crate::channels::metadata::ChannelUpdate;
 use crate::context::{OwnedCall, Result, Server, SqlResult};
 use hubbub_auth::AclCache;
-use hubbub_auth::records::{Account, Changes, Invitation, PrivateChannel, Role};
+use hubbub_auth::records::{Account, AclChanges, Invitation, PrivateChannel, Role};
 use hubbub_hub::{Now, Retention, SubscriberSet};
-use hubbub_paging::delivery::Source;
+use hubbub_paging::delivery::RouteSource;
 use hubbub_shared::names::{
     fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
 };
@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// A change to a private channel.
 #[derive(Clone)]
-struct Request {
+struct PrivacyChange {
     channel: String,
     /// The case-folded name of the caller's account, or `None` for the operator.
     caller: Option<String>,
@@ -63,7 +63,7 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
     if names.len() > MAX_PRIVATE_MEMBERS {
         return Err(too_many_members(&channel));
     }
-    let request = Request {
+    let request = PrivacyChange {
         channel,
         caller: admit_change(&call)?.map(|name| fold_case(&name).into()),
         names: names.iter().map(|name| fold_case(name).into()).collect(),
@@ -71,9 +71,9 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let plan = match (action, request.names.is_empty()) {
         (Some("create"), _) => return create(&call, request).await,
-        (Some("add"), false) => Request::add,
-        (Some("remove"), false) => Request::remove,
-        (Some("off"), true) => Request::make_public,
+        (Some("add"), false) => PrivacyChange::add,
+        (Some("remove"), false) => PrivacyChange::remove,
+        (Some("off"), true) => PrivacyChange::make_public,
         _ => {
             return Err(ProtocolError::bad_argument(
                 "expected private add|remove CHANNEL NAME…, or private off CHANNEL",
@@ -109,7 +109,7 @@ pub(super) fn add_member(private: &mut PrivateChannel, channel: &str, name: &str
 
 /// Finds out whether the channel is in use, in the memory of all servers and in the database, and
 /// then makes it private, permanent and durable.
-async fn create(call: &Arc<OwnedCall>, mut request: Request) -> Result<Reply> {
+async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Reply> {
     request.names.extend(request.caller.clone());
     if request.names.is_empty() {
         let message = "name the members, as in: private create leads ann bob";
@@ -172,7 +172,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: Request) -> Result<Reply> {
     list_members(call, request.channel).await
 }
 
-impl Request {
+impl PrivacyChange {
     /// Plans `private create`. If the channel is already private, this succeeds only if it ends up
     /// with exactly the requested owner and members.
     fn create(
@@ -180,7 +180,7 @@ impl Request {
         call: &OwnedCall,
         may_claim: bool,
         other_followers: &[String],
-        changes: &mut Changes,
+        changes: &mut AclChanges,
     ) -> Result<()> {
         let cache = call.server.access.cache();
         let channel = &self.channel;
@@ -231,12 +231,12 @@ impl Request {
         Ok(())
     }
 
-    fn add(&self, call: &OwnedCall, changes: &mut Changes) -> Result<()> {
+    fn add(&self, call: &OwnedCall, changes: &mut AclChanges) -> Result<()> {
         self.authorize(call)?;
         self.add_to(call, self.find(call)?, changes)
     }
 
-    fn remove(&self, call: &OwnedCall, changes: &mut Changes) -> Result<()> {
+    fn remove(&self, call: &OwnedCall, changes: &mut AclChanges) -> Result<()> {
         let is_leaving = self.names.iter().eq(&self.caller);
         if !is_leaving {
             self.authorize(call)?;
@@ -266,7 +266,7 @@ impl Request {
         Ok(())
     }
 
-    fn make_public(&self, call: &OwnedCall, changes: &mut Changes) -> Result<()> {
+    fn make_public(&self, call: &OwnedCall, changes: &mut AclChanges) -> Result<()> {
         self.authorize(call)?;
         self.require_owner(call, &self.find(call)?, "make it public")?;
         changes.private_channels.insert(self.channel.clone(), None);
@@ -278,7 +278,7 @@ impl Request {
         &self,
         call: &OwnedCall,
         mut private: PrivateChannel,
-        changes: &mut Changes,
+        changes: &mut AclChanges,
     ) -> Result<()> {
         let cache = call.server.access.cache();
         let channel = &self.channel;
@@ -416,8 +416,7 @@ impl Request {
         // A pattern that starts with a wildcard expects no particular channel.
         let expects =
             |pattern: &str| !pattern.starts_with(['*', '>']) && overlap(pattern, channel).is_some();
-        let is_source =
-            |source: &Source| matches!(source, Source::Channels(name) if expects(name.as_str()));
+        let is_source = |source: &RouteSource| matches!(source, RouteSource::Channels(name) if expects(name.as_str()));
         let cache = server.access.cache();
         let is_publisher = |account: &Account| {
             cache

@@ -3,7 +3,7 @@
 //! A batch is committed to the database before it is delivered and acknowledged. If the commit
 //! fails, no subscriber receives it.
 
-use super::effects::{Admission, AlertAuthor, EffectContext, Effects, alert_state};
+use super::effects::{AlertAuthor, BatchEffects, EffectAdmission, EffectContext, alert_state};
 use super::enqueue::matching_groups;
 use super::publish_authorized;
 use super::submission::{Partition, Submission};
@@ -20,7 +20,7 @@ use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::mqtt::sessions::{self, Change, Fence};
+use hubbub_store::repository::mqtt::sessions::{self, Fence, Mutation};
 use hubbub_store::repository::{channels, queue};
 use hubbub_store::{self as store, Error, Transaction, WriteIntent};
 use std::ops::Range;
@@ -34,15 +34,15 @@ pub(crate) struct DurableBatch {
     /// The id of the first message, assigned by the transaction.
     first_id: MessageId,
     /// The result of the transaction: the batch split into new and duplicate messages.
-    segments: Vec<Segment>,
+    segments: Vec<WrittenPartition>,
     /// The consumer groups for which the transaction has enqueued jobs.
     groups: Vec<GroupId>,
-    effects: Effects,
+    effects: BatchEffects,
     /// Set if the transaction has rejected the batch without writing it.
     rejection: Option<ProtocolError>,
     /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
     /// rejected if another connection has taken over the session.
-    session: Option<(Fence, Vec<Change>)>,
+    session: Option<(Fence, Vec<Mutation>)>,
     /// Shared by the batches of a publisher whose messages must stay in order. See
     /// [`DurableBatch::with_pipeline_receipt`].
     pipeline_receipt: Option<CommitReceipt>,
@@ -50,7 +50,7 @@ pub(crate) struct DurableBatch {
 
 /// A [`Partition`] after it has been written.
 #[derive(Clone)]
-struct Segment {
+struct WrittenPartition {
     messages: Range<usize>,
     /// Whether the messages were already committed under the same idempotency keys.
     is_duplicate: bool,
@@ -68,7 +68,7 @@ impl DurableBatch {
         context: &Arc<EffectContext>,
     ) -> DurableBatch {
         DurableBatch {
-            effects: Effects::new(context, &batch.channel, items, &batch.messages),
+            effects: BatchEffects::new(context, &batch.channel, items, &batch.messages),
             batch,
             from: from.clone(),
             rejection: None,
@@ -102,7 +102,7 @@ impl DurableBatch {
     }
 
     /// Commits changes to the publisher's MQTT session together with the batch.
-    pub(crate) fn with_session(self, session: Option<(Fence, Vec<Change>)>) -> DurableBatch {
+    pub(crate) fn with_session(self, session: Option<(Fence, Vec<Mutation>)>) -> DurableBatch {
         DurableBatch { session, ..self }
     }
 
@@ -194,9 +194,9 @@ impl WriteOp for DurableBatch {
         let batch = &mut self.batch;
         let name = &batch.channel.name;
         match self.effects.admit(transaction, hub, name)? {
-            Admission::Publish => {}
-            Admission::Skip => return Ok(()),
-            Admission::Reject(error) => {
+            EffectAdmission::Publish => {}
+            EffectAdmission::Skip => return Ok(()),
+            EffectAdmission::Reject(error) => {
                 self.rejection = Some(error);
                 return Ok(());
             }
@@ -262,7 +262,7 @@ impl WriteOp for DurableBatch {
         let should_forward = state.is_monitored || self.effects.is_routed();
         let mut records = batch.messages.iter();
         for Partition { messages, original } in partitions {
-            let mut segment = Segment {
+            let mut segment = WrittenPartition {
                 messages: messages.clone(),
                 is_duplicate: original.is_some(),
                 published: original.unwrap_or_default(),

@@ -64,8 +64,8 @@ pub(super) fn alert_state(channel: &str, item: &Item<'_>) -> Option<AlertState> 
     }
 }
 
-/// The result of [`Effects::admit`].
-pub(super) enum Admission {
+/// The result of [`BatchEffects::admit`].
+pub(super) enum EffectAdmission {
     Publish,
     /// The precondition does not hold.
     Skip,
@@ -74,7 +74,7 @@ pub(super) enum Admission {
 
 /// The effects of one batch.
 #[derive(Clone)]
-pub(super) struct Effects {
+pub(super) struct BatchEffects {
     context: Arc<EffectContext>,
     /// Whether a route may take one of the ordinary messages.
     is_routed: bool,
@@ -94,20 +94,20 @@ pub(super) struct Effects {
     added_bytes: usize,
 }
 
-impl Effects {
+impl BatchEffects {
     /// Determines the effects of `items`, which are packed in `messages`. Alerts are charged to the
-    /// operator unless [`Effects::set_author`] is called.
+    /// operator unless [`BatchEffects::set_author`] is called.
     pub(super) fn new(
         context: &Arc<EffectContext>,
         channel: &Channel,
         items: &[Item<'_>],
         messages: &RecordBuffer,
-    ) -> Effects {
+    ) -> Self {
         let alert_count = items
             .iter()
             .filter(|item| alert_state(&channel.name, item).is_some())
             .count();
-        Effects {
+        Self {
             context: context.clone(),
             is_routed: is_direct_channel(&channel.name)
                 || context.routes.jobs_per_message(channel, items) > 0,
@@ -145,34 +145,34 @@ impl Effects {
         transaction: &mut dyn Transaction,
         hub: &Hub,
         channel: &str,
-    ) -> Result<Admission, Error> {
+    ) -> Result<EffectAdmission, Error> {
         (self.wakeups, self.new_settings) = Default::default();
         self.snoozes = 0;
         self.added_bytes = 0;
         let Some((messages, author)) = self.alerts.as_deref() else {
-            return Ok(Admission::Publish);
+            return Ok(EffectAdmission::Publish);
         };
 
         lock_hub(transaction)?;
         if let Some(tenant) = author.tenant {
             let items = messages.iter().map(|(_, record)| record.item);
             if let Err(error) = transition::check_quota(transaction, channel, items, tenant)? {
-                return Ok(Admission::Reject(error));
+                return Ok(EffectAdmission::Reject(error));
             }
         }
         if let Some(precondition) = &author.precondition
             && !precondition(transaction)?
         {
-            return Ok(Admission::Skip);
+            return Ok(EffectAdmission::Skip);
         }
 
         Ok(
             match make_durable(transaction, hub, channel, author.tenant.unwrap_or_default())? {
                 Ok(settings) => {
                     self.new_settings = settings.map(Box::new);
-                    Admission::Publish
+                    EffectAdmission::Publish
                 }
-                Err(error) => Admission::Reject(error),
+                Err(error) => EffectAdmission::Reject(error),
             },
         )
     }

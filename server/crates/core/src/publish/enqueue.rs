@@ -31,7 +31,7 @@ pub(crate) fn matching_groups(
     if version == Some(transaction.groups_version()?) {
         return Ok(cached);
     }
-    let matches_channel = |group: &groups::Group| {
+    let matches_channel = |group: &groups::GroupRow| {
         group.pattern == channel
             || !is_private && Pattern::parse(&group.pattern).is_ok_and(|p| p.matches(channel))
     };

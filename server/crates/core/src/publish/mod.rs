@@ -36,7 +36,7 @@ use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Done, PublishedReply, Reply};
-use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use hubbub_store::repository::queue::{self, Lease};
 use std::borrow::Cow;
 use std::ops::Range;
@@ -89,7 +89,7 @@ pub struct Messages<'a> {
     pub receipt: Option<&'a CommitReceipt>,
     /// Changes to the publisher's MQTT session, to be committed with the messages. Applied only on
     /// a durable channel.
-    pub session: Option<&'a (Fence, Vec<Change>)>,
+    pub session: Option<&'a (Fence, Vec<Mutation>)>,
     pub delivery_scope: DeliveryScope,
 }
 

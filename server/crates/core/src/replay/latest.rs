@@ -3,7 +3,7 @@
 use super::{ReplayMode, ReplayStart, queue_replayed, replay};
 use crate::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_cluster::rpc::history::latest_cached;
-use hubbub_hub::{Since, Subscription};
+use hubbub_hub::{ClientSubscription, ReadStart};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::protocol::event::Message;
 use hubbub_store::HlcRange;
@@ -17,7 +17,7 @@ use hubbub_store::repository::history;
 /// read.
 pub fn replay_latest(
     ctx: RequestContext<'_>,
-    subscriptions: Vec<Subscription>,
+    subscriptions: Vec<ClientSubscription>,
     mode: ReplayMode,
 ) -> Result<Outcome> {
     let server = ctx.server;
@@ -39,7 +39,7 @@ pub fn replay_latest(
         if bytes >= max_bytes {
             return None;
         }
-        let (mut page, _) = latest_cached(&server.hub, name, 1, Since::Start, ctx.turn);
+        let (mut page, _) = latest_cached(&server.hub, name, 1, ReadStart::Start, ctx.turn);
         page.messages
             .pop()
             .inspect(|message| bytes += message.data.get().len())

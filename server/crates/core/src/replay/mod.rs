@@ -24,7 +24,7 @@ use crate::context::{Outcome, RequestContext, Result, Server, run_incrementally}
 use hubbub_cluster::rpc::history::{HistoryPage, message_bytes, resume_hlc};
 use hubbub_engine::history::ForwardRead;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{Client, Handler, HandlerAction, Hub, Subscription, Timestamp, TurnContext};
+use hubbub_hub::{Client, ClientSubscription, Handler, HandlerAction, Hub, Timestamp, TurnContext};
 use hubbub_persistence::read_error;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::message::cursor::Cursor;
@@ -95,7 +95,7 @@ pub enum ReplayMode {
 /// caller may not read all channels, and `storage` if durable messages cannot be read.
 pub fn replay(
     ctx: RequestContext<'_>,
-    subscriptions: Vec<Subscription>,
+    subscriptions: Vec<ClientSubscription>,
     start: ReplayStart,
     mode: ReplayMode,
 ) -> Result<Outcome> {
@@ -117,7 +117,7 @@ pub fn replay(
 
 /// A subscription that is catching up.
 struct Replay {
-    subscriptions: Vec<Subscription>,
+    subscriptions: Vec<ClientSubscription>,
     mode: ReplayMode,
     start: ReplayStart,
     /// The last message that the client has received. It is used to detect that retention has
@@ -160,7 +160,7 @@ struct Replay {
 
 impl Replay {
     fn new(
-        subscriptions: Vec<Subscription>,
+        subscriptions: Vec<ClientSubscription>,
         start: ReplayStart,
         mode: ReplayMode,
         server: &Server,
@@ -342,7 +342,7 @@ impl Replay {
     /// position. Such a client could not request them later, because newer messages would move its
     /// cursor past them.
     fn skip_database(&mut self, server: &Server) -> Result<()> {
-        let may_be_durable = |subscription: &Subscription| {
+        let may_be_durable = |subscription: &ClientSubscription| {
             subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, server)
         };
         if self.sent_position >= self.live_position
@@ -440,7 +440,7 @@ impl Replay {
             max_bytes: client.outbox.max() / 4,
             state: Mutex::default(),
         });
-        let buffered = |subscription: &Subscription| Subscription {
+        let buffered = |subscription: &ClientSubscription| ClientSubscription {
             handler: Some(buffer.clone()),
             ..subscription.clone()
         };
@@ -539,7 +539,7 @@ impl Replay {
             .gap_cursor
             .map(|cursor| Cursor::advance(Some(cursor), id));
         let matches_channel =
-            |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
+            |subscription: &&ClientSubscription| subscription.pattern.matches(&message.channel);
         let subscription = self
             .subscriptions
             .iter()
@@ -648,8 +648,8 @@ fn report_evicted(
 }
 
 /// Returns `true` if a channel is private, and no subscription has its exact name.
-fn is_hidden(channel: &str, subscriptions: &[Subscription], hub: &Hub) -> bool {
-    let is_exact = |subscription: &Subscription| subscription.pattern.as_str() == channel;
+fn is_hidden(channel: &str, subscriptions: &[ClientSubscription], hub: &Hub) -> bool {
+    let is_exact = |subscription: &ClientSubscription| subscription.pattern.as_str() == channel;
     hub.channels.matcher.is_private(channel) && !subscriptions.iter().any(is_exact)
 }
 

@@ -12,7 +12,7 @@ use super::publish::{PublishFuture, parse_message};
 use chrono::DateTime;
 use hubbub_auth::records::Token;
 use hubbub_auth::{AccessControl, Visibility};
-use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, Schedules, Sender, scoped_key};
+use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, ScheduleSender, Schedules, scoped_key};
 use hubbub_hub::quota::{Tenant, network};
 use hubbub_hub::{ANONYMOUS_PREFIX, Principal, Timestamp, TurnContext, check_size};
 use hubbub_shared::message::id::MessageId;
@@ -90,8 +90,8 @@ async fn store_schedule(
     )?;
 
     let sender = match caller.principal() {
-        Principal::Anonymous => Sender::Address(client.ip()),
-        principal => Sender::Principal(principal.clone()),
+        Principal::Anonymous => ScheduleSender::Address(client.ip()),
+        principal => ScheduleSender::Principal(principal.clone()),
     };
     let envelope = ScheduleEnvelope {
         id,
@@ -306,7 +306,7 @@ fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
         sender,
     } = schedule.value;
     let from = match sender {
-        Sender::Principal(principal @ Principal::Account(..)) => principal.to_string(),
+        ScheduleSender::Principal(principal @ Principal::Account(..)) => principal.to_string(),
         _ => from,
     };
     Some(ScheduleInfo {
@@ -480,7 +480,7 @@ impl CancelRequest {
 
         let is_owner = match sender_principal(sender) {
             Principal::Anonymous if access.has_accounts() => {
-                matches!(sender, Sender::Address(ip) if network(*ip) == network(self.ip))
+                matches!(sender, ScheduleSender::Address(ip) if network(*ip) == network(self.ip))
             }
             // A generated name is lost when its connection closes. Any client with write access may
             // therefore cancel schedules that were created under such a name.
@@ -536,7 +536,7 @@ impl Server {
     /// `storage`.
     async fn delete_revoked_schedules(&self) -> Result<()> {
         let schedules = &self.schedules;
-        let is_revoked = |sender: &Sender| check_not_revoked(sender, &self.access).is_err();
+        let is_revoked = |sender: &ScheduleSender| check_not_revoked(sender, &self.access).is_err();
         let mut senders = schedules.senders().await?;
         senders.retain(is_revoked);
         if senders.is_empty() {
@@ -555,17 +555,17 @@ impl Server {
     }
 }
 
-fn sender_principal(sender: &Sender) -> Principal {
+fn sender_principal(sender: &ScheduleSender) -> Principal {
     match sender {
-        Sender::Address(_) => Principal::Anonymous,
-        Sender::Principal(principal) => principal.clone(),
+        ScheduleSender::Address(_) => Principal::Anonymous,
+        ScheduleSender::Principal(principal) => principal.clone(),
     }
 }
 
-fn check_not_revoked(sender: &Sender, access: &AccessControl) -> Result<()> {
+fn check_not_revoked(sender: &ScheduleSender, access: &AccessControl) -> Result<()> {
     let now_ms = clock::unix_ms();
     match sender {
-        Sender::Address(ip) => access.check_address(*ip, now_ms),
-        Sender::Principal(principal) => access.check_not_revoked(principal, now_ms),
+        ScheduleSender::Address(ip) => access.check_address(*ip, now_ms),
+        ScheduleSender::Principal(principal) => access.check_not_revoked(principal, now_ms),
     }
 }

@@ -4,7 +4,7 @@
 //! Each page is committed with a compare-and-swap on the backfill's cursor. Any server can
 //! therefore resume the copy, and no page is enqueued twice.
 
-use super::group_job::{Envelope, Failure, GroupJob};
+use super::group_job::{Envelope, GroupJob, JobFailure};
 use crate::Engine;
 use crate::history::ForwardRead;
 use hubbub_cluster::peers::hints::Hint;
@@ -131,7 +131,7 @@ fn dead_letter_to_job(
 ) -> Option<GroupJob> {
     let mut envelope = Envelope::new(letter, server);
     let mut message = letter.item().to_message();
-    let (channel, headers) = Failure::remove_headers(&message.headers)
+    let (channel, headers) = JobFailure::remove_headers(&message.headers)
         .filter(|(channel, _)| private.matches(pattern, channel))?;
     // With the id of its message, the job can be edited and deleted like a new one.
     let source_id = message.headers.get(SOURCE_ID);

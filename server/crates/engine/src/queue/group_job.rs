@@ -25,12 +25,12 @@ pub struct Envelope {
     pub from: String,
     /// Set when the job is dead-lettered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failure: Option<Failure>,
+    pub failure: Option<JobFailure>,
 }
 
 /// The reason that a job was dead-lettered.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Failure {
+pub struct JobFailure {
     pub group: String,
     /// Why the last attempt failed.
     pub reason: String,
@@ -42,7 +42,7 @@ pub struct Failure {
 const FAILURE_HEADERS: [&str; 4] = ["attempts", "channel", "reason", SOURCE_ID];
 const ORIGINAL_PREFIX: &str = "original-";
 
-impl Failure {
+impl JobFailure {
     /// Returns the dead-letter headers for the job of the message `id` in `channel`.
     pub fn add_headers(
         &self,
@@ -102,7 +102,7 @@ impl Failure {
         None
     }
 
-    /// Reverses [`Failure::add_headers`], returning the job's original channel and headers.
+    /// Reverses [`JobFailure::add_headers`], returning the job's original channel and headers.
     pub fn remove_headers(dead_letter_headers: &Headers<'_>) -> Option<(String, Headers<'static>)> {
         let mut job_headers = Headers::default();
         dead_letter_headers.for_each(|name, value| {

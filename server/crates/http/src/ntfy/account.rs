@@ -32,7 +32,7 @@ impl Health {
 /// The version of the server.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Version")]
-pub(crate) struct Version {
+pub(crate) struct VersionResponse {
     /// The Hubbub version.
     version: &'static str,
     /// Always empty. Required by ntfy clients.
@@ -42,7 +42,7 @@ pub(crate) struct Version {
 }
 
 /// The version of this build.
-pub(crate) const VERSION: Version = Version {
+pub(crate) const VERSION: VersionResponse = VersionResponse {
     version: env!("CARGO_PKG_VERSION"),
     commit: "",
     date: "",
@@ -51,7 +51,7 @@ pub(crate) const VERSION: Version = Version {
 /// The caller's account.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Account")]
-pub(crate) struct Account<'a> {
+pub(crate) struct AccountResponse<'a> {
     /// The account name, or `*` for an anonymous caller.
     username: &'a str,
     /// `anonymous`, `user` or `admin`.
@@ -60,7 +60,7 @@ pub(crate) struct Account<'a> {
     stats: BTreeMap<String, u64>,
 }
 
-impl<'a> Account<'a> {
+impl<'a> AccountResponse<'a> {
     /// Describes the account that `caller` is logged in to.
     pub(crate) fn new(caller: &'a Caller, server: &Server) -> Self {
         let account = caller.login.as_ref().and_then(|login| login.account());
@@ -79,7 +79,7 @@ impl<'a> Account<'a> {
         let stats = stats
             .iter()
             .flat_map(|name| [((*name).to_owned(), 0), (format!("{name}_remaining"), 0)]);
-        Account {
+        AccountResponse {
             username: account.unwrap_or("*"),
             role,
             stats: stats.collect(),

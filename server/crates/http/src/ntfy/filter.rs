@@ -6,9 +6,9 @@
 
 use super::publication::parameter_names;
 use crate::error::HttpError;
-use crate::request::Request;
+use crate::request::HttpRequest;
 use hubbub_hub::Client;
-use hubbub_hub::quota::{Lease, Resource};
+use hubbub_hub::quota::{QuotaLease, Resource};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Maps the id of each filter in use to the filter and its reference count.
-static FILTERS: RwLock<BTreeMap<u64, (Filter, usize)>> = RwLock::new(BTreeMap::new());
+static FILTERS: RwLock<BTreeMap<u64, (MessageFilter, usize)>> = RwLock::new(BTreeMap::new());
 
 /// The maximum length of a filter's tag list and of its priority list. Every entry is compared with
 /// every message.
@@ -29,7 +29,7 @@ const MAX_VALUES: usize = 16;
 
 /// The conditions that a message must meet. Fields that are `None` or empty match any message.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Filter {
+struct MessageFilter {
     id: Option<String>,
     message: Option<String>,
     title: Option<String>,
@@ -45,13 +45,13 @@ pub(super) struct FilterHandle {
     /// The id of the filter, or 0 if the stream is unfiltered.
     pub filter_id: u64,
     /// This filter's share of the client's filter quota, released on drop.
-    _lease: Lease,
+    _lease: QuotaLease,
 }
 
 impl FilterHandle {
     /// Parses and registers the request's filter, charging it to the client's quota.
     pub(super) fn from_request(
-        request: &Request<'_>,
+        request: &HttpRequest<'_>,
         client: &Client,
     ) -> Result<FilterHandle, HttpError> {
         let parameter = |field: &str| {
@@ -71,7 +71,7 @@ impl FilterHandle {
             notification::parse_priority(text)
                 .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
         };
-        let filter = Filter {
+        let filter = MessageFilter {
             id: request
                 .parameter(&["x-id", "id"])
                 .map(|text| text.into_owned()),
@@ -150,7 +150,7 @@ pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
         return false;
     };
 
-    let fields = Fields::from_message(message);
+    let fields = FilterFields::from_message(message);
     let matches_field = |expected: &Option<String>, actual: Option<&str>| {
         expected.as_deref().is_none_or(|text| actual == Some(text))
     };
@@ -171,7 +171,7 @@ pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
 }
 
 /// The parsed message headers that filters are matched against.
-struct Fields {
+struct FilterFields {
     title: Option<String>,
     priority: u8,
     tags: Vec<String>,
@@ -181,12 +181,12 @@ struct Fields {
 /// filter.
 #[derive(Default)]
 struct FieldCache {
-    entries: BTreeMap<MessageId, (String, Rc<Fields>)>,
+    entries: BTreeMap<MessageId, (String, Rc<FilterFields>)>,
     bytes: usize,
 }
 
-impl Fields {
-    fn from_message(message: &MessageRef<'_>) -> Rc<Fields> {
+impl FilterFields {
+    fn from_message(message: &MessageRef<'_>) -> Rc<FilterFields> {
         /// The minimum size of headers worth caching.
         const MIN_CACHED_BYTES: usize = 512;
         /// The size in bytes at which the cache is cleared. It is large enough for all messages
@@ -202,7 +202,7 @@ impl Fields {
                 tags,
                 ..
             } = Notification::from_headers(&headers);
-            Rc::new(Fields {
+            Rc::new(Self {
                 title: title.map(Cow::into_owned),
                 priority: priority.unwrap_or(DEFAULT_PRIORITY),
                 tags,

@@ -132,7 +132,7 @@ pub(crate) fn published_at_ms(id: MessageId) -> i64 {
 
 /// A stream event other than a message.
 #[derive(Clone, Copy)]
-pub(crate) struct Event<'a> {
+pub(crate) struct NtfyEvent<'a> {
     /// The event type, such as `open`.
     pub name: &'a str,
     /// The message id after which a client can resume the stream. It may be older than the event.
@@ -143,10 +143,10 @@ pub(crate) struct Event<'a> {
     pub warning: Option<&'a str>,
 }
 
-impl<'a> Event<'a> {
+impl<'a> NtfyEvent<'a> {
     /// Creates an event that carries a cursor, from which a client can resume the stream.
-    pub(crate) fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> Event<'a> {
-        Event {
+    pub(crate) fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> NtfyEvent<'a> {
+        NtfyEvent {
             name,
             cursor: Some(cursor),
             topics,
@@ -155,8 +155,8 @@ impl<'a> Event<'a> {
     }
 
     /// Creates a `gap` or `error` event with an explanation.
-    pub(crate) fn warning(name: &'a str, text: &'a str) -> Event<'a> {
-        Event {
+    pub(crate) fn warning(name: &'a str, text: &'a str) -> NtfyEvent<'a> {
+        NtfyEvent {
             name,
             cursor: None,
             topics: "",

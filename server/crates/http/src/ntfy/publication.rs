@@ -1,10 +1,10 @@
 //! Parses ntfy publish requests, whose fields may come from HTTP headers, the query string or a
 //! JSON body.
 
-use super::template::{self, Fields, RenderJob};
+use super::template::{self, FieldValues, RenderJob};
 use super::{actions, json, message};
 use crate::error::HttpError;
-use crate::request::{Request, check_json_size, is_truthy};
+use crate::request::{HttpRequest, check_json_size, is_truthy};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::{DueTime, parse_due};
 use hubbub_shared::clock;
@@ -85,29 +85,29 @@ pub(crate) fn parameter_names(field: &str) -> &'static [&'static str] {
 }
 
 /// A publish request before template rendering and validation.
-pub(crate) struct Draft<'r, 'a> {
+pub(crate) struct PublishDraft<'r, 'a> {
     pub channel: Cow<'a, str>,
-    request: &'r Request<'a>,
+    request: &'r HttpRequest<'a>,
     /// Whether the headers or the query string may contain fields. Most requests have none, so the
     /// lookups can be skipped.
     has_parameters: bool,
     /// The fields from a JSON body or a template. They take precedence over headers and query
     /// parameters.
-    overrides: Fields,
+    overrides: FieldValues,
     body: Cow<'a, [u8]>,
     /// Whether the body is longer than [`MAX_TEXT`] and was therefore left unread.
     exceeds_max_text: bool,
 }
 
-impl<'r, 'a> Draft<'r, 'a> {
+impl<'r, 'a> PublishDraft<'r, 'a> {
     /// Creates a draft for a request whose body is the message text, a file or template data.
-    pub(crate) fn new(channel: &'a str, request: &'r Request<'a>) -> Self {
-        Draft {
+    pub(crate) fn new(channel: &'a str, request: &'r HttpRequest<'a>) -> Self {
+        PublishDraft {
             channel: channel.into(),
             request,
             has_parameters: request.query_pairs().next().is_some()
                 || request.header_names().any(is_field),
-            overrides: Fields::new(),
+            overrides: FieldValues::new(),
             body: Cow::default(),
             exceeds_max_text: false,
         }
@@ -137,7 +137,7 @@ impl<'r, 'a> Draft<'r, 'a> {
     ///
     /// Fails with 413 if the JSON is too long, and with 400 if it is not an object or a field has
     /// the wrong type.
-    pub(crate) fn from_json(request: &'r Request<'a>, body: &[u8]) -> Result<Self, HttpError> {
+    pub(crate) fn from_json(request: &'r HttpRequest<'a>, body: &[u8]) -> Result<Self, HttpError> {
         if body.len() > MAX_JSON {
             return Err(HttpError::new(
                 41303,
@@ -150,7 +150,7 @@ impl<'r, 'a> Draft<'r, 'a> {
         let mut members =
             json::members(value).ok_or_else(|| invalid("the body is not a JSON object".into()))?;
 
-        let mut overrides = Fields::new();
+        let mut overrides = FieldValues::new();
         let fields = NAMES
             .iter()
             .map(|(field, _)| *field)
@@ -171,16 +171,16 @@ impl<'r, 'a> Draft<'r, 'a> {
             .unwrap_or_default()
             .into_bytes()
             .into();
-        Ok(Draft {
+        Ok(PublishDraft {
             channel,
             overrides,
             body,
-            ..Draft::new("", request)
+            ..PublishDraft::new("", request)
         })
     }
 
     /// Moves the body and the templates into a rendering job, if the request uses templates. Pass
-    /// the job's output to [`Draft::set_rendered`].
+    /// the job's output to [`PublishDraft::set_rendered`].
     pub(crate) fn take_template(&mut self) -> Option<RenderJob> {
         let name = self.get("template")?.into_owned();
         if self.is_unified_push() {
@@ -198,7 +198,7 @@ impl<'r, 'a> Draft<'r, 'a> {
     }
 
     /// Replaces each templated field with its rendered text.
-    pub(crate) fn set_rendered(&mut self, fields: Fields) {
+    pub(crate) fn set_rendered(&mut self, fields: FieldValues) {
         self.overrides.extend(fields);
     }
 
@@ -279,7 +279,7 @@ fn unescape_line_breaks(text: &str) -> String {
 /// ntfy's error codes.
 fn build<'a>(
     channel: Cow<'a, str>,
-    draft: &Draft<'_, 'a>,
+    draft: &PublishDraft<'_, 'a>,
     body: Cow<'a, [u8]>,
 ) -> Result<Publication<'a>, HttpError> {
     let get = |field: &str| draft.get(field);

@@ -7,17 +7,17 @@
 //! the stored messages.
 
 use super::filter::{FilterHandle, matches_filter};
-use super::message::{Event, control_event, push_message};
+use super::message::{NtfyEvent, control_event, push_message};
 use crate::error::HttpError;
-use crate::request::Request;
+use crate::request::HttpRequest;
 use hubbub_core::{
     Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, RequestContext, Server, replay,
     replay_latest, run_bulk_read,
 };
-use hubbub_hub::quota::Lease;
-use hubbub_hub::{Client, CloseReason, Format, Hub, Subscription, TurnContext};
+use hubbub_hub::quota::QuotaLease;
+use hubbub_hub::{Client, ClientSubscription, CloseReason, Format, Hub, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
-use hubbub_net::websocket::{self, Decoded};
+use hubbub_net::websocket::{self, WsDecoded};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::{LENGTH, MessageId};
@@ -40,7 +40,7 @@ pub(crate) struct StreamKind {
     pub media_type: &'static str,
     format: Format,
     /// Appends an event that is not a message.
-    push_event: fn(Event<'_>, &mut Vec<u8>),
+    push_event: fn(NtfyEvent<'_>, &mut Vec<u8>),
 }
 
 macro_rules! stream_format {
@@ -56,7 +56,7 @@ macro_rules! stream_format {
                 // This reply is sent once all servers have confirmed the subscription.
                 Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
                     $event(
-                        Event::with_cursor(
+                        NtfyEvent::with_cursor(
                             reply.id.unwrap_or_default(),
                             "open",
                             &reply.channels.join(","),
@@ -68,8 +68,10 @@ macro_rules! stream_format {
                 Outgoing::Amended(message) if message.deleted_by().is_some() => {
                     $message(&message.to_ref(), out)
                 }
-                Outgoing::Notice("gap", text) => $event(Event::warning("gap", text), out),
-                Outgoing::Error(_, error) => $event(Event::warning("error", &error.message), out),
+                Outgoing::Notice("gap", text) => $event(NtfyEvent::warning("gap", text), out),
+                Outgoing::Error(_, error) => {
+                    $event(NtfyEvent::warning("error", &error.message), out)
+                }
                 _ => {}
             },
             encode_batch: None,
@@ -114,7 +116,7 @@ fn push_line(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-fn push_line_event(event: Event<'_>, out: &mut Vec<u8>) {
+fn push_line_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
     event.push(out);
     out.push(b'\n');
 }
@@ -131,7 +133,7 @@ fn push_sse(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Appends a server-sent event that is not a message. If the event has no cursor, the `id` field is
 /// omitted and the browser keeps its previous cursor.
-fn push_sse_event(event: Event<'_>, out: &mut Vec<u8>) {
+fn push_sse_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
     if let Some(cursor) = event.cursor {
         out.extend_from_slice(format!("id: {cursor}\n").as_bytes());
     }
@@ -156,7 +158,7 @@ fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Appends an empty line for an event. Warnings are omitted, because any text would be mistaken for
 /// a message.
-fn push_raw_event(event: Event<'_>, out: &mut Vec<u8>) {
+fn push_raw_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
     if event.warning.is_none() {
         out.push(b'\n');
     }
@@ -166,7 +168,7 @@ fn push_frame(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     websocket::push_text(out, |out| push_message(message, out));
 }
 
-fn push_frame_event(event: Event<'_>, out: &mut Vec<u8>) {
+fn push_frame_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
     match event.name {
         "keepalive" => websocket::push_ping(out),
         _ => websocket::push_text(out, |out| event.push(out)),
@@ -174,7 +176,7 @@ fn push_frame_event(event: Event<'_>, out: &mut Vec<u8>) {
 }
 
 /// The [`Protocol`] of a client that receives a message stream.
-pub(crate) struct Stream {
+pub(crate) struct NtfyStream {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
@@ -185,7 +187,7 @@ pub(crate) struct Stream {
     _filter: FilterHandle,
     /// Whether the stream ends after the stored messages.
     is_poll: bool,
-    decoder: websocket::Decoder,
+    decoder: websocket::WsDecoder,
     /// The time of the last keepalive sent or WebSocket frame received.
     last_activity: Instant,
     awaits_pong: bool,
@@ -193,17 +195,17 @@ pub(crate) struct Stream {
     /// The encoded scheduled messages that are still to be sent after the replay.
     scheduled: Vec<u8>,
     /// The charge for `scheduled` against the tenant's memory quota.
-    scheduled_lease: Lease,
+    scheduled_lease: QuotaLease,
 }
 
 /// A validated and authorized subscription request.
 pub(crate) struct StreamRequest {
     kind: &'static StreamKind,
     topics: String,
-    subscriptions: Vec<Subscription>,
+    subscriptions: Vec<ClientSubscription>,
     filter: FilterHandle,
     is_poll: bool,
-    since: Since,
+    since: NtfySince,
     /// The encoded scheduled messages, which follow the history.
     scheduled: Vec<u8>,
 }
@@ -215,17 +217,17 @@ impl StreamRequest {
         client: &Arc<Client>,
         kind: &'static StreamKind,
         topics: &str,
-        request: &Request<'_>,
+        request: &HttpRequest<'_>,
     ) -> Result<StreamRequest, HttpError> {
         let filter = FilterHandle::from_request(request, client)?;
         let subscribe = |name: &str| {
-            let subscription = Subscription::new(Pattern::parse(name)?);
-            Ok(Subscription {
+            let subscription = ClientSubscription::new(Pattern::parse(name)?);
+            Ok(ClientSubscription {
                 number: filter.filter_id,
                 ..subscription
             })
         };
-        let subscriptions: Vec<Subscription> = topics
+        let subscriptions: Vec<ClientSubscription> = topics
             .split(',')
             .map(subscribe)
             .collect::<Result<_, hubbub_shared::ProtocolError>>()?;
@@ -250,13 +252,13 @@ impl StreamRequest {
 
     /// Returns `true` if the response consists only of history.
     pub(crate) fn reads_history_only(&self) -> bool {
-        self.is_poll && !matches!(self.since, Since::Now)
+        self.is_poll && !matches!(self.since, NtfySince::Now)
     }
 
     /// Returns the subscribed patterns if the request asks for scheduled messages. As in ntfy,
     /// scheduled messages are included only if history is replayed.
-    pub(crate) fn scheduled_patterns(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
-        let is_requested = !matches!(self.since, Since::Now)
+    pub(crate) fn scheduled_patterns(&self, request: &HttpRequest<'_>) -> Option<Vec<Pattern>> {
+        let is_requested = !matches!(self.since, NtfySince::Now)
             && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
         is_requested.then(|| {
             self.subscriptions
@@ -299,7 +301,7 @@ impl StreamRequest {
         server: &Arc<Server>,
         client: &Arc<Client>,
         turn: &mut TurnContext,
-    ) -> Result<Stream, HttpError> {
+    ) -> Result<NtfyStream, HttpError> {
         let StreamRequest {
             kind,
             topics,
@@ -310,9 +312,9 @@ impl StreamRequest {
             scheduled,
         } = self;
         let start = match since {
-            Since::Replay(start) => Some(start),
-            Since::Now => None,
-            Since::Latest => Some(ReplayStart::At(turn.now.unix_ms)),
+            NtfySince::Replay(start) => Some(start),
+            NtfySince::Now => None,
+            NtfySince::Latest => Some(ReplayStart::At(turn.now.unix_ms)),
         };
         client.begin_stream(&kind.format);
         let scheduled_lease = client.lease_memory(scheduled.capacity())?;
@@ -321,7 +323,7 @@ impl StreamRequest {
         {
             // A browser that disconnects before the first message resumes from this cursor.
             turn.write(client, 0, |out| {
-                (kind.push_event)(Event::with_cursor(start.id(), "open", &topics), out)
+                (kind.push_event)(NtfyEvent::with_cursor(start.id(), "open", &topics), out)
             });
         }
 
@@ -342,18 +344,18 @@ impl StreamRequest {
             turn,
         };
         let outcome = match since {
-            Since::Now if is_poll => Outcome::Deferred,
-            Since::Now => server.subscribe_and_reply(&caller, id, subscriptions, None, turn)?,
-            Since::Replay(start) => {
+            NtfySince::Now if is_poll => Outcome::Deferred,
+            NtfySince::Now => server.subscribe_and_reply(&caller, id, subscriptions, None, turn)?,
+            NtfySince::Replay(start) => {
                 run_bulk_read(context, move |ctx| replay(ctx, subscriptions, start, mode))?
             }
-            Since::Latest => {
+            NtfySince::Latest => {
                 run_bulk_read(context, move |ctx| replay_latest(ctx, subscriptions, mode))?
             }
         };
         command_slot.handle_outcome(client, id, outcome, server, turn);
 
-        let mut stream = Stream {
+        let mut stream = NtfyStream {
             server: server.clone(),
             client: client.clone(),
             caller,
@@ -363,7 +365,7 @@ impl StreamRequest {
             topics,
             _filter: filter,
             is_poll,
-            decoder: websocket::Decoder::default(),
+            decoder: websocket::WsDecoder::default(),
             last_activity: turn.now.instant,
             awaits_pong: false,
             scheduled,
@@ -374,12 +376,12 @@ impl StreamRequest {
     }
 }
 
-impl Stream {
+impl NtfyStream {
     /// Sends the scheduled messages once the replay has ended.
     fn send_scheduled(&mut self, turn: &mut TurnContext) {
         if self.command_slot.is_empty() && !self.scheduled.is_empty() {
             let scheduled = std::mem::take(&mut self.scheduled);
-            self.scheduled_lease = Lease::default();
+            self.scheduled_lease = QuotaLease::default();
             turn.write(&self.client, 0, |out| out.extend(scheduled));
         }
     }
@@ -387,7 +389,7 @@ impl Stream {
 
 /// The starting point of a stream.
 #[derive(Clone, Copy)]
-enum Since {
+enum NtfySince {
     /// Only messages published from now on.
     Now,
     /// All messages after an id or a time.
@@ -398,20 +400,20 @@ enum Since {
 
 /// Parses the `since` parameter. It defaults to all messages for a poll, and to none otherwise.
 fn parse_since(
-    request: &Request<'_>,
+    request: &HttpRequest<'_>,
     is_poll: bool,
     now_ms: i64,
     hub: &Hub,
-) -> Result<Since, HttpError> {
-    let everything = Since::Replay(ReplayStart::At(0));
+) -> Result<NtfySince, HttpError> {
+    let everything = NtfySince::Replay(ReplayStart::At(0));
     let text = request.parameter(&["x-since", "since", "si", "last-event-id"]);
     let Some(text) = text else {
-        return Ok(if is_poll { everything } else { Since::Now });
+        return Ok(if is_poll { everything } else { NtfySince::Now });
     };
-    let at = |ms: i64| Since::Replay(ReplayStart::At(ms));
+    let at = |ms: i64| NtfySince::Replay(ReplayStart::At(ms));
     Ok(match &*text {
-        "none" => Since::Now,
-        "latest" => Since::Latest,
+        "none" => NtfySince::Now,
+        "latest" => NtfySince::Latest,
         "all" => everything,
         // A short number is a Unix time. The length check is needed because a message id could also
         // consist only of digits.
@@ -424,7 +426,7 @@ fn parse_since(
             (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => {
                 everything
             }
-            (Ok(id), _) => Since::Replay(ReplayStart::AfterClientCursor(id.into())),
+            (Ok(id), _) => NtfySince::Replay(ReplayStart::AfterClientCursor(id.into())),
             // Ids issued by ntfy are random and cannot be used as a cursor.
             _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
                 everything
@@ -441,7 +443,7 @@ fn parse_since(
     })
 }
 
-impl Protocol for Stream {
+impl Protocol for NtfyStream {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let server = self.server.clone();
         if !self.command_slot.is_empty() {
@@ -464,11 +466,11 @@ impl Protocol for Stream {
             self.last_activity = turn.now.instant;
             self.awaits_pong = false;
             match decoded {
-                Decoded::Pending | Decoded::Message(..) => {}
-                Decoded::Ping(payload) => {
+                WsDecoded::Pending | WsDecoded::Message(..) => {}
+                WsDecoded::Ping(payload) => {
                     turn.write(&self.client, 0, |out| websocket::push_pong(&payload, out));
                 }
-                Decoded::Close(close) => {
+                WsDecoded::Close(close) => {
                     close.send_on_close(&self.client);
                     self.is_done = true;
                     break;
@@ -513,7 +515,7 @@ impl Protocol for Stream {
             .history
             .next_id(turn.now.unix_ms, 1);
         turn.write(&self.client, 0, |out| {
-            (self.kind.push_event)(Event::with_cursor(id, "keepalive", &self.topics), out)
+            (self.kind.push_event)(NtfyEvent::with_cursor(id, "keepalive", &self.topics), out)
         });
         self.last_activity = turn.now.instant;
     }

@@ -3,11 +3,11 @@
 //! Downloads require no authentication because attachment URLs are unguessable. Storage is
 //! implemented in [`hubbub_engine::attachments`].
 
-use crate::body::{self, Body};
+use crate::body::{self, RequestBody};
 use crate::error::HttpError;
-use crate::request::Request;
+use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
-use crate::session::Session;
+use crate::session::HttpSession;
 use hubbub_auth::random_secret;
 use hubbub_engine::attachments::{
     Attachments, CHUNK_BYTES, StoredAttachment, UPLOAD_IDLE_TIMEOUT_MS, Upload,
@@ -53,7 +53,7 @@ pub(crate) struct NewFile<'a> {
     pub message_bytes: usize,
 }
 
-impl Session {
+impl HttpSession {
     /// Checks that the caller may store a file for the given channel or user.
     pub(crate) fn authorize_file(&self, kind: SubjectKind, name: &str) -> Result<(), HttpError> {
         self.caller
@@ -77,8 +77,8 @@ impl Session {
     pub(crate) async fn store_file(
         &mut self,
         file: NewFile<'_>,
-        request: &Request<'_>,
-        body: &mut Body,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
     ) -> Result<(Attachment, Upload), HttpError> {
         let NewFile {
             name,
@@ -205,8 +205,8 @@ pub(crate) fn download(
     attachments: Arc<Attachments>,
     name: &str,
     file: StoredAttachment,
-    request: &Request<'_>,
-    session: &mut Session,
+    request: &HttpRequest<'_>,
+    session: &mut HttpSession,
 ) -> Result<Response, HttpError> {
     let StoredAttachment { id, size, filename } = file;
     // The content at a URL never changes, so `If-Range` need not be checked.

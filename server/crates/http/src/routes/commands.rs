@@ -2,7 +2,7 @@
 //! the arguments as a JSON object.
 
 use crate::error::HttpError;
-use crate::request::Request;
+use crate::request::HttpRequest;
 use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::protocol::command::{
     ArgKind, COMMANDS, Command, CommandSpec, Encodings, MAX_ARGS, Semantics, Value,
@@ -54,7 +54,7 @@ impl<'a> Arguments<'a> {
     /// Extracts the arguments from the JSON body, or from the query string if the body is empty.
     pub(crate) fn parse(
         spec: &'static CommandSpec,
-        request: &Request<'a>,
+        request: &HttpRequest<'a>,
         body: &[u8],
     ) -> Result<Arguments<'a>, HttpError> {
         if !matches!(request.method, "GET" | "POST" | "PUT")

@@ -16,15 +16,15 @@ use self::attachments::NewFile;
 use self::commands::Arguments;
 use self::inbound::pagerduty;
 use self::websocket::{WebSocketTunnel, handshake_response};
-use super::body::Body;
+use super::body::RequestBody;
 use super::endpoint::{Endpoint, PingCredential, WebhookFormat};
 use super::error::HttpError;
-use super::request::{MAX_HEAD, Request};
+use super::request::{HttpRequest, MAX_HEAD};
 use super::response::{self, JSON, REPLY_FORMAT, Response, ResponseExt, TEXT};
 use super::session::credentials::Credentials;
-use super::session::{HttpContext, Session};
+use super::session::{HttpContext, HttpSession};
 use super::web;
-use crate::ntfy::publication::{self, Draft, MAX_TEXT, Publication};
+use crate::ntfy::publication::{self, MAX_TEXT, Publication, PublishDraft};
 use crate::ntfy::stream::{self, StreamRequest};
 use crate::ntfy::{account, message};
 use bytes::Bytes;
@@ -53,18 +53,18 @@ const LARGE_BODY_BYTES: usize = 32 << 10;
 /// A function that converts an error to a response.
 type ErrorFormat = fn(&HttpError) -> Response;
 
-impl Session {
+impl HttpSession {
     /// Handles one request.
     pub(crate) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
         self.writer.input_gate.wait().await;
         let (parts, incoming) = request.into_parts();
         self.has_large_body = false;
-        let mut body = Body::new(incoming, &self.client, &self.activity);
+        let mut body = RequestBody::new(incoming, &self.client, &self.activity);
         let mut should_close = true;
         let mut error_response: ErrorFormat = response::error;
         let mut has_secret = false;
         let result = async {
-            let request = Request::new(&parts)?;
+            let request = HttpRequest::new(&parts)?;
             self.caller.hops = request.hops()?;
             let result = if let Some(endpoint) = Endpoint::parse(&request) {
                 error_response = error_format(endpoint);
@@ -123,8 +123,8 @@ impl Session {
     async fn dispatch_endpoint(
         &mut self,
         endpoint: Endpoint<'_>,
-        request: &Request<'_>,
-        body: &mut Body,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         match endpoint {
             Endpoint::Webhook {
@@ -140,11 +140,11 @@ impl Session {
     }
 
     /// Authorizes and handles a request. Routes whose body may be a file are handled here, and all
-    /// others in [`Session::route`].
+    /// others in [`HttpSession::route`].
     async fn dispatch(
         &mut self,
-        request: &Request<'_>,
-        body: &mut Body,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         self.authorize_path(request)?;
         let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
@@ -163,7 +163,7 @@ impl Session {
             _ => return Box::pin(self.route(&path, request, body)).await,
         };
 
-        let mut draft = Draft::new(topic, request);
+        let mut draft = PublishDraft::new(topic, request);
         let bytes = if self.shared.files.is_some() && draft.may_be_file() {
             self.read_text(body).await?
         } else {
@@ -182,13 +182,13 @@ impl Session {
     }
 
     /// Reads the entire body, up to the caller's size limit.
-    async fn read_body(&mut self, body: &mut Body) -> Result<Bytes, HttpError> {
+    async fn read_body(&mut self, body: &mut RequestBody) -> Result<Bytes, HttpError> {
         let bytes = body.peek_all(self.max_body()).await;
         self.after_read(bytes).await
     }
 
     /// Reads the body, or returns `None` if it is longer than [`MAX_TEXT`].
-    async fn read_text(&mut self, body: &mut Body) -> Result<Option<Bytes>, HttpError> {
+    async fn read_text(&mut self, body: &mut RequestBody) -> Result<Option<Bytes>, HttpError> {
         if body.known_length() > MAX_TEXT {
             return Ok(None);
         }
@@ -211,7 +211,7 @@ impl Session {
 
     /// Checks write permission for the channel in the request path or, for a subscription, the
     /// number of channels. Runs before the body is buffered or parsed.
-    fn authorize_path(&self, request: &Request<'_>) -> Result<(), HttpError> {
+    fn authorize_path(&self, request: &HttpRequest<'_>) -> Result<(), HttpError> {
         let server = &self.shared.server;
         let segment = |index: usize| request.path.get(index).map(|segment| &**segment);
         match (request.method, segment(0), segment(1)) {
@@ -242,8 +242,8 @@ impl Session {
     /// message.
     async fn upload(
         &mut self,
-        request: &Request<'_>,
-        body: &mut Body,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         // The `person:` prefix denotes a user.
         let usage = || {
@@ -276,14 +276,17 @@ impl Session {
     async fn route(
         &mut self,
         path: &[&str],
-        request: &Request<'_>,
-        raw_body: &mut Body,
+        request: &HttpRequest<'_>,
+        raw_body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         let shared = self.shared.clone();
         let body = &self.read_body(raw_body).await?;
         let not_found = || HttpError::new(40401, "page not found");
         let publication = match (request.method, path) {
-            ("PUT" | "POST", []) => self.finish_draft(Draft::from_json(request, body)?).await?,
+            ("PUT" | "POST", []) => {
+                self.finish_draft(PublishDraft::from_json(request, body)?)
+                    .await?
+            }
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
                 match publication::from_matrix(body, &self.base_url(request))? {
                     Ok(publication) => publication,
@@ -322,14 +325,14 @@ impl Session {
     async fn route_api(
         &mut self,
         path: &[&str],
-        request: &Request<'_>,
+        request: &HttpRequest<'_>,
         body: &Bytes,
     ) -> Result<Response, HttpError> {
         match (request.method, path) {
             ("GET", ["stats"]) => Ok(response::json(&account::Stats::from(self.stats().await?))),
             ("GET", ["connect"]) => {
                 let response = handshake_response(request, None)?;
-                self.upgrade(|Session { shared, client, .. }, turn| {
+                self.upgrade(|Self { shared, client, .. }, turn| {
                     let inner = (shared.native_protocol)(client, turn);
                     Ok(Box::new(WebSocketTunnel::native(
                         shared.server.clone(),
@@ -342,7 +345,7 @@ impl Session {
             }
             ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
             ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
-            ("GET", ["account"]) => Ok(response::json(&account::Account::new(
+            ("GET", ["account"]) => Ok(response::json(&account::AccountResponse::new(
                 &self.caller,
                 &self.shared.server,
             ))),
@@ -361,7 +364,7 @@ impl Session {
         &mut self,
         shared: &HttpContext,
         path: &[&str],
-        request: &Request<'_>,
+        request: &HttpRequest<'_>,
     ) -> Result<Option<Response>, HttpError> {
         let server = &shared.server;
         let response = match path {
@@ -379,7 +382,7 @@ impl Session {
                     )
                 })?;
                 let response = handshake_response(request, Some(name))?;
-                self.upgrade(|Session { client, .. }, turn| {
+                self.upgrade(|Self { client, .. }, turn| {
                     Ok(Box::new(WebSocketTunnel::byte_stream(
                         server.clone(),
                         client,
@@ -453,7 +456,7 @@ impl Session {
         &mut self,
         kind: &'static stream::StreamKind,
         topics: &str,
-        request: &Request<'_>,
+        request: &HttpRequest<'_>,
     ) -> Result<Response, HttpError> {
         let server = self.shared.server.clone();
         let handshake = (kind.name == "ws")
@@ -476,7 +479,7 @@ impl Session {
         }
 
         let is_poll = stream_request.is_poll();
-        let start = |session: &mut Session,
+        let start = |session: &mut HttpSession,
                      turn: &mut TurnContext|
          -> Result<Box<dyn Protocol>, HttpError> {
             Ok(Box::new(stream_request.start(
@@ -517,7 +520,7 @@ impl Session {
             id: None,
             values: [None; MAX_ARGS],
         };
-        self.run_turn(|Session { shared, caller, .. }, turn| {
+        self.run_turn(|Self { shared, caller, .. }, turn| {
             match hubbub_core::run(Call {
                 server: &shared.server,
                 caller,
@@ -534,7 +537,7 @@ impl Session {
     /// Renders the draft's templates on the worker thread and validates the result.
     async fn finish_draft<'a>(
         &self,
-        mut draft: Draft<'_, 'a>,
+        mut draft: PublishDraft<'_, 'a>,
     ) -> Result<Publication<'a>, HttpError> {
         if let Some(job) = draft.take_template() {
             let server = &self.shared.server;
@@ -567,8 +570,8 @@ impl Session {
     async fn publish(
         &mut self,
         publication: Publication<'_>,
-        request: &Request<'_>,
-        body: &mut Body,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         let Publication {
             channel,
@@ -717,7 +720,7 @@ impl Session {
     }
 
     /// Returns the hub's base URL as seen by the sender of `request`.
-    pub(crate) fn base_url(&self, request: &Request<'_>) -> String {
+    pub(crate) fn base_url(&self, request: &HttpRequest<'_>) -> String {
         if let Some(url) = &self.shared.web.base_url {
             return url.clone();
         }
@@ -734,7 +737,7 @@ impl Session {
     async fn run_command(
         &mut self,
         spec: &'static CommandSpec,
-        request: &Request<'_>,
+        request: &HttpRequest<'_>,
         body: &[u8],
     ) -> Result<Response, HttpError> {
         let arguments = Arguments::parse(spec, request, body)?;
@@ -774,8 +777,8 @@ const PLAIN_TEXT_INDEX: &str = "This is a Hubbub hub.\n\n  \
 /// request only.
 async fn credentials_for(
     endpoint: Endpoint<'_>,
-    request: &Request<'_>,
-    body: &mut Body,
+    request: &HttpRequest<'_>,
+    body: &mut RequestBody,
 ) -> Result<Option<Credentials>, HttpError> {
     Ok(match endpoint {
         Endpoint::Webhook {

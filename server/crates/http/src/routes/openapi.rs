@@ -7,7 +7,7 @@ use super::attachments::UploadResponse;
 use super::commands::supported_commands;
 use super::inbound::pagerduty;
 use crate::error::ErrorBody;
-use crate::ntfy::account::{Account, Authorized, Health, Stats, Version};
+use crate::ntfy::account::{AccountResponse, Authorized, Health, Stats, VersionResponse};
 use crate::ntfy::message::JsonEvent;
 use crate::ntfy::stream::{self, STREAM_KINDS};
 use crate::response::JSON;
@@ -181,8 +181,8 @@ impl Builder {
             "health",
             "check the server and its database",
         );
-        self.add_json::<Version>("GET /v1/version", "version", "show the server's version");
-        self.add_json::<Account<'_>>("GET /v1/account", "account_get", "show your account");
+        self.add_json::<VersionResponse>("GET /v1/version", "version", "show the server's version");
+        self.add_json::<AccountResponse<'_>>("GET /v1/account", "account_get", "show your account");
         self.add_json::<Authorized>(
             "GET /{channel}/auth",
             "auth",

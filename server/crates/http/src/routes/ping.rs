@@ -1,12 +1,12 @@
 //! The ping URLs of heartbeat monitors, which follow the ping API of Healthchecks.
 
 use super::build_command;
-use crate::body::Body;
+use crate::body::RequestBody;
 use crate::endpoint::PingCredential;
 use crate::error::HttpError;
-use crate::request::Request;
+use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt, TEXT};
-use crate::session::Session;
+use crate::session::HttpSession;
 use hubbub_core::{Call, RequestContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
@@ -76,15 +76,15 @@ impl Signal {
     }
 }
 
-impl Session {
+impl HttpSession {
     /// Publishes a ping to a monitor's channel, and responds once it is committed.
     pub(super) async fn ping(
         &mut self,
         credential: PingCredential<'_>,
         channel: &str,
         signal: Option<&str>,
-        request: &Request<'_>,
-        body: &mut Body,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         let server = self.shared.server.clone();
         let channel = validate_channel_name(channel)?;

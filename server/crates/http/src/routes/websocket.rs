@@ -4,13 +4,13 @@
 //! the concatenated message payloads as a byte stream.
 
 use crate::error::HttpError;
-use crate::request::Request;
+use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use hubbub_core::{Caller, Server};
-use hubbub_hub::quota::{Lease, memory};
+use hubbub_hub::quota::{QuotaLease, memory};
 use hubbub_hub::{Client, CloseReason, Format, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
-use hubbub_net::websocket::{Close, Decoded, Decoder, push_pong, push_text};
+use hubbub_net::websocket::{Close, WsDecoded, WsDecoder, push_pong, push_text};
 use hubbub_shared::encoding::{Encoding, Outgoing};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hyper::{StatusCode, header};
@@ -60,7 +60,7 @@ fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 /// Builds the response to a WebSocket handshake (RFC 6455 §4.2). Of the subprotocols that the
 /// client offers, it selects the first whose name starts with `protocol`.
 pub(crate) fn handshake_response(
-    request: &Request<'_>,
+    request: &HttpRequest<'_>,
     protocol: Option<&str>,
 ) -> Result<Response, HttpError> {
     let is_handshake = request.is_websocket_upgrade() && !request.is_head && !request.is_http_10;
@@ -109,13 +109,13 @@ pub(crate) struct WebSocketTunnel {
     inner: Box<dyn Protocol>,
     /// Whether `inner` is the native protocol in its JSON lines encoding.
     is_native: bool,
-    decoder: Decoder,
+    decoder: WsDecoder,
     /// Decoded input that `inner` has not consumed yet.
     pending: Vec<u8>,
     /// Whether `pending` may contain complete commands.
     has_commands: bool,
     /// The memory quota held for `pending` and for the fragments in `decoder`.
-    lease: Lease,
+    lease: QuotaLease,
     /// Whether the client has sent a close frame or an invalid frame. Earlier commands are still
     /// executed.
     is_closing: bool,
@@ -149,9 +149,9 @@ impl WebSocketTunnel {
             inner,
             is_native: false,
             has_commands: false,
-            decoder: Decoder::default(),
+            decoder: WsDecoder::default(),
             pending: Vec::new(),
-            lease: Lease::default(),
+            lease: QuotaLease::default(),
             is_closing: false,
         }
     }
@@ -177,7 +177,7 @@ impl WebSocketTunnel {
     /// Charges buffered input to the client's memory quota. Fails with `too-many` if the quota is
     /// exhausted.
     fn charge_buffers(&mut self) -> Result<(), ProtocolError> {
-        self.lease = Lease::default();
+        self.lease = QuotaLease::default();
         let bytes = self.pending.len() + self.decoder.buffered();
         if !self.has_commands && !memory::may_hold(bytes) {
             return Err(memory::exhausted_error());
@@ -256,15 +256,15 @@ impl Protocol for WebSocketTunnel {
                     break;
                 };
                 match decoded {
-                    Decoded::Pending => {}
-                    Decoded::Message(_, message) => self.buffer_message(&message, turn),
+                    WsDecoded::Pending => {}
+                    WsDecoded::Message(_, message) => self.buffer_message(&message, turn),
                     // Leave the ping unconsumed. It is decoded again after the preceding commands
                     // have run.
-                    Decoded::Ping(_) if self.has_commands => break,
-                    Decoded::Ping(payload) => {
+                    WsDecoded::Ping(_) if self.has_commands => break,
+                    WsDecoded::Ping(payload) => {
                         turn.write(&self.client, 0, |out| push_pong(&payload, out));
                     }
-                    Decoded::Close(close) => {
+                    WsDecoded::Close(close) => {
                         close.send_on_close(&self.client);
                         self.is_closing = true;
                     }

@@ -3,7 +3,7 @@
 //!
 //! The next request on the connection waits until such a response is complete.
 
-use super::Session;
+use super::HttpSession;
 use crate::error::HttpError;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
@@ -15,22 +15,22 @@ use std::net::Shutdown;
 ///
 /// It cannot run inside the body stream, because hyper stops polling the body while the client is
 /// not reading.
-pub(crate) enum Completion {
+pub(crate) enum ResponseTask {
     /// An ntfy poll. Runs the protocol that produces the body, then signals the end of the body.
     NtfyPoll(Box<dyn Protocol>, oneshot::Sender<()>),
     /// A file download. Waits until hyper drops the body.
     Download(oneshot::Receiver<()>),
 }
 
-impl Session {
+impl HttpSession {
     /// Starts a protocol that writes the response body to the client's output pipe. The returned
     /// future resolves once all of that output has been sent.
     pub(crate) async fn begin_ntfy_poll(
         &mut self,
-        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+        start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<BoxFuture<'static, ()>, HttpError> {
         let (sender, sent) = oneshot::channel();
-        self.completion = Some(Completion::NtfyPoll(
+        self.completion = Some(ResponseTask::NtfyPoll(
             self.start_protocol(FlowControl::Bounded, start).await?,
             sender,
         ));
@@ -47,14 +47,14 @@ impl Session {
     /// dropped.
     pub(crate) fn begin_download(&mut self) -> oneshot::Sender<()> {
         let (guard, dropped) = oneshot::channel();
-        self.completion = Some(Completion::Download(dropped));
+        self.completion = Some(ResponseTask::Download(dropped));
         guard
     }
 
     /// Completes a response and prepares the connection for the next request.
-    pub(crate) async fn complete_response(&mut self, completion: Completion) {
+    pub(crate) async fn complete_response(&mut self, completion: ResponseTask) {
         match completion {
-            Completion::NtfyPoll(mut protocol, sent_tx) => {
+            ResponseTask::NtfyPoll(mut protocol, sent_tx) => {
                 if self.run_to_end(&mut *protocol).await.is_err() {
                     if protocol.has_work() {
                         // Omitting the final chunk lets the client detect that the response is
@@ -67,7 +67,7 @@ impl Session {
                 self.client.end_stream();
                 self.pipe.set_flow(FlowControl::Unbounded);
             }
-            Completion::Download(dropped) => drop(dropped.await),
+            ResponseTask::Download(dropped) => drop(dropped.await),
         }
         self.release_quota();
     }

@@ -1,6 +1,6 @@
 //! Extracts credentials from the `Authorization` header or the `auth` query parameter.
 
-use crate::request::Request;
+use crate::request::HttpRequest;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 
 /// A user name and password, or a token.
@@ -26,7 +26,7 @@ impl Credentials {
     /// The query parameter exists because browsers cannot set headers on every kind of request.
     /// Unknown authorization schemes are ignored, because UnifiedPush application servers send a
     /// scheme of their own, such as `vapid`.
-    pub(crate) fn from_request(request: &Request<'_>) -> Option<Credentials> {
+    pub(crate) fn from_request(request: &HttpRequest<'_>) -> Option<Credentials> {
         let from_query = request.query_parameter(&["auth"]).and_then(|text| {
             let bytes = BASE64_URL_SAFE_NO_PAD
                 .decode(text.trim_end_matches('='))
@@ -56,7 +56,7 @@ mod tests {
 
     fn parse(head: &str) -> Option<(Option<String>, String)> {
         let text = format!("GET {head}\r\n\r\n");
-        let request = Request::parse(&text);
+        let request = HttpRequest::parse(&text);
         Credentials::from_request(&request).map(|Credentials { name, secret }| (name, secret))
     }
 

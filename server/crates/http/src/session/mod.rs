@@ -5,13 +5,13 @@ pub(crate) mod credentials;
 pub(crate) mod origin;
 pub(crate) mod proxy;
 
-use self::completion::Completion;
+use self::completion::ResponseTask;
 use self::credentials::Credentials;
 use super::error::HttpError;
-use super::request::Request;
+use super::request::HttpRequest;
 use super::response::{self, Response};
 use super::routes::metrics::Metrics;
-use super::transport::Activity;
+use super::transport::HttpActivity;
 use hubbub_shared::clock;
 
 use crate::WebConfig;
@@ -45,7 +45,7 @@ pub struct HttpContext {
     /// WebSocket subprotocol. These protocols receive raw message payloads and write WebSocket
     /// frames themselves.
     pub websocket_protocols: Vec<(&'static str, ProtocolFactory)>,
-    /// The total number of requests counted by [`Session::count_request`].
+    /// The total number of requests counted by [`HttpSession::count_request`].
     pub request_count: AtomicU64,
 }
 
@@ -58,20 +58,20 @@ pub(super) enum Successor {
 }
 
 /// The state of one HTTP connection.
-pub(super) struct Session {
+pub(super) struct HttpSession {
     pub shared: Arc<HttpContext>,
     pub client: Arc<Client>,
     pub caller: Caller,
     /// The in-memory pipe that receives the client's output: command replies and streamed bodies.
     pub pipe: Arc<Pipe>,
-    pub activity: Arc<Mutex<Activity>>,
+    pub activity: Arc<Mutex<HttpActivity>>,
     /// Whether the current request body is large enough to fill subscribers' outboxes.
     pub has_large_body: bool,
     /// Whether the current request is pipelined and may skip the wait for its messages to be
     /// flushed to subscribers. Only the first request in each batch of pipelined requests waits.
     pub is_batched: bool,
     /// The remaining work for the current response.
-    pub completion: Option<Completion>,
+    pub completion: Option<ResponseTask>,
     pub writer: Arc<Writer>,
     successor: Arc<Mutex<Option<Successor>>>,
     /// The credentials of the last login. A proxy may send requests from many users over one
@@ -88,17 +88,17 @@ pub(super) struct Session {
     last_request_count: Option<u64>,
 }
 
-impl Session {
+impl HttpSession {
     /// Creates the session of a client whose output goes to `pipe`.
     pub(super) fn new(
         shared: &Arc<HttpContext>,
         writer: &Arc<Writer>,
         client: &Arc<Client>,
         pipe: &Arc<Pipe>,
-        activity: &Arc<Mutex<Activity>>,
+        activity: &Arc<Mutex<HttpActivity>>,
         successor: &Arc<Mutex<Option<Successor>>>,
-    ) -> Session {
-        Session {
+    ) -> Self {
+        Self {
             shared: shared.clone(),
             client: client.clone(),
             caller: Caller::new(client.clone()),
@@ -142,7 +142,7 @@ impl Session {
     /// Fails without running `work` if the client is closed.
     pub(super) async fn run_turn<T>(
         &mut self,
-        work: impl FnOnce(&mut Session, &mut TurnContext) -> Result<T, HttpError>,
+        work: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<T, HttpError>,
     ) -> Result<T, HttpError> {
         if self.has_large_body && self.writer.is_overloaded() {
             rt::acquire_time_slice().await;
@@ -191,7 +191,7 @@ impl Session {
     ) -> Result<Response, HttpError> {
         let client = self.client.clone();
         let mut command_slot = CommandSlot::default();
-        self.run_turn(|Session { shared, caller, .. }, turn| {
+        self.run_turn(|Self { shared, caller, .. }, turn| {
             let outcome = start(&shared.server, caller, turn)?;
             command_slot.handle_outcome(&client, id, outcome, &shared.server, turn);
             Ok(())
@@ -199,7 +199,7 @@ impl Session {
         .await?;
         while !command_slot.is_empty() {
             wait_until(&client, || !command_slot.is_blocked(&client)).await;
-            let resumed = self.run_turn(|Session { shared, caller, .. }, turn| {
+            let resumed = self.run_turn(|Self { shared, caller, .. }, turn| {
                 command_slot.resume(caller, &shared.server, turn);
                 Ok(())
             });
@@ -239,7 +239,7 @@ impl Session {
     /// Hands the connection to the protocol created by `start` after `101 Switching Protocols`.
     pub(super) async fn upgrade(
         &mut self,
-        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+        start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<(), HttpError> {
         let protocol = self.start_protocol(FlowControl::Paused, start).await?;
         *self.successor.lock() = Some(Successor::Upgrade(protocol));
@@ -249,7 +249,7 @@ impl Session {
     /// Lets the protocol created by `start` write the response body until the connection closes.
     pub(super) async fn stream_body(
         &mut self,
-        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+        start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<(), HttpError> {
         let protocol = self.start_protocol(FlowControl::Bounded, start).await?;
         *self.successor.lock() = Some(Successor::Body(protocol));
@@ -260,7 +260,7 @@ impl Session {
     pub(super) async fn start_protocol(
         &mut self,
         flow: FlowControl,
-        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+        start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<Box<dyn Protocol>, HttpError> {
         self.pipe.set_flow(flow);
         self.run_turn(start)
@@ -272,7 +272,7 @@ impl Session {
     /// quota. Also rejects cross-site requests from browsers.
     pub(super) async fn admit(
         &mut self,
-        request: &Request<'_>,
+        request: &HttpRequest<'_>,
         credentials: Option<Credentials>,
     ) -> Result<(), HttpError> {
         let shared = self.shared.clone();

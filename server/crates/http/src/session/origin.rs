@@ -7,7 +7,7 @@
 use crate::WebConfig;
 use crate::endpoint::Endpoint;
 use crate::error::HttpError;
-use crate::request::Request;
+use crate::request::HttpRequest;
 use std::net::IpAddr;
 
 /// Rejects an unauthenticated request that may originate from a foreign web page.
@@ -16,7 +16,7 @@ use std::net::IpAddr;
 /// have any permission.
 pub(crate) fn check(
     web: &WebConfig,
-    request: &Request<'_>,
+    request: &HttpRequest<'_>,
     allows_anonymous: bool,
 ) -> Result<(), HttpError> {
     let host = request.header("host").unwrap_or_default();
@@ -63,7 +63,7 @@ pub(crate) fn check(
 /// automatically. Requests authenticated only by `?auth=` are exempt, because the author of the URL
 /// already has the credentials.
 pub(crate) fn check_get_publish(
-    request: &Request<'_>,
+    request: &HttpRequest<'_>,
     is_authenticated: bool,
 ) -> Result<(), HttpError> {
     let is_publish = request.path.len() == 2 && is_publish_path(request)
@@ -84,7 +84,7 @@ pub(crate) fn check_get_publish(
 
 /// Returns `true` if page markup triggered the request, rather than a script, the address bar or a
 /// non-browser client (W3C Fetch Metadata).
-fn is_caused_by_markup(request: &Request<'_>) -> bool {
+fn is_caused_by_markup(request: &HttpRequest<'_>) -> bool {
     if request.header("sec-purpose").is_some() {
         return true;
     }
@@ -108,7 +108,7 @@ fn is_caused_by_markup(request: &Request<'_>) -> bool {
 
 /// Returns `true` if the request is exempt from origin checks because it neither reveals nor
 /// modifies protected data, or because its URL contains a secret that another site cannot know.
-pub(crate) fn is_public(request: &Request<'_>) -> bool {
+pub(crate) fn is_public(request: &HttpRequest<'_>) -> bool {
     let is_plain_get = request.method == "GET" && !request.is_websocket_upgrade();
     request.method == "OPTIONS"
         || Endpoint::parse(request).is_some_and(Endpoint::is_capability_url)
@@ -143,7 +143,7 @@ fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
 
 /// Returns `true` if the path ends in `publish`, `send` or `trigger`. A `GET` request for such a
 /// path publishes a message.
-fn is_publish_path(request: &Request<'_>) -> bool {
+fn is_publish_path(request: &HttpRequest<'_>) -> bool {
     matches!(
         request.path.last().map(|last| &**last),
         Some("publish" | "send" | "trigger")
@@ -152,7 +152,7 @@ fn is_publish_path(request: &Request<'_>) -> bool {
 
 /// Returns `true` for a heartbeat ping without the monitor's key. A hub without accounts accepts
 /// any token in its place, so any page could send such a ping.
-fn is_token_ping(request: &Request<'_>) -> bool {
+fn is_token_ping(request: &HttpRequest<'_>) -> bool {
     Endpoint::parse(request).is_some_and(|endpoint| {
         matches!(endpoint, Endpoint::Ping { .. }) && !endpoint.is_capability_url()
     })
@@ -163,7 +163,7 @@ fn is_token_ping(request: &Request<'_>) -> bool {
 /// PowerShell and uptime monitors also identify as Mozilla, but they do not name a rendering engine
 /// or send `Accept-Language`. A page can override `User-Agent` only in a CORS request, and such a
 /// request has an `Origin` header that is checked instead.
-fn is_browser(request: &Request<'_>) -> bool {
+fn is_browser(request: &HttpRequest<'_>) -> bool {
     let agent = request.header("user-agent").unwrap_or_default();
     let has_engine = ["AppleWebKit/", "Gecko", "Trident/"]
         .iter()
@@ -177,7 +177,7 @@ mod tests {
 
     fn status_for(web: &WebConfig, headers: &str) -> u32 {
         let text = format!("GET /ops/publish HTTP/1.1\r\n{headers}\r\n\r\n");
-        let request = Request::parse(&text);
+        let request = HttpRequest::parse(&text);
         check(web, &request, true).map_or_else(|error| error.status(), |()| 200)
     }
 

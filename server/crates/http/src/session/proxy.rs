@@ -1,6 +1,6 @@
 //! Determines the originating client address from `X-Forwarded-For`.
 
-use crate::request::Request;
+use crate::request::HttpRequest;
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 /// start of the list, so the list is read from the right, up to the first untrusted address.
 pub(crate) fn forwarded_for(
     trusted: &[IpNet],
-    request: &Request<'_>,
+    request: &HttpRequest<'_>,
     peer: IpAddr,
 ) -> Option<IpAddr> {
     let is_trusted = |addr: IpAddr| trusted.iter().any(|network| network.contains(&addr));

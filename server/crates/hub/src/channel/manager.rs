@@ -7,7 +7,7 @@ use crate::channel::eviction::IdleChannels;
 use crate::channel::metadata::{Metadata, MetadataCache};
 use crate::channel::tail::Tail;
 use crate::channel::{Channel, ChannelRemoved, Retention};
-use crate::client::{Client, Subscription};
+use crate::client::{Client, ClientSubscription};
 use crate::groups::group::ConsumerGroup;
 use crate::history::History;
 use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher};
@@ -636,7 +636,7 @@ impl ChannelManager {
     pub fn subscribe(
         &self,
         client: &Arc<Client>,
-        new: Subscription,
+        new: ClientSubscription,
         max: usize,
         now: Now,
     ) -> Result<(), ProtocolError> {
@@ -664,7 +664,7 @@ impl ChannelManager {
             }
         }
 
-        let new = Subscription {
+        let new = ClientSubscription {
             leases: client.lease_subscription(&new, bytes)?,
             ..new
         };
@@ -708,7 +708,7 @@ impl ChannelManager {
         self.unsubscribe_first(client, |subscription| subscription.pattern == *pattern)
     }
 
-    /// Removes all of a client's subscriptions whose [`Subscription::number`] is `number`.
+    /// Removes all of a client's subscriptions whose [`ClientSubscription::number`] is `number`.
     pub fn unsubscribe_number(&self, client: &Client, number: u64) {
         while self.unsubscribe_first(client, |subscription| subscription.number == number) {}
     }
@@ -717,7 +717,7 @@ impl ChannelManager {
     pub fn unsubscribe_first(
         &self,
         client: &Client,
-        predicate: impl Fn(&Subscription) -> bool,
+        predicate: impl Fn(&ClientSubscription) -> bool,
     ) -> bool {
         match client.unsubscribe(predicate) {
             Some(subscription) => {
@@ -729,13 +729,13 @@ impl ChannelManager {
     }
 
     /// Unregisters a subscription that was already removed from the client's own list.
-    pub fn remove_subscription(&self, client: &Client, subscription: &Subscription) {
+    pub fn remove_subscription(&self, client: &Client, subscription: &ClientSubscription) {
         self.subscription_count.fetch_sub(1, Ordering::Relaxed);
         self.remove_subscriber(client, subscription);
         self.interest.record(&subscription.pattern);
     }
 
-    fn remove_subscriber(&self, client: &Client, subscription: &Subscription) {
+    fn remove_subscriber(&self, client: &Client, subscription: &ClientSubscription) {
         if subscription.pattern.has_wildcards() {
             self.matcher.unsubscribe(client, subscription);
         } else if let Some(channel) = self.find(subscription.pattern.as_str()) {

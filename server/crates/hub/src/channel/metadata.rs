@@ -5,7 +5,7 @@
 //! except those of quotas.
 
 use crate::channel::Retention;
-use crate::quota::Lease;
+use crate::quota::QuotaLease;
 use hubbub_shared::Topic;
 use hubbub_shared::names::{Pattern, is_inbox};
 use parking_lot::RwLock;
@@ -21,7 +21,7 @@ pub struct Metadata {
     /// channels that match a pattern durable.
     pub retention: Option<Retention>,
     /// The charge for this channel against its creator's quota, released on drop.
-    pub lease: Lease,
+    pub lease: QuotaLease,
 }
 
 /// Caches the metadata of a channel if the channel is permanent, or if its retention differs from

@@ -13,14 +13,14 @@ pub(crate) mod manager;
 pub(crate) mod metadata;
 pub mod tail;
 
-use crate::client::{Client, Subscription};
+use crate::client::{Client, ClientSubscription};
 use crate::groups::group::ConsumerGroup;
 use crate::history::{
-    ActivityIndex, History, HistoryIndex, QUIET_CHANNEL_MESSAGES, RecordBuffer, Since,
+    ActivityIndex, History, HistoryIndex, QUIET_CHANNEL_MESSAGES, ReadStart, RecordBuffer,
 };
 use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher};
 use crate::routing::fan_out::FanOut;
-use crate::routing::matcher::{Matcher, Matches, PatternNode};
+use crate::routing::matcher::{Matcher, PatternMatches, PatternNode};
 use crate::routing::remote::{self, Interest, RemoteInterests};
 use crate::routing::subscribers::Subscribers;
 use crate::turn::TurnContext;
@@ -82,11 +82,11 @@ pub struct Channel {
     group_count: AtomicUsize,
     /// The version of the pattern [`Matcher`] for which `group_count` is valid.
     group_count_version: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<ChannelInner>,
 }
 
 #[derive(Default)]
-struct State {
+struct ChannelInner {
     seq: u64,
     is_permanent: bool,
     /// The version of the database's channel metadata when this channel was created or last
@@ -150,11 +150,11 @@ impl Channel {
     /// server last started.
     pub fn new(name: Arc<str>, created_ms: i64, base_seq: u64, restored_messages: u64) -> Self {
         let history_index = HistoryIndex::starting_after(base_seq);
-        let state = State {
+        let state = ChannelInner {
             seq: base_seq,
             epoch: i64::MAX,
             history_index,
-            ..State::default()
+            ..ChannelInner::default()
         };
         Channel {
             name,
@@ -368,7 +368,7 @@ impl Channel {
     pub fn subscribe(
         &self,
         client: &Arc<Client>,
-        subscription: &Subscription,
+        subscription: &ClientSubscription,
     ) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
         if state.is_removed {
@@ -413,7 +413,7 @@ impl Channel {
     pub(crate) fn remove_handler(
         &self,
         client: &Arc<Client>,
-        subscription: &Subscription,
+        subscription: &ClientSubscription,
         flush: impl FnOnce(),
     ) {
         if let Some(subscribers) = &mut self.state.lock().subscribers {
@@ -428,7 +428,7 @@ impl Channel {
     pub fn unsubscribe(
         &self,
         client: &Client,
-        subscription: &Subscription,
+        subscription: &ClientSubscription,
         seq_watermark: &AtomicU64,
     ) -> bool {
         let mut state = self.state.lock();
@@ -544,7 +544,7 @@ impl Channel {
 
     /// Copies the newest `limit` messages that match `since`, so that a reply can be built without
     /// holding the lock.
-    pub fn read_history(&self, since: Since, limit: usize, history: &History) -> RecordBuffer {
+    pub fn read_history(&self, since: ReadStart, limit: usize, history: &History) -> RecordBuffer {
         let state = self.state.lock();
         state
             .history_index
@@ -570,7 +570,7 @@ impl Channel {
     /// spilled.
     pub fn spill_from_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
         let mut state = self.state.lock();
-        let State {
+        let ChannelInner {
             seq,
             is_permanent,
             is_removed,
@@ -708,7 +708,7 @@ impl Channel {
     }
 }
 
-impl State {
+impl ChannelInner {
     fn is_idle(&self) -> bool {
         self.subscribers.is_none() && !self.is_permanent
     }
@@ -785,7 +785,7 @@ impl State {
         matcher: &Matcher,
         turn: &mut TurnContext,
     ) -> Option<Vec<Arc<PatternNode>>> {
-        let Matches {
+        let PatternMatches {
             version,
             nodes,
             compared,

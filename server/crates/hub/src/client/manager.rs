@@ -36,11 +36,11 @@ pub fn random_name() -> Option<ClientName> {
 }
 
 /// The connections that share a name, in the order in which they claimed it.
-type Connections = SmallVec<[Arc<Client>; 1]>;
+type NamedClients = SmallVec<[Arc<Client>; 1]>;
 
 /// Tracks connected clients and recently closed connections.
 pub struct ClientManager {
-    by_name: DashMap<Arc<str>, Connections, foldhash::fast::RandomState>,
+    by_name: DashMap<Arc<str>, NamedClients, foldhash::fast::RandomState>,
     client_count: AtomicUsize,
     next_key: AtomicU64,
     closed: Mutex<VecDeque<Arc<ClientInfo>>>,

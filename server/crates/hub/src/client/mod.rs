@@ -9,7 +9,7 @@ use crate::outbox::Outbox;
 use crate::outbox::format::Format;
 use crate::outbox::pipe::Pipe;
 use crate::outbox::stream::Stream;
-use crate::quota::{Admission, Lease, Quota, RateLimiter, Resource, Tenant};
+use crate::quota::{Admission, Quota, QuotaLease, RateLimiter, Resource, Tenant};
 use crate::time::{Now, Timestamp, seconds};
 use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;
@@ -72,25 +72,25 @@ pub struct Client {
     direct_disabled: AtomicBool,
     /// Whether the principal is authorized to receive direct messages.
     direct_allowed: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<ClientInner>,
 }
 
-struct State {
+struct ClientInner {
     name: ClientName,
     login: Option<Arc<Login>>,
     is_closed: bool,
     /// Sorted by subscription number.
-    subscriptions: Vec<Subscription>,
+    subscriptions: Vec<ClientSubscription>,
     /// Boxed because few clients need it.
     extra: Option<Box<ExtraState>>,
 }
 
-impl State {
+impl ClientInner {
     /// Returns the index of the subscription that `new` replaces.
     ///
     /// A subscription with a handler can only replace one with the same number, so a binary search
     /// suffices in that case.
-    fn find(&self, new: &Subscription) -> Option<usize> {
+    fn find(&self, new: &ClientSubscription) -> Option<usize> {
         let range = if new.handler.is_some() {
             self.range_with_number(new.number)
         } else {
@@ -108,7 +108,7 @@ impl State {
             ..subscriptions.partition_point(|existing| existing.number <= number)
     }
 
-    fn insert(&mut self, new: Subscription) {
+    fn insert(&mut self, new: ClientSubscription) {
         /// Shorter lists grow one element at a time, because spare capacity adds up over many
         /// clients.
         const EXACT_GROWTH_LIMIT: usize = 64;
@@ -191,7 +191,7 @@ impl Login {
 
 /// Delivery settings for one member of a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ConsumerConfig {
+pub struct MemberConfig {
     /// Maximum number of unacknowledged jobs.
     pub max_in_flight: usize,
     pub ack_timeout: Duration,
@@ -218,7 +218,7 @@ pub trait Handler: Send + Sync {
         None
     }
 
-    /// Called when the subscription joins a group, with the value of [`Subscription::group`].
+    /// Called when the subscription joins a group, with the value of [`ClientSubscription::group`].
     fn set_group(&self, _group: &Arc<str>) {}
 
     /// Returns `true` if the subscription can accept another message from its group.
@@ -263,7 +263,7 @@ pub enum HandlerAction {
 
 /// A client's subscription to a channel or pattern.
 #[derive(Clone)]
-pub struct Subscription {
+pub struct ClientSubscription {
     pub pattern: Pattern,
     /// The internal name of the subscription's group, if any. Each message goes to only one member
     /// of a group.
@@ -274,7 +274,7 @@ pub struct Subscription {
     /// A client-assigned identifier, which some protocols include in each message.
     pub number: u64,
     /// Set if the client is a member of a consumer group (see [`crate::groups`]).
-    pub consumer_config: Option<ConsumerConfig>,
+    pub consumer_config: Option<MemberConfig>,
     /// Intercepts the subscription's messages.
     ///
     /// A client receives a separate copy of a message for each matching subscription that has a
@@ -283,13 +283,13 @@ pub struct Subscription {
     pub handler: Option<Arc<dyn Handler>>,
     /// The charges against the client's quota for the subscription's memory, channel and group, in
     /// that order. Set when the subscription is added, and released on drop.
-    pub leases: [Lease; 3],
+    pub leases: [QuotaLease; 3],
 }
 
-impl Subscription {
+impl ClientSubscription {
     /// Creates a subscription without a group, number or handler.
-    pub fn new(pattern: Pattern) -> Subscription {
-        Subscription {
+    pub fn new(pattern: Pattern) -> Self {
+        Self {
             pattern,
             group: None,
             group_name: None,
@@ -308,7 +308,7 @@ impl Subscription {
     }
 
     /// Returns `true` if adding this subscription would replace `other`.
-    pub fn replaces(&self, other: &Subscription) -> bool {
+    pub fn replaces(&self, other: &ClientSubscription) -> bool {
         (self.handler.is_none() || self.number == other.number) && self.pattern == other.pattern
     }
 }
@@ -316,7 +316,7 @@ impl Subscription {
 /// The state of a closed client that is still needed for cleanup.
 pub struct ClosedClient {
     pub name: ClientName,
-    pub subscriptions: Vec<Subscription>,
+    pub subscriptions: Vec<ClientSubscription>,
     /// Protocol-specific bytes to send instead of the encoded error.
     pub close_frame: Option<Box<[u8]>>,
     /// See [`Client::set_trailer`].
@@ -355,7 +355,7 @@ impl Client {
             wants_ids: AtomicBool::new(false),
             direct_disabled: AtomicBool::new(false),
             direct_allowed: AtomicBool::new(true),
-            state: Mutex::new(State {
+            state: Mutex::new(ClientInner {
                 name,
                 login: None,
                 is_closed: false,
@@ -558,9 +558,9 @@ impl Client {
 
     /// Charges `bytes` of memory to the client's quota. Fails with `too-many` if that exceeds the
     /// quota.
-    pub fn lease_memory(&self, bytes: usize) -> Result<Lease, ProtocolError> {
+    pub fn lease_memory(&self, bytes: usize) -> Result<QuotaLease, ProtocolError> {
         let quota = &self.admission.lock().quota;
-        quota.as_ref().map_or(Ok(Lease::default()), |quota| {
+        quota.as_ref().map_or(Ok(QuotaLease::default()), |quota| {
             quota.acquire(Resource::Memory, bytes)
         })
     }
@@ -571,9 +571,9 @@ impl Client {
         &self,
         resource: Resource,
         item: impl std::hash::Hash,
-    ) -> Result<Lease, ProtocolError> {
+    ) -> Result<QuotaLease, ProtocolError> {
         let quota = &self.admission.lock().quota;
-        quota.as_ref().map_or(Ok(Lease::default()), |quota| {
+        quota.as_ref().map_or(Ok(QuotaLease::default()), |quota| {
             quota.acquire_shared(resource, item)
         })
     }
@@ -582,9 +582,9 @@ impl Client {
     /// subscription, it takes over that subscription's charges for memory and the channel.
     pub(crate) fn lease_subscription(
         &self,
-        new: &Subscription,
+        new: &ClientSubscription,
         bytes: usize,
-    ) -> Result<[Lease; 3], ProtocolError> {
+    ) -> Result<[QuotaLease; 3], ProtocolError> {
         let Some(quota) = self.quota().filter(|quota| quota.tenant.is_limited()) else {
             return Ok(Default::default());
         };
@@ -632,13 +632,13 @@ impl Client {
     }
 
     /// Returns `true` if adding `new` would keep the client within `max` subscriptions.
-    pub fn can_subscribe(&self, new: &Subscription, max: usize) -> bool {
+    pub fn can_subscribe(&self, new: &ClientSubscription, max: usize) -> bool {
         let state = self.state.lock();
         state.subscriptions.len() < max || state.find(new).is_some()
     }
 
     /// Returns the existing subscription that `new` would replace.
-    pub fn replaced_by(&self, new: &Subscription) -> Option<Subscription> {
+    pub fn replaced_by(&self, new: &ClientSubscription) -> Option<ClientSubscription> {
         let state = self.state.lock();
         state
             .find(new)
@@ -653,9 +653,9 @@ impl Client {
     /// subscription.
     pub fn subscribe(
         &self,
-        new: Subscription,
+        new: ClientSubscription,
         max: usize,
-        register: impl FnOnce(Option<&Subscription>, &Subscription),
+        register: impl FnOnce(Option<&ClientSubscription>, &ClientSubscription),
     ) -> Result<(), Code> {
         let mut state = self.state.lock();
         if state.is_closed {
@@ -682,9 +682,13 @@ impl Client {
 
     /// Removes the handler from the subscription to `pattern`. Calls `update` first, under the
     /// client's lock.
-    pub(crate) fn remove_handler(&self, pattern: &Pattern, update: impl FnOnce(&Subscription)) {
+    pub(crate) fn remove_handler(
+        &self,
+        pattern: &Pattern,
+        update: impl FnOnce(&ClientSubscription),
+    ) {
         let mut state = self.state.lock();
-        let has_handler = |existing: &&mut Subscription| {
+        let has_handler = |existing: &&mut ClientSubscription| {
             existing.handler.is_some() && existing.pattern == *pattern
         };
         if let Some(subscription) = state.subscriptions.iter_mut().find(has_handler) {
@@ -694,7 +698,10 @@ impl Client {
     }
 
     /// Removes and returns the first subscription that matches `predicate`.
-    pub fn unsubscribe(&self, predicate: impl Fn(&Subscription) -> bool) -> Option<Subscription> {
+    pub fn unsubscribe(
+        &self,
+        predicate: impl Fn(&ClientSubscription) -> bool,
+    ) -> Option<ClientSubscription> {
         let mut state = self.state.lock();
         let index = state.subscriptions.iter().position(predicate)?;
         Some(state.subscriptions.remove(index))
@@ -704,7 +711,7 @@ impl Client {
         self.state.lock().subscriptions.len()
     }
 
-    pub fn subscriptions(&self) -> Vec<Subscription> {
+    pub fn subscriptions(&self) -> Vec<ClientSubscription> {
         self.state.lock().subscriptions.clone()
     }
 

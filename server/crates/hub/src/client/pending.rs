@@ -12,22 +12,22 @@ use std::sync::{Arc, OnceLock};
 /// Used by protocols that send their own acknowledgments, and for pipelined commands whose order
 /// must be preserved. Clones share the outcome.
 #[derive(Clone, Default)]
-pub struct CommitReceipt(Arc<Outcome>);
+pub struct CommitReceipt(Arc<ReceiptInner>);
 
 #[derive(Default)]
-struct Outcome {
+struct ReceiptInner {
     failure: OnceLock<ProtocolError>,
-    completion: Option<Box<dyn Completion>>,
+    completion: Option<Box<dyn CommitCallback>>,
 }
 
 /// A callback that receives the outcome of a [`CommitReceipt`].
-pub trait Completion: Any + Send + Sync {
+pub trait CommitCallback: Any + Send + Sync {
     /// Runs when the last clone of the receipt is dropped, which may happen on any thread and with
     /// locks held.
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>);
 }
 
-impl Drop for Outcome {
+impl Drop for ReceiptInner {
     fn drop(&mut self) {
         if let Some(completion) = self.completion.take() {
             completion.complete(self.failure.get());
@@ -37,15 +37,15 @@ impl Drop for Outcome {
 
 impl CommitReceipt {
     /// Creates a receipt that passes its outcome to `completion`.
-    pub fn with_completion(completion: impl Completion) -> CommitReceipt {
-        CommitReceipt(Arc::new(Outcome {
+    pub fn with_completion(completion: impl CommitCallback) -> CommitReceipt {
+        CommitReceipt(Arc::new(ReceiptInner {
             failure: OnceLock::new(),
             completion: Some(Box::new(completion)),
         }))
     }
 
     /// Returns the receipt's completion, if it is a `T`.
-    pub fn completion<T: Completion>(&self) -> Option<&T> {
+    pub fn completion<T: CommitCallback>(&self) -> Option<&T> {
         let completion: &dyn Any = self.0.completion.as_deref()?;
         completion.downcast_ref()
     }

@@ -145,7 +145,7 @@ pub struct BatchSegment {
 
 /// A range of consecutive keys whose messages have consecutive sequence numbers.
 #[derive(Debug)]
-struct Entry {
+struct KeyRange {
     count: u64,
     created_at: Instant,
     /// Number of times that the entry is in the expiry queue: once, plus once for each renewal.
@@ -159,7 +159,7 @@ struct Entry {
 pub struct DedupCache {
     /// Indexed by a pair: a hash of the channel and key prefix, and the first number of the range.
     /// The 64-bit hash has a secret seed, so collisions are negligible even with hostile input.
-    entries: BTreeMap<(u64, u64), Entry>,
+    entries: BTreeMap<(u64, u64), KeyRange>,
     expiry: ExpiryQueue<(u64, u64)>,
     hasher: RandomState,
     responses: ResponseCache,
@@ -294,7 +294,7 @@ impl DedupCache {
             let expiry_refs = self.entries.get(&(hash, number)).map(|old| old.expiry_refs);
             self.entries.insert(
                 (hash, number),
-                Entry {
+                KeyRange {
                     count,
                     created_at: now,
                     expiry_refs: expiry_refs.unwrap_or(1),

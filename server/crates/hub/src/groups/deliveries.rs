@@ -1,11 +1,11 @@
 //! Tracks the jobs that were delivered to local members of consumer groups and are not yet
 //! acknowledged.
 //!
-//! A finished delivery becomes a [`Completion`], which the server's dispatcher task commits to the
+//! A finished delivery becomes a [`FinishedJob`], which the server's dispatcher task commits to the
 //! database.
 
-use super::group::{Activity, ConsumerGroup, GroupId, GroupKey};
-use crate::client::{Client, ConsumerConfig};
+use super::group::{ConsumerGroup, GroupActivity, GroupId, GroupKey};
+use crate::client::{Client, MemberConfig};
 use crate::time::seconds;
 use crate::turn::TurnContext;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
@@ -47,13 +47,13 @@ pub enum Disposition {
     DeadLetter(String),
 }
 
-/// A callback that replies to a group member after the [`Completion`] of its job is committed. The
+/// A callback that replies to a group member after the [`FinishedJob`] of its job is committed. The
 /// argument is `Ok(true)` if the job's lease was still valid, `Ok(false)` if it was not, or the
 /// commit error.
 pub type OnCommit = Box<dyn FnOnce(Result<bool, ProtocolError>, &mut TurnContext) + Send + Sync>;
 
 /// A finished delivery that is waiting to be committed.
-pub struct Completion {
+pub struct FinishedJob {
     pub job: LeasedJob,
     pub disposition: Disposition,
     /// Set if the member is waiting for the commit.
@@ -69,14 +69,14 @@ pub struct Capacity {
     pub is_backpressured: bool,
 }
 
-struct Delivery {
+struct InFlightJob {
     job: LeasedJob,
     client: Arc<Client>,
-    config: ConsumerConfig,
+    config: MemberConfig,
     deadline: Instant,
 }
 
-impl Delivery {
+impl InFlightJob {
     fn failure_disposition(&self, reason: &str, delay: Duration) -> Disposition {
         if self.job.attempt >= self.config.max_attempts {
             Disposition::DeadLetter(reason.to_owned())
@@ -88,22 +88,22 @@ impl Delivery {
 
 /// The deliveries of all groups.
 pub struct Deliveries {
-    state: Mutex<State>,
-    activity: Arc<Activity>,
+    state: Mutex<DeliveriesState>,
+    activity: Arc<GroupActivity>,
 }
 
 #[derive(Default)]
-struct State {
-    by_id: HashMap<u32, Delivery>,
+struct DeliveriesState {
+    by_id: HashMap<u32, InFlightJob>,
     by_client: BTreeSet<(u64, u32)>,
     by_deadline: BTreeSet<(Instant, u32)>,
     /// The number of deliveries for each pair of group and client key.
     in_flight: HashMap<(GroupId, u64), usize>,
-    completions: VecDeque<Completion>,
+    completions: VecDeque<FinishedJob>,
 }
 
 impl Deliveries {
-    pub(super) fn new(activity: Arc<Activity>) -> Deliveries {
+    pub(super) fn new(activity: Arc<GroupActivity>) -> Deliveries {
         Deliveries {
             state: Mutex::default(),
             activity,
@@ -156,7 +156,7 @@ impl Deliveries {
             })
         });
         let Some((client, config)) = member else {
-            let completion = Completion {
+            let completion = FinishedJob {
                 job,
                 disposition: Disposition::Release,
                 on_commit: None,
@@ -170,7 +170,7 @@ impl Deliveries {
         state.by_deadline.insert((deadline, id));
         state.by_id.insert(
             id,
-            Delivery {
+            InFlightJob {
                 job,
                 client,
                 config,
@@ -288,21 +288,21 @@ impl Deliveries {
     }
 
     /// Removes and returns up to `limit` completions, oldest first.
-    pub fn take_completions(&self, limit: usize) -> Vec<Completion> {
+    pub fn take_completions(&self, limit: usize) -> Vec<FinishedJob> {
         let completions = &mut self.state.lock().completions;
         let count = completions.len().min(limit);
         completions.drain(..count).collect()
     }
 
     /// Requeues completions whose commit failed.
-    pub fn restore_completions(&self, completions: Vec<Completion>) {
+    pub fn restore_completions(&self, completions: Vec<FinishedJob>) {
         self.state.lock().completions.extend(completions);
     }
 
     fn finish_all(
         &self,
         ids: Vec<u32>,
-        disposition: impl Fn(&Delivery) -> Disposition,
+        disposition: impl Fn(&InFlightJob) -> Disposition,
         turn: &mut TurnContext,
     ) {
         if ids.is_empty() {
@@ -325,7 +325,7 @@ pub fn unknown_delivery(delivery: &str) -> ProtocolError {
     ))
 }
 
-impl State {
+impl DeliveriesState {
     fn ids_for_client(&self, client: &Client) -> impl Iterator<Item = u32> + '_ {
         self.by_client
             .range((client.key, 0)..=(client.key, u32::MAX))
@@ -342,7 +342,7 @@ impl State {
     ///
     /// A member with a backlog of output normally has no capacity. A member that holds no jobs is
     /// exempt, because the traffic of its other subscriptions could otherwise starve it.
-    fn capacity(&self, group: GroupId, client: &Client, config: &ConsumerConfig) -> Capacity {
+    fn capacity(&self, group: GroupId, client: &Client, config: &MemberConfig) -> Capacity {
         let jobs = config.max_in_flight.saturating_sub(
             self.in_flight
                 .get(&(group, client.key))
@@ -368,13 +368,13 @@ impl State {
         &mut self,
         id: u32,
         on_commit: Option<OnCommit>,
-        disposition: impl FnOnce(&Delivery) -> Disposition,
+        disposition: impl FnOnce(&InFlightJob) -> Disposition,
     ) {
         let Some(delivery) = self.by_id.remove(&id) else {
             return;
         };
         let disposition = disposition(&delivery);
-        let Delivery {
+        let InFlightJob {
             job,
             client,
             deadline,
@@ -387,7 +387,7 @@ impl State {
         if let Some(count @ 2..) = self.in_flight.remove(&member) {
             self.in_flight.insert(member, count - 1);
         }
-        self.completions.push_back(Completion {
+        self.completions.push_back(FinishedJob {
             job,
             disposition,
             on_commit,

@@ -1,7 +1,7 @@
 //! A consumer group (a durable work queue) and the members that are connected to this server.
 
 use crate::client::principal::Principal;
-use crate::client::{Client, ConsumerConfig};
+use crate::client::{Client, MemberConfig};
 use event_listener::Event;
 use hubbub_shared::names::Pattern;
 use indexmap::IndexMap;
@@ -36,23 +36,23 @@ pub struct ConsumerGroup {
     /// When this server started enqueueing jobs for the group.
     pub added_at: Instant,
     pub(super) owner: Mutex<Option<Principal>>,
-    members: Mutex<Members>,
+    members: Mutex<GroupMembers>,
     /// Whether a member has joined since the last call to
     /// [`ConsumerGroup::check_and_reset_activity`].
     has_recent_join: AtomicBool,
-    activity: Arc<Activity>,
+    activity: Arc<GroupActivity>,
 }
 
 #[derive(Default)]
-struct Members {
-    by_key: IndexMap<u64, (Arc<Client>, ConsumerConfig)>,
+struct GroupMembers {
+    by_key: IndexMap<u64, (Arc<Client>, MemberConfig)>,
     /// The index of the next member in round-robin order.
     next: usize,
 }
 
 /// Pending notifications for the dispatcher, the task that delivers jobs from the database.
 #[derive(Default)]
-pub(super) struct Activity {
+pub(super) struct GroupActivity {
     pub event: Event,
     pub groups_with_new_jobs: Mutex<BTreeSet<GroupId>>,
     pub groups_with_new_members: Mutex<BTreeSet<GroupId>>,
@@ -63,7 +63,7 @@ impl ConsumerGroup {
         id: GroupId,
         key: GroupKey,
         added_at: Instant,
-        activity: Arc<Activity>,
+        activity: Arc<GroupActivity>,
     ) -> ConsumerGroup {
         let (owner, members, has_recent_join) = Default::default();
         ConsumerGroup {
@@ -124,7 +124,7 @@ impl ConsumerGroup {
     }
 
     /// Adds a member, or updates its configuration.
-    pub(crate) fn join(&self, client: &Arc<Client>, config: ConsumerConfig) {
+    pub(crate) fn join(&self, client: &Arc<Client>, config: MemberConfig) {
         self.members
             .lock()
             .by_key
@@ -141,7 +141,7 @@ impl ConsumerGroup {
     /// Sums `capacity` over the members.
     pub(super) fn capacity(
         &self,
-        mut capacity: impl FnMut(&Client, &ConsumerConfig) -> usize,
+        mut capacity: impl FnMut(&Client, &MemberConfig) -> usize,
     ) -> usize {
         self.members
             .lock()
@@ -154,9 +154,9 @@ impl ConsumerGroup {
     /// Returns the next member in round-robin order for which `accepts` returns `true`.
     pub(super) fn next_member(
         &self,
-        mut accepts: impl FnMut(&Client, &ConsumerConfig) -> bool,
-    ) -> Option<(Arc<Client>, ConsumerConfig)> {
-        let Members { by_key, next } = &mut *self.members.lock();
+        mut accepts: impl FnMut(&Client, &MemberConfig) -> bool,
+    ) -> Option<(Arc<Client>, MemberConfig)> {
+        let GroupMembers { by_key, next } = &mut *self.members.lock();
         let mut indexes = (0..by_key.len()).map(|n| (*next + n) % by_key.len());
         let index = indexes.find(|index| accepts(&by_key[*index].0, &by_key[*index].1))?;
         *next = index + 1;

@@ -9,14 +9,14 @@ mod deliveries;
 pub(crate) mod group;
 
 pub use deliveries::{
-    Capacity, Completion, Deliveries, Disposition, LeasedJob, OnCommit, unknown_delivery,
+    Capacity, Deliveries, Disposition, FinishedJob, LeasedJob, OnCommit, unknown_delivery,
 };
 pub use group::{ConsumerGroup, GroupDefinition, GroupId, GroupKey};
 
 use crate::channel::manager::ChannelManager;
 use crate::turn::TurnContext;
 use event_listener::EventListener;
-use group::Activity;
+use group::GroupActivity;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{Pattern, validate_client_name};
@@ -29,14 +29,14 @@ use std::time::Instant;
 /// The consumer groups of one server.
 pub struct Groups {
     pub deliveries: Deliveries,
-    cache: RwLock<Cache>,
+    cache: RwLock<GroupCache>,
     /// Serializes updates. Unlike `cache`, it may be held while locking channels.
     update_lock: Mutex<()>,
-    activity: Arc<Activity>,
+    activity: Arc<GroupActivity>,
 }
 
 #[derive(Default)]
-struct Cache {
+struct GroupCache {
     /// The database version of the group definitions in this cache, or `None` if the cache may
     /// differ from the database.
     version: Option<i64>,
@@ -46,7 +46,7 @@ struct Cache {
 
 impl Default for Groups {
     fn default() -> Groups {
-        let activity = Arc::<Activity>::default();
+        let activity = Arc::<GroupActivity>::default();
         let deliveries = Deliveries::new(activity.clone());
         Groups {
             deliveries,

@@ -6,7 +6,7 @@
 use super::log::{Log, LogOffset};
 use super::record::{RawRecord, RecordParts};
 use super::record_buffer::RecordBuffer;
-use super::{HistoryLimits, Since};
+use super::{HistoryLimits, ReadStart};
 use crate::message::{Item, Publisher};
 use std::sync::Arc;
 
@@ -119,7 +119,7 @@ impl HistoryIndex {
         let max_records = (count as usize).min(limits.messages);
         let (records, _) = take_newest(
             log.records(self.newest),
-            Since::Start,
+            ReadStart::Start,
             max_records,
             limits,
             last_seq,
@@ -146,7 +146,7 @@ impl HistoryIndex {
     pub(crate) fn read(
         &self,
         log: &Log,
-        since: Since,
+        since: ReadStart,
         limit: usize,
         last_seq: u64,
         limits: HistoryLimits,
@@ -249,7 +249,7 @@ impl HistoryIndex {
 /// limits are reached. `records` must be ordered newest first.
 fn take_newest<'a>(
     records: impl Iterator<Item = RawRecord<'a>>,
-    since: Since,
+    since: ReadStart,
     limit: usize,
     limits: HistoryLimits,
     last_seq: u64,

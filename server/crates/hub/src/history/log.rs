@@ -54,7 +54,7 @@ impl LogOffset {
 }
 
 #[derive(Default)]
-struct Segment {
+struct LogSegment {
     bytes: Vec<u8>,
     /// Payloads stored by reference, with the offsets of their records.
     shared: Vec<(usize, SharedSlice)>,
@@ -66,7 +66,7 @@ struct Segment {
 
 /// The shared history log.
 pub struct Log {
-    segments: VecDeque<Segment>,
+    segments: VecDeque<LogSegment>,
     /// Number of segments dropped so far. Segments are numbered from 1.
     dropped: u64,
     /// The buffer of the last dropped segment, for reuse.
@@ -154,9 +154,9 @@ impl Log {
         let mut bytes = std::mem::take(&mut self.spare);
         bytes.clear();
         bytes.reserve_exact(length.max(self.segment_bytes));
-        self.segments.push_back(Segment {
+        self.segments.push_back(LogSegment {
             bytes,
-            ..Segment::default()
+            ..LogSegment::default()
         });
     }
 
@@ -286,7 +286,7 @@ impl Log {
     }
 
     fn drop_oldest(&mut self) {
-        let Some(Segment {
+        let Some(LogSegment {
             bytes,
             pinned_bytes: pinned,
             ..

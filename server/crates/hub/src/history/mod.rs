@@ -22,7 +22,7 @@ pub use activity::ActivityIndex;
 pub(crate) use eviction_queue::EvictionQueue;
 pub(crate) use index::HistoryIndex;
 pub(crate) use log::Log;
-pub use record::Record;
+pub use record::CachedRecord;
 pub use record_buffer::RecordBuffer;
 
 use crate::channel::{Channel, Retention};
@@ -58,7 +58,7 @@ const MAX_EXAMINED: usize = 1_000;
 
 /// The starting point of a history read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Since {
+pub enum ReadStart {
     /// At the oldest message.
     Start,
     /// After the message with this sequence number.
@@ -69,14 +69,14 @@ pub enum Since {
     AfterId(MessageId),
 }
 
-impl Since {
+impl ReadStart {
     /// Returns `true` if a message lies at or after this starting point.
     pub fn includes(self, seq: u64, hlc: u64, at_ms: i64) -> bool {
         match self {
-            Since::Start => true,
-            Since::AfterSeq(after) => seq > after,
-            Since::Time(from) => at_ms >= from,
-            Since::AfterId(id) => hlc > id.hlc,
+            Self::Start => true,
+            Self::AfterSeq(after) => seq > after,
+            Self::Time(from) => at_ms >= from,
+            Self::AfterId(id) => hlc > id.hlc,
         }
     }
 }

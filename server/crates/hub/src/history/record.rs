@@ -11,7 +11,7 @@ use hubbub_shared::encoding::Payload;
 /// A decoded history record. The channel and sequence number are not stored, because they follow
 /// from the record's location.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Record<'a> {
+pub struct CachedRecord<'a> {
     /// The hybrid logical clock value of the message's ID (see [`hubbub_shared::message::id`]).
     pub hlc: u64,
     /// When the message was accepted, in milliseconds since the Unix epoch.
@@ -21,7 +21,7 @@ pub struct Record<'a> {
     pub item: Item<'a>,
 }
 
-impl Record<'_> {
+impl CachedRecord<'_> {
     /// Returns the size that counts toward [`HistoryLimits::bytes`](super::HistoryLimits::bytes):
     /// publisher, payload, headers and reply channel.
     pub fn content_len(&self) -> usize {
@@ -182,7 +182,7 @@ impl<'a> RawRecord<'a> {
         self.bytes.len() - HEADER_LEN + self.shared.map_or(0, |shared| shared.bytes.len())
     }
 
-    pub fn decode(self) -> Record<'a> {
+    pub fn decode(self) -> CachedRecord<'a> {
         let mut rest = &self.bytes[HEADER_LEN..];
         let [from, payload, headers, reply] = lengths(self.bytes).map(|length| {
             let part;
@@ -200,7 +200,7 @@ impl<'a> RawRecord<'a> {
             headers: Some(headers).filter(|text| !text.is_empty()),
             reply: Some(reply).filter(|text| !text.is_empty()).map(Into::into),
         };
-        Record {
+        CachedRecord {
             hlc: self.hlc(),
             at_ms: self.at_ms(),
             from,

@@ -1,7 +1,7 @@
 //! A contiguous buffer of one channel's records. Used for replies, for database writes, and for
 //! records that are copied out of the shared history log.
 
-use super::record::{self, RawRecord, Record, RecordParts};
+use super::record::{self, CachedRecord, RawRecord, RecordParts};
 use crate::message::Item;
 use crate::outbox::buffers::SharedSlice;
 use hubbub_shared::message::id::MessageId;
@@ -131,7 +131,7 @@ impl RecordBuffer {
 
     /// Returns the messages with their sequence numbers, oldest first. Skips the placeholders of
     /// messages that were too large to cache.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, CachedRecord<'_>)> {
         let numbered = (self.first_seq()..).zip(self.raw_records());
         numbered
             .filter(|(_, record)| !record.is_placeholder())

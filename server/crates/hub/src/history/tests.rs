@@ -29,7 +29,12 @@ fn publish(channels: &ChannelManager, name: &str, texts: &[String]) {
         .expect("publish succeeds");
 }
 
-fn read(channels: &ChannelManager, name: &str, since: Since, limit: usize) -> Vec<(u64, String)> {
+fn read(
+    channels: &ChannelManager,
+    name: &str,
+    since: ReadStart,
+    limit: usize,
+) -> Vec<(u64, String)> {
     let buffer =
         channels
             .find(name)
@@ -50,21 +55,24 @@ fn read_returns_newest_messages_with_sequence_numbers() {
     let channels = channel_manager(3, 100, 1 << 20);
     publish(&channels, "ops", &["a", "b", "c", "d"].map(String::from));
     assert_eq!(
-        read(&channels, "ops", Since::Start, 2),
+        read(&channels, "ops", ReadStart::Start, 2),
         [(3, "c".into()), (4, "d".into())]
     );
     assert_eq!(
-        texts(&read(&channels, "ops", Since::Start, 9)),
+        texts(&read(&channels, "ops", ReadStart::Start, 9)),
         ["b", "c", "d"]
     );
-    assert_eq!(texts(&read(&channels, "ops", Since::AfterSeq(3), 9)), ["d"]);
     assert_eq!(
-        texts(&read(&channels, "ops", Since::Time(0), 9)),
+        texts(&read(&channels, "ops", ReadStart::AfterSeq(3), 9)),
+        ["d"]
+    );
+    assert_eq!(
+        texts(&read(&channels, "ops", ReadStart::Time(0), 9)),
         ["b", "c", "d"]
     );
-    assert!(read(&channels, "ops", Since::Time(i64::MAX), 9).is_empty());
+    assert!(read(&channels, "ops", ReadStart::Time(i64::MAX), 9).is_empty());
     let buffer = channels.find("ops").expect("channel exists").read_history(
-        Since::Start,
+        ReadStart::Start,
         9,
         &channels.history,
     );
@@ -74,7 +82,7 @@ fn read_returns_newest_messages_with_sequence_numbers() {
         .map(|(_, record)| channels.history.id(record.hlc))
         .expect("three messages");
     assert_eq!(
-        texts(&read(&channels, "ops", Since::AfterId(second), 9)),
+        texts(&read(&channels, "ops", ReadStart::AfterId(second), 9)),
         ["d"]
     );
 }
@@ -88,7 +96,7 @@ fn oversized_message_is_skipped() {
         &["small".into(), "x".repeat(30), "later".into()],
     );
     assert_eq!(
-        read(&channels, "ops", Since::Start, 9),
+        read(&channels, "ops", ReadStart::Start, 9),
         [(1, "small".into()), (3, "later".into())]
     );
 }
@@ -125,11 +133,14 @@ fn busy_channels_do_not_evict_quiet_channels() {
         );
     }
     assert_eq!(
-        texts(&read(&channels, "quiet", Since::Start, 9)),
+        texts(&read(&channels, "quiet", ReadStart::Start, 9)),
         ["one", "two"]
     );
-    assert_eq!(read(&channels, "permanent", Since::Start, 100).len(), 50);
-    let busy = read(&channels, "busy.0", Since::Start, 100);
+    assert_eq!(
+        read(&channels, "permanent", ReadStart::Start, 100).len(),
+        50
+    );
+    let busy = read(&channels, "busy.0", ReadStart::Start, 100);
     assert_eq!(
         busy.last().map(|(seq, text)| (*seq, text.as_str())),
         Some((200, &*format!("{:0100}", 99_500)))
@@ -204,7 +215,7 @@ fn saved_messages_are_not_saved_again() {
     assert_eq!((unsaved.first_seq(), unsaved.last_seq()), (2, 2));
     // Saved messages remain readable while they are in the log.
     assert_eq!(
-        texts(&read(&channels, "a", Since::Start, 9)),
+        texts(&read(&channels, "a", ReadStart::Start, 9)),
         ["one", "three"]
     );
 }
@@ -234,7 +245,7 @@ proptest! {
             }
         }
         for (name, expected) in &model {
-            let found = read(&channels, name, Since::Start, usize::MAX);
+            let found = read(&channels, name, ReadStart::Start, usize::MAX);
             prop_assert_eq!(found.last().map(|(seq, _)| *seq), Some(expected.len() as u64));
             let last = &expected[expected.len().saturating_sub(messages)..];
             prop_assert_eq!(texts(&found), last.iter().map(String::as_str).collect::<Vec<_>>());

@@ -70,10 +70,10 @@ impl ReceiveBuffer {
 }
 
 thread_local! {
-    static POOL: RefCell<Pool> = const { RefCell::new(Pool { buffers: Vec::new(), bytes: 0 }) };
+    static POOL: RefCell<BufferPool> = const { RefCell::new(BufferPool { buffers: Vec::new(), bytes: 0 }) };
 }
 
-struct Pool {
+struct BufferPool {
     buffers: Vec<Vec<u8>>,
     bytes: usize,
 }

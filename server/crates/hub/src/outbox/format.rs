@@ -10,7 +10,8 @@ use hubbub_shared::message::{Item, push_batch};
 pub struct Format {
     /// The name shown by the `clients` command.
     pub name: &'static str,
-    /// Encodes a channel message. The `u64` is the client-assigned [`crate::Subscription::number`].
+    /// Encodes a channel message. The `u64` is the client-assigned
+    /// [`crate::ClientSubscription::number`].
     pub encode_message: fn(&MessageRef<'_>, u64, &mut Vec<u8>),
     /// An optional fast path that encodes a whole batch, given its first message.
     pub encode_batch: Option<EncodeBatch>,

@@ -61,7 +61,7 @@ impl PushResult {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum WriterState {
+enum WriterStatus {
     Idle,
     /// A writer is scheduled or running.
     Busy,
@@ -144,7 +144,7 @@ pub enum NextWrite {
 }
 
 #[derive(Debug)]
-struct Queue {
+struct OutboxQueue {
     blocks: Blocks,
     /// Unshared bytes that follow the blocks.
     tail: Vec<u8>,
@@ -152,7 +152,7 @@ struct Queue {
     length: usize,
     /// Bytes handed to the writer and not yet confirmed.
     in_flight: usize,
-    writer: WriterState,
+    writer: WriterStatus,
     open: bool,
     /// Whether the queue was closed for exceeding its limit.
     overflowed: bool,
@@ -170,7 +170,7 @@ struct Queue {
 /// The output queue of one client or peer.
 #[derive(Debug)]
 pub struct Outbox {
-    queue: Mutex<Queue>,
+    queue: Mutex<OutboxQueue>,
 }
 
 impl Outbox {
@@ -185,12 +185,12 @@ impl Outbox {
     }
 
     fn with_options(max: usize, respects_memory_limit: bool) -> Self {
-        let queue = Queue {
+        let queue = OutboxQueue {
             blocks: Blocks::new(),
             tail: Vec::new(),
             length: 0,
             in_flight: 0,
-            writer: WriterState::Idle,
+            writer: WriterStatus::Idle,
             open: true,
             overflowed: false,
             discarded: false,
@@ -300,7 +300,7 @@ impl Outbox {
         let mut queue = self.queue.lock();
         if queue.length == 0 {
             queue.in_flight = 0;
-            queue.writer = WriterState::Idle;
+            queue.writer = WriterStatus::Idle;
             return if queue.ended {
                 NextWrite::Ended
             } else {
@@ -326,7 +326,7 @@ impl Outbox {
         queue.discard();
         queue.in_flight = 0;
         (queue.open, queue.ended) = (false, true);
-        queue.writer = WriterState::Idle;
+        queue.writer = WriterStatus::Idle;
     }
 
     pub fn is_open(&self) -> bool {
@@ -383,7 +383,7 @@ impl Outbox {
     }
 }
 
-impl Queue {
+impl OutboxQueue {
     /// Accounts for `bytes` additional bytes, or closes the queue if they do not fit.
     #[inline]
     fn try_reserve(&mut self, bytes: usize, messages: u64, congested: &mut bool) -> PushResult {
@@ -410,9 +410,9 @@ impl Queue {
 
     /// Marks the outbox as having a writer. If it had none, the caller becomes the writer.
     fn schedule(&mut self) -> PushResult {
-        match std::mem::replace(&mut self.writer, WriterState::Busy) {
-            WriterState::Idle => PushResult::Flush,
-            WriterState::Busy => PushResult::Queued,
+        match std::mem::replace(&mut self.writer, WriterStatus::Busy) {
+            WriterStatus::Idle => PushResult::Flush,
+            WriterStatus::Busy => PushResult::Queued,
         }
     }
 

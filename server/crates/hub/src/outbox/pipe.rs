@@ -26,7 +26,7 @@ const SMALL_CAPACITY: usize = 8 << 10;
 /// as on any connection.
 #[derive(Default)]
 pub struct Pipe {
-    state: Mutex<State>,
+    state: Mutex<PipeState>,
     is_detached: AtomicBool,
     forwarded_bytes: AtomicU64,
 }
@@ -44,7 +44,7 @@ pub enum FlowControl {
 }
 
 #[derive(Default)]
-struct State {
+struct PipeState {
     bytes: Vec<u8>,
     /// The number of bytes accepted since the reader last flushed all output to the socket.
     unsent_bytes: usize,
@@ -56,7 +56,7 @@ struct State {
     writer: Option<Waker>,
 }
 
-impl State {
+impl PipeState {
     fn free_capacity(&self) -> usize {
         let capacity = match self.flow {
             FlowControl::Unbounded => usize::MAX,

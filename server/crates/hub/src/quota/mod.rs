@@ -1,7 +1,7 @@
 //! Per-tenant quotas. A tenant is an account, or the network of an anonymous client.
 //!
-//! A connection's [`Quota`] issues a [`Lease`], an RAII guard, for each shared resource that the
-//! connection uses. Dropping the lease releases the resource. Data in the database outlives the
+//! A connection's [`Quota`] issues a [`QuotaLease`], an RAII guard, for each shared resource that
+//! the connection uses. Dropping the lease releases the resource. Data in the database outlives the
 //! process, so it is stored with its [`Tenant`] instead of holding a lease.
 //!
 //! The server decides which tenant a connection belongs to; this module only counts. No other lock
@@ -14,7 +14,7 @@ mod rate;
 mod tenant;
 mod window;
 
-pub use provisional::{ProvisionalConnections, Registration};
+pub use provisional::{ProvisionalConnections, ProvisionalSlot};
 pub use rate::{RateLimiter, TenantLimits};
 pub use tenant::{Tenant, Tier, network};
 pub use window::WindowQuota;
@@ -58,7 +58,7 @@ pub struct Quotas {
     limits: Limits,
     tenant_limits: TenantLimits,
     hasher: RandomState,
-    usage: Mutex<Usage>,
+    usage: Mutex<ResourceUsage>,
     rates: Mutex<HashMap<u64, Arc<RateLimiter>>>,
 }
 
@@ -115,9 +115,9 @@ impl Quotas {
         tenant: Tenant,
         resource: Resource,
         item: impl Hash,
-    ) -> Lease {
+    ) -> QuotaLease {
         if !tenant.is_limited() {
-            return Lease::default();
+            return QuotaLease::default();
         }
         let item = Some(self.hasher.hash_one(item));
         Charge {
@@ -196,7 +196,7 @@ pub struct Quota {
 
 impl Quota {
     /// Leases `amount` units of a resource. Fails with `too-many` if that exceeds the quota.
-    pub fn acquire(&self, resource: Resource, amount: usize) -> Result<Lease, ProtocolError> {
+    pub fn acquire(&self, resource: Resource, amount: usize) -> Result<QuotaLease, ProtocolError> {
         self.charge(resource, amount, None)
     }
 
@@ -206,12 +206,12 @@ impl Quota {
         &self,
         resource: Resource,
         item: impl Hash,
-    ) -> Result<Lease, ProtocolError> {
+    ) -> Result<QuotaLease, ProtocolError> {
         self.charge(resource, 1, Some(self.quotas.hasher.hash_one(item)))
     }
 
     /// Leases a slot for a group on a pattern. Fails with `too-many` if that exceeds the quota.
-    pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<Lease, ProtocolError> {
+    pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<QuotaLease, ProtocolError> {
         self.acquire_shared(
             Resource::Groups(self.quotas.hasher.hash_one(pattern)),
             group,
@@ -223,7 +223,7 @@ impl Quota {
         resource: Resource,
         amount: usize,
         item: Option<u64>,
-    ) -> Result<Lease, ProtocolError> {
+    ) -> Result<QuotaLease, ProtocolError> {
         let quotas = &self.quotas;
         let tenant = self.tenant;
         let is_counted = match resource {
@@ -236,7 +236,7 @@ impl Quota {
             }
         };
         if !is_counted {
-            return Ok(Lease::default());
+            return Ok(QuotaLease::default());
         }
 
         let this_tenant = Some(tenant.id);
@@ -271,11 +271,11 @@ impl Quota {
 /// A charge against a quota, released when its last clone is dropped. The default charges nothing.
 #[derive(Clone, Default)]
 #[must_use]
-pub struct Lease {
+pub struct QuotaLease {
     _charge: Option<Arc<Charge>>,
 }
 
-impl std::fmt::Debug for Lease {
+impl std::fmt::Debug for QuotaLease {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Lease").finish_non_exhaustive()
     }
@@ -287,14 +287,14 @@ pub struct Admission {
     /// The quota that the connection's resources are charged to.
     pub quota: Option<Quota>,
     /// The lease on [`Resource::Connections`].
-    pub connection: Option<Lease>,
+    pub connection: Option<QuotaLease>,
     /// The lease on [`Resource::Sockets`].
-    pub socket: Option<Lease>,
+    pub socket: Option<QuotaLease>,
     /// The lease on [`Resource::Memory`] for incomplete input.
-    pub input: Lease,
+    pub input: QuotaLease,
     /// Set while the connection has no socket lease, usually because it has not logged in yet. It
     /// may then be evicted when the server is full.
-    pub provisional: Option<Box<Registration>>,
+    pub provisional: Option<Box<ProvisionalSlot>>,
     /// Whether this is a proxy's idle keep-alive connection, which belongs to no tenant.
     pub is_parked: bool,
     /// Whether the connection is using a public feature, such as a download, and so need not log
@@ -311,7 +311,7 @@ struct Charge {
 }
 
 impl Charge {
-    fn apply(self, usage: &mut Usage) -> Lease {
+    fn apply(self, usage: &mut ResourceUsage) -> QuotaLease {
         // Update both the tenant's counters and the totals. A shared item counts only for its first
         // lease.
         for tenant_id in [Some(self.tenant), None] {
@@ -319,7 +319,7 @@ impl Charge {
                 usage.add((tenant_id, self.resource, None), self.amount);
             }
         }
-        Lease {
+        QuotaLease {
             _charge: Some(Arc::new(self)),
         }
     }
@@ -345,9 +345,9 @@ impl Drop for Charge {
 type UsageKey = (Option<u64>, Resource, Option<u64>);
 
 #[derive(Default)]
-struct Usage(HashMap<UsageKey, usize, foldhash::fast::RandomState>);
+struct ResourceUsage(HashMap<UsageKey, usize, foldhash::fast::RandomState>);
 
-impl Usage {
+impl ResourceUsage {
     fn get(&self, key: UsageKey) -> usize {
         self.0.get(&key).copied().unwrap_or_default()
     }
@@ -387,7 +387,7 @@ mod tests {
         )
     }
 
-    fn exhaust(quotas: &Arc<Quotas>, id: u64, tier: Tier) -> Vec<Lease> {
+    fn exhaust(quotas: &Arc<Quotas>, id: u64, tier: Tier) -> Vec<QuotaLease> {
         let quota = quotas.for_tenant(Tenant { id, tier }, clock::now());
         (0..100)
             .map_while(|n| quota.acquire_shared(Resource::Channels, (id, n)).ok())

@@ -13,12 +13,12 @@ use std::time::Instant;
 
 /// The provisional connections of one server.
 pub struct ProvisionalConnections<T> {
-    state: Arc<Mutex<State<T>>>,
+    state: Arc<Mutex<ProvisionalState<T>>>,
     /// Notified when a connection is registered.
     pub added: Event,
 }
 
-struct State<T> {
+struct ProvisionalState<T> {
     last_id: u64,
     by_network: HashMap<IpAddr, BTreeMap<u64, Weak<T>>>,
     /// Networks ordered by connection count, then by the age of their oldest connection.
@@ -26,13 +26,13 @@ struct State<T> {
 }
 
 /// An entry of [`ProvisionalConnections`], removed on drop.
-pub struct Registration {
+pub struct ProvisionalSlot {
     /// When the connection became provisional.
     pub since: Instant,
     remove: Box<dyn Fn() + Send + Sync>,
 }
 
-impl Drop for Registration {
+impl Drop for ProvisionalSlot {
     fn drop(&mut self) {
         (self.remove)();
     }
@@ -40,7 +40,7 @@ impl Drop for Registration {
 
 impl<T> Default for ProvisionalConnections<T> {
     fn default() -> Self {
-        let state = State {
+        let state = ProvisionalState {
             last_id: 0,
             by_network: HashMap::new(),
             ranking: BTreeSet::new(),
@@ -54,7 +54,12 @@ impl<T> Default for ProvisionalConnections<T> {
 
 impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
     /// Registers a connection from `network`.
-    pub fn register(&self, connection: &Arc<T>, network: IpAddr, since: Instant) -> Registration {
+    pub fn register(
+        &self,
+        connection: &Arc<T>,
+        network: IpAddr,
+        since: Instant,
+    ) -> ProvisionalSlot {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
@@ -63,7 +68,7 @@ impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
             connections.insert(id, Arc::downgrade(connection))
         });
         self.added.notify(1);
-        Registration {
+        ProvisionalSlot {
             since,
             remove: Box::new(move || {
                 drop(
@@ -99,7 +104,7 @@ impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
     }
 }
 
-impl<T> State<T> {
+impl<T> ProvisionalState<T> {
     fn update<R>(
         &mut self,
         network: IpAddr,

@@ -11,7 +11,9 @@ use crate::message::{Audience, DeliveryScope, Item, MessageBatch, Publisher};
 use crate::outbox::block::{Block, EncodedBlock, MIN_SHARED_LEN};
 use crate::outbox::format::{Format, TEXT};
 use crate::routing::matcher::PatternNode;
-use crate::routing::subscribers::{EncodingGroup, Group, Member, Subscribers, select_member};
+use crate::routing::subscribers::{
+    EncodingGroup, QueueGroup, SubscriberEntry, Subscribers, select_member,
+};
 use crate::turn::TurnContext;
 use bytes::Bytes;
 use hubbub_shared::encoding::{MessageRef, Payload};
@@ -384,7 +386,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
     /// Set `is_unshared` if no other member is likely to need the same bytes.
     fn deliver_to_member(
         &mut self,
-        member: &Member,
+        member: &SubscriberEntry,
         mut range: Range<usize>,
         is_unshared: bool,
     ) -> bool {
@@ -589,7 +591,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
 
         let mut served = HashSet::default();
         let selected_groups = self.audience.map(|audience| audience.groups);
-        let mut by_name: IndexMap<&str, SmallVec<[&Group; 1]>, foldhash::fast::RandomState> =
+        let mut by_name: IndexMap<&str, SmallVec<[&QueueGroup; 1]>, foldhash::fast::RandomState> =
             IndexMap::default();
         for group in sources.iter().flat_map(|subscribers| subscribers.groups()) {
             if group.consumer_group.is_some() {
@@ -612,7 +614,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 if *is_exhausted {
                     continue;
                 }
-                let skip = |member: &Member| {
+                let skip = |member: &SubscriberEntry| {
                     let client = &member.client;
                     let handler = &member.handler;
                     let is_unavailable = || {

@@ -4,7 +4,7 @@
 //! scan unrelated patterns. Small subtrees are stored as flat lists, so long patterns need little
 //! more memory than short ones.
 
-use crate::client::{Client, Subscription};
+use crate::client::{Client, ClientSubscription};
 use crate::groups::group::ConsumerGroup;
 use crate::routing::private::PrivateChannels;
 use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
@@ -93,7 +93,7 @@ impl Matcher {
         self.pattern_count.load(Ordering::Relaxed)
     }
 
-    pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) {
+    pub fn subscribe(&self, client: &Arc<Client>, subscription: &ClientSubscription) {
         let mut tree = self.tree.write();
         self.get_or_insert(&mut tree, &subscription.pattern)
             .subscribers
@@ -127,7 +127,7 @@ impl Matcher {
     pub fn remove_handler(
         &self,
         client: &Arc<Client>,
-        subscription: &Subscription,
+        subscription: &ClientSubscription,
         flush: impl FnOnce(),
     ) {
         let node = self.tree.read().find(&subscription.pattern);
@@ -201,7 +201,7 @@ impl Matcher {
         }
     }
 
-    pub fn unsubscribe(&self, client: &Client, subscription: &Subscription) {
+    pub fn unsubscribe(&self, client: &Client, subscription: &ClientSubscription) {
         let mut tree = self.tree.write();
         let Some(node) = tree.find(&subscription.pattern) else {
             return;
@@ -211,7 +211,7 @@ impl Matcher {
     }
 
     /// Returns the patterns that match a channel. None match a private channel.
-    pub fn matching(&self, channel: &str) -> Matches {
+    pub fn matching(&self, channel: &str) -> PatternMatches {
         let tree = self.tree.read();
         // Read the version first, so that a concurrent change of privacy invalidates the result.
         let version = self.version();
@@ -220,7 +220,7 @@ impl Matcher {
         if !tree.is_empty() && !self.is_private(channel) {
             compared = tree.for_each_match(channel, &mut |node| nodes.push(node.clone()));
         }
-        Matches {
+        PatternMatches {
             version,
             nodes,
             compared,
@@ -229,7 +229,7 @@ impl Matcher {
 }
 
 /// The result of [`Matcher::matching`].
-pub struct Matches {
+pub struct PatternMatches {
     /// The [`Matcher::version`] for which the result is valid.
     pub version: u64,
     pub nodes: Vec<Arc<PatternNode>>,
@@ -421,10 +421,10 @@ mod tests {
             let mut subscribed = std::collections::BTreeSet::new();
             for (pattern, keep) in patterns {
                 let Some(pattern) = pattern else { continue };
-                matcher.subscribe(&client, &Subscription::new(pattern.clone()));
+                matcher.subscribe(&client, &ClientSubscription::new(pattern.clone()));
                 subscribed.insert(pattern.clone());
                 if !keep {
-                    matcher.unsubscribe(&client, &Subscription::new(pattern.clone()));
+                    matcher.unsubscribe(&client, &ClientSubscription::new(pattern.clone()));
                     subscribed.remove(&pattern);
                 }
             }
@@ -435,7 +435,7 @@ mod tests {
                 prop_assert_eq!(matching_patterns(&matcher, &channel), naive);
             }
             for pattern in &subscribed {
-                matcher.unsubscribe(&client, &Subscription::new(pattern.clone()));
+                matcher.unsubscribe(&client, &ClientSubscription::new(pattern.clone()));
             }
             prop_assert!(matcher.tree.read().is_empty());
         }
@@ -447,12 +447,12 @@ mod tests {
         let one = client();
         let two = client();
         let pattern = Pattern::parse("a.*").expect("valid pattern");
-        let ungrouped = Subscription::new(pattern.clone());
+        let ungrouped = ClientSubscription::new(pattern.clone());
         matcher.subscribe(&one, &ungrouped);
         let version = matcher.version();
-        let in_group = Subscription {
+        let in_group = ClientSubscription {
             group: Some("g".into()),
-            ..Subscription::new(pattern)
+            ..ClientSubscription::new(pattern)
         };
         matcher.subscribe(&two, &in_group);
         matcher.unsubscribe(&two, &in_group);

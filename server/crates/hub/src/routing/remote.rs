@@ -76,7 +76,7 @@ pub(crate) fn set_interest(
 }
 
 /// A peer that a batch is forwarded to.
-struct Target<'a> {
+struct ForwardTarget<'a> {
     peer: &'a Arc<dyn Remote>,
     /// Whether the batch is for the peer's subscribers outside any group.
     ungrouped: bool,
@@ -85,16 +85,16 @@ struct Target<'a> {
 }
 
 #[derive(Default)]
-struct Targets<'a>(SmallVec<[Target<'a>; 4]>);
+struct Targets<'a>(SmallVec<[ForwardTarget<'a>; 4]>);
 
 impl<'a> Targets<'a> {
-    fn get_or_insert(&mut self, peer: &'a Arc<dyn Remote>) -> &mut Target<'a> {
+    fn get_or_insert(&mut self, peer: &'a Arc<dyn Remote>) -> &mut ForwardTarget<'a> {
         let index = self
             .0
             .iter()
             .position(|target| target.peer.key() == peer.key())
             .unwrap_or_else(|| {
-                self.0.push(Target {
+                self.0.push(ForwardTarget {
                     peer,
                     ungrouped: false,
                     groups: SmallVec::new(),
@@ -166,7 +166,7 @@ pub(crate) fn forward_to_group<'a>(
     };
     enqueue(
         batch,
-        &[Target {
+        &[ForwardTarget {
             peer,
             ungrouped: false,
             groups: SmallVec::from_slice(&[group]),
@@ -176,8 +176,8 @@ pub(crate) fn forward_to_group<'a>(
     true
 }
 
-fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnContext) {
-    let encode = |target: &Target<'_>, out: &mut Vec<u8>| {
+fn enqueue(batch: &MessageBatch<'_>, targets: &[ForwardTarget<'_>], turn: &mut TurnContext) {
+    let encode = |target: &ForwardTarget<'_>, out: &mut Vec<u8>| {
         let audience = Audience {
             ungrouped: target.ungrouped,
             groups: &target.groups,

@@ -1,9 +1,10 @@
 //! The subscribers of one channel or pattern.
 //!
 //! Subscribers that receive identical bytes form an [`EncodingGroup`], so that a batch is encoded
-//! only once for all of them. In a [`Group`], by contrast, each message goes to a single member.
+//! only once for all of them. In a [`QueueGroup`], by contrast, each message goes to a single
+//! member.
 
-use crate::client::{Client, Handler, Subscription};
+use crate::client::{Client, ClientSubscription, Handler};
 use crate::groups::group::ConsumerGroup;
 use crate::outbox::format::Format;
 use crate::routing::remote::Interest;
@@ -17,8 +18,8 @@ pub(crate) type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState
 
 /// A subscription whose messages are encoded separately from those of other subscribers.
 ///
-/// This applies to the members of a [`Group`], and to subscriptions that have a handler.
-pub struct Member {
+/// This applies to the members of a [`QueueGroup`], and to subscriptions that have a handler.
+pub struct SubscriberEntry {
     pub client: Arc<Client>,
     /// The client-assigned subscription number.
     pub number: u64,
@@ -26,7 +27,7 @@ pub struct Member {
 }
 
 /// Members by client key and subscription number.
-type Members = IndexMap<(u64, u64), Member, foldhash::fast::RandomState>;
+type SubscriberMap = IndexMap<(u64, u64), SubscriberEntry, foldhash::fast::RandomState>;
 
 /// Subscribers that receive identical bytes.
 pub struct EncodingGroup {
@@ -42,24 +43,24 @@ pub struct Subscribers {
     /// There is usually just one, because a channel's clients tend to use the same protocol.
     encoding_groups: SmallVec<[EncodingGroup; 1]>,
     /// Ungrouped subscriptions that have a handler.
-    with_handler: Option<Box<Members>>,
-    groups: Vec<Group>,
+    with_handler: Option<Box<SubscriberMap>>,
+    groups: Vec<QueueGroup>,
 }
 
 /// A queue group: a set of subscribers in which each message goes to only one member.
-pub struct Group {
+pub struct QueueGroup {
     pub name: Arc<str>,
     /// Set if this is a consumer group, whose members acknowledge messages. Such a group continues
     /// to exist when it has no members.
     pub consumer_group: Option<Arc<ConsumerGroup>>,
-    members: Members,
+    members: SubscriberMap,
     next: AtomicUsize,
 }
 
 impl Subscribers {
-    pub fn add(&mut self, client: &Arc<Client>, subscription: &Subscription) {
+    pub fn add(&mut self, client: &Arc<Client>, subscription: &ClientSubscription) {
         let number = subscription.number;
-        let member = || Member {
+        let member = || SubscriberEntry {
             client: client.clone(),
             number,
             handler: subscription.handler.clone(),
@@ -71,7 +72,7 @@ impl Subscribers {
                 return;
             }
             let index = found.unwrap_or_else(|| {
-                self.groups.push(Group::new(name, None));
+                self.groups.push(QueueGroup::new(name, None));
                 self.groups.len() - 1
             });
             let group = &mut self.groups[index];
@@ -122,7 +123,7 @@ impl Subscribers {
     }
 
     /// Removes a subscription that was previously passed to [`Subscribers::add`].
-    pub fn remove(&mut self, client: &Client, subscription: &Subscription) {
+    pub fn remove(&mut self, client: &Client, subscription: &ClientSubscription) {
         let Some(name) = &subscription.group else {
             if subscription.handler.is_some() {
                 self.with_handler.take_if(|members| {
@@ -147,7 +148,7 @@ impl Subscribers {
         };
 
         if let Some(index) = self.find_group(name, subscription.consumer_config.is_some()) {
-            let Group {
+            let QueueGroup {
                 members,
                 consumer_group,
                 ..
@@ -168,7 +169,7 @@ impl Subscribers {
     }
 
     pub fn attach_group(&mut self, consumer_group: &Arc<ConsumerGroup>) {
-        self.groups.push(Group::new(
+        self.groups.push(QueueGroup::new(
             consumer_group.name(),
             Some(consumer_group.clone()),
         ));
@@ -188,14 +189,14 @@ impl Subscribers {
     pub fn remove_handler(
         &mut self,
         client: &Arc<Client>,
-        subscription: &Subscription,
+        subscription: &ClientSubscription,
         flush: impl FnOnce(),
     ) {
         flush();
         self.remove(client, subscription);
         self.add(
             client,
-            &Subscription {
+            &ClientSubscription {
                 handler: None,
                 ..subscription.clone()
             },
@@ -213,10 +214,10 @@ impl Subscribers {
 
     /// Returns the ungrouped subscriptions that have a handler.
     #[inline]
-    pub fn with_handler(&self) -> impl ExactSizeIterator<Item = &Member> {
+    pub fn with_handler(&self) -> impl ExactSizeIterator<Item = &SubscriberEntry> {
         self.with_handler
             .as_deref()
-            .map(Members::values)
+            .map(SubscriberMap::values)
             .unwrap_or_default()
     }
 
@@ -227,7 +228,7 @@ impl Subscribers {
             .any(|group| group.clients.contains_key(&client.key))
     }
 
-    pub fn groups(&self) -> &[Group] {
+    pub fn groups(&self) -> &[QueueGroup] {
         &self.groups
     }
 
@@ -270,9 +271,9 @@ impl Subscribers {
     }
 }
 
-impl Group {
-    fn new(name: &Arc<str>, consumer_group: Option<Arc<ConsumerGroup>>) -> Group {
-        Group {
+impl QueueGroup {
+    fn new(name: &Arc<str>, consumer_group: Option<Arc<ConsumerGroup>>) -> Self {
+        Self {
             name: name.clone(),
             consumer_group,
             members: IndexMap::default(),
@@ -284,9 +285,9 @@ impl Group {
 /// Selects the next member by round-robin across `groups`, which share a name. Ignores members for
 /// which `skip` returns `true`.
 pub(crate) fn select_member<'a>(
-    groups: &[&'a Group],
-    mut skip: impl FnMut(&Member) -> bool,
-) -> Option<&'a Member> {
+    groups: &[&'a QueueGroup],
+    mut skip: impl FnMut(&SubscriberEntry) -> bool,
+) -> Option<&'a SubscriberEntry> {
     let start = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
     let count: usize = groups.iter().map(|group| group.members.len()).sum();
     let member = |mut n: usize| {

@@ -5,7 +5,7 @@
 //! run on an executor thread.
 
 use hubbub_runtime::files;
-use hubbub_shared::legacy::fleet::Report;
+use hubbub_shared::legacy::fleet::FleetReport;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -16,7 +16,7 @@ const MAX_REPORTS: usize = 100;
 const MAX_SCANNED_ENTRIES: usize = 10_000;
 
 /// Writes a report and returns the path of its text file.
-pub(super) fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
+pub(super) fn write(data_dir: &Path, report: &FleetReport) -> io::Result<PathBuf> {
     let dir = data_dir.join("fleet");
     let cannot_write = |path: &Path, error: io::Error| {
         io::Error::new(
@@ -87,8 +87,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn report(run: String) -> Report {
-        Report {
+    fn report(run: String) -> FleetReport {
+        FleetReport {
             run,
             server: "alpha".into(),
             started_at: String::new(),

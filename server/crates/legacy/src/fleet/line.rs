@@ -5,7 +5,7 @@
 
 /// A valid line.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Line {
+pub(crate) enum FleetLine {
     /// `get_cid`: requests a client id.
     GetCid,
     /// `ready`: requests permission to run.
@@ -31,9 +31,9 @@ const MAX_MB: f64 = 1e12;
 /// The maximum percentage, equivalent to 100,000 fully loaded cores.
 const MAX_PERCENT: f64 = 1e7;
 
-impl Line {
+impl FleetLine {
     /// Parses a line without its trailing newline. The error describes the expected form.
-    pub(crate) fn parse(line: &[u8]) -> Result<Line, &'static str> {
+    pub(crate) fn parse(line: &[u8]) -> Result<FleetLine, &'static str> {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let line = std::str::from_utf8(line).map_err(|_| "invalid UTF-8")?;
         let (command, arguments) = match line.split_once(':') {
@@ -44,17 +44,17 @@ impl Line {
             |line| arguments.map_or(Ok(line), |_| Err("this command takes no arguments"));
         let two_arguments = || arguments.and_then(|arguments| arguments.split_once(':'));
         match command {
-            "get_cid" => without_arguments(Line::GetCid),
-            "ready" => without_arguments(Line::Ready),
-            "start" => without_arguments(Line::Start),
-            "hb" => without_arguments(Line::Heartbeat),
-            "file_roll" => without_arguments(Line::FileRoll),
-            "done" => without_arguments(Line::Done),
+            "get_cid" => without_arguments(Self::GetCid),
+            "ready" => without_arguments(Self::Ready),
+            "start" => without_arguments(Self::Start),
+            "hb" => without_arguments(Self::Heartbeat),
+            "file_roll" => without_arguments(Self::FileRoll),
+            "done" => without_arguments(Self::Done),
             "file_stats" => {
                 let size = |text| parse_number(text).filter(|mb| (MIN_MB..=MAX_MB).contains(mb));
                 two_arguments()
                     .and_then(|(chunk, file)| {
-                        Some(Line::FileStats {
+                        Some(Self::FileStats {
                             chunk_mb: size(chunk)?,
                             file_mb: size(file)?,
                         })
@@ -66,7 +66,7 @@ impl Line {
                     |text| parse_number(text).filter(|percent| *percent <= MAX_PERCENT);
                 two_arguments()
                     .and_then(|(cpu, memory)| {
-                        Some(Line::Stats {
+                        Some(Self::Stats {
                             cpu: percentage(cpu)?,
                             memory: percentage(memory)?,
                         })
@@ -98,46 +98,46 @@ mod tests {
 
     #[test]
     fn all_commands_are_parsed() {
-        let table: [(&[u8], Line); 11] = [
-            (b"get_cid", Line::GetCid),
-            (b"ready", Line::Ready),
-            (b"ready\r", Line::Ready),
+        let table: [(&[u8], FleetLine); 11] = [
+            (b"get_cid", FleetLine::GetCid),
+            (b"ready", FleetLine::Ready),
+            (b"ready\r", FleetLine::Ready),
             (
                 b"file_stats:10:50",
-                Line::FileStats {
+                FleetLine::FileStats {
                     chunk_mb: 10.0,
                     file_mb: 50.0,
                 },
             ),
             (
                 b"file_stats:10.5:100.25",
-                Line::FileStats {
+                FleetLine::FileStats {
                     chunk_mb: 10.5,
                     file_mb: 100.25,
                 },
             ),
-            (b"start", Line::Start),
-            (b"hb", Line::Heartbeat),
+            (b"start", FleetLine::Start),
+            (b"hb", FleetLine::Heartbeat),
             (
                 b"send_stats:12.5:0.1",
-                Line::Stats {
+                FleetLine::Stats {
                     cpu: 12.5,
                     memory: 0.1,
                 },
             ),
             (
                 b"send_stats:0:1e-05",
-                Line::Stats {
+                FleetLine::Stats {
                     cpu: 0.0,
                     memory: 1e-5,
                 },
             ),
-            (b"file_roll", Line::FileRoll),
-            (b"done", Line::Done),
+            (b"file_roll", FleetLine::FileRoll),
+            (b"done", FleetLine::Done),
         ];
         for (line, expected) in table {
             assert_eq!(
-                Line::parse(line),
+                FleetLine::parse(line),
                 Ok(expected),
                 "{}",
                 String::from_utf8_lossy(line)
@@ -158,14 +158,18 @@ mod tests {
         ];
         for line in unknown {
             assert!(
-                Line::parse(line).is_err_and(|reason| reason.contains("expected one of get_cid")),
+                FleetLine::parse(line)
+                    .is_err_and(|reason| reason.contains("expected one of get_cid")),
                 "{line:?}"
             );
         }
-        assert_eq!(Line::parse(b"\xff\xfe"), Err("invalid UTF-8"));
-        assert_eq!(Line::parse(b"hb:1"), Err("this command takes no arguments"));
+        assert_eq!(FleetLine::parse(b"\xff\xfe"), Err("invalid UTF-8"));
         assert_eq!(
-            Line::parse(b"done:"),
+            FleetLine::parse(b"hb:1"),
+            Err("this command takes no arguments")
+        );
+        assert_eq!(
+            FleetLine::parse(b"done:"),
             Err("this command takes no arguments")
         );
         let sizes: [&[u8]; 9] = [
@@ -181,7 +185,8 @@ mod tests {
         ];
         for line in sizes {
             assert!(
-                Line::parse(line).is_err_and(|reason| reason.contains("file_stats:CHUNK:FILE")),
+                FleetLine::parse(line)
+                    .is_err_and(|reason| reason.contains("file_stats:CHUNK:FILE")),
                 "{line:?}"
             );
         }
@@ -192,7 +197,7 @@ mod tests {
             b"send_stats: 1:1",
         ] {
             assert!(
-                Line::parse(line).is_err_and(|reason| reason.contains("send_stats:CPU:MEM")),
+                FleetLine::parse(line).is_err_and(|reason| reason.contains("send_stats:CPU:MEM")),
                 "{line:?}"
             );
         }
@@ -201,13 +206,13 @@ mod tests {
     proptest! {
         #[test]
         fn parsing_never_panics(line in proptest::collection::vec(any::<u8>(), 0..40)) {
-            let _ = Line::parse(&line);
+            let _ = FleetLine::parse(&line);
         }
 
         #[test]
         fn parsed_numbers_are_finite(cpu in "[0-9eE.+-]{1,12}", memory in "[0-9]{1,5}") {
             let line = format!("send_stats:{cpu}:{memory}");
-            if let Ok(Line::Stats { cpu, memory }) = Line::parse(line.as_bytes()) {
+            if let Ok(FleetLine::Stats { cpu, memory }) = FleetLine::parse(line.as_bytes()) {
                 prop_assert!(cpu.is_finite() && cpu >= 0.0 && memory.is_finite());
             }
         }

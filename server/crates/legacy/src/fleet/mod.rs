@@ -16,8 +16,8 @@ use coordinator::LineOutcome;
 use hubbub_hub::{Client, CloseReason, Format, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use line::Line;
-use shared::Member;
+use line::FleetLine;
+use shared::FleetMember;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ const LINE_COST: usize = 4 << 10;
 /// The [`Protocol`] of a test client.
 pub struct FleetConnection {
     fleet: Arc<Fleet>,
-    member: Arc<Member>,
+    member: Arc<FleetMember>,
     /// When the client last sent a line or was assigned its id.
     last_activity: Option<Instant>,
     /// Whether this connection has noticed that its client was assigned an id. Another connection's
@@ -44,7 +44,7 @@ pub struct FleetConnection {
 
 impl FleetConnection {
     pub fn new(fleet: &Arc<Fleet>, client: &Arc<Client>) -> FleetConnection {
-        let member = Arc::new(Member::new(client.clone()));
+        let member = Arc::new(FleetMember::new(client.clone()));
         FleetConnection {
             fleet: fleet.clone(),
             member,
@@ -65,7 +65,7 @@ impl FleetConnection {
                 turn,
             );
         }
-        let outcome = match Line::parse(line) {
+        let outcome = match FleetLine::parse(line) {
             Ok(line) => self.fleet.handle_line(&self.member, line, turn),
             Err(reason) => LineOutcome::Invalid(reason),
         };

@@ -1,16 +1,16 @@
 //! The state shared by all connections of the legacy fleet protocol.
 //!
-//! The coordinator is protected by a single lock. The actions that it requests (its [`Effect`]s)
-//! are performed in order, outside that lock.
+//! The coordinator is protected by a single lock. The actions that it requests (its
+//! [`FleetEffect`]s) are performed in order, outside that lock.
 
 use super::archive;
-use super::coordinator::{ClientIdentity, Coordinator, Effect, LineOutcome};
-use super::line::Line;
+use super::coordinator::{ClientIdentity, Coordinator, FleetEffect, LineOutcome};
+use super::line::FleetLine;
 use hubbub_core::{Caller, ChannelUpdate, Messages, Server};
 use hubbub_hub::{Client, Item, LogLimit, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::legacy::fleet::{REPORTS_CHANNEL, Report};
+use hubbub_shared::legacy::fleet::{FleetReport, REPORTS_CHANNEL};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 const MAX_REPORTED_LINE_BYTES: usize = 200;
 
 /// The state of one fleet client that other connections' tasks can access.
-pub(crate) struct Member {
+pub(crate) struct FleetMember {
     pub client: Arc<Client>,
     /// The identity and permissions with which the client's events are published.
     caller: Caller,
@@ -33,18 +33,18 @@ pub(crate) struct Member {
     status: AtomicU8,
 }
 
-/// The values of `Member::status`.
+/// The values of `FleetMember::status`.
 const NEW: u8 = 0;
 const QUEUED: u8 = 1;
 const HAS_ID: u8 = 2;
 
-impl Member {
-    pub(crate) fn new(client: Arc<Client>) -> Member {
+impl FleetMember {
+    pub(crate) fn new(client: Arc<Client>) -> Self {
         let identity = ClientIdentity {
             client: client.name().to_string(),
             addr: client.addr.to_string(),
         };
-        Member {
+        Self {
             caller: Caller::new(client.clone()),
             client,
             identity,
@@ -68,15 +68,15 @@ pub struct Fleet {
     /// Used to publish events.
     pub server: Arc<Server>,
     data_dir: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<FleetState>,
 }
 
-struct State {
+struct FleetState {
     coordinator: Coordinator,
     /// The connected clients that have joined, by key.
-    members: HashMap<u64, Arc<Member>>,
+    members: HashMap<u64, Arc<FleetMember>>,
     /// Effects that have not been performed yet.
-    pending_effects: VecDeque<(Arc<Member>, Effect)>,
+    pending_effects: VecDeque<(Arc<FleetMember>, FleetEffect)>,
     /// Whether a task is performing effects. Other tasks then only enqueue theirs, which keeps
     /// events in order.
     is_performing_effects: bool,
@@ -86,7 +86,7 @@ struct State {
 impl Fleet {
     /// Creates an empty fleet that archives its reports in `data_dir`.
     pub fn new(server: Arc<Server>, data_dir: PathBuf) -> Arc<Fleet> {
-        let state = State {
+        let state = FleetState {
             coordinator: Coordinator::new(&server.hub.name),
             members: HashMap::new(),
             pending_effects: VecDeque::new(),
@@ -101,7 +101,7 @@ impl Fleet {
     }
 
     /// Checks that a client may participate, which requires write access to the reports channel.
-    pub(crate) fn authorize(&self, member: &Member) -> Result<(), ProtocolError> {
+    pub(crate) fn authorize(&self, member: &FleetMember) -> Result<(), ProtocolError> {
         member.caller.authorize(
             Permission::Write,
             SubjectKind::Channel,
@@ -113,14 +113,14 @@ impl Fleet {
     /// Handles a valid line.
     pub(crate) fn handle_line(
         &self,
-        member: &Arc<Member>,
-        line: Line,
+        member: &Arc<FleetMember>,
+        line: FleetLine,
         turn: &mut TurnContext,
     ) -> LineOutcome {
         let key = member.client.key;
         let outcome = {
             let mut state = self.state.lock();
-            if line == Line::GetCid {
+            if line == FleetLine::GetCid {
                 state.members.entry(key).or_insert_with(|| member.clone());
             }
             let outcome =
@@ -143,7 +143,7 @@ impl Fleet {
     /// Logs an invalid line and publishes an event for it, subject to a rate limit.
     pub(crate) fn handle_invalid_line(
         &self,
-        member: &Member,
+        member: &FleetMember,
         line: &[u8],
         reason: &str,
         turn: &mut TurnContext,
@@ -170,7 +170,12 @@ impl Fleet {
         self.perform_effects(turn);
     }
 
-    pub(crate) fn handle_disconnect(&self, member: &Member, reason: &str, turn: &mut TurnContext) {
+    pub(crate) fn handle_disconnect(
+        &self,
+        member: &FleetMember,
+        reason: &str,
+        turn: &mut TurnContext,
+    ) {
         {
             let mut state = self.state.lock();
             state
@@ -200,29 +205,34 @@ impl Fleet {
         }
     }
 
-    fn perform(&self, member: Arc<Member>, effect: Effect, turn: &mut TurnContext) {
+    fn perform(&self, member: Arc<FleetMember>, effect: FleetEffect, turn: &mut TurnContext) {
         match effect {
-            Effect::Send(_, line) => {
+            FleetEffect::Send(_, line) => {
                 turn.write(&member.client, 0, |out| {
                     out.extend_from_slice(line.as_bytes())
                 });
             }
             // Wake the client's task so that it starts the idle timeout.
-            Effect::Activate(_) => {
+            FleetEffect::Activate(_) => {
                 member.status.store(HAS_ID, Ordering::Release);
                 member.client.waker.wake();
             }
-            Effect::Publish(_, channel, event) => {
+            FleetEffect::Publish(_, channel, event) => {
                 let event = serde_json::to_string(&event)
                     .expect("events have string keys and finite numbers");
                 self.publish(&member, &channel, &event, turn);
             }
-            Effect::Report(_, report) => self.publish_report(member, *report, turn),
+            FleetEffect::Report(_, report) => self.publish_report(member, *report, turn),
         }
     }
 
     /// Logs a report, publishes it to the reports channel and archives it on disk.
-    fn publish_report(&self, member: Arc<Member>, report: Report, turn: &mut TurnContext) {
+    fn publish_report(
+        &self,
+        member: Arc<FleetMember>,
+        report: FleetReport,
+        turn: &mut TurnContext,
+    ) {
         log::info!(
             run = report.run.as_str(), clients = report.clients.len(), passed = report.passed,
             aborted = report.aborted, seconds = report.seconds;
@@ -280,7 +290,7 @@ impl Fleet {
     }
 
     /// Publishes on behalf of a client, with that client's permissions.
-    fn publish(&self, member: &Member, channel: &str, data: &str, turn: &mut TurnContext) {
+    fn publish(&self, member: &FleetMember, channel: &str, data: &str, turn: &mut TurnContext) {
         let server = &self.server;
         let caller = &member.caller;
         let item = Item::new(Payload::Json(data));
@@ -296,15 +306,15 @@ impl Fleet {
     }
 }
 
-impl State {
+impl FleetState {
     /// Moves the coordinator's effects to `pending_effects`, pairing each with its client.
     fn collect_effects(&mut self) {
         while let Some(effect) = self.coordinator.poll_effect() {
             let key = match &effect {
-                Effect::Send(key, _)
-                | Effect::Activate(key)
-                | Effect::Publish(key, ..)
-                | Effect::Report(key, _) => key,
+                FleetEffect::Send(key, _)
+                | FleetEffect::Activate(key)
+                | FleetEffect::Publish(key, ..)
+                | FleetEffect::Report(key, _) => key,
             };
             if let Some(member) = self.members.get(key) {
                 self.pending_effects.push_back((member.clone(), effect));

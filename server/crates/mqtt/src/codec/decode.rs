@@ -42,7 +42,7 @@ pub(crate) enum Packet<'a> {
 /// A `CONNECT` packet.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Connect<'a> {
-    pub version: Version,
+    pub version: MqttVersion,
     /// Whether the client is a Mosquitto bridge, which implies No Local and Retain As Published.
     pub is_bridge: bool,
     /// Whether to discard any existing session.
@@ -73,11 +73,11 @@ pub(crate) struct ApplicationMessage<'a> {
 
 /// `(identifier, value)` pairs, in wire order.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Properties<'a>(pub Vec<(u8, Value<'a>)>);
+pub(crate) struct Properties<'a>(pub Vec<(u8, PropValue<'a>)>);
 
 /// The value of a property.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Value<'a> {
+pub(crate) enum PropValue<'a> {
     Number(u32),
     Text(&'a str),
     Bytes(&'a [u8]),
@@ -93,7 +93,7 @@ impl Properties<'_> {
     #[inline]
     pub(crate) fn number(&self, id: u8) -> Option<u32> {
         self.0.iter().find_map(|property| match *property {
-            (property_id, Value::Number(number)) if property_id == id => Some(number),
+            (property_id, PropValue::Number(number)) if property_id == id => Some(number),
             _ => None,
         })
     }
@@ -101,18 +101,18 @@ impl Properties<'_> {
 
 /// A version of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Version {
+pub(crate) enum MqttVersion {
     V31,
     V311,
     V5,
 }
 
-impl Version {
+impl MqttVersion {
     /// Returns the protocol version of the `CONNECT` at the start of `bytes`, defaulting to 3.1.1.
-    pub(crate) fn detect(bytes: &[u8]) -> Version {
-        let mut reader = Reader {
+    pub(crate) fn detect(bytes: &[u8]) -> Self {
+        let mut reader = PacketReader {
             rest: bytes.get(1..).unwrap_or_default(),
-            version: Version::V311,
+            version: Self::V311,
         };
         match reader
             .read_varint()
@@ -120,9 +120,9 @@ impl Version {
             .and_then(|_| reader.read_u8())
         {
             // The high bit of the protocol level marks a Mosquitto bridge.
-            Ok(3 | 0x83) => Version::V31,
-            Ok(5) => Version::V5,
-            _ => Version::V311,
+            Ok(3 | 0x83) => Self::V31,
+            Ok(5) => Self::V5,
+            _ => Self::V311,
         }
     }
 }
@@ -132,7 +132,7 @@ impl Version {
 #[inline]
 pub(crate) fn decode(
     bytes: &[u8],
-    version: Version,
+    version: MqttVersion,
     max_len: usize,
 ) -> Result<Option<(Packet<'_>, usize)>> {
     let Some((&first_byte, rest)) = bytes.split_first() else {
@@ -143,7 +143,7 @@ pub(crate) fn decode(
         return Ok(None);
     }
 
-    let mut reader = Reader { rest, version };
+    let mut reader = PacketReader { rest, version };
     let length = reader.read_varint()? as usize;
     let total = bytes.len() - reader.rest.len() + length;
     if total > max_len {
@@ -184,15 +184,15 @@ pub(crate) fn validate_topic(topic: &str) -> Result<()> {
     )
 }
 
-struct Reader<'a> {
+struct PacketReader<'a> {
     rest: &'a [u8],
-    version: Version,
+    version: MqttVersion,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> PacketReader<'a> {
     #[inline]
     fn is_v5(&self) -> bool {
-        self.version == Version::V5
+        self.version == MqttVersion::V5
     }
 
     #[inline]
@@ -223,8 +223,8 @@ impl<'a> Reader<'a> {
     /// Decodes any packet other than `PUBLISH`.
     fn non_publish_packet(&mut self, kind: u8) -> Result<Packet<'a>> {
         // MQTT 3.1 sets DUP on every retransmitted packet that expects an acknowledgment.
-        let allows_dup =
-            self.version == Version::V31 && matches!(kind & !DUP, PUBREL | SUBSCRIBE | UNSUBSCRIBE);
+        let allows_dup = self.version == MqttVersion::V31
+            && matches!(kind & !DUP, PUBREL | SUBSCRIBE | UNSUBSCRIBE);
         let kind = if allows_dup { kind & !DUP } else { kind };
         Ok(match kind {
             CONNECT => Packet::Connect(self.connect()?.into()),
@@ -268,7 +268,7 @@ impl<'a> Reader<'a> {
             UNSUBSCRIBE => {
                 let packet_id = self.read_subscribe_packet_id()?;
                 self.properties(&[])?;
-                Packet::Unsubscribe(packet_id, self.filters(Reader::filter)?)
+                Packet::Unsubscribe(packet_id, self.filters(PacketReader::filter)?)
             }
             PINGREQ => Packet::Ping,
             DISCONNECT => {
@@ -447,9 +447,9 @@ impl<'a> Reader<'a> {
     #[inline]
     fn properties(&mut self, allowed: &[u8]) -> Result<Properties<'a>> {
         let length = if self.is_v5() { self.read_varint()? } else { 0 };
-        let mut reader = Reader {
+        let mut reader = PacketReader {
             rest: self.take(length as usize)?,
-            version: Version::V5,
+            version: MqttVersion::V5,
         };
         let mut properties = Properties::default();
         while !reader.rest.is_empty() {
@@ -474,9 +474,9 @@ impl<'a> Reader<'a> {
         Ok(properties)
     }
 
-    fn value(&mut self, id: u8) -> Result<Value<'a>> {
+    fn value(&mut self, id: u8) -> Result<PropValue<'a>> {
         let (number, range) = match id {
-            USER_PROPERTY => return Ok(Value::Pair(self.read_string()?, self.read_string()?)),
+            USER_PROPERTY => return Ok(PropValue::Pair(self.read_string()?, self.read_string()?)),
             RESPONSE_TOPIC => {
                 let topic = self.read_string()?;
                 let is_valid = !topic.is_empty() && !topic.contains(['+', '#']);
@@ -485,12 +485,14 @@ impl<'a> Reader<'a> {
                     PROTOCOL_ERROR,
                     "a response topic must be non-empty, without wildcards",
                 )?;
-                return Ok(Value::Text(topic));
+                return Ok(PropValue::Text(topic));
             }
             CONTENT_TYPE | REASON_STRING | SERVER_REFERENCE | AUTHENTICATION_METHOD => {
-                return self.read_string().map(Value::Text);
+                return self.read_string().map(PropValue::Text);
             }
-            CORRELATION_DATA | AUTHENTICATION_DATA => return self.read_binary().map(Value::Bytes),
+            CORRELATION_DATA | AUTHENTICATION_DATA => {
+                return self.read_binary().map(PropValue::Bytes);
+            }
             PAYLOAD_FORMAT | REQUEST_PROBLEM_INFORMATION | REQUEST_RESPONSE_INFORMATION => {
                 (self.read_u8()?.into(), 0..=1)
             }
@@ -505,7 +507,7 @@ impl<'a> Reader<'a> {
             PROTOCOL_ERROR,
             "property value out of range",
         )?;
-        Ok(Value::Number(number))
+        Ok(PropValue::Number(number))
     }
 
     #[inline]
@@ -598,7 +600,7 @@ mod tests {
                 CONNECT, PUBLISH, PUBLISH | 3, PUBREC, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT,
             ]),
             body in prop::collection::vec(prop_oneof![5 => 0..4_u8, 1 => any::<u8>()], 0..16),
-            version in prop::sample::select(vec![Version::V31, Version::V311, Version::V5]),
+            version in prop::sample::select(vec![MqttVersion::V31, MqttVersion::V311, MqttVersion::V5]),
         ) {
             let bytes = [&[kind, body.len() as u8], &body[..]].concat();
             let whole = decode(&bytes, version, 16);

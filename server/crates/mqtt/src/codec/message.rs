@@ -3,7 +3,7 @@
 //! MQTT properties are stored as hub headers, except for the response topic, which becomes the
 //! message's reply channel.
 
-use super::decode::{self, Value};
+use super::decode::{self, PropValue};
 use super::encode::{WireFormat, push_bytes, push_text, push_varint, text_property, u32_property};
 use super::packet::property::*;
 use super::packet::{PUBLISH, reason_code};
@@ -85,17 +85,19 @@ pub(crate) fn to_hub_message<'a>(
     }
     for property in &incoming.properties.0 {
         match *property {
-            (PAYLOAD_FORMAT, Value::Number(format)) => {
+            (PAYLOAD_FORMAT, PropValue::Number(format)) => {
                 headers.append_protocol_header(UTF8_HEADER, &format.to_string())
             }
-            (CONTENT_TYPE, Value::Text(text)) => {
+            (CONTENT_TYPE, PropValue::Text(text)) => {
                 headers.append_protocol_header(CONTENT_TYPE_HEADER, text)
             }
-            (RESPONSE_TOPIC, Value::Text(topic)) => reply = Some(TOPICS.valid_channel(topic)?),
-            (CORRELATION_DATA, Value::Bytes(bytes)) => {
+            (RESPONSE_TOPIC, PropValue::Text(topic)) => reply = Some(TOPICS.valid_channel(topic)?),
+            (CORRELATION_DATA, PropValue::Bytes(bytes)) => {
                 headers.append_protocol_header(CORRELATION_HEADER, &BASE64_STANDARD.encode(bytes))
             }
-            (USER_PROPERTY, Value::Pair(name, value)) => headers.append_user_header(name, value)?,
+            (USER_PROPERTY, PropValue::Pair(name, value)) => {
+                headers.append_user_header(name, value)?
+            }
             _ => {}
         }
     }
@@ -180,7 +182,7 @@ impl MessageAttributes {
 
 /// The per-subscriber fields of an outgoing `PUBLISH`.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Delivery {
+pub struct PublishFields {
     pub qos: u8,
     pub retain: bool,
     /// The subscription identifier, or 0 for none.
@@ -192,7 +194,7 @@ pub struct Delivery {
     pub is_dup: bool,
 }
 
-impl Delivery {
+impl PublishFields {
     /// Appends a `PUBLISH` packet for `item`.
     #[inline]
     pub fn push_publish(self, channel: &str, item: &Item<'_>, wire: WireFormat, out: &mut Vec<u8>) {
@@ -303,11 +305,11 @@ pub(crate) fn encoding_key(subscription_id: u32, retain_as_published: bool) -> u
 
 /// Returns the `PUBLISH` fields for subscribers whose [`encoding_key`] is `key`.
 #[inline]
-fn delivery_for_encoding_key(message: &MessageRef<'_>, key: u64) -> Delivery {
-    Delivery {
+fn delivery_for_encoding_key(message: &MessageRef<'_>, key: u64) -> PublishFields {
+    PublishFields {
         subscription_id: (key / 2) as u32,
         retain: key % 2 == 1 && MessageAttributes::from_headers(message.headers).retain,
-        ..Delivery::default()
+        ..PublishFields::default()
     }
 }
 

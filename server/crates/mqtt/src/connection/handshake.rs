@@ -1,7 +1,9 @@
 //! The MQTT handshake: authenticates a `CONNECT`, validates its will and opens its session.
 
-use super::{Connection, MAX_TOPIC_ALIASES};
-use crate::codec::decode::{self, ApplicationMessage, Connect, Packet, Version, validate_topic};
+use super::{ActiveConnection, MAX_TOPIC_ALIASES};
+use crate::codec::decode::{
+    self, ApplicationMessage, Connect, MqttVersion, Packet, validate_topic,
+};
 use crate::codec::encode::{WireFormat, text_property, u32_property};
 use crate::codec::message::{self, output_format};
 use crate::codec::packet::property::*;
@@ -77,8 +79,8 @@ impl Handshake {
             "the first packet must be CONNECT",
         )?;
 
-        let version = Version::detect(bytes);
-        self.wire.is_v5 = version == Version::V5;
+        let version = MqttVersion::detect(bytes);
+        self.wire.is_v5 = version == MqttVersion::V5;
         let mut caller = Caller::new(client.clone());
         let max = (server.limits_for(&caller).max_frame + MAX_WILL_BYTES)
             .min(server.hub.limits.max_packet);
@@ -104,7 +106,7 @@ impl Handshake {
         )?;
         let is_valid_id = !connect.client_id.is_empty()
             || self.wire.is_v5
-            || connect.clean_start && version != Version::V31;
+            || connect.clean_start && version != MqttVersion::V31;
         ensure(
             is_valid_id,
             reason::BAD_CLIENT_ID,
@@ -211,7 +213,7 @@ impl Handshake {
 
         // The Session Present flag is reserved in MQTT 3.1.
         let variable_header = [
-            u8::from(opened.is_resumed && connect.version != Version::V31),
+            u8::from(opened.is_resumed && connect.version != MqttVersion::V31),
             reason::SUCCESS,
         ];
         turn.write(client, 0, |out| {
@@ -221,7 +223,7 @@ impl Handshake {
         });
 
         let session = self.mqtt.start_delivery(opened, turn);
-        self.successor = Some(Box::new(Connection::new(
+        self.successor = Some(Box::new(ActiveConnection::new(
             &self.mqtt,
             client,
             session,

@@ -7,13 +7,13 @@
 pub(crate) mod handshake;
 mod publish;
 
-use super::codec::decode::{self, Connect, Packet, Version};
+use super::codec::decode::{self, Connect, MqttVersion, Packet};
 use super::codec::encode::WireFormat;
 use super::codec::packet::reason::*;
 use super::codec::packet::*;
 use super::filter::{NO_LOCAL, RETAIN_AS_PUBLISHED, TopicFilter};
 use super::retained::scan::{RetainedScan, ScanStep};
-use super::session::Session;
+use super::session::LiveSession;
 use super::sessions::Mqtt;
 use super::sessions::buffer::SessionWrite;
 use super::sessions::index::filter_bytes;
@@ -23,7 +23,7 @@ use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESH
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_PENDING_COMMANDS, MAX_SESSION_EXPIRY_S};
-use hubbub_store::repository::mqtt::sessions::Change;
+use hubbub_store::repository::mqtt::sessions::Mutation;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,13 +40,13 @@ const MAX_READ_AHEAD: u8 = 8;
 const SCAN_PAUSE: Duration = Duration::from_millis(1);
 
 /// The protocol state of a connection after its `CONNACK`.
-pub(super) struct Connection {
+pub(super) struct ActiveConnection {
     mqtt: Arc<Mqtt>,
     client: Arc<Client>,
     caller: Caller,
-    session: Arc<Session>,
+    session: Arc<LiveSession>,
     wire: WireFormat,
-    version: Version,
+    version: MqttVersion,
     /// Subscription options that are added to every filter.
     implied_options: u8,
     keep_alive_s: u16,
@@ -56,14 +56,14 @@ pub(super) struct Connection {
     scans: VecDeque<RetainedScan>,
     next_scan: Instant,
     /// Responses that have not been sent yet, in order.
-    responses: Vec<Response>,
+    responses: Vec<QueuedResponse>,
     /// The packet IDs whose `PUBREC` or `PUBCOMP` has not been sent yet.
     pending_qos2_ids: BTreeSet<u16>,
     /// How many more socket reads are allowed before the responses must be sent (see
     /// `MAX_READ_AHEAD`). `None` unless responses are waiting for pending commands.
     reads_left: Option<u8>,
     /// Changes to the persistent session that have not been submitted to the write buffer.
-    changes: Vec<Change>,
+    changes: Vec<Mutation>,
     /// The total size of the topic filters whose `SUBACK` has not been sent. The tenant's quota
     /// does not include them yet.
     pending_filter_bytes: usize,
@@ -94,7 +94,7 @@ struct FilterRequest {
     codes: Vec<u8>,
 }
 
-enum Response {
+enum QueuedResponse {
     /// The packet type, the packet ID and the reason code.
     Ack(u8, u16, u8),
     /// The acknowledgment of an accepted message: the fields of `Ack`, and the receipt of the
@@ -137,16 +137,16 @@ struct PendingPublishes<'b> {
     receipt: Option<CommitReceipt>,
 }
 
-impl Connection {
+impl ActiveConnection {
     /// Creates the connection for a client whose session is open.
     pub(super) fn new(
         mqtt: &Arc<Mqtt>,
         client: &Arc<Client>,
-        session: Arc<Session>,
+        session: Arc<LiveSession>,
         wire: WireFormat,
         connect: &Connect<'_>,
         now: Instant,
-    ) -> Connection {
+    ) -> Self {
         let scans: VecDeque<_> = session
             .state
             .lock()
@@ -155,7 +155,7 @@ impl Connection {
             .cloned()
             .filter_map(RetainedScan::new)
             .collect();
-        Connection {
+        Self {
             mqtt: mqtt.clone(),
             client: client.clone(),
             caller: Caller::new(client.clone()),
@@ -257,12 +257,12 @@ impl Connection {
             Packet::Connect(_) | Packet::Publish(..) => {
                 return ensure(false, PROTOCOL_ERROR, "CONNECT may be sent only once");
             }
-            Packet::Ping => Response::PingResp,
+            Packet::Ping => QueuedResponse::PingResp,
             Packet::Ack(PUBREL, packet_id, _) => {
                 if self.release_packet_id(packet_id) {
-                    self.record_change(|| Change::Release(packet_id));
+                    self.record_change(|| Mutation::Release(packet_id));
                 }
-                Response::Ack(PUBCOMP, packet_id, SUCCESS)
+                QueuedResponse::Ack(PUBCOMP, packet_id, SUCCESS)
             }
             Packet::Ack(kind, packet_id, code) => {
                 let is_expected = self.session.ack(kind, packet_id, code, turn);
@@ -274,7 +274,7 @@ impl Connection {
                 if kind != PUBREC || code >= UNSPECIFIED {
                     return Ok(());
                 }
-                Response::Ack(PUBREL, packet_id, SUCCESS)
+                QueuedResponse::Ack(PUBREL, packet_id, SUCCESS)
             }
             Packet::Subscribe(packet_id, subscription_id, filters) => {
                 let implied_options = self.implied_options;
@@ -345,7 +345,7 @@ impl Connection {
         }
 
         self.needs_subscription_sync |= is_subscribe;
-        self.responses.push(Response::FilterAck(
+        self.responses.push(QueuedResponse::FilterAck(
             request.ack_type,
             request.packet_id,
             request.codes.into(),
@@ -359,7 +359,7 @@ impl Connection {
             return NO_SUBSCRIPTION;
         };
         self.scans.retain(|scan| scan.filter.number != number);
-        self.record_change(|| Change::Unsubscribe(number));
+        self.record_change(|| Mutation::Unsubscribe(number));
         SUCCESS
     }
 
@@ -378,7 +378,7 @@ impl Connection {
             Ok(filter) => {
                 let qos = filter.qos();
                 self.pending_filter_bytes = bytes;
-                self.record_change(|| Change::Subscribe((&filter).into()));
+                self.record_change(|| Mutation::Subscribe((&filter).into()));
                 if filter.retained_pending {
                     self.scans
                         .retain(|scan| scan.filter.number != filter.number);
@@ -409,7 +409,7 @@ impl Connection {
     }
 
     /// Records a change for the database if the session is persistent.
-    fn record_change(&mut self, change: impl FnOnce() -> Change) {
+    fn record_change(&mut self, change: impl FnOnce() -> Mutation) {
         if self.session.is_persistent() {
             self.changes.push(change());
         }
@@ -461,7 +461,9 @@ impl Connection {
         let mut must_disconnect = false;
         for response in std::mem::take(&mut self.responses) {
             match response {
-                Response::Accepted(kind, packet_id, _, receipt) if receipt.failure().is_some() => {
+                QueuedResponse::Accepted(kind, packet_id, _, receipt)
+                    if receipt.failure().is_some() =>
+                {
                     if kind == PUBREC {
                         self.release_packet_id(packet_id);
                     }
@@ -473,14 +475,14 @@ impl Connection {
                     }
                 }
                 _ if must_disconnect => {}
-                Response::Ack(kind, packet_id, code)
-                | Response::Accepted(kind, packet_id, code, _) => {
+                QueuedResponse::Ack(kind, packet_id, code)
+                | QueuedResponse::Accepted(kind, packet_id, code, _) => {
                     wire.push_ack(kind, packet_id, code, &mut packets)
                 }
-                Response::FilterAck(kind, packet_id, codes) => {
+                QueuedResponse::FilterAck(kind, packet_id, codes) => {
                     wire.push_packet(kind, &packet_id.to_be_bytes(), &[], &codes, &mut packets)
                 }
-                Response::PingResp => packets.extend([PINGRESP, 0]),
+                QueuedResponse::PingResp => packets.extend([PINGRESP, 0]),
             }
         }
 
@@ -570,7 +572,7 @@ impl Connection {
     }
 }
 
-impl Protocol for Connection {
+impl Protocol for ActiveConnection {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         self.caller.refresh();
         let mut unread = input.unread();

@@ -1,7 +1,7 @@
 //! Handling of incoming `PUBLISH` packets: batching, retained updates and acknowledgments.
 
 use super::super::filter::SHARE_PREFIX;
-use super::{Connection, MAX_TOPIC_ALIASES, PendingPublishes, Response};
+use super::{ActiveConnection, MAX_TOPIC_ALIASES, PendingPublishes, QueuedResponse};
 use crate::codec::decode::{ApplicationMessage, validate_topic};
 use crate::codec::message;
 use crate::codec::packet::reason::*;
@@ -19,7 +19,7 @@ use std::borrow::Cow;
 /// if it is over quota. A typical client has about this many messages in flight.
 const UNCHARGED_PACKET_IDS: usize = 64;
 
-impl Connection {
+impl ActiveConnection {
     /// Returns the message's topic, registering or resolving its topic alias if it has one.
     #[inline]
     fn resolve_topic<'b>(
@@ -86,7 +86,7 @@ impl Connection {
             validate_topic(&topic)?;
             if is_duplicate {
                 self.responses
-                    .push(Response::Ack(PUBREC, packet_id, SUCCESS));
+                    .push(QueuedResponse::Ack(PUBREC, packet_id, SUCCESS));
                 return Ok(());
             }
             message = if topic.starts_with(SHARE_PREFIX) {
@@ -250,14 +250,14 @@ impl Connection {
                     } else {
                         SUCCESS
                     };
-                    Response::Accepted(kind, packet_id, code, receipt.clone())
+                    QueuedResponse::Accepted(kind, packet_id, code, receipt.clone())
                 }
                 // Before MQTT 5, an acknowledgment cannot report a failure. Only an unauthorized
                 // message may be acknowledged and dropped (MQTT 3.1.1, section 3.3.5).
                 Err(error) if !self.wire.is_v5 && error.code != Code::NotAllowed => {
                     return Err(error.clone().into());
                 }
-                Err(error) => Response::Ack(kind, packet_id, reason_code(error.code)),
+                Err(error) => QueuedResponse::Ack(kind, packet_id, reason_code(error.code)),
             });
         }
         Ok(())

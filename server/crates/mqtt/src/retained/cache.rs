@@ -1,6 +1,6 @@
 //! The retained message cache: the database's contents, overlaid with unsaved updates.
 
-use super::super::quota::Usage;
+use super::super::quota::TenantBytes;
 use super::index::{ChannelMap, index_bytes};
 use crate::codec::message::MessageAttributes;
 use hubbub_hub::quota::Tenant;
@@ -68,11 +68,11 @@ pub(super) struct BufferedUpdate {
 
 /// The retained messages by channel, with their unsaved updates.
 #[derive(Default)]
-pub(super) struct Cache {
+pub(super) struct RetainedCache {
     /// The latest message of each channel, including unsaved updates.
     pub messages: ChannelMap<Arc<RetainedMessage>>,
     /// The bytes of `messages` charged to each tenant.
-    pub usage: Usage,
+    pub usage: TenantBytes,
     /// The database time of the previous save, in milliseconds since the Unix epoch.
     pub saved_ms: i64,
     /// When the newest message entered the cache: the maximum [`RetainedMessage::seen_at`].
@@ -89,7 +89,7 @@ struct Unsaved {
     updates: Vec<BufferedUpdate>,
 }
 
-impl Cache {
+impl RetainedCache {
     /// Returns each channel that has buffered updates, with its updates from oldest to newest.
     pub(super) fn unsaved(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[BufferedUpdate])> {
         self.unsaved
@@ -241,10 +241,10 @@ mod tests {
 
     #[test]
     fn rollback_restores_latest_remaining_state() {
-        let mut cache = Cache::default();
+        let mut cache = RetainedCache::default();
         let channel = Arc::from("a");
         let now = clock::now();
-        let latest = |cache: &Cache| {
+        let latest = |cache: &RetainedCache| {
             let message = cache.messages.get("a").expect("a message is retained");
             message.content.to_bytes().into_owned()
         };

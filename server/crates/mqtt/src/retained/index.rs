@@ -1,9 +1,9 @@
 //! Finds the retained messages that match a pattern, without visiting the others.
 //!
 //! A sorted map serves the literal levels before a pattern's first wildcard. For the levels after
-//! it, an inverted index lists the channels that have a given token at a given level. A [`Search`]
-//! intersects these posting lists by leapfrogging. Unlike a trie traversal, it therefore need not
-//! visit every token that a wildcard stands for.
+//! it, an inverted index lists the channels that have a given token at a given level. A
+//! [`PatternCursor`] intersects these posting lists by leapfrogging. Unlike a trie traversal, it
+//! therefore need not visit every token that a wildcard stands for.
 
 use hubbub_shared::names::Pattern;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,25 +16,25 @@ const POSTING_BYTES: usize = 48;
 
 /// The hash of a property of a channel name. A collision only adds candidates to a search.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Term(u64);
+struct NameTerm(u64);
 
-impl Term {
+impl NameTerm {
     /// The term of the names that have `token` at the zero-based `level`.
-    fn token(level: usize, token: &str) -> Term {
-        Term(BuildHasherDefault::<DefaultHasher>::new().hash_one((level, token)))
+    fn token(level: usize, token: &str) -> Self {
+        Self(BuildHasherDefault::<DefaultHasher>::new().hash_one((level, token)))
     }
 
     /// The term of the names that have exactly `levels` levels.
-    fn depth(levels: usize) -> Term {
-        Term::token(levels, "")
+    fn depth(levels: usize) -> Self {
+        Self::token(levels, "")
     }
 
     /// Returns the terms of a channel. The first level has none, because no wildcard precedes it.
-    fn all_of(channel: &str) -> impl Iterator<Item = Term> {
+    fn all_of(channel: &str) -> impl Iterator<Item = NameTerm> {
         let tokens = channel.split('.').enumerate().skip(1);
         tokens
-            .map(|(level, token)| Term::token(level, token))
-            .chain([Term::depth(channel.split('.').count())])
+            .map(|(level, token)| Self::token(level, token))
+            .chain([Self::depth(channel.split('.').count())])
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) fn index_bytes(channel: &str) -> usize {
 /// A map from channel names to values, which can be searched by pattern.
 pub(super) struct ChannelMap<T> {
     values: BTreeMap<Arc<str>, T>,
-    postings: BTreeSet<(Term, Arc<str>)>,
+    postings: BTreeSet<(NameTerm, Arc<str>)>,
 }
 
 impl<T> Default for ChannelMap<T> {
@@ -71,7 +71,7 @@ impl<T> ChannelMap<T> {
     pub(super) fn insert(&mut self, channel: &Arc<str>, value: T) -> Option<T> {
         let old = self.values.insert(channel.clone(), value);
         if old.is_none() {
-            let postings = Term::all_of(channel).map(|term| (term, channel.clone()));
+            let postings = NameTerm::all_of(channel).map(|term| (term, channel.clone()));
             self.postings.extend(postings);
         }
         old
@@ -79,7 +79,7 @@ impl<T> ChannelMap<T> {
 
     pub(super) fn remove(&mut self, channel: &Arc<str>) -> Option<T> {
         let old = self.values.remove(channel)?;
-        for term in Term::all_of(channel) {
+        for term in NameTerm::all_of(channel) {
             self.postings.remove(&(term, channel.clone()));
         }
         Some(old)
@@ -87,7 +87,7 @@ impl<T> ChannelMap<T> {
 
     /// Returns the next entry that `search` must examine, or `None` if no more can match. The entry
     /// itself may not match.
-    pub(super) fn candidate(&self, search: &Search) -> Option<(&Arc<str>, &T)> {
+    pub(super) fn candidate(&self, search: &PatternCursor) -> Option<(&Arc<str>, &T)> {
         let mut cursor = search.cursor.as_ref()?;
         for &term in &search.terms {
             let next = self.postings.range((term, cursor.clone())..).next();
@@ -101,28 +101,28 @@ impl<T> ChannelMap<T> {
 
 /// A cursor over the channels that may match a pattern, in byte order. A pattern such as `a.>` is
 /// taken to match `a` as well. The map may change between steps.
-pub(super) struct Search {
+pub(super) struct PatternCursor {
     pattern: Pattern,
     /// The terms that every match has.
-    terms: Vec<Term>,
+    terms: Vec<NameTerm>,
     /// The inclusive lower bound of the remaining channels, or `None` if none remain.
     cursor: Option<Arc<str>>,
 }
 
-impl Search {
-    pub(super) fn new(pattern: &Pattern) -> Search {
+impl PatternCursor {
+    pub(super) fn new(pattern: &Pattern) -> Self {
         let levels: Vec<_> = pattern.as_str().split('.').collect();
         let is_literal = |token: &str| !matches!(token, "*" | ">");
         let prefix_len = levels.iter().take_while(|token| is_literal(token)).count();
 
         let mut terms: Vec<_> = (prefix_len..levels.len())
             .filter(|level| is_literal(levels[*level]))
-            .map(|level| Term::token(level, levels[level]))
+            .map(|level| NameTerm::token(level, levels[level]))
             .collect();
         if pattern.has_wildcards() && levels.last() != Some(&">") {
-            terms.push(Term::depth(levels.len()));
+            terms.push(NameTerm::depth(levels.len()));
         }
-        Search {
+        Self {
             pattern: pattern.clone(),
             terms,
             cursor: Some(levels[..prefix_len].join(".").into()),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     fn visited<'a>(pattern: &str, map: &'a ChannelMap<()>) -> Vec<&'a Arc<str>> {
-        let mut search = Search::new(&Pattern::parse(pattern).expect("valid pattern"));
+        let mut search = PatternCursor::new(&Pattern::parse(pattern).expect("valid pattern"));
         let next = || {
             let (channel, ()) = map.candidate(&search)?;
             search.advance_past(channel);

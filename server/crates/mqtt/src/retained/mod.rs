@@ -23,7 +23,7 @@ pub(super) use cache::RetainedMessage;
 
 use super::quota;
 use super::sessions::packet_ids::PacketIds;
-use cache::{Cache, charged_bytes};
+use cache::{RetainedCache, charged_bytes};
 use event_listener::Event;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, FutureExt};
@@ -31,7 +31,7 @@ use hubbub_auth::Visibility;
 use hubbub_core::{RetainedChannels, Server};
 use hubbub_engine::{Engine, Hint, POLL_INTERVAL, Poller, Rpc};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
+use hubbub_hub::{Client, CommitCallback, CommitReceipt, Now, PendingCommand};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
@@ -41,7 +41,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::FeedCursor;
 use hubbub_store::repository::mqtt::retained::{self, Update};
 use hubbub_store::repository::mqtt::sessions;
-use index::Search;
+use index::PatternCursor;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
 use std::future::Future;
@@ -74,7 +74,7 @@ const ROWS_PER_YIELD: usize = 250;
 /// This server's view of the hub's retained messages.
 pub(super) struct RetainedStore {
     server: Arc<Server>,
-    state: Mutex<State>,
+    state: Mutex<RetainedState>,
     wake: Event,
     /// Notified when an update is no longer staged.
     unstaged: Event,
@@ -83,8 +83,8 @@ pub(super) struct RetainedStore {
 }
 
 #[derive(Default)]
-struct State {
-    cache: Cache,
+struct RetainedState {
+    cache: RetainedCache,
     /// The numbers of the updates that must not be saved yet.
     staged: BTreeSet<u64>,
     save_at: Option<Instant>,
@@ -112,7 +112,7 @@ struct AwaitedUpdate {
 /// An update that is saved only once the other database writes for its message have been committed.
 struct StagedUpdate(Arc<RetainedStore>, AwaitedUpdate);
 
-impl Completion for StagedUpdate {
+impl CommitCallback for StagedUpdate {
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
         let StagedUpdate(store, update) = *self;
         let mut state = store.state.lock();
@@ -128,7 +128,7 @@ impl Completion for StagedUpdate {
     }
 }
 
-impl State {
+impl RetainedState {
     /// Returns `true` if a message that entered the cache at `seen_at` is settled, or if a database
     /// failure makes waiting pointless.
     fn is_settled(&self, seen_at: Instant) -> bool {
@@ -189,7 +189,7 @@ impl RetainedStore {
 
     /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
     pub(super) async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
-        let mut task = SyncTask {
+        let mut task = RetainedSync {
             retained: self.clone(),
             engine: self.server.engine.clone(),
             cursor: FeedCursor::default(),
@@ -206,7 +206,7 @@ impl RetainedStore {
     }
 
     /// Returns the next message that `search` must examine.
-    fn candidate(&self, search: &Search) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
+    fn candidate(&self, search: &PatternCursor) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
         let state = self.state.lock();
         let (channel, message) = state.cache.messages.candidate(search)?;
         Some((channel.clone(), message.clone()))
@@ -406,7 +406,7 @@ impl RetainedChannels for RetainedStore {
         Box::pin(async move {
             self.clone().flush_all_servers().await;
 
-            let mut search = Search::new(&pattern);
+            let mut search = PatternCursor::new(&pattern);
             let mut channels = Vec::new();
             let mut lookups = 0;
             while channels.len() < limit
@@ -439,7 +439,7 @@ fn is_large(message: Option<&RetainedMessage>) -> bool {
 }
 
 /// The task that keeps the cache and the database consistent. Saves and refreshes never overlap.
-struct SyncTask {
+struct RetainedSync {
     retained: Arc<RetainedStore>,
     engine: Engine,
     /// The version of the table that the cache reflects.
@@ -448,7 +448,7 @@ struct SyncTask {
     has_expired: bool,
 }
 
-impl SyncTask {
+impl RetainedSync {
     async fn run(mut self) {
         let retained = self.retained.clone();
         let mut poller = Poller::new(&self.engine, Hint::Retained);

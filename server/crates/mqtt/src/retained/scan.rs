@@ -3,12 +3,12 @@
 //! A scan advances only as fast as the client receives, and reads each message from the cache when
 //! it is sent. The session defers live messages until all of its scans are complete.
 
-use super::index::Search;
+use super::index::PatternCursor;
 use super::{RetainedMessage, RetainedStore};
-use crate::codec::message::{Delivery, MessageAttributes};
+use crate::codec::message::{MessageAttributes, PublishFields};
 use crate::filter::{ParsedFilter, TopicFilter};
 use crate::queue::QueueEntry;
-use crate::session::{MESSAGE_COST, Session};
+use crate::session::{LiveSession, MESSAGE_COST};
 use hubbub_hub::TurnContext;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(crate) struct RetainedScan {
     pub filter: TopicFilter,
     parsed: ParsedFilter,
-    search: Search,
+    search: PatternCursor,
     /// The next channel and its message, while the scan waits to find out whether the subscription
     /// receives that as a live message instead.
     unsettled: Option<(Arc<str>, Arc<RetainedMessage>)>,
@@ -37,7 +37,7 @@ impl RetainedScan {
     /// Starts a scan. Returns `None` if the subscription has no retained messages pending.
     pub(crate) fn new(filter: TopicFilter) -> Option<RetainedScan> {
         let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
-        let mut search = Search::new(&parsed.pattern);
+        let mut search = PatternCursor::new(&parsed.pattern);
         // The parent sorts before the pattern's prefix if they are escaped differently, as in `%/#`.
         if let Some(parent) = parsed
             .parent
@@ -58,7 +58,7 @@ impl RetainedScan {
     pub(crate) fn step(
         &mut self,
         retained: &RetainedStore,
-        session: &Session,
+        session: &LiveSession,
         turn: &mut TurnContext,
     ) -> ScanStep {
         let Some((channel, mut message)) = retained.candidate(&self.search) else {
@@ -117,7 +117,7 @@ impl RetainedScan {
                 ));
                 let entry = QueueEntry::new(
                     id,
-                    Delivery {
+                    PublishFields {
                         retain: true,
                         ..delivery
                     },

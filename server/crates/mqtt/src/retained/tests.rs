@@ -11,10 +11,10 @@ use hubbub_shared::message::Headers;
 const CHANNEL: &str = "a";
 
 /// Returns a task that saves only when the test calls it.
-fn task() -> SyncTask {
+fn task() -> RetainedSync {
     let server = hubbub_test_core::server(hubbub_test_core::config("alpha"));
     let engine = server.engine.clone();
-    SyncTask {
+    RetainedSync {
         retained: RetainedStore::new(&server),
         engine,
         cursor: FeedCursor::default(),
@@ -30,7 +30,7 @@ fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
 }
 
 /// Stages an update that was published `age_s` seconds ago, and returns its number.
-fn stage(task: &SyncTask, text: &'static str, age_s: u64) -> u64 {
+fn stage(task: &RetainedSync, text: &'static str, age_s: u64) -> u64 {
     let mut state = task.retained.state.lock();
     let at = clock::now() - Duration::from_secs(age_s);
     let number = state.cache.push(&CHANNEL.into(), message(text), at);
@@ -39,7 +39,7 @@ fn stage(task: &SyncTask, text: &'static str, age_s: u64) -> u64 {
 }
 
 /// Saves a staged update and returns the stored payload, or an empty string if there is none.
-fn save(task: &mut SyncTask, number: u64) -> String {
+fn save(task: &mut RetainedSync, number: u64) -> String {
     task.retained.state.lock().staged.remove(&number);
     block_on(task.save());
     assert!(!task.retained.state.lock().writes_failing);

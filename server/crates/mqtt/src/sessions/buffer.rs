@@ -4,7 +4,7 @@
 //! is acquired while the buffer's lock is held.
 
 use super::hold::AckHold;
-use super::index::Target;
+use super::index::SessionTarget;
 use super::record::SessionKey;
 use crate::codec::message::MessageAttributes;
 use crate::queue::{EntryId, QueueEntry};
@@ -14,7 +14,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Item, Login, PendingCommand};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
-use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) enum SessionWrite {
     Redeliver(Redelivery),
     /// Modifies a session. If the write fails, the client of the pending command, if any, is
     /// disconnected.
-    Change(SessionKey, Fence, Vec<Change>, Option<PendingCommand>),
+    Change(SessionKey, Fence, Vec<Mutation>, Option<PendingCommand>),
 }
 
 /// The shared-subscription messages that a terminated session left unacknowledged.
@@ -56,12 +56,12 @@ pub(crate) struct Redelivery {
 pub(crate) struct EnqueueBatch {
     pub channel: String,
     pub messages: Vec<(MessageId, MessageAttributes, ItemBuf<'static>)>,
-    pub targets: Vec<Target>,
+    pub targets: Vec<SessionTarget>,
     /// Set if the publisher's acknowledgment is withheld until the commit.
     pub hold: Option<AckHold>,
     /// The publisher's QoS 2 packet IDs, which are stored in the same transaction. If the
     /// publisher's session was taken over, the whole batch is skipped.
-    pub packet_ids: Option<(Fence, Vec<Change>)>,
+    pub packet_ids: Option<(Fence, Vec<Mutation>)>,
 }
 
 impl EnqueueBatch {
@@ -69,7 +69,7 @@ impl EnqueueBatch {
     pub(crate) fn new(
         channel: &str,
         messages: &[(MessageId, MessageAttributes, &Item<'_>)],
-        targets: Vec<Target>,
+        targets: Vec<SessionTarget>,
         hold: Option<AckHold>,
     ) -> EnqueueBatch {
         let messages = messages
@@ -108,11 +108,11 @@ impl QueueProgress {
 
 impl SessionWrite {
     /// Returns the changes of a write that only records and releases QoS 2 packet IDs.
-    pub(super) fn as_packet_ids(&self) -> Option<(Fence, &[Change])> {
+    pub(super) fn as_packet_ids(&self) -> Option<(Fence, &[Mutation])> {
         let SessionWrite::Change(_, fence, changes, _) = self else {
             return None;
         };
-        let is_packet_id = |change: &Change| change.packet_id().is_some();
+        let is_packet_id = |change: &Mutation| change.packet_id().is_some();
         changes
             .iter()
             .all(is_packet_id)
@@ -156,12 +156,12 @@ impl SessionWrite {
 /// The writes waiting to be committed, and the schedule of the task that commits them.
 #[derive(Default)]
 pub(crate) struct WriteBuffer {
-    state: Mutex<State>,
+    state: Mutex<WriteBufferState>,
     wake: Event,
 }
 
 #[derive(Default)]
-struct State {
+struct WriteBufferState {
     writes: VecDeque<SessionWrite>,
     bytes: usize,
     write_at: Option<Instant>,
@@ -170,7 +170,7 @@ struct State {
     waiters: Vec<oneshot::Sender<()>>,
 }
 
-impl State {
+impl WriteBufferState {
     fn deadline(&self) -> Option<Instant> {
         self.write_at
             .into_iter()
@@ -274,7 +274,7 @@ impl WriteBuffer {
         }
     }
 
-    fn wake_if_earlier(&self, state: &State, at: Instant) {
+    fn wake_if_earlier(&self, state: &WriteBufferState, at: Instant) {
         if state.deadline().is_none_or(|deadline| at < deadline) {
             self.wake.notify(1);
         }

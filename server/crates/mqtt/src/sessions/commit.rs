@@ -3,14 +3,14 @@
 
 use super::super::quota;
 use super::buffer::{EnqueueBatch, QueueProgress, Redelivery, SessionWrite};
-use super::index::Target;
-use super::record::{EncodedJob, job_key};
+use super::index::SessionTarget;
+use super::record::{SessionJob, job_key};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Login, Principal};
 use hubbub_shared::protocol::limits::{Limits, MAX_SESSION_MESSAGES};
 use hubbub_store::repository::mqtt::redeliveries;
 use hubbub_store::repository::mqtt::session_queue::{self, Occupancy, Writes};
-use hubbub_store::repository::mqtt::sessions::{self, Change, SessionId};
+use hubbub_store::repository::mqtt::sessions::{self, Mutation, SessionId};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
@@ -74,7 +74,7 @@ pub(super) fn commit(
                 let encode = |entry| {
                     (
                         fence.session,
-                        EncodedJob::from_entry(entry, Some(fence.token)),
+                        SessionJob::from_entry(entry, Some(fence.token)),
                     )
                 };
                 added.extend(progress.add.iter().map(encode));
@@ -94,9 +94,9 @@ pub(super) fn commit(
             }) => {
                 let encoded: Vec<_> = entries
                     .iter()
-                    .map(|entry| EncodedJob::from_entry(entry, None))
+                    .map(|entry| SessionJob::from_entry(entry, None))
                     .collect();
-                let jobs: Vec<_> = encoded.iter().map(EncodedJob::as_new_job).collect();
+                let jobs: Vec<_> = encoded.iter().map(SessionJob::as_new_job).collect();
                 let fits =
                     |occupancy: &Occupancy<'_>, bytes| is_within_quota(occupancy, bytes, limits);
                 let added = redeliveries::add(sql, owner, principal, &jobs, fits)?;
@@ -106,7 +106,7 @@ pub(super) fn commit(
             // Defer deletions until the queues are updated, because deleting a session redelivers
             // the messages left in its queue.
             SessionWrite::Change(_, fence, changes, _)
-                if changes.iter().any(Change::is_deletion) =>
+                if changes.iter().any(Mutation::is_deletion) =>
             {
                 deletions.push((*fence, changes));
             }
@@ -160,8 +160,8 @@ pub(super) fn commit(
 fn encode_batch<'a>(
     batch: &'a EnqueueBatch,
     payloads: &'a [Cow<'a, [u8]>],
-    target: &'a Target,
-) -> impl Iterator<Item = EncodedJob<'a>> {
+    target: &'a SessionTarget,
+) -> impl Iterator<Item = SessionJob<'a>> {
     let filter = &target.route().filter;
     let group = target.group.as_deref();
     batch
@@ -170,7 +170,7 @@ fn encode_batch<'a>(
         .zip(payloads)
         .map(move |((id, attrs, message), payload)| {
             let content = Some((&*batch.channel, message, Cow::Borrowed(&**payload)));
-            EncodedJob::new(
+            SessionJob::new(
                 (*id, filter.number),
                 filter.delivery(attrs),
                 content,
@@ -190,10 +190,10 @@ fn redeliver_orphans(
     deleted: &HashSet<SessionId>,
     limits: &Limits,
 ) -> Result<(), Error> {
-    let mut add = |login: Option<&Login>, owner: Tenant, encoded: Vec<EncodedJob<'_>>| {
+    let mut add = |login: Option<&Login>, owner: Tenant, encoded: Vec<SessionJob<'_>>| {
         let jobs = encoded
             .iter()
-            .map(EncodedJob::as_new_job)
+            .map(SessionJob::as_new_job)
             .filter(|job| job.metadata.starts_with(redeliveries::REDELIVERABLE_PREFIX));
         let jobs: Vec<_> = jobs.collect();
         if jobs.is_empty() {
@@ -220,7 +220,7 @@ fn redeliver_orphans(
                     *owner,
                     entries
                         .iter()
-                        .map(|entry| EncodedJob::from_entry(entry, None))
+                        .map(|entry| SessionJob::from_entry(entry, None))
                         .collect(),
                 )?;
             }
@@ -255,7 +255,7 @@ fn report_dropped(
         let SessionWrite::Enqueue(batch) = write else {
             continue;
         };
-        for Target { session, .. } in batch
+        for SessionTarget { session, .. } in batch
             .targets
             .iter()
             .filter(|target| full_queues.remove(&target.session.fence.session))

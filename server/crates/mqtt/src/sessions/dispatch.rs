@@ -11,15 +11,15 @@ use super::Mqtt;
 use super::buffer::{EnqueueBatch, SessionWrite};
 use super::commit::commit;
 use super::hold::{AckHold, AckWaiter};
-use super::index::{SessionIndex, StoredSession, Target};
+use super::index::{SessionIndex, SessionTarget, StoredSession};
 use super::packet_ids::PacketIds;
 use super::record::SessionKey;
 use crate::codec::message::MessageAttributes;
 use hubbub_engine::{CommitHook, Hint, WriteOp};
 use hubbub_hub::quota::memory;
 use hubbub_hub::{
-    AcceptedBatch, Audience, Client, Handler, HandlerAction, Item, Now, PendingCommand,
-    PublishHook, Subscription, TurnContext,
+    AcceptedBatch, Audience, Client, ClientSubscription, Handler, HandlerAction, Item, Now,
+    PendingCommand, PublishHook, TurnContext,
 };
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;
@@ -49,7 +49,7 @@ impl PublishHook for Mqtt {
         let is_durable = batch.first_id.position().is_some();
         let mut offline_count = 0;
         let mut any_connected = false;
-        for Target { session, .. } in
+        for SessionTarget { session, .. } in
             targets.extract_if(.., |target| is_durable && target.route().group.is_none())
         {
             let is_local = self
@@ -90,7 +90,7 @@ impl PublishHook for Mqtt {
 
         // A group's last local member may have disconnected while the batch was in transit. In that
         // case, queue the batch for an offline member.
-        let skip_group = |target: &Target, group: &str| {
+        let skip_group = |target: &SessionTarget, group: &str| {
             !groups.contains(&group)
                 || self
                     .server
@@ -190,9 +190,9 @@ impl Mqtt {
         &self,
         channel: &str,
         include_ungrouped: bool,
-        skip_group: impl Fn(&Target, &str) -> bool,
+        skip_group: impl Fn(&SessionTarget, &str) -> bool,
         turn: &mut TurnContext,
-    ) -> Vec<Target> {
+    ) -> Vec<SessionTarget> {
         if is_live_only(channel) {
             return Vec::new();
         }
@@ -200,7 +200,7 @@ impl Mqtt {
         turn.consume_budget(MESSAGE_COST / 4 * matching.len());
 
         let mut targets = Vec::new();
-        let mut groups = HashMap::<Arc<str>, Option<Target>>::new();
+        let mut groups = HashMap::<Arc<str>, Option<SessionTarget>>::new();
         for mut target in matching
             .into_iter()
             .filter(|target| self.can_receive(target, channel))
@@ -222,7 +222,7 @@ impl Mqtt {
             let chosen = groups
                 .entry(group.clone())
                 .or_insert_with(|| Some(target.clone()));
-            let rank = |candidate: &Target| {
+            let rank = |candidate: &SessionTarget| {
                 (
                     candidate.session.disconnected_ms.unwrap_or(i64::MAX),
                     candidate.session.fence.token,
@@ -244,7 +244,7 @@ impl Mqtt {
         channel: &str,
         include_ungrouped: bool,
         turn: &mut TurnContext,
-    ) -> Vec<Target> {
+    ) -> Vec<SessionTarget> {
         let channels = &self.server.hub.channels;
         self.select_targets(
             channel,
@@ -288,7 +288,7 @@ impl Mqtt {
 
     /// Returns `true` if the target's session has read permission for `channel` and may receive
     /// it through the target's pattern.
-    fn can_receive(&self, target: &Target, channel: &str) -> bool {
+    fn can_receive(&self, target: &SessionTarget, channel: &str) -> bool {
         let access = &self.server.access;
         access.matches(
             Some(&target.session.login),
@@ -298,7 +298,7 @@ impl Mqtt {
     }
 
     /// Returns `true` if the target has No Local set and published the batch itself.
-    fn is_suppressed_echo(&self, batch: &AcceptedBatch<'_>, target: &Target) -> bool {
+    fn is_suppressed_echo(&self, batch: &AcceptedBatch<'_>, target: &SessionTarget) -> bool {
         batch.publisher.is_some_and(|client| {
             target.route().filter.has_option(NO_LOCAL)
                 && self
@@ -315,7 +315,7 @@ impl Mqtt {
     fn dispatch(
         &self,
         batch: &AcceptedBatch<'_>,
-        mut targets: Vec<Target>,
+        mut targets: Vec<SessionTarget>,
         waiter: Option<AckWaiter>,
         turn: &mut TurnContext,
     ) -> u64 {
@@ -436,7 +436,7 @@ impl Mqtt {
     pub(super) fn subscribe_proxy(
         &self,
         proxy: &Arc<Client>,
-        targets: impl IntoIterator<Item = Target>,
+        targets: impl IntoIterator<Item = SessionTarget>,
         turn: &mut TurnContext,
     ) {
         for target in targets
@@ -446,10 +446,10 @@ impl Mqtt {
             turn.consume_budget(MESSAGE_COST);
             let number = target.route().filter.number;
             let pattern = target.route().pattern.clone();
-            let subscription = Subscription {
+            let subscription = ClientSubscription {
                 number,
                 handler: Some(Arc::new(Discard)),
-                ..Subscription::new(pattern)
+                ..ClientSubscription::new(pattern)
             };
             let _ = self
                 .server

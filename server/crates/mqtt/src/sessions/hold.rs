@@ -24,9 +24,9 @@ pub(crate) enum AckWaiter {
 ///
 /// Any clone can release it. Dropping the last clone of an unreleased hold fails the batch.
 #[derive(Clone)]
-pub(crate) struct AckHold(Arc<Shared>);
+pub(crate) struct AckHold(Arc<HoldShared>);
 
-struct Shared {
+struct HoldShared {
     waiter: Mutex<Option<Arc<AckWaiter>>>,
     deadline: Instant,
 }
@@ -34,7 +34,7 @@ struct Shared {
 impl AckHold {
     /// Creates a hold. `deadline` bounds the wait during a database outage.
     pub(crate) fn new(waiter: &Arc<AckWaiter>, deadline: Instant) -> AckHold {
-        AckHold(Arc::new(Shared {
+        AckHold(Arc::new(HoldShared {
             waiter: Mutex::new(Some(waiter.clone())),
             deadline,
         }))
@@ -67,7 +67,7 @@ impl AckHold {
     }
 }
 
-impl Shared {
+impl HoldShared {
     fn fail(&self) {
         let Some(waiter) = self.waiter.lock().take() else {
             return;
@@ -82,7 +82,7 @@ impl Shared {
     }
 }
 
-impl Drop for Shared {
+impl Drop for HoldShared {
     fn drop(&mut self) {
         self.fail();
     }

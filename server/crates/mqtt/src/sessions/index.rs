@@ -5,11 +5,11 @@
 use super::record::SessionKey;
 use crate::filter::{ParsedFilter, TopicFilter};
 use crate::queue::SharedGroup;
-use crate::quota::Usage;
+use crate::quota::TenantBytes;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, Login, PatternTree};
 use hubbub_shared::names::Pattern;
-use hubbub_store::repository::mqtt::sessions::{self, Fence, Identity, SessionId};
+use hubbub_store::repository::mqtt::sessions::{self, Fence, SessionClient, SessionId};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -78,8 +78,8 @@ impl StoredSession {
             .collect()
     }
 
-    /// Returns a [`Target`] for each pattern of the session's QoS 1 and 2 subscriptions.
-    pub(crate) fn targets(self: &Arc<Self>) -> Vec<Target> {
+    /// Returns a [`SessionTarget`] for each pattern of the session's QoS 1 and 2 subscriptions.
+    pub(crate) fn targets(self: &Arc<Self>) -> Vec<SessionTarget> {
         self.subscriptions
             .read()
             .values()
@@ -88,8 +88,8 @@ impl StoredSession {
     }
 
     /// Returns `true` if `row` differs from this session only in its subscriptions.
-    pub(crate) fn has_same_state(&self, row: &sessions::Session) -> bool {
-        let Identity {
+    pub(crate) fn has_same_state(&self, row: &sessions::SessionRow) -> bool {
+        let SessionClient {
             connected_server,
             expiry_s,
             extra_bytes,
@@ -111,8 +111,8 @@ impl StoredSession {
     }
 
     /// Converts the session to a row, filling in only the fields that an index needs.
-    pub(crate) fn to_row(&self) -> sessions::Session {
-        let identity = Identity {
+    pub(crate) fn to_row(&self) -> sessions::SessionRow {
+        let identity = SessionClient {
             key: self.key.to_string(),
             client_id: String::new(),
             name: self.name.to_string(),
@@ -122,7 +122,7 @@ impl StoredSession {
             connected_server: self.connected_server.as_deref().map(str::to_owned),
             expiry_s: self.expiry_s,
         };
-        sessions::Session {
+        sessions::SessionRow {
             fence: self.fence,
             version: self.version.load(Ordering::Relaxed),
             identity,
@@ -137,11 +137,11 @@ impl StoredSession {
 pub(crate) struct StoredSubscription {
     pub filter: TopicFilter,
     /// One route per pattern of the filter. Empty for QoS 0, which is never queued.
-    routes: Vec<Arc<StoredRoute>>,
+    routes: Vec<Arc<StoredPattern>>,
 }
 
 impl StoredSubscription {
-    pub(crate) fn new(row: sessions::Subscription) -> StoredSubscription {
+    pub(crate) fn new(row: sessions::SubscriptionRow) -> StoredSubscription {
         let filter = TopicFilter::from(row);
         let mut routes = Vec::new();
         if let Some(Ok(ParsedFilter {
@@ -151,7 +151,7 @@ impl StoredSubscription {
         })) = (filter.qos() > 0).then(|| filter.parse())
         {
             let route = |pattern| {
-                Arc::new(StoredRoute {
+                Arc::new(StoredPattern {
                     filter: filter.clone(),
                     pattern,
                     group: group.clone(),
@@ -166,8 +166,8 @@ impl StoredSubscription {
     pub(crate) fn targets<'a>(
         &'a self,
         session: &'a Arc<StoredSession>,
-    ) -> impl Iterator<Item = Target> + 'a {
-        self.routes.iter().map(|route| Target {
+    ) -> impl Iterator<Item = SessionTarget> + 'a {
+        self.routes.iter().map(|route| SessionTarget {
             session: session.clone(),
             route: route.clone(),
             group: None,
@@ -180,7 +180,7 @@ impl StoredSubscription {
 }
 
 /// One pattern of a stored subscription.
-pub(crate) struct StoredRoute {
+pub(crate) struct StoredPattern {
     pub filter: TopicFilter,
     pub pattern: Pattern,
     /// The group name, if the subscription is shared.
@@ -189,15 +189,15 @@ pub(crate) struct StoredRoute {
 
 /// A destination for messages: a session, and one pattern that it subscribes to.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub(crate) struct SessionTarget {
     pub session: Arc<StoredSession>,
-    route: Arc<StoredRoute>,
+    route: Arc<StoredPattern>,
     /// The shared subscription for which this target was chosen as the receiving member, if any.
     pub group: Option<Box<SharedGroup>>,
 }
 
-impl Target {
-    pub(crate) fn route(&self) -> &StoredRoute {
+impl SessionTarget {
+    pub(crate) fn route(&self) -> &StoredPattern {
         &self.route
     }
 
@@ -210,11 +210,11 @@ impl Target {
 #[derive(Default)]
 pub(crate) struct SessionIndex {
     sessions: HashMap<SessionKey, Arc<StoredSession>>,
-    tree: PatternTree<Subscribers>,
+    tree: PatternTree<PatternTargets>,
     /// The bytes charged to each tenant.
-    pub usage: Usage,
+    pub usage: TenantBytes,
     /// The number of sessions per tenant.
-    pub counts: Usage,
+    pub counts: TenantBytes,
     /// The number of connected sessions, by server ID.
     sessions_per_server: HashMap<Arc<str>, usize>,
     /// The table version up to which all changes have been applied.
@@ -225,12 +225,12 @@ pub(crate) struct SessionIndex {
 }
 
 /// The targets that share one pattern.
-struct Subscribers {
+struct PatternTargets {
     pattern: Pattern,
-    targets: RwLock<BTreeMap<(SessionId, u64), Target>>,
+    targets: RwLock<BTreeMap<(SessionId, u64), SessionTarget>>,
 }
 
-impl AsRef<Pattern> for Subscribers {
+impl AsRef<Pattern> for PatternTargets {
     fn as_ref(&self) -> &Pattern {
         &self.pattern
     }
@@ -259,7 +259,7 @@ impl SessionIndex {
     }
 
     /// Returns the QoS 1 and 2 subscriptions that match `channel`.
-    pub(crate) fn matching(&self, channel: &str) -> Vec<Target> {
+    pub(crate) fn matching(&self, channel: &str) -> Vec<SessionTarget> {
         let mut found = Vec::new();
         self.tree.for_each_match(channel, &mut |node| {
             found.extend(node.targets.read().values().cloned())
@@ -275,7 +275,7 @@ impl SessionIndex {
     ///
     /// For each session in this index, the old targets of its non-shared subscriptions are replaced
     /// with current ones.
-    pub(crate) fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
+    pub(crate) fn overlay(&self, channel: &str, targets: &mut Vec<SessionTarget>) {
         targets.retain(|target| {
             target.route().group.is_some() || self.get(target.session.key).is_none()
         });
@@ -388,9 +388,9 @@ impl SessionIndex {
         }
     }
 
-    fn add_target(&mut self, target: Target) {
+    fn add_target(&mut self, target: SessionTarget) {
         let pattern = &target.route().pattern;
-        let create = || Subscribers {
+        let create = || PatternTargets {
             pattern: pattern.clone(),
             targets: RwLock::default(),
         };
@@ -401,7 +401,7 @@ impl SessionIndex {
         node.targets.write().insert(target.key(), target);
     }
 
-    fn remove_target(&mut self, target: &Target) {
+    fn remove_target(&mut self, target: &SessionTarget) {
         let Some(node) = self.tree.find(&target.route().pattern) else {
             return;
         };

@@ -31,7 +31,7 @@ use super::filter::TopicFilter;
 use super::queue::QueueEntry;
 use super::quota;
 use super::retained::RetainedStore;
-use super::session::{MESSAGE_COST, Outbound, Session, SessionState};
+use super::session::{LiveSession, MESSAGE_COST, Outbound, SessionState};
 use futures::future::{FutureExt, ready};
 use hubbub_core::Server;
 use hubbub_engine::{Hint, Rpc, await_commits};
@@ -43,7 +43,7 @@ use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::session_queue;
 use hubbub_store::repository::mqtt::sessions::{
-    self, AttachOutcome, AttachRequest, Change, Fence, Identity, SessionId,
+    self, AttachOutcome, AttachRequest, Fence, Mutation, SessionClient, SessionId,
 };
 use hubbub_store::{Error, Sql};
 use parking_lot::{Mutex, RwLock};
@@ -60,7 +60,7 @@ pub struct Mqtt {
     pub(super) server: Arc<Server>,
     pub(super) retained: Arc<RetainedStore>,
     /// The sessions connected to this server. No other lock is acquired while this one is held.
-    connected: Mutex<HashMap<SessionKey, Arc<Session>>>,
+    connected: Mutex<HashMap<SessionKey, Arc<LiveSession>>>,
     /// The number of connections that are claiming a stored session.
     opening: AtomicUsize,
     index: RwLock<SessionIndex>,
@@ -94,12 +94,12 @@ pub(super) struct SessionRequest {
     pub outbound: Outbound,
     /// The connection being replaced and its will, set by [`Mqtt::prepare_open`]. The will is
     /// published only if the new connection fails to open the session.
-    pub replaced: Option<(Arc<Session>, Box<Will>)>,
+    pub replaced: Option<(Arc<LiveSession>, Box<Will>)>,
 }
 
 /// A session that is open, but whose `CONNACK` has not been sent.
 pub(super) struct OpenedSession {
-    session: Arc<Session>,
+    session: Arc<LiveSession>,
     /// Whether an existing session was resumed.
     pub is_resumed: bool,
     will: Option<Box<Will>>,
@@ -303,7 +303,7 @@ impl Mqtt {
         &self,
         opened: OpenedSession,
         turn: &mut TurnContext,
-    ) -> Arc<Session> {
+    ) -> Arc<LiveSession> {
         let OpenedSession {
             session,
             will,
@@ -365,12 +365,12 @@ impl Mqtt {
             .check(owner, bytes, capacity, "persistent sessions")
     }
 
-    fn connected_session(&self, key: SessionKey) -> Option<Arc<Session>> {
+    fn connected_session(&self, key: SessionKey) -> Option<Arc<LiveSession>> {
         self.connected.lock().get(&key).cloned()
     }
 
     /// Returns the locally connected session for `key`, provided that its database ID is `id`.
-    fn connected_session_by_id(&self, key: SessionKey, id: SessionId) -> Option<Arc<Session>> {
+    fn connected_session_by_id(&self, key: SessionKey, id: SessionId) -> Option<Arc<LiveSession>> {
         self.connected_session(key)
             .filter(|session| session.fence.is_some_and(|fence| fence.session == id))
     }
@@ -387,7 +387,7 @@ impl Mqtt {
     /// Claims a stored session by acquiring its next fencing token.
     async fn attach(&self, request: &SessionRequest) -> Result<AttachOutcome, ProtocolError> {
         let SessionRequest { client, key, .. } = request;
-        let identity = Identity {
+        let identity = SessionClient {
             key: key.to_string(),
             client_id: request.client_id.clone(),
             name: client.name().to_string(),
@@ -457,7 +457,7 @@ impl Mqtt {
             will: replaced.map(|(_, will)| will),
             ..SessionState::default()
         };
-        let session = Arc::new(Session {
+        let session = Arc::new(LiveSession {
             key,
             server: self.server.clone(),
             client,
@@ -518,7 +518,7 @@ impl Mqtt {
     fn check_takeover(
         &self,
         client: &Client,
-        connected: Option<&Session>,
+        connected: Option<&LiveSession>,
         stored: Option<&StoredSession>,
     ) -> Result<(), ProtocolError> {
         let access = &self.server.access;
@@ -551,7 +551,7 @@ impl Mqtt {
     }
 
     /// Closes a connection whose client ID was claimed by a new one.
-    fn close_taken_over(&self, session: &Arc<Session>, turn: &mut TurnContext) {
+    fn close_taken_over(&self, session: &Arc<LiveSession>, turn: &mut TurnContext) {
         let error =
             ProtocolError::new(Code::NameTaken, "another connection has the same client ID");
         self.server
@@ -562,7 +562,7 @@ impl Mqtt {
 
     /// Detaches a session from its connection, stores its unacknowledged messages, and publishes or
     /// schedules its will.
-    fn detach(&self, session: &Arc<Session>, turn: &mut TurnContext) {
+    fn detach(&self, session: &Arc<LiveSession>, turn: &mut TurnContext) {
         if !session.is_persistent() {
             self.queue_redelivery(session, turn);
         }
@@ -592,7 +592,7 @@ impl Mqtt {
 
     /// Publishes or schedules the will of a replaced connection whose successor failed to open the
     /// session.
-    fn restore_will(&self, old: &Session, will: Box<Will>, turn: &mut TurnContext) {
+    fn restore_will(&self, old: &LiveSession, will: Box<Will>, turn: &mut TurnContext) {
         let mut will = Some(old.pending_will(will));
         let expiry_s = old.state.lock().expiry_s;
         self.push_detach(old, expiry_s, &mut will, turn);
@@ -605,7 +605,7 @@ impl Mqtt {
     /// stored in the same write.
     fn push_detach(
         &self,
-        session: &Session,
+        session: &LiveSession,
         expiry_s: u32,
         will: &mut Option<PendingWill>,
         turn: &TurnContext,
@@ -621,7 +621,7 @@ impl Mqtt {
                     serde_json::to_string(&pending).expect("a will serializes to JSON"),
                 )
             });
-        let detach = Change::Detach {
+        let detach = Mutation::Detach {
             expiry_s,
             will: delayed,
         };

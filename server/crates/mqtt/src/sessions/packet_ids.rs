@@ -7,11 +7,11 @@
 
 use super::buffer::{SessionWrite, WriteBuffer};
 use super::record::SessionKey;
-use crate::session::Session;
-use hubbub_hub::{CommitReceipt, Completion, PendingCommand};
+use crate::session::LiveSession;
+use hubbub_hub::{CommitCallback, CommitReceipt, PendingCommand};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -32,7 +32,7 @@ impl PacketIds {
     #[inline]
     pub(crate) fn track(
         ids: impl Iterator<Item = u16>,
-        session: &Session,
+        session: &LiveSession,
         is_v5: bool,
         receipt: &CommitReceipt,
     ) -> CommitReceipt {
@@ -62,16 +62,16 @@ impl PacketIds {
 
     /// Returns the changes that persist the IDs. The caller must either commit them or fail the
     /// receipt.
-    pub(crate) fn claim(&self) -> (Fence, Vec<Change>) {
+    pub(crate) fn claim(&self) -> (Fence, Vec<Mutation>) {
         self.is_claimed.store(true, Ordering::Relaxed);
         (
             self.fence,
-            self.ids.iter().copied().map(Change::Receive).collect(),
+            self.ids.iter().copied().map(Mutation::Receive).collect(),
         )
     }
 }
 
-impl Completion for PacketIds {
+impl CommitCallback for PacketIds {
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
         let PacketIds {
             key,
@@ -87,11 +87,11 @@ impl Completion for PacketIds {
         }
 
         let change = match (failure, is_claimed.into_inner()) {
-            (None, false) => Change::Receive,
+            (None, false) => Mutation::Receive,
             // The commit was reported as failed, but may still have stored the IDs. A connected
             // MQTT 5 client receives an error code and reuses the IDs for new messages, so release
             // them. Other clients retransmit the same messages.
-            (Some(_), true) if is_v5 && publisher.client().outbox.is_open() => Change::Release,
+            (Some(_), true) if is_v5 && publisher.client().outbox.is_open() => Mutation::Release,
             _ => return,
         };
         let changes = ids.into_iter().map(change).collect();

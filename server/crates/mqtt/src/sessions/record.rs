@@ -1,12 +1,12 @@
 //! The stored representation of session keys, subscriptions, wills and queued messages.
 
-use crate::codec::message::Delivery;
+use crate::codec::message::PublishFields;
 use crate::filter::TopicFilter;
 use crate::queue::{EntryId, QueueEntry, SharedGroup};
 use hubbub_hub::Principal;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_store::repository::mqtt::sessions::Subscription;
+use hubbub_store::repository::mqtt::sessions::SubscriptionRow;
 use hubbub_store::repository::queue::{Job, NewJob};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -67,9 +67,9 @@ pub(crate) struct PendingWill {
     pub owner: String,
 }
 
-impl From<&TopicFilter> for Subscription {
-    fn from(filter: &TopicFilter) -> Subscription {
-        Subscription {
+impl From<&TopicFilter> for SubscriptionRow {
+    fn from(filter: &TopicFilter) -> SubscriptionRow {
+        SubscriptionRow {
             number: filter.number,
             filter: filter.text.to_string(),
             options: filter.options.into(),
@@ -79,8 +79,8 @@ impl From<&TopicFilter> for Subscription {
     }
 }
 
-impl From<Subscription> for TopicFilter {
-    fn from(row: Subscription) -> TopicFilter {
+impl From<SubscriptionRow> for TopicFilter {
+    fn from(row: SubscriptionRow) -> TopicFilter {
         TopicFilter {
             text: row.filter.into(),
             options: row.options as u8,
@@ -107,7 +107,7 @@ struct JobMetadata<'a> {
     /// redelivery.
     #[serde(default, skip_serializing)]
     principal: Option<Principal>,
-    delivery: Delivery,
+    delivery: PublishFields,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_released: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,7 +120,7 @@ struct JobMetadata<'a> {
 }
 
 /// A queued message, encoded as a job for the durable queue.
-pub(crate) struct EncodedJob<'a> {
+pub(crate) struct SessionJob<'a> {
     /// See [`job_key`].
     pub key: String,
     /// The [`JobMetadata`], as JSON.
@@ -129,15 +129,15 @@ pub(crate) struct EncodedJob<'a> {
     payload: Cow<'a, [u8]>,
 }
 
-impl<'a> EncodedJob<'a> {
+impl<'a> SessionJob<'a> {
     /// Encodes a message. `content` is `None` for a QoS 2 message that only awaits `PUBCOMP`.
     pub(crate) fn new(
         id: EntryId,
-        delivery: Delivery,
+        delivery: PublishFields,
         content: Option<(&'a str, &'a ItemBuf<'a>, Cow<'a, [u8]>)>,
         group: Option<&SharedGroup>,
         token: Option<i64>,
-    ) -> EncodedJob<'a> {
+    ) -> SessionJob<'a> {
         let message = content.as_ref().map(|(_, message, _)| *message);
         let metadata = JobMetadata {
             group: group.map(|group| Cow::Borrowed(&*group.name)),
@@ -153,7 +153,7 @@ impl<'a> EncodedJob<'a> {
                 .map(Cow::Borrowed),
             token,
         };
-        EncodedJob {
+        SessionJob {
             key: job_key(id),
             metadata: serde_json::to_string(&metadata).expect("plain fields serialize to JSON"),
             channel: content.as_ref().map(|(channel, ..)| *channel),
@@ -163,12 +163,12 @@ impl<'a> EncodedJob<'a> {
 
     /// Encodes a queue entry. `token` is the fencing token of the connection that has the entry in
     /// memory, if any.
-    pub(crate) fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> EncodedJob<'a> {
+    pub(crate) fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> SessionJob<'a> {
         let content = entry
             .message
             .as_deref()
             .map(|(channel, message)| (&**channel, message, message.to_bytes()));
-        EncodedJob::new(
+        SessionJob::new(
             entry.id,
             entry.delivery,
             content,
@@ -178,7 +178,7 @@ impl<'a> EncodedJob<'a> {
     }
 
     pub(crate) fn as_new_job(&self) -> NewJob<'_> {
-        let EncodedJob {
+        let SessionJob {
             key,
             metadata,
             channel,

@@ -8,7 +8,7 @@
 use super::super::filter::{ParsedFilter, TopicFilter};
 use super::super::queue::{QueueEntry, SharedGroup};
 use super::super::quota;
-use super::super::session::{MESSAGE_COST, Session};
+use super::super::session::{LiveSession, MESSAGE_COST};
 use super::buffer::{Redelivery, SessionWrite};
 use super::timers::CLAIM_LIMITS;
 use super::{Mqtt, record};
@@ -35,7 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_CLAIMS: u32 = 30;
 
 /// The result of redelivering one message.
-enum Outcome {
+enum RedeliveryOutcome {
     /// The message was delivered to a connected member, or discarded.
     Done,
     /// The message is being queued for an offline member. See [`Mqtt::dispatch_to_offline_member`].
@@ -47,7 +47,7 @@ enum Outcome {
 impl Mqtt {
     /// Queues the shared-subscription messages that a terminated session has only in memory, so
     /// that they are redelivered.
-    pub(super) fn queue_redelivery(&self, session: &Session, turn: &mut TurnContext) {
+    pub(super) fn queue_redelivery(&self, session: &LiveSession, turn: &mut TurnContext) {
         let entries = session.take_redeliverable();
         if entries.is_empty() {
             return;
@@ -123,9 +123,9 @@ impl Mqtt {
             let mut abandoned = 0;
             for (job, outcome) in jobs.iter().zip(outcomes) {
                 let has_failed = match outcome {
-                    Outcome::Done => false,
-                    Outcome::Storing(failures) => failures.recv().await.is_ok(),
-                    Outcome::Unreachable => {
+                    RedeliveryOutcome::Done => false,
+                    RedeliveryOutcome::Storing(failures) => failures.recv().await.is_ok(),
+                    RedeliveryOutcome::Unreachable => {
                         abandoned += usize::from(job.attempts >= MAX_CLAIMS);
                         job.attempts < MAX_CLAIMS
                     }
@@ -151,18 +151,18 @@ impl Mqtt {
         }
     }
 
-    fn redeliver_job(&self, job: &Job, turn: &mut TurnContext) -> Outcome {
+    fn redeliver_job(&self, job: &Job, turn: &mut TurnContext) -> RedeliveryOutcome {
         let Some((entry, principal)) = record::decode_redelivery(job) else {
-            return Outcome::Done;
+            return RedeliveryOutcome::Done;
         };
         turn.consume_budget(MESSAGE_COST + entry.bytes());
         let (Some(group), Some(content)) = (entry.group, entry.message) else {
-            return Outcome::Done;
+            return RedeliveryOutcome::Done;
         };
         let (channel, mut message) = *content;
         let attrs = MessageAttributes::from_headers(message.headers.as_json());
         if attrs.expires_ms <= turn.now.unix_ms {
-            return Outcome::Done;
+            return RedeliveryOutcome::Done;
         }
 
         // Count an attempt only if the message was actually sent.
@@ -172,7 +172,7 @@ impl Mqtt {
             .saturating_add(u8::from(entry.delivery.packet_id != 0));
         if attempts >= MAX_SHARED_ATTEMPTS {
             self.log_dropped(1, "too many members failed to acknowledge it");
-            return Outcome::Done;
+            return RedeliveryOutcome::Done;
         }
         message::set_attempts(&mut message, attempts);
 
@@ -192,10 +192,10 @@ impl Mqtt {
             None if self.server.has_shared_database()
                 && self.server.cluster.may_have_unknown_interest(turn.now) =>
             {
-                Outcome::Unreachable
+                RedeliveryOutcome::Unreachable
             }
             // The group no longer exists.
-            None => Outcome::Done,
+            None => RedeliveryOutcome::Done,
         }
     }
 
@@ -230,7 +230,7 @@ impl Mqtt {
         items: &[Item<'_>; 1],
         group: &str,
         turn: &mut TurnContext,
-    ) -> Option<Outcome> {
+    ) -> Option<RedeliveryOutcome> {
         let hub = &self.server.hub;
         let at = turn.timestamp;
         let first_id = hub.channels.history.next_id(turn.now.unix_ms, 1);
@@ -248,7 +248,7 @@ impl Mqtt {
             previous_position: 0,
         };
         match hub.channels.redeliver(&batch, group, turn) {
-            Ok(true) => Some(Outcome::Done),
+            Ok(true) => Some(RedeliveryOutcome::Done),
             Ok(false) => {
                 let batch = AcceptedBatch {
                     channel,
@@ -259,9 +259,9 @@ impl Mqtt {
                     receipt: None,
                 };
                 self.dispatch_to_offline_member(&batch, group, turn)
-                    .map(Outcome::Storing)
+                    .map(RedeliveryOutcome::Storing)
             }
-            Err(_) => Some(Outcome::Unreachable),
+            Err(_) => Some(RedeliveryOutcome::Unreachable),
         }
     }
 }

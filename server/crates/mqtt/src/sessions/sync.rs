@@ -8,7 +8,7 @@ use super::super::session::MESSAGE_COST;
 use super::buffer::{QueueProgress, Redelivery, SessionWrite};
 use super::commit::commit;
 use super::hold::AckHold;
-use super::index::{SessionIndex, StoredSession, StoredSubscription, Target};
+use super::index::{SessionIndex, SessionTarget, StoredSession, StoredSubscription};
 use super::lease::INDEX_LEASE;
 use super::record::SessionKey;
 use super::{Mqtt, read_queue};
@@ -24,8 +24,8 @@ use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::Transaction;
 use hubbub_store::repository::FeedCursor;
-use hubbub_store::repository::mqtt::session_queue::{self, Backlog};
-use hubbub_store::repository::mqtt::sessions::{self, Change, SessionUpdate};
+use hubbub_store::repository::mqtt::session_queue::{self, SessionBacklog};
+use hubbub_store::repository::mqtt::sessions::{self, Mutation, SessionUpdate};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(4);
 impl Mqtt {
     /// Loads the index and starts the task. Fails with `storage` if the database cannot be read.
     pub(super) async fn start_sync(self: &Arc<Self>) -> Result<(), ProtocolError> {
-        let mut task = SyncTask {
+        let mut task = SessionSync {
             mqtt: self.clone(),
             cursor: FeedCursor::default(),
             is_failing: false,
@@ -60,7 +60,7 @@ impl Mqtt {
 
     /// Adds a session that a peer sent directly. Messages are dispatched to this copy until the
     /// next index refresh replaces it.
-    pub(super) fn receive_session(&self, row: sessions::Session, turn: &mut TurnContext) {
+    pub(super) fn receive_session(&self, row: sessions::SessionRow, turn: &mut TurnContext) {
         let Some(key) = SessionKey::parse(&row.identity.key) else {
             return;
         };
@@ -80,7 +80,7 @@ impl Mqtt {
     pub(super) fn decode_session(
         &self,
         key: SessionKey,
-        row: sessions::Session,
+        row: sessions::SessionRow,
         turn: &mut TurnContext,
     ) -> StoredSession {
         let server = &self.server;
@@ -111,7 +111,7 @@ impl Mqtt {
     }
 }
 
-struct SyncTask {
+struct SessionSync {
     mqtt: Arc<Mqtt>,
     /// The version of the table that the index reflects.
     cursor: FeedCursor,
@@ -134,7 +134,7 @@ struct SyncTask {
     missing_servers: HashMap<Arc<str>, Instant>,
 }
 
-impl SyncTask {
+impl SessionSync {
     async fn run(mut self) {
         let mqtt = self.mqtt.clone();
         let buffer = &mqtt.buffer;
@@ -198,7 +198,8 @@ impl SyncTask {
             // though not a power failure.
             let needs_fsync = writes.iter().any(|write| match write {
                 SessionWrite::Enqueue(batch) => {
-                    let is_offline = |target: &Target| !mqtt.is_connected_to_peer(&target.session);
+                    let is_offline =
+                        |target: &SessionTarget| !mqtt.is_connected_to_peer(&target.session);
                     batch.packet_ids.is_some()
                         || batch.hold.is_some() && batch.targets.iter().any(is_offline)
                 }
@@ -206,7 +207,7 @@ impl SyncTask {
                 // A recorded packet ID matters only until its `PUBREC` arrives. A lost release
                 // would discard the next message with that ID.
                 SessionWrite::Change(_, _, changes, pending) => {
-                    let is_receive = |change: &Change| matches!(change, Change::Receive(_));
+                    let is_receive = |change: &Mutation| matches!(change, Mutation::Receive(_));
                     pending.is_some() && !changes.iter().all(is_receive)
                 }
             });
@@ -269,7 +270,7 @@ impl SyncTask {
                 SessionWrite::Change(key, fence, changes, pending) => {
                     if stale_tokens.contains(&fence.token) {
                         self.evict(key, fence.token, &mut turn);
-                    } else if changes.iter().any(Change::affects_cache) {
+                    } else if changes.iter().any(Mutation::affects_cache) {
                         should_notify_peers = true;
                         self.is_stale = true;
                         if let Some(pending) = pending {
@@ -452,7 +453,7 @@ impl SyncTask {
         *mqtt.index_expiry.lock() = expiry;
 
         // Disconnect the clients whose durable queues have overflowed.
-        for Backlog {
+        for SessionBacklog {
             key,
             overflow_token,
             ..
@@ -505,7 +506,7 @@ impl SyncTask {
         &self,
         session: &Arc<StoredSession>,
         mut removed: Vec<u64>,
-        row: sessions::Session,
+        row: sessions::SessionRow,
         turn: &mut TurnContext,
     ) {
         // A changed subscription is removed and then added again.
@@ -541,7 +542,7 @@ impl SyncTask {
     fn decode_with_proxy(
         &self,
         key: SessionKey,
-        row: sessions::Session,
+        row: sessions::SessionRow,
         turn: &mut TurnContext,
     ) -> Arc<StoredSession> {
         let mut stored = self.mqtt.decode_session(key, row, turn);
@@ -626,7 +627,7 @@ impl SyncTask {
             Some(new) if new.fence.token > fence.token => self.evict(key, fence.token, turn),
             // A peer detached the session while this server was unreachable.
             Some(new) if new.fence == fence && new.connected_server.is_none() => {
-                let reattach = Change::Reattach(mqtt.server.hub.origin.clone());
+                let reattach = Mutation::Reattach(mqtt.server.hub.origin.clone());
                 mqtt.buffer.push(
                     SessionWrite::Change(key, fence, vec![reattach], None),
                     turn.now.instant,
@@ -709,7 +710,7 @@ impl SyncTask {
             ) >= GRACE_PERIOD
         {
             let delete =
-                SessionWrite::Change(session.key, session.fence, vec![Change::Delete], None);
+                SessionWrite::Change(session.key, session.fence, vec![Mutation::Delete], None);
             self.mqtt.buffer.push(delete, now.instant);
         } else {
             return;
@@ -768,7 +769,7 @@ impl SyncTask {
                 .connected_session(session.key)
                 .is_some_and(|local| local.fence == Some(session.fence));
             if since.is_some_and(|since| now - *since >= GRACE_PERIOD) && !is_local {
-                let detach = Change::Detach {
+                let detach = Mutation::Detach {
                     expiry_s: session.expiry_s.max(GRACE_PERIOD.as_secs() as u32),
                     will: None,
                 };

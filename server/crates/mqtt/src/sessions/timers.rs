@@ -142,7 +142,7 @@ mod tests {
     use hubbub_net::writer::Writer;
     use hubbub_persistence::Store;
     use hubbub_store::Sqlite;
-    use hubbub_store::repository::mqtt::sessions::{AttachRequest, Change, Identity};
+    use hubbub_store::repository::mqtt::sessions::{AttachRequest, Mutation, SessionClient};
 
     #[test]
     fn clock_jump_pauses_session_expiry_but_not_wills() {
@@ -158,10 +158,10 @@ mod tests {
             store: store.clone(),
             hints: Arc::default(),
         };
-        let identity = Identity {
+        let identity = SessionClient {
             key: "app".into(),
             expiry_s: 60,
-            ..Identity::default()
+            ..SessionClient::default()
         };
         let first = AttachRequest {
             identity,
@@ -177,7 +177,7 @@ mod tests {
                 sessions::apply(
                     sql,
                     fence,
-                    &[Change::Detach {
+                    &[Mutation::Detach {
                         expiry_s: 60,
                         will: Some((1, "{}".into())),
                     }],

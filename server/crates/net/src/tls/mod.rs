@@ -136,12 +136,12 @@ struct MaybeTlsStream {
     addr: SocketAddr,
     tls: Arc<TlsAcceptor>,
     /// Initialized when the first byte arrives. Contains `None` for a plaintext connection.
-    session: OnceLock<Option<Box<Mutex<Session>>>>,
+    session: OnceLock<Option<Box<Mutex<ServerTls>>>>,
 }
 
 impl MaybeTlsStream {
     /// Returns the TLS session, if the connection uses TLS.
-    fn session(&self) -> Option<&Mutex<Session>> {
+    fn session(&self) -> Option<&Mutex<ServerTls>> {
         self.session.get()?.as_deref()
     }
 
@@ -153,7 +153,7 @@ impl MaybeTlsStream {
             let config = self.tls.current.lock().0.clone();
             let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
             tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
-            let session = Session {
+            let session = ServerTls {
                 tls,
                 time_slice_wait: None,
                 read_closed: None,
@@ -278,7 +278,7 @@ impl Stream for MaybeTlsStream {
 }
 
 /// One client's TLS session.
-struct Session {
+struct ServerTls {
     tls: ServerConnection,
     /// The pending call to [`rt::acquire_time_slice`]. Each handshake step waits there, because a
     /// handshake costs up to a millisecond and thousands may start simultaneously.
@@ -294,7 +294,7 @@ thread_local! {
     static CIPHERTEXT_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-impl Session {
+impl ServerTls {
     /// Reads from the socket once and appends the plaintext to `buffer`. The session buffers at
     /// most one partial record.
     fn read(&mut self, tcp: &Tcp, buffer: &mut Vec<u8>) -> io::Result<usize> {

@@ -1,9 +1,9 @@
 //! The Apprise API, a gateway to many other services.
 
 use super::notifier::{Notifier, Parsed};
-use crate::endpoint::Endpoint;
-use crate::sender::Attempt;
-use crate::{Invalid, Notification, Outcome, Verdict};
+use crate::endpoint::PostUrl;
+use crate::sender::SendAttempt;
+use crate::{Invalid, OutboundMessage, SendOutcome, Verdict};
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use serde_json::json;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use std::sync::Arc;
 /// A bound on the request. Apprise applies the limit of each service itself.
 const MAX_BODY_BYTES: usize = 16 << 10;
 
-struct Apprise(Endpoint);
+struct Apprise(PostUrl);
 
 pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
-    let endpoint = Endpoint::parse(url)?;
+    let endpoint = PostUrl::parse(url)?;
     if endpoint.url().path() == "/" {
         return Err(Invalid::new("the URL must include the path /notify/KEY"));
     }
@@ -22,7 +22,7 @@ pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
 }
 
 impl Notifier for Apprise {
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let notification = attempt.notification;
         let text = notification.body().fit(MAX_BODY_BYTES);
         let link = notification.link(attempt.sender.hub_url());
@@ -49,12 +49,12 @@ impl Notifier for Apprise {
         format!("apprise:{}", self.0.masked())
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.0)
     }
 }
 
-fn notification_type(notification: &Notification) -> &'static str {
+fn notification_type(notification: &OutboundMessage) -> &'static str {
     match notification.alert().map(|alert| alert.reason) {
         Some(DeliveryReason::Resolved) => "success",
         Some(DeliveryReason::Acked) => "info",

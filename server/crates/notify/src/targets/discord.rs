@@ -1,9 +1,9 @@
 //! Discord's webhooks.
 
 use super::notifier::{Notifier, Parsed};
-use crate::Outcome;
-use crate::endpoint::Endpoint;
-use crate::sender::Attempt;
+use crate::SendOutcome;
+use crate::endpoint::PostUrl;
+use crate::sender::SendAttempt;
 use serde_json::json;
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ const MAX_CONTENT_BYTES: usize = 2000;
 /// The message flag that turns off link previews.
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
-struct Discord(Endpoint);
+struct Discord(PostUrl);
 
 pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
-    Ok(Arc::new(Discord(Endpoint::parse(url)?)))
+    Ok(Arc::new(Discord(PostUrl::parse(url)?)))
 }
 
 impl Notifier for Discord {
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let body = json!({
             "content": attempt.chat_text(MAX_CONTENT_BYTES),
             // Otherwise a publisher could mention everybody.
@@ -37,7 +37,7 @@ impl Notifier for Discord {
         format!("discord:{}", self.0.masked())
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.0)
     }
 }

@@ -1,10 +1,10 @@
 //! Mail, submitted to the operator's relay.
 
 use super::notifier::{Notifier, Parsed};
-use crate::endpoint::Endpoint;
+use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
-use crate::sender::Attempt;
-use crate::{Invalid, Notification, Outcome, Settings, Verdict};
+use crate::sender::SendAttempt;
+use crate::{Invalid, OutboundMessage, SendOutcome, SenderConfig, Verdict};
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, MultiPart};
 use lettre::{Address, Message};
@@ -30,9 +30,9 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
 }
 
 impl Notifier for Mail {
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let Some(relay) = &attempt.sender.relay else {
-            return Err(Outcome::new(Verdict::Retry(None), NEEDS_RELAY));
+            return Err(SendOutcome::new(Verdict::Retry(None), NEEDS_RELAY));
         };
 
         let message = compose(
@@ -42,7 +42,7 @@ impl Notifier for Mail {
             &self.0,
         )
         .map_err(|error| {
-            Outcome::new(
+            SendOutcome::new(
                 Verdict::Rejected,
                 &format!("could not compose the mail: {error}"),
             )
@@ -54,7 +54,7 @@ impl Notifier for Mail {
         format!("mailto:{}", self.0)
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn endpoint(&self) -> Option<&PostUrl> {
         None
     }
 
@@ -62,7 +62,7 @@ impl Notifier for Mail {
         self.0.to_string().to_ascii_lowercase()
     }
 
-    fn check(&self, settings: &Settings) -> Result<(), Invalid> {
+    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
         if settings.mail.is_none() {
             return Err(Invalid::new(NEEDS_RELAY));
         }
@@ -79,7 +79,7 @@ impl Notifier for Mail {
 }
 
 fn compose(
-    notification: &Notification,
+    notification: &OutboundMessage,
     hub_url: &str,
     from: &Mailbox,
     to: &Address,

@@ -14,8 +14,8 @@ mod webhook;
 
 use self::notifier::{Notifier, Parsed};
 use crate::keys::sha256_hex;
-use crate::sender::Attempt;
-use crate::{Context, Invalid, Network, Notification, Outcome, Sender, Verdict};
+use crate::sender::SendAttempt;
+use crate::{Context, Invalid, Network, OutboundMessage, SendOutcome, Sender, Verdict};
 use std::fmt;
 use std::sync::Arc;
 
@@ -218,14 +218,14 @@ impl Sender {
     pub fn send(
         &self,
         target: &Target,
-        notification: &Notification,
+        notification: &OutboundMessage,
         context: Context<'_>,
-    ) -> Outcome {
+    ) -> SendOutcome {
         if let Err(Invalid(reason)) = check_address(target, context.network) {
-            return Outcome::new(Verdict::Rejected, &reason);
+            return SendOutcome::new(Verdict::Rejected, &reason);
         }
 
-        let attempt = Attempt {
+        let attempt = SendAttempt {
             sender: self,
             notification,
             context,

@@ -1,8 +1,8 @@
 //! The trait that each type of target implements.
 
-use crate::endpoint::Endpoint;
-use crate::sender::Attempt;
-use crate::{Invalid, Outcome, Settings};
+use crate::endpoint::PostUrl;
+use crate::sender::SendAttempt;
+use crate::{Invalid, SendOutcome, SenderConfig};
 use std::sync::Arc;
 
 pub(super) type Parsed = Result<Arc<dyn Notifier>, Invalid>;
@@ -11,21 +11,21 @@ pub(super) type Parsed = Result<Arc<dyn Notifier>, Invalid>;
 /// [`Target`](crate::Target).
 pub(crate) trait Notifier: Send + Sync {
     /// Makes one attempt. The error is the outcome of an attempt that ended without a response.
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome>;
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome>;
 
     fn masked(&self) -> String;
 
     /// Returns the URL that the address policy applies to, if the target uses HTTP.
-    fn endpoint(&self) -> Option<&Endpoint>;
+    fn endpoint(&self) -> Option<&PostUrl>;
 
     /// Returns a text, possibly secret, that identifies the final destination within this type.
     fn identity(&self) -> String {
         self.endpoint()
-            .map_or_else(|| self.masked(), Endpoint::identity)
+            .map_or_else(|| self.masked(), PostUrl::identity)
     }
 
     /// Checks that the server has the options that the target needs.
-    fn check(&self, _settings: &Settings) -> Result<(), Invalid> {
+    fn check(&self, _settings: &SenderConfig) -> Result<(), Invalid> {
         Ok(())
     }
 

@@ -4,10 +4,10 @@
 //! the message from the hub.
 
 use super::notifier::{Notifier, Parsed};
-use crate::endpoint::{Endpoint, percent_decode};
+use crate::endpoint::{PostUrl, percent_decode};
 use crate::keys::sha256_hex;
-use crate::sender::Attempt;
-use crate::{Invalid, Kind, Outcome, Settings, Verdict};
+use crate::sender::SendAttempt;
+use crate::{Invalid, OutboundKind, SendOutcome, SenderConfig, Verdict};
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
@@ -24,7 +24,7 @@ const TEST_POLL_ID: &str = "hubbubtest00";
 const NEEDS_BASE_URL: &str = "ntfy-ios needs the server option --base-url, set to the URL that the \
                               app uses, such as https://hub.example.org";
 
-struct NtfyIos(Endpoint);
+struct NtfyIos(PostUrl);
 
 pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     let text = if text.is_empty() {
@@ -32,7 +32,7 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     } else {
         text
     };
-    let mut upstream = Endpoint::parse(text)?;
+    let mut upstream = PostUrl::parse(text)?;
 
     // A user name without a password is an access token.
     if let Ok(url) = Url::parse(text)
@@ -45,17 +45,17 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
 }
 
 impl Notifier for NtfyIos {
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let notification = attempt.notification;
         let Some(base_url) = &attempt.sender.settings.base_url else {
-            return Err(Outcome::new(Verdict::Retry(None), NEEDS_BASE_URL));
+            return Err(SendOutcome::new(Verdict::Retry(None), NEEDS_BASE_URL));
         };
         let poll_id = match notification.kind {
-            Kind::Test => Some(TEST_POLL_ID),
+            OutboundKind::Test => Some(TEST_POLL_ID),
             _ => notification.message_id.as_deref(),
         };
         let (Some(channel), Some(poll_id)) = (&notification.channel, poll_id) else {
-            return Err(Outcome::new(
+            return Err(SendOutcome::new(
                 Verdict::Rejected,
                 "ntfy's app can only fetch messages that are stored in a channel",
             ));
@@ -79,7 +79,7 @@ impl Notifier for NtfyIos {
         }
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.0)
     }
 
@@ -87,7 +87,7 @@ impl Notifier for NtfyIos {
         self.0.url().to_string()
     }
 
-    fn check(&self, settings: &Settings) -> Result<(), Invalid> {
+    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
         if settings.base_url.is_none() {
             return Err(Invalid::new(NEEDS_BASE_URL));
         }

@@ -1,23 +1,23 @@
 //! Incoming webhooks of Slack, and of compatible services such as Mattermost.
 
 use super::notifier::{Notifier, Parsed};
-use crate::Outcome;
-use crate::endpoint::Endpoint;
-use crate::sender::Attempt;
+use crate::SendOutcome;
+use crate::endpoint::PostUrl;
+use crate::sender::SendAttempt;
 use serde_json::json;
 use std::sync::Arc;
 
 /// Slack recommends at most 4,000 characters.
 const MAX_TEXT_BYTES: usize = 4000;
 
-struct Slack(Endpoint);
+struct Slack(PostUrl);
 
 pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
-    Ok(Arc::new(Slack(Endpoint::parse(url)?)))
+    Ok(Arc::new(Slack(PostUrl::parse(url)?)))
 }
 
 impl Notifier for Slack {
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let body =
             json!({ "text": escape(&attempt.chat_text(MAX_TEXT_BYTES)), "unfurl_links": false });
         Ok(attempt.post_json(&self.0, &body)?.outcome())
@@ -27,7 +27,7 @@ impl Notifier for Slack {
         format!("slack:{}", self.0.masked())
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.0)
     }
 }

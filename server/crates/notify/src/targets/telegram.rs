@@ -4,9 +4,9 @@
 //! Bot API server.
 
 use super::notifier::{Notifier, Parsed};
-use crate::endpoint::{Endpoint, percent_decode};
-use crate::sender::Attempt;
-use crate::{Invalid, Outcome, Verdict};
+use crate::endpoint::{PostUrl, percent_decode};
+use crate::sender::SendAttempt;
+use crate::{Invalid, SendOutcome, Verdict};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ const DEFAULT_API: &str = "https://api.telegram.org";
 const MAX_TEXT_BYTES: usize = 4096;
 
 struct Telegram {
-    endpoint: Endpoint,
+    endpoint: PostUrl,
     token: String,
     /// A number, or `@` and the name of a public chat.
     chat: String,
@@ -45,7 +45,7 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     };
 
     Ok(Arc::new(Telegram {
-        endpoint: Endpoint::parse(&api)?
+        endpoint: PostUrl::parse(&api)?
             .join(&format!("bot{token}/sendMessage"))
             .with_secret(secret),
         token: token.to_owned(),
@@ -55,7 +55,7 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
 }
 
 impl Notifier for Telegram {
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         // Without a `parse_mode`, the text needs no escaping.
         let body = json!({
             "chat_id": self.chat.parse::<i64>().map_or_else(|_| json!(self.chat), |id| json!(id)),
@@ -72,7 +72,7 @@ impl Notifier for Telegram {
         if let Some(chat) = new_chat
             && response.status.is_client_error()
         {
-            return Ok(Outcome {
+            return Ok(SendOutcome {
                 moved_to: Some(format!("telegram:{}/{chat}{}", self.token, self.options)),
                 ..response.with_verdict(Verdict::Retry(None))
             });
@@ -86,7 +86,7 @@ impl Notifier for Telegram {
         format!("telegram:…/{}", self.chat)
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.endpoint)
     }
 

@@ -5,11 +5,11 @@
 
 use super::notifier::{Notifier, Parsed};
 use crate::address::top_level_domain;
-use crate::endpoint::Endpoint;
+use crate::endpoint::PostUrl;
 use crate::keys::{hmac_sha256, random, sha256_hex};
 use crate::notification::{single_line, truncate};
-use crate::sender::Attempt;
-use crate::{Invalid, Kind, Notification, Outcome, Settings, Verdict};
+use crate::sender::SendAttempt;
+use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome, SenderConfig, Verdict};
 use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::agreement::{self, ECDH_P256, ParsedPublicKey, PrivateKey, UnparsedPublicKey};
 use aws_lc_rs::error::Unspecified;
@@ -38,7 +38,7 @@ const MAX_TAG_BYTES: usize = 400;
 const FALLBACK_SUBJECT: &str = "https://example.org/hubbub";
 
 struct Device {
-    endpoint: Endpoint,
+    endpoint: PostUrl,
     keys: SubscriptionKeys,
     /// The origin under which the device reaches the web client.
     origin: Option<String>,
@@ -53,7 +53,7 @@ struct SubscriptionKeys {
 
 pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     let (url, fragment) = text.split_once('#').unwrap_or((text, ""));
-    let endpoint = Endpoint::parse(url)?;
+    let endpoint = PostUrl::parse(url)?;
     let field = |name: &str| {
         form_urlencoded::parse(fragment.as_bytes())
             .find(|(key, value)| key == name && !value.is_empty())
@@ -87,14 +87,14 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
 }
 
 impl Notifier for Device {
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
-        let Attempt {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
+        let SendAttempt {
             sender,
             notification,
             context,
         } = attempt;
         let Some(vapid) = context.vapid else {
-            return Err(Outcome::new(
+            return Err(SendOutcome::new(
                 Verdict::Retry(None),
                 "the hub's VAPID key is not available",
             ));
@@ -105,14 +105,16 @@ impl Notifier for Device {
             self.origin.as_deref().unwrap_or(sender.hub_url()),
         )
         .ok_or_else(|| {
-            Outcome::new(
+            SendOutcome::new(
                 Verdict::Rejected,
                 "the title and the links exceed the size of a push message",
             )
         })?;
         let body = PrivateKey::generate(&ECDH_P256)
             .and_then(|ephemeral| self.keys.encrypt(payload.as_bytes(), &ephemeral, &random()))
-            .map_err(|_| Outcome::new(Verdict::Rejected, "could not encrypt the push message"))?;
+            .map_err(|_| {
+                SendOutcome::new(Verdict::Rejected, "could not encrypt the push message")
+            })?;
 
         let subject = subject(&sender.settings, self.origin.as_deref());
         let jwt = sender.jwt_cache.get(
@@ -152,7 +154,7 @@ impl Notifier for Device {
         }
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.endpoint)
     }
 
@@ -217,7 +219,7 @@ impl SubscriptionKeys {
 
 /// Returns the declarative push message, with as much of the body as fits. Returns `None` if it is
 /// too large even without a body.
-fn payload(notification: &Notification, hub_url: &str) -> Option<String> {
+fn payload(notification: &OutboundMessage, hub_url: &str) -> Option<String> {
     let mut message = json!({ "web_push": 8030, "notification": options(notification, hub_url) });
     let body = notification.body();
     let mut encode = |max_body_bytes: usize| {
@@ -243,13 +245,13 @@ fn payload(notification: &Notification, hub_url: &str) -> Option<String> {
 }
 
 /// Returns the members of the `notification` object, except for `body`.
-fn options(notification: &Notification, hub_url: &str) -> serde_json::Value {
+fn options(notification: &OutboundMessage, hub_url: &str) -> serde_json::Value {
     let kind = match notification.kind {
-        Kind::Message => "message",
-        Kind::Mention => "mention",
-        Kind::Direct => "direct",
-        Kind::Test => "test",
-        Kind::Alert(_) => "alert",
+        OutboundKind::Message => "message",
+        OutboundKind::Mention => "mention",
+        OutboundKind::Direct => "direct",
+        OutboundKind::Test => "test",
+        OutboundKind::Alert(_) => "alert",
     };
     let mut options = json!({
         "title": notification.title(),
@@ -286,7 +288,7 @@ fn options(notification: &Notification, hub_url: &str) -> serde_json::Value {
 }
 
 /// Returns the tag by which a browser replaces an earlier notification.
-fn tag(notification: &Notification) -> String {
+fn tag(notification: &OutboundMessage) -> String {
     let tag = match (
         notification.alert(),
         &notification.channel,
@@ -307,8 +309,11 @@ fn tag(notification: &Notification) -> String {
     }
 }
 
-fn urgency(notification: &Notification) -> &'static str {
-    let is_personal = matches!(notification.kind, Kind::Direct | Kind::Mention | Kind::Test);
+fn urgency(notification: &OutboundMessage) -> &'static str {
+    let is_personal = matches!(
+        notification.kind,
+        OutboundKind::Direct | OutboundKind::Mention | OutboundKind::Test
+    );
     if is_personal || notification.is_page() || notification.priority() >= 4 {
         "high"
     } else {
@@ -317,7 +322,7 @@ fn urgency(notification: &Notification) -> &'static str {
 }
 
 /// Returns the contact for the JWT's `sub` claim. Apple answers 403 if its domain is not public.
-fn subject(settings: &Settings, origin: Option<&str>) -> String {
+fn subject(settings: &SenderConfig, origin: Option<&str>) -> String {
     let is_public = |domain: &str| {
         let reserved = [
             "example",
@@ -349,7 +354,7 @@ fn subject(settings: &Settings, origin: Option<&str>) -> String {
 }
 
 fn parse_origin(text: &str) -> Result<String, Invalid> {
-    Endpoint::parse(text)
+    PostUrl::parse(text)
         .ok()
         .map(|endpoint| endpoint.origin())
         .filter(|origin| origin.len() <= MAX_ORIGIN_BYTES)
@@ -382,7 +387,7 @@ mod tests {
             .expect("the text is Base64")
     }
 
-    fn parsed_payload(notification: &Notification) -> Value {
+    fn parsed_payload(notification: &OutboundMessage) -> Value {
         let json = payload(notification, "https://hub").expect("the payload fits");
         serde_json::from_str(&json).expect("the payload is JSON")
     }
@@ -433,7 +438,7 @@ mod tests {
     #[test]
     fn payload_is_measured_after_escaping() {
         for unit in ["a", "\"", "🔥", "x\n"] {
-            let mut notification = Notification {
+            let mut notification = OutboundMessage {
                 more: 40,
                 ..message(&unit.repeat(5000))
             };
@@ -457,10 +462,10 @@ mod tests {
 
     #[test]
     fn subject_is_never_local() -> Result<(), Invalid> {
-        let mut settings = Settings {
+        let mut settings = SenderConfig {
             base_url: Some("https://localhost:8080".into()),
             mail: Some(("smtp://localhost".parse()?, "hub@hub.invalid".parse()?)),
-            ..Settings::default()
+            ..SenderConfig::default()
         };
         assert_eq!(
             subject(&settings, Some("https://10.0.0.1")),

@@ -1,10 +1,10 @@
 //! JSON webhooks, signed according to the Standard Webhooks specification.
 
 use super::notifier::{Notifier, Parsed};
-use crate::endpoint::Endpoint;
+use crate::endpoint::PostUrl;
 use crate::keys::sign_webhook;
-use crate::sender::Attempt;
-use crate::{Kind, Notification, Outcome, Verdict};
+use crate::sender::SendAttempt;
+use crate::{OutboundKind, OutboundMessage, SendOutcome, Verdict};
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_shared::protocol::delivery::DeliveryReason;
@@ -15,20 +15,20 @@ use std::sync::Arc;
 
 const MAX_CONCURRENCY: usize = 8;
 
-struct Webhook(Endpoint);
+struct Webhook(PostUrl);
 
 pub(super) fn parse(scheme: &str, rest: &str) -> Parsed {
-    Ok(Arc::new(Webhook(Endpoint::parse(&format!(
+    Ok(Arc::new(Webhook(PostUrl::parse(&format!(
         "{scheme}:{rest}"
     ))?)))
 }
 
 impl Notifier for Webhook {
-    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let notification = attempt.notification;
-        let body = serde_json::to_vec(&Event::new(notification, attempt.sender.hub_url()))
+        let body = serde_json::to_vec(&WebhookBody::new(notification, attempt.sender.hub_url()))
             .map_err(|_| {
-                Outcome::new(
+                SendOutcome::new(
                     Verdict::Rejected,
                     "the message's headers are not valid JSON",
                 )
@@ -40,7 +40,7 @@ impl Notifier for Webhook {
             .signing_secret
             .and_then(|secret| sign_webhook(secret, &notification.id, now, &body))
             .ok_or_else(|| {
-                Outcome::new(Verdict::Rejected, "the route has no valid signing secret")
+                SendOutcome::new(Verdict::Rejected, "the route has no valid signing secret")
             })?;
 
         let headers = [
@@ -56,7 +56,7 @@ impl Notifier for Webhook {
         self.0.masked()
     }
 
-    fn endpoint(&self) -> Option<&Endpoint> {
+    fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.0)
     }
 
@@ -71,7 +71,7 @@ impl Notifier for Webhook {
 
 /// The request body.
 #[derive(Serialize)]
-struct Event<'a> {
+struct WebhookBody<'a> {
     #[serde(rename = "type")]
     event_type: &'static str,
     id: &'a str,
@@ -100,10 +100,10 @@ struct EventAlert<'a> {
     by: Option<&'a str>,
 }
 
-impl<'a> Event<'a> {
-    fn new(notification: &'a Notification, hub_url: &str) -> Event<'a> {
+impl<'a> WebhookBody<'a> {
+    fn new(notification: &'a OutboundMessage, hub_url: &str) -> WebhookBody<'a> {
         let at = Timestamp::from_millisecond(notification.at_ms).unwrap_or_default();
-        Event {
+        WebhookBody {
             event_type: event_type(&notification.kind),
             id: &notification.id,
             message_id: notification.message_id.as_deref(),
@@ -124,13 +124,13 @@ impl<'a> Event<'a> {
     }
 }
 
-fn event_type(kind: &Kind) -> &'static str {
+fn event_type(kind: &OutboundKind) -> &'static str {
     match kind {
-        Kind::Message => "message",
-        Kind::Mention => "mention",
-        Kind::Direct => "direct",
-        Kind::Test => "test",
-        Kind::Alert(alert) => match alert.reason {
+        OutboundKind::Message => "message",
+        OutboundKind::Mention => "mention",
+        OutboundKind::Direct => "direct",
+        OutboundKind::Test => "test",
+        OutboundKind::Alert(alert) => match alert.reason {
             DeliveryReason::Opened => "alert.opened",
             DeliveryReason::Escalated => "alert.escalated",
             DeliveryReason::Repeated => "alert.repeated",

@@ -3,8 +3,8 @@
 use super::server::{HttpServer, accept_tls, drip, listen, read_request, response};
 use super::*;
 use crate::Verdict;
-use crate::endpoint::Endpoint;
-use crate::http::Request;
+use crate::endpoint::PostUrl;
+use crate::http::PostRequest;
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -93,8 +93,8 @@ fn resolver_blocks_private_addresses_even_with_a_pooled_connection() {
     // The second lookup of the name is answered from the cache.
     let name = address.replace("127.0.0.1", "localhost");
     for host in [&address, &name, &name] {
-        let endpoint = &Endpoint::parse(&format!("https://{host}")).expect("the URL is valid");
-        let request = Request {
+        let endpoint = &PostUrl::parse(&format!("https://{host}")).expect("the URL is valid");
+        let request = PostRequest {
             endpoint,
             headers: &[],
             body: &[],
@@ -110,7 +110,7 @@ fn resolver_blocks_private_addresses_even_with_a_pooled_connection() {
 #[test]
 fn untrusted_certificate_is_refused_without_quoting_the_url() {
     let url = format!("https://{}/s3cr3t", https_server());
-    let outcome = send(&Sender::new(Settings::default()), &url, &message("hi"));
+    let outcome = send(&Sender::new(SenderConfig::default()), &url, &message("hi"));
     assert_eq!(outcome.verdict, Verdict::Retry(None));
     assert!(
         outcome.response.contains("certificate") && !outcome.response.contains("s3cr3t"),
@@ -149,7 +149,7 @@ fn dripping_headers_time_out() {
     );
     assert_eq!(
         outcome,
-        Outcome::new(Verdict::Retry(None), "timed out after 300ms")
+        SendOutcome::new(Verdict::Retry(None), "timed out after 300ms")
     );
 }
 

@@ -15,8 +15,8 @@ const ANN: &str = "mailto:ann@example.org";
 fn submit(
     url: &str,
     (trigger, reply): (&'static str, &'static str),
-    notification: &Notification,
-) -> (Outcome, String) {
+    notification: &OutboundMessage,
+) -> (SendOutcome, String) {
     let transcript = Arc::new(Mutex::new(String::new()));
     let log = transcript.clone();
     let is_implicit_tls = url.starts_with("smtps");
@@ -81,7 +81,7 @@ fn page_has_an_acknowledgment_link_and_a_thread() {
         .headers
         .set("title", "Disk\r\nBcc: eve@example.org");
     let (outcome, mail) = submit("smtp://RELAY", (".", "250 queued"), &page);
-    assert_eq!(outcome, Outcome::new(Verdict::Accepted, "250 queued"));
+    assert_eq!(outcome, SendOutcome::new(Verdict::Accepted, "250 queued"));
     for expected in [
         "\nRCPT TO:<ann@example.org>\n",
         "\nSubject: Alert: Disk (ops)\n",

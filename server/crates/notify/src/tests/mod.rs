@@ -7,7 +7,8 @@ mod targets;
 
 use crate::transport::TransportOptions;
 use crate::{
-    Alert, Context, Kind, Network, Notification, Outcome, Sender, Settings, Target, VapidKey,
+    AlertDetails, Context, Network, OutboundKind, OutboundMessage, SendOutcome, Sender,
+    SenderConfig, Target, VapidKey,
 };
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::protocol::delivery::DeliveryReason;
@@ -30,22 +31,22 @@ static SECRET: LazyLock<String> = LazyLock::new(crate::new_signing_secret);
 static VAPID: LazyLock<VapidKey> =
     LazyLock::new(|| VapidKey::parse(&VapidKey::generate()).expect("a generated key is valid"));
 
-pub(crate) fn message(text: &str) -> Notification {
-    Notification {
+pub(crate) fn message(text: &str) -> OutboundMessage {
+    OutboundMessage {
         id: "n_1".into(),
         message_id: Some("m1".into()),
         channel: Some("ops".into()),
         from: "bob".into(),
         at_ms: 1_700_000_000_000,
         message: ItemBuf::from_bytes(text.as_bytes(), Headers::default(), None).into_owned(),
-        kind: Kind::Message,
+        kind: OutboundKind::Message,
         more: 0,
         hops: 2,
     }
 }
 
-pub(crate) fn alert(reason: DeliveryReason) -> Notification {
-    let kind = Kind::Alert(Alert {
+pub(crate) fn alert(reason: DeliveryReason) -> OutboundMessage {
+    let kind = OutboundKind::Alert(AlertDetails {
         id: 7,
         key: "db1".into(),
         reason,
@@ -53,7 +54,7 @@ pub(crate) fn alert(reason: DeliveryReason) -> Notification {
         by: (!reason.is_page()).then(|| "ann".into()),
         ack_token: Some("ACKTOKEN".into()),
     });
-    Notification {
+    OutboundMessage {
         kind,
         ..message("disk full")
     }
@@ -64,7 +65,7 @@ fn sender_with(timeout: Duration, smtp: Option<&str>) -> Sender {
     let from = "Hubbub <hub@example.org>"
         .parse()
         .expect("the address is valid");
-    let settings = Settings {
+    let settings = SenderConfig {
         base_url: Some(HUB_URL.into()),
         local_url: "http://127.0.0.1:1".into(),
         mail: smtp.map(|url| (url.parse().expect("the URL is valid"), from)),
@@ -95,6 +96,6 @@ fn context(network: Network) -> Context<'static> {
     }
 }
 
-fn send(sender: &Sender, text: &str, notification: &Notification) -> Outcome {
+fn send(sender: &Sender, text: &str, notification: &OutboundMessage) -> SendOutcome {
     sender.send(&target(text), notification, context(Network::Any))
 }

@@ -95,7 +95,7 @@ fn fingerprints_identify_the_destination() {
 
 #[test]
 fn missing_options_are_named() {
-    let sender = Sender::new(Settings::default());
+    let sender = Sender::new(SenderConfig::default());
     for (text, option) in [
         ("mailto:ann@example.org", "--smtp-from"),
         ("ntfy-ios", "--base-url"),

@@ -4,7 +4,7 @@
 //! page that a destination already has, so [`Pager::advance`] can run at any time and on any server.
 
 use super::transition;
-use crate::delivery::job::{self, AlertNotice, Delivery, Subject, alert_job_key};
+use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_key};
 use crate::delivery::{Path, RouteTable, Wakeups};
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
@@ -229,7 +229,7 @@ impl Pager<'_> {
 
         // The new job replaces one that is still being retried.
         let replaced = queue::get(self.sql, route, &alert_job_key(alert.id, reason))?;
-        if let Some(replaced) = replaced.as_ref().and_then(Delivery::of)
+        if let Some(replaced) = replaced.as_ref().and_then(RouteJob::of)
             && let Some(notice) = replaced.alert().filter(|notice| notice.record != record)
         {
             alerts::update_delivery(self.sql, notice.record, DeliveryState::Canceled, None)?;
@@ -243,7 +243,7 @@ impl Pager<'_> {
             headers: headers.as_json(),
             ..Item::new(transition::payload(alert))
         };
-        let job = Delivery {
+        let job = RouteJob {
             message: Envelope {
                 id,
                 origin: String::new(),
@@ -259,7 +259,7 @@ impl Pager<'_> {
                 (_, ..0) | (0, 0) => format!("msg_{id}"),
                 (round, step) => format!("msg_{id}_{round}_{step}"),
             },
-            subject: Subject::Alert(AlertNotice {
+            subject: JobSubject::Alert(AlertNotice {
                 alert: alert.id,
                 record,
                 key: alert.key.clone(),

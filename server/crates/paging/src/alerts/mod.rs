@@ -18,7 +18,7 @@ use hubbub_persistence::to_stored_retention;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS};
 use hubbub_store::repository::channels::{self, StoredChannel};
-use hubbub_store::repository::usage::{self, Resource};
+use hubbub_store::repository::usage::{self, StoredResource};
 use hubbub_store::{Error, Transaction};
 
 /// Makes a channel durable, as alerts and monitors require. It retains at least as much history as
@@ -45,7 +45,7 @@ pub fn make_durable(
         let total = hub.channels.metadata.permanent_count();
         let charged = tenant.is_limited().then(|| tenant.to_string());
         let own = match &charged {
-            Some(tenant) => usage::get(sql, Resource::Channels, tenant)?.own,
+            Some(tenant) => usage::get(sql, StoredResource::Channels, tenant)?.own,
             None => 0,
         };
         if total >= MAX_PERMANENT_CHANNELS

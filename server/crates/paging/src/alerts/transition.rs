@@ -19,7 +19,7 @@ use hubbub_shared::protocol::limits::{
     MAX_SHORT_TEXT_BYTES,
 };
 use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::usage::{self, Resource, Usage};
+use hubbub_store::repository::usage::{self, StoredResource, StoredUsage};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -98,9 +98,9 @@ pub fn check_quota<'a>(
         return Ok(Ok(()));
     }
 
-    let Usage { total, own } = usage::get(sql, Resource::Alerts, &tenant.to_string())?;
+    let StoredUsage { total, own } = usage::get(sql, StoredResource::Alerts, &tenant.to_string())?;
     // The hub's own alerts are exempt.
-    let total = total.saturating_sub(usage::get(sql, Resource::Alerts, HUB_TENANT)?.own);
+    let total = total.saturating_sub(usage::get(sql, StoredResource::Alerts, HUB_TENANT)?.own);
     let message = if total + new > MAX_ALERTS {
         format!(
             "the hub has reached its limit of {MAX_ALERTS} unresolved alerts; resolve some first"

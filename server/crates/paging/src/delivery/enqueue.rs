@@ -2,7 +2,7 @@
 //! that accepts them. [`crate::alerts`] creates those of alerts.
 
 use super::Routes;
-use super::job::{self, Delivery, EncodedJob, Subject};
+use super::job::{self, EncodedDelivery, JobSubject, RouteJob};
 use super::route::{Path, Route};
 use super::table::RouteTable;
 use super::wakeups::Wakeups;
@@ -33,13 +33,13 @@ const MAX_PERSONAL_BATCH: usize = 16;
 const WITHHELD_TEXT: &str = "You have a new direct message.";
 
 /// A delivery that has not been encoded yet.
-struct Pending<'a> {
-    delivery: Delivery,
+struct PendingDelivery<'a> {
+    delivery: RouteJob,
     item: Item<'a>,
     priority: u8,
 }
 
-impl Pending<'_> {
+impl PendingDelivery<'_> {
     /// Collapses a newer delivery and this one into whichever has the higher priority.
     fn absorb(&mut self, newer: Self) {
         let more = self.delivery.more + 1;
@@ -103,15 +103,15 @@ pub fn enqueue_messages(
     let mut subscribed = table.authorized_paths(channel, access, now_ms);
     subscribed.retain(Path::takes_ordinary_messages);
     // Mentions are collapsed separately from the other messages.
-    let mut batches = BTreeMap::<(RouteId, bool), Vec<Pending<'_>>>::new();
+    let mut batches = BTreeMap::<(RouteId, bool), Vec<PendingDelivery<'_>>>::new();
     for (envelope, item) in messages {
         let Some(priority) = routed_priority(item) else {
             continue;
         };
         let names = mentions::candidates(item.payload);
         let mentioned = mentioned_paths(&table, access, channel, &names, now_ms);
-        let paths = (mentioned.iter().map(|path| (path, Subject::Mention)))
-            .chain(subscribed.iter().map(|path| (path, Subject::Message)));
+        let paths = (mentioned.iter().map(|path| (path, JobSubject::Mention)))
+            .chain(subscribed.iter().map(|path| (path, JobSubject::Message)));
 
         let mut destinations = HashSet::new();
         for (path, subject) in paths {
@@ -121,15 +121,15 @@ pub fn enqueue_messages(
             {
                 continue;
             }
-            let key = (path.last.id, matches!(subject, Subject::Mention));
-            let delivery = Delivery {
+            let key = (path.last.id, matches!(subject, JobSubject::Mention));
+            let delivery = RouteJob {
                 message: envelope.clone(),
                 notification_id: job::message_job_key(envelope.id),
                 subject,
                 via: path.first.id,
                 more: 0,
             };
-            let pending = Pending {
+            let pending = PendingDelivery {
                 delivery,
                 item: fit(item, path.last),
                 priority,
@@ -174,7 +174,7 @@ pub fn enqueue_direct(
             continue;
         }
 
-        let delivery = Delivery {
+        let delivery = RouteJob {
             message: Envelope {
                 id: stored.map(|stored| stored.id).unwrap_or_default(),
                 origin: String::new(),
@@ -184,7 +184,7 @@ pub fn enqueue_direct(
                 failure: None,
             },
             notification_id: message.notification_id.clone(),
-            subject: Subject::Direct,
+            subject: JobSubject::Direct,
             via: route.id,
             more: 0,
         };
@@ -333,10 +333,10 @@ fn fit<'a>(item: &Item<'a>, route: &Route) -> Item<'a> {
 fn write(
     transaction: &mut dyn Transaction,
     route: RouteId,
-    jobs: &[EncodedJob<'_>],
+    jobs: &[EncodedDelivery<'_>],
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    let rows: Vec<_> = jobs.iter().map(EncodedJob::to_row).collect();
+    let rows: Vec<_> = jobs.iter().map(EncodedDelivery::to_row).collect();
     wakeups.add_route(route, rows.iter().map(|row| row.bytes()).sum(), false);
     transaction.enqueue_for_groups(&[route], &rows)
 }

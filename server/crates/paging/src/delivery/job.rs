@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 
 /// The [`envelope`] of a delivery.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Delivery {
+pub struct RouteJob {
     /// The message's identity. It has the format of a consumer group's job, so that a failed
     /// delivery can be dead-lettered in the same way.
     #[serde(flatten)]
     pub message: Envelope,
     /// The id by which receivers recognize duplicates.
     pub notification_id: String,
-    pub subject: Subject,
+    pub subject: JobSubject,
     /// The first route of the job's path.
     pub via: RouteId,
     /// The number of other messages that were collapsed into this one.
@@ -32,7 +32,7 @@ pub struct Delivery {
 /// What a delivery is about.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Subject {
+pub enum JobSubject {
     Message,
     Mention,
     Direct,
@@ -52,16 +52,16 @@ pub struct AlertNotice {
     pub by: Option<String>,
 }
 
-impl Delivery {
+impl RouteJob {
     /// Decodes the envelope of a job. Returns `None` if it is corrupt.
-    pub fn of(job: &Job) -> Option<Delivery> {
+    pub fn of(job: &Job) -> Option<RouteJob> {
         envelope::decode(job).ok().map(|(delivery, _)| delivery)
     }
 
     /// Returns the alert that the delivery is about, if any.
     pub(crate) fn alert(&self) -> Option<&AlertNotice> {
         match &self.subject {
-            Subject::Alert(notice) => Some(notice),
+            JobSubject::Alert(notice) => Some(notice),
             _ => None,
         }
     }
@@ -70,14 +70,18 @@ impl Delivery {
     /// job may name the channel in which it is stored.
     pub(crate) fn source<'a>(&self, job: &'a Job) -> Option<&'a str> {
         match self.subject {
-            Subject::Direct => None,
+            JobSubject::Direct => None,
             _ => job.channel.as_deref(),
         }
     }
 
     /// Encodes the delivery of `item`. A delivery about an alert sorts before all others.
-    pub(crate) fn encode<'a>(&self, channel: Option<&'a str>, item: Item<'a>) -> EncodedJob<'a> {
-        EncodedJob {
+    pub(crate) fn encode<'a>(
+        &self,
+        channel: Option<&'a str>,
+        item: Item<'a>,
+    ) -> EncodedDelivery<'a> {
+        EncodedDelivery {
             key: match self.alert() {
                 Some(notice) => alert_job_key(notice.alert, notice.reason),
                 None => self.notification_id.clone(),
@@ -91,7 +95,7 @@ impl Delivery {
 }
 
 /// A delivery that is ready to be enqueued.
-pub(crate) struct EncodedJob<'a> {
+pub(crate) struct EncodedDelivery<'a> {
     key: String,
     channel: Option<&'a str>,
     /// See [`NewJob::due_ms`].
@@ -100,7 +104,7 @@ pub(crate) struct EncodedJob<'a> {
     payload: &'a [u8],
 }
 
-impl EncodedJob<'_> {
+impl EncodedDelivery<'_> {
     pub(crate) fn to_row(&self) -> NewJob<'_> {
         NewJob {
             key: Some(&self.key),

@@ -20,7 +20,7 @@ mod wakeups;
 pub use enqueue::{
     DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
 };
-pub use route::{Endpoint, Path, Route, Source, authorize_ack};
+pub use route::{Path, Route, RouteSource, RouteTarget, authorize_ack};
 pub use sending::send;
 pub use table::{RouteTable, SigningKeys};
 pub use wakeups::Wakeups;
@@ -32,7 +32,7 @@ use hubbub_engine::{Engine, Follower};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Channel, Hub, Item};
 use hubbub_net::writer::Writer;
-use hubbub_notify::{Sender, Settings};
+use hubbub_notify::{Sender, SenderConfig};
 use hubbub_shared::clock;
 use hubbub_shared::message::mentions;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -65,7 +65,7 @@ pub struct Routes {
 /// A summary of the routes from a channel. Each channel caches it in
 /// [`Channel::route_summary`], so that a publish needs no lookup.
 #[derive(Clone, Copy)]
-struct Summary {
+struct RouteSummary {
     /// The sum of [`Routes::generation`] and the version of the ACLs for which the summary is valid.
     version: u32,
     /// The number of targets.
@@ -74,13 +74,13 @@ struct Summary {
     min_priority: u8,
 }
 
-impl Summary {
+impl RouteSummary {
     fn pack(self) -> u64 {
         u64::from(self.version) << 32 | u64::from(self.targets) << 16 | u64::from(self.min_priority)
     }
 
-    fn unpack(bits: u64) -> Summary {
-        Summary {
+    fn unpack(bits: u64) -> Self {
+        Self {
             version: (bits >> 32) as u32,
             targets: (bits >> 16) as u16,
             min_priority: bits as u8,
@@ -94,7 +94,7 @@ impl Routes {
         cluster: &Arc<ClusterView>,
         engine: Engine,
         writer: &Arc<Writer>,
-        settings: Settings,
+        settings: SenderConfig,
     ) -> Routes {
         Routes {
             hub: writer.hub.clone(),
@@ -217,14 +217,14 @@ impl Routes {
 
     /// Returns `None` if the hub has never had a route.
     #[inline]
-    fn summary(&self, channel: &Channel) -> Option<Summary> {
+    fn summary(&self, channel: &Channel) -> Option<RouteSummary> {
         let generation = self.generation.load(Ordering::Acquire);
         if generation == 0 {
             return None;
         }
 
         let version = generation.wrapping_add(self.access.rules_version());
-        let cached = Summary::unpack(channel.route_summary.load(Ordering::Relaxed));
+        let cached = RouteSummary::unpack(channel.route_summary.load(Ordering::Relaxed));
         Some(if cached.version == version {
             cached
         } else {
@@ -233,7 +233,7 @@ impl Routes {
     }
 
     #[cold]
-    fn summarize(&self, channel: &Channel, version: u32) -> Summary {
+    fn summarize(&self, channel: &Channel, version: u32) -> RouteSummary {
         // A route that may not read the channel must not slow down its publishers. A ban can expire
         // without a new version, so only permanent ones count here.
         let table = self.table();
@@ -246,7 +246,7 @@ impl Routes {
         });
         let ordinary = paths.iter().filter(|path| path.takes_ordinary_messages());
 
-        let summary = Summary {
+        let summary = RouteSummary {
             version,
             targets: paths.len().try_into().unwrap_or(u16::MAX),
             min_priority: ordinary.map(Path::min_priority).min().unwrap_or(u8::MAX),

@@ -18,7 +18,7 @@ const URGENT_PRIORITY: u8 = 5;
 
 /// Where a route's messages come from.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Source {
+pub enum RouteSource {
     /// The channels that match a pattern.
     Channels(Pattern),
     /// Everything that is addressed to the account with this case-folded name.
@@ -27,7 +27,7 @@ pub enum Source {
 
 /// Where a route leads.
 #[derive(Clone)]
-pub enum Endpoint {
+pub enum RouteTarget {
     /// The routes from the account with this case-folded name.
     Person(Box<str>),
     /// A destination outside the hub.
@@ -40,40 +40,40 @@ fn parse_person(text: &str) -> Option<Result<Box<str>, ProtocolError>> {
     Some(validate_client_name(name).map(fold_case))
 }
 
-impl Source {
+impl RouteSource {
     /// Parses a channel, a pattern or `person:NAME`.
-    pub fn parse(text: &str) -> Result<Source, ProtocolError> {
+    pub fn parse(text: &str) -> Result<RouteSource, ProtocolError> {
         match parse_person(text) {
-            Some(name) => name.map(Source::Person),
-            None => Pattern::parse(text).map(Source::Channels),
+            Some(name) => name.map(Self::Person),
+            None => Pattern::parse(text).map(Self::Channels),
         }
     }
 
     /// Returns a channel that the source matches, for a test notification.
     pub fn example_channel(&self) -> Option<String> {
         match self {
-            Source::Channels(pattern) => Some(pattern.as_str().replace(['*', '>'], "test")),
-            Source::Person(_) => None,
+            Self::Channels(pattern) => Some(pattern.as_str().replace(['*', '>'], "test")),
+            Self::Person(_) => None,
         }
     }
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for RouteSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&match self {
-            Source::Channels(pattern) => SubjectKind::Channel.qualify(pattern.as_str()),
-            Source::Person(name) => SubjectKind::Person.qualify(name),
+            Self::Channels(pattern) => SubjectKind::Channel.qualify(pattern.as_str()),
+            Self::Person(name) => SubjectKind::Person.qualify(name),
         })
     }
 }
 
-impl Endpoint {
+impl RouteTarget {
     /// Parses `person:NAME` or a [`Target`].
-    pub fn parse(text: &str) -> Result<Endpoint, ProtocolError> {
+    pub fn parse(text: &str) -> Result<RouteTarget, ProtocolError> {
         match parse_person(text) {
-            Some(name) => name.map(Endpoint::Person),
+            Some(name) => name.map(Self::Person),
             None => Target::parse(text)
-                .map(Endpoint::External)
+                .map(Self::External)
                 .map_err(|error| ProtocolError::bad_argument(error.0)),
         }
     }
@@ -86,8 +86,8 @@ impl Endpoint {
     /// Returns the endpoint's text without its secrets.
     pub fn masked(&self) -> String {
         match self {
-            Endpoint::Person(name) => format!("person:{name}"),
-            Endpoint::External(target) => target.masked(),
+            Self::Person(name) => format!("person:{name}"),
+            Self::External(target) => target.masked(),
         }
     }
 
@@ -100,8 +100,8 @@ impl Endpoint {
     /// Returns the destination, if it is outside the hub.
     pub fn target(&self) -> Option<&Target> {
         match self {
-            Endpoint::Person(_) => None,
-            Endpoint::External(target) => Some(target),
+            Self::Person(_) => None,
+            Self::External(target) => Some(target),
         }
     }
 }
@@ -110,8 +110,8 @@ impl Endpoint {
 pub struct Route {
     pub id: RouteId,
     pub owner: Login,
-    pub source: Source,
-    pub endpoint: Endpoint,
+    pub source: RouteSource,
+    pub endpoint: RouteTarget,
     pub conditions: RouteConditions,
     pub definition: Definition,
     /// Whether the latest attempt had succeeded when the route was loaded.
@@ -140,8 +140,8 @@ impl Route {
         Ok(Route {
             id,
             owner: login(serde_json::from_str(&definition.owner).map_err(corrupt)?),
-            source: Source::parse(&definition.source)?,
-            endpoint: Endpoint::parse(&definition.target)?,
+            source: RouteSource::parse(&definition.source)?,
+            endpoint: RouteTarget::parse(&definition.target)?,
             conditions,
             definition,
             was_working: status.success_ms.is_some() && !status.is_failing,
@@ -191,7 +191,7 @@ impl Route {
         access: &AccessControl,
         now_ms: i64,
     ) -> Result<(), String> {
-        if let (Source::Channels(source), Some(channel)) = (&self.source, channel)
+        if let (RouteSource::Channels(source), Some(channel)) = (&self.source, channel)
             && source.as_str() != channel
             && access.is_private(channel)
         {
@@ -212,13 +212,15 @@ impl Route {
     /// Checks that the route may currently send some of the messages of its source.
     pub fn authorize_source(&self, access: &AccessControl, now_ms: i64) -> Result<(), String> {
         match &self.source {
-            Source::Channels(pattern) if pattern.has_wildcards() => {
+            RouteSource::Channels(pattern) if pattern.has_wildcards() => {
                 self.authorize_with(access, now_ms, |reader| {
                     access.may_read_some_channels(Some(reader), pattern.as_str())
                 })
             }
-            Source::Channels(channel) => self.authorize(Some(channel.as_str()), access, now_ms),
-            Source::Person(_) => self.authorize(None, access, now_ms),
+            RouteSource::Channels(channel) => {
+                self.authorize(Some(channel.as_str()), access, now_ms)
+            }
+            RouteSource::Person(_) => self.authorize(None, access, now_ms),
         }
     }
 
@@ -253,13 +255,13 @@ impl Route {
         ))?;
 
         let may_name_person = match self.source {
-            Source::Channels(_) => access.allows(
+            RouteSource::Channels(_) => access.allows(
                 Some(&self.owner),
                 Permission::Write,
                 SubjectKind::Person,
                 person,
             ),
-            Source::Person(_) => access.is_admin(Some(&self.owner)),
+            RouteSource::Person(_) => access.is_admin(Some(&self.owner)),
         };
         if !may_name_person {
             return Err(format!("{owner} may not route messages for {person}"));
@@ -419,8 +421,8 @@ mod tests {
     proptest! {
         #[test]
         fn sources_round_trip(text in "#?(person:|service:){0,2}#?[aB.*>]{0,3}") {
-            if let Ok(source) = Source::parse(&text) {
-                prop_assert_eq!(Source::parse(&source.to_string()), Ok(source));
+            if let Ok(source) = RouteSource::parse(&text) {
+                prop_assert_eq!(RouteSource::parse(&source.to_string()), Ok(source));
             }
         }
     }

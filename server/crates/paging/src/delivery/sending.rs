@@ -4,7 +4,7 @@ use super::metrics;
 use super::route::Route;
 use super::table::RouteTable;
 use hubbub_auth::AccessControl;
-use hubbub_notify::{Context, Notification, Outcome, Sender, Verdict};
+use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, Verdict};
 use hubbub_runtime::supervisor;
 use hubbub_shared::clock;
 
@@ -15,8 +15,8 @@ pub fn send(
     table: &RouteTable,
     access: &AccessControl,
     route: &Route,
-    notification: &Notification,
-) -> Outcome {
+    notification: &OutboundMessage,
+) -> SendOutcome {
     let context = Context {
         network: route.network(access),
         signing_secret: route.definition.secret.as_deref(),
@@ -28,7 +28,7 @@ pub fn send(
         .endpoint
         .target()
         .and_then(|target| supervisor::isolate(|| sender.send(target, notification, context)))
-        .unwrap_or_else(|| Outcome {
+        .unwrap_or_else(|| SendOutcome {
             verdict: Verdict::Rejected,
             response: "internal error; see the server's log".to_owned(),
             moved_to: None,

@@ -3,7 +3,7 @@
 //! A new snapshot reads only the routes that have changed, and shares the others with the previous
 //! one.
 
-use super::route::{Endpoint, Path, Route, Source};
+use super::route::{Path, Route, RouteSource, RouteTarget};
 use hubbub_auth::AccessControl;
 use hubbub_hub::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, VapidKey};
@@ -174,10 +174,10 @@ impl RouteTable {
     }
 
     /// Returns the index that lists the routes from `source`, and their key in it.
-    fn index_of<'a>(&mut self, source: &'a Source) -> (&mut RoutesBySource, &'a str) {
+    fn index_of<'a>(&mut self, source: &'a RouteSource) -> (&mut RoutesBySource, &'a str) {
         match source {
-            Source::Channels(pattern) => (&mut self.by_pattern, pattern.as_str()),
-            Source::Person(name) => (&mut self.by_person, name),
+            RouteSource::Channels(pattern) => (&mut self.by_pattern, pattern.as_str()),
+            RouteSource::Person(name) => (&mut self.by_person, name),
         }
     }
 
@@ -220,8 +220,8 @@ impl RouteTable {
     /// Returns the paths out of the hub that begin with `first`.
     pub fn paths_through<'a>(&'a self, first: &'a Route) -> Vec<Path<'a>> {
         match &first.endpoint {
-            Endpoint::External(_) => vec![Path::direct(first)],
-            Endpoint::Person(name) => {
+            RouteTarget::External(_) => vec![Path::direct(first)],
+            RouteTarget::Person(name) => {
                 let routes = self.routes_of(name).iter();
                 routes.map(|last| Path { first, last }).collect()
             }
@@ -239,7 +239,7 @@ impl RouteTable {
         route.authorize_source(access, now_ms)?;
         let is_permitted = |last: &Arc<Route>| last.authorize_source(access, now_ms).is_ok();
         match &route.endpoint {
-            Endpoint::Person(name) if !self.routes_of(name).iter().any(is_permitted) => {
+            RouteTarget::Person(name) if !self.routes_of(name).iter().any(is_permitted) => {
                 Err(format!("{name} has no usable device or address"))
             }
             _ => Ok(()),
@@ -315,7 +315,7 @@ impl RouteTable {
 /// Returns a route's source if that is a pattern with wildcards.
 fn wildcard_source(route: &Route) -> Option<&Pattern> {
     match &route.source {
-        Source::Channels(pattern) if pattern.has_wildcards() => Some(pattern),
+        RouteSource::Channels(pattern) if pattern.has_wildcards() => Some(pattern),
         _ => None,
     }
 }

@@ -20,7 +20,7 @@ pub use render::LogFormat;
 use hubbub_shared::clock;
 use log::LevelFilter;
 use parking_lot::Mutex;
-use render::{Event, Level, Style};
+use render::{Level, LogEvent, LogStyle};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
@@ -57,7 +57,7 @@ pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
     } else {
         format
     };
-    let style = Style {
+    let style = LogStyle {
         format,
         color: format == LogFormat::Text && use_color(&output),
     };
@@ -151,7 +151,12 @@ fn now_ms() -> i64 {
 }
 
 /// Runs the reader thread, which renders events and queues the lines without blocking.
-fn read_events(source: impl Read, lines: &SyncSender<String>, dropped: &AtomicU64, style: Style) {
+fn read_events(
+    source: impl Read,
+    lines: &SyncSender<String>,
+    dropped: &AtomicU64,
+    style: LogStyle,
+) {
     let mut source = BufReader::with_capacity(BATCH_BYTES, source);
     let mut raw = Vec::new();
     loop {
@@ -170,7 +175,7 @@ fn read_events(source: impl Read, lines: &SyncSender<String>, dropped: &AtomicU6
 }
 
 /// Reads the next event, or returns `None` at end of file. `raw` is a reusable buffer.
-fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option<Event>> {
+fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option<LogEvent>> {
     raw.clear();
     if source
         .by_ref()
@@ -181,14 +186,14 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
         return Ok(None);
     }
     if raw.len() < MAX_LINE_BYTES || raw.ends_with(b"\n") {
-        return Ok(Some(Event::parse(raw, now_ms())));
+        return Ok(Some(LogEvent::parse(raw, now_ms())));
     }
 
     source.skip_until(b'\n')?;
     raw.truncate(200);
     let start = String::from_utf8_lossy(raw).into_owned();
     let message = format!("truncated an event larger than {MAX_LINE_BYTES} bytes");
-    Ok(Some(Event::new(
+    Ok(Some(LogEvent::new(
         now_ms(),
         Level::Warn,
         message,
@@ -202,7 +207,7 @@ fn write_lines(
     queue: &Receiver<String>,
     mut output: impl Write,
     dropped: &AtomicU64,
-    style: Style,
+    style: LogStyle,
 ) {
     let mut is_mid_line = false;
     while let Ok(first) = queue.recv() {
@@ -221,7 +226,7 @@ fn write_lines(
         if lost > 0 {
             let message = "dropped log lines because standard output was not being read";
             let fields = vec![("dropped".into(), lost.into())];
-            let line = Event::new(now_ms(), Level::Warn, message.into(), fields).render(style);
+            let line = LogEvent::new(now_ms(), Level::Warn, message.into(), fields).render(style);
             write_or_drop(&mut output, &line, lost, dropped, &mut is_mid_line);
         }
     }
@@ -270,7 +275,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const TEXT: Style = Style {
+    const TEXT: LogStyle = LogStyle {
         format: LogFormat::Text,
         color: false,
     };

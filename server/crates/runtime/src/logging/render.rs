@@ -22,7 +22,7 @@ pub enum LogFormat {
 
 /// Rendering options.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Style {
+pub(super) struct LogStyle {
     pub format: LogFormat,
     /// Whether to use ANSI colors. Applies only to [`LogFormat::Text`].
     pub color: bool,
@@ -30,7 +30,7 @@ pub(super) struct Style {
 
 /// A log event, as parsed from the JSON output of the femme logger.
 #[derive(Debug, PartialEq)]
-pub(super) struct Event {
+pub(super) struct LogEvent {
     time_ms: i64,
     level: Level,
     message: String,
@@ -75,14 +75,14 @@ const DIM: &str = "\x1b[2m";
 /// The keys that every JSON event has. If a field has one of these names, `_` is appended to it.
 const RESERVED_KEYS: [&str; 3] = ["time", "level", "msg"];
 
-impl Event {
+impl LogEvent {
     pub(super) fn new(
         now_ms: i64,
         level: Level,
         message: String,
         fields: Vec<(String, Value)>,
-    ) -> Event {
-        Event {
+    ) -> Self {
+        Self {
             time_ms: now_ms,
             level,
             message,
@@ -91,10 +91,10 @@ impl Event {
     }
 
     /// Parses a line of femme's output. Any other line becomes the message of an info event.
-    pub(super) fn parse(line: &[u8], now_ms: i64) -> Event {
+    pub(super) fn parse(line: &[u8], now_ms: i64) -> Self {
         Self::parse_femme(line).unwrap_or_else(|| {
             let message = String::from_utf8_lossy(line).trim_end().to_owned();
-            Event {
+            Self {
                 time_ms: now_ms,
                 level: Level::Info,
                 message,
@@ -103,7 +103,7 @@ impl Event {
         })
     }
 
-    fn parse_femme(line: &[u8]) -> Option<Event> {
+    fn parse_femme(line: &[u8]) -> Option<LogEvent> {
         let Pairs(pairs) = serde_json::from_slice(line).ok()?;
         let mut pairs = pairs.into_iter();
         // Require femme's key order, so that a field with a reserved name cannot override the real
@@ -119,7 +119,7 @@ impl Event {
         let Value::String(message) = next_key("msg")? else {
             return None;
         };
-        Some(Event {
+        Some(Self {
             time_ms,
             level,
             message,
@@ -128,7 +128,7 @@ impl Event {
     }
 
     /// Renders the event as one line, including the trailing newline.
-    pub(super) fn render(&self, style: Style) -> String {
+    pub(super) fn render(&self, style: LogStyle) -> String {
         let mut line = match style.format {
             LogFormat::Json => self.render_json(),
             LogFormat::Text => self.render_text(style.color),
@@ -262,15 +262,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const TEXT: Style = Style {
+    const TEXT: LogStyle = LogStyle {
         format: LogFormat::Text,
         color: false,
     };
-    const JSON: Style = Style {
+    const JSON: LogStyle = LogStyle {
         format: LogFormat::Json,
         color: false,
     };
-    const COLOR: Style = Style {
+    const COLOR: LogStyle = LogStyle {
         format: LogFormat::Text,
         color: true,
     };
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn renders_each_format() {
-        let event = Event::parse(
+        let event = LogEvent::parse(
             &femme_line(concat!(
                 r#""client closed","client":"bob","reason":"slow consumer","#,
                 r#""bytes":8388608,"ok":true,"none":null"#,
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn line_breaks_and_control_sequences_are_escaped() {
         let message = r#""a\nb\u001b[2Jc\u009b\u202ed","name":"x\ny z=\"1\" \u007f""#;
-        let event = Event::parse(&femme_line(message), 0);
+        let event = LogEvent::parse(&femme_line(message), 0);
         assert_eq!(
             event.render(TEXT),
             "2026-05-01T09:30:00.123Z INFO  a⏎b\\x1b[2Jc\\u{9b}\\u{202e}d \
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn fields_cannot_override_reserved_keys() {
-        let event = Event::parse(
+        let event = LogEvent::parse(
             &femme_line(r#""real","msg":"forged","level":"error","time":0"#),
             0,
         );
@@ -349,10 +349,10 @@ mod tests {
             ),
             ("", ""),
         ] {
-            let line = Event::parse(line.as_bytes(), TIME_MS).render(TEXT);
+            let line = LogEvent::parse(line.as_bytes(), TIME_MS).render(TEXT);
             assert_eq!(line, format!("2026-05-01T09:30:00.123Z INFO  {expected}\n"));
         }
-        let line = Event::parse(b"\xff\x1b[2J", TIME_MS).render(TEXT);
+        let line = LogEvent::parse(b"\xff\x1b[2J", TIME_MS).render(TEXT);
         assert_eq!(line, "2026-05-01T09:30:00.123Z INFO  \u{fffd}\\x1b[2J\n");
     }
 
@@ -366,7 +366,7 @@ mod tests {
             (50, "ERROR"),
         ] {
             let line = format!("{{\"level\":{number},\"time\":0,\"msg\":\"m\"}}");
-            let line = Event::parse(line.as_bytes(), 0).render(TEXT);
+            let line = LogEvent::parse(line.as_bytes(), 0).render(TEXT);
             assert_eq!(line, format!("1970-01-01T00:00:00.000Z {name} m\n"));
         }
     }
@@ -378,7 +378,7 @@ mod tests {
             at in any::<i64>(),
         ) {
             for style in [TEXT, JSON] {
-                let line = Event::parse(&bytes, at).render(style);
+                let line = LogEvent::parse(&bytes, at).render(style);
                 let body = line.strip_suffix('\n').unwrap();
                 prop_assert!(!body.chars().any(|ch| ch != '\t' && needs_escape(ch)), "{body:?}");
                 if style.format == LogFormat::Json {
@@ -395,10 +395,10 @@ mod tests {
         ) {
             let rest = format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value));
             let line = femme_line(&rest);
-            let json = Event::parse(&line, 0).render(JSON);
+            let json = LogEvent::parse(&line, 0).render(JSON);
             let parsed: Value = serde_json::from_str(&json).unwrap();
             prop_assert_eq!(&parsed["msg"], &message);
-            let text = Event::parse(&line, 0).render(TEXT);
+            let text = LogEvent::parse(&line, 0).render(TEXT);
             for line in [json, text] {
                 let body = line.strip_suffix('\n').unwrap();
                 prop_assert!(!body.chars().any(|ch| ch != '\t' && needs_escape(ch)));

@@ -3,10 +3,10 @@
 //! Every operation has a timeout, so an unresponsive server is treated like an unreachable one. A
 //! connection that is lost or times out is never reused.
 
-use super::socket::Socket;
+use super::socket::PgSocket;
 use super::url::{Host, PostgresUrl};
 use super::{dialect, tls};
-use crate::sql::Dialect;
+use crate::sql::SqlDialect;
 use crate::{Error, ErrorKind, Param, Sql, ToParam};
 use futures::future::poll_fn;
 use futures::stream::FuturesOrdered;
@@ -42,27 +42,27 @@ const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '5s'; SET lock
     SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET search_path = hubbub";
 
 /// Polls the connection's I/O. Yields `None` once the connection is closed.
-type Driver =
+type PgDriver =
     Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, PgError>>> + Send>;
 /// The owned parameters of a statement.
 pub(super) type Values = Vec<Box<dyn ToSql + Sync + Send>>;
 
-pub(super) struct Connection {
-    socket: Socket,
+pub(super) struct PgConnection {
+    socket: PgSocket,
     client: Client,
-    driver: Driver,
+    driver: PgDriver,
     statements: HashMap<&'static str, Statement>,
-    /// The first warning received since the last call to [`Connection::take_warning`].
+    /// The first warning received since the last call to [`PgConnection::take_warning`].
     warning: Option<String>,
     /// Whether a `NOTIFY` has been received and not yet consumed.
     has_notification: bool,
     is_closed: bool,
 }
 
-impl Connection {
+impl PgConnection {
     /// Connects to the first host that accepts writes, and applies [`SETTINGS`].
-    pub(super) fn open(url: &PostgresUrl) -> Result<Connection, Error> {
-        let mut connection = Connection::connect(url)?;
+    pub(super) fn open(url: &PostgresUrl) -> Result<PgConnection, Error> {
+        let mut connection = Self::connect(url)?;
         connection.execute_batch(SETTINGS)?;
         Ok(connection)
     }
@@ -70,9 +70,9 @@ impl Connection {
     /// Fails if the URL points to a pooler in transaction mode, which does not forward
     /// notifications.
     pub(super) fn check_listen_support(url: &PostgresUrl) -> Result<(), Error> {
-        let mut listener = Connection::connect(url)?;
+        let mut listener = Self::connect(url)?;
         listener.execute_batch("LISTEN hubbub_probe")?;
-        Connection::connect(url)?.execute_batch("NOTIFY hubbub_probe")?;
+        Self::connect(url)?.execute_batch("NOTIFY hubbub_probe")?;
         let has_notification = listener.wait_for_notification(STATEMENT_TIMEOUT / 2)?;
         listener.execute_batch("UNLISTEN hubbub_probe")?;
         if !has_notification {
@@ -83,12 +83,12 @@ impl Connection {
         Ok(())
     }
 
-    /// Like [`Connection::open`], but leaves the session settings unchanged.
-    fn connect(url: &PostgresUrl) -> Result<Connection, Error> {
+    /// Like [`PgConnection::open`], but leaves the session settings unchanged.
+    fn connect(url: &PostgresUrl) -> Result<PgConnection, Error> {
         let mut errors = Vec::new();
         let mut kind = ErrorKind::Unavailable;
         for host in url.hosts() {
-            match Connection::connect_host(url, &host) {
+            match Self::connect_host(url, &host) {
                 Ok(connection) => return Ok(connection),
                 Err(error) => {
                     errors.push(format!("{host}: {error}"));
@@ -104,10 +104,10 @@ impl Connection {
         ))
     }
 
-    fn connect_host(url: &PostgresUrl, host: &Host) -> Result<Connection, Error> {
+    fn connect_host(url: &PostgresUrl, host: &Host) -> Result<PgConnection, Error> {
         let tls =
             tls::connector(url, host).map_err(|message| Error::new(ErrorKind::Other, message))?;
-        let socket = Socket::connect(host, CONNECT_TIMEOUT)
+        let socket = PgSocket::connect(host, CONNECT_TIMEOUT)
             .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
 
         let handshake = async {
@@ -119,14 +119,14 @@ impl Connection {
                 .connect_raw(socket.clone(), tls)
                 .await
                 .map_err(|error| Error::new(convert_error(&error).kind, error_message(&error)))?;
-            let driver: Driver = Box::new(move |context| connection.poll_message(context));
+            let driver: PgDriver = Box::new(move |context| connection.poll_message(context));
             Ok((client, driver))
         };
         let (client, driver) = socket
             .block_on(CONNECT_TIMEOUT, handshake)
             .unwrap_or_else(|| Err(Error::new(ErrorKind::Unavailable, "connection timed out")))?;
 
-        let mut connection = Connection {
+        let mut connection = Self {
             socket,
             client,
             driver,
@@ -161,7 +161,7 @@ impl Connection {
     /// Returns `true` if the connection is usable. Detects whether the server closed it while it
     /// was idle.
     pub(super) fn is_open(&mut self) -> bool {
-        let Connection {
+        let Self {
             socket,
             driver,
             warning,
@@ -185,7 +185,7 @@ impl Connection {
         timeout: Duration,
         work: impl FnOnce(&'c Client) -> W,
     ) -> Result<T, Error> {
-        let Connection {
+        let Self {
             socket,
             client,
             driver,
@@ -332,7 +332,7 @@ impl Connection {
         if std::mem::take(&mut self.has_notification) {
             return Ok(true);
         }
-        let Connection {
+        let Self {
             socket,
             driver,
             warning,
@@ -367,9 +367,9 @@ impl Connection {
     }
 }
 
-impl Sql for Connection {
-    fn dialect(&self) -> Dialect {
-        Dialect::Postgres
+impl Sql for PgConnection {
+    fn dialect(&self) -> SqlDialect {
+        SqlDialect::Postgres
     }
 
     fn query(

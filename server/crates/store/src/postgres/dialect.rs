@@ -1,6 +1,6 @@
 //! Converts between the values of [`crate::sql`] and PostgreSQL's types.
 
-use crate::{Error, ErrorKind, Param, Row, Value};
+use crate::{Error, ErrorKind, Param, Row, SqlValue};
 use bytes::BytesMut;
 use std::borrow::Cow;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
@@ -42,14 +42,14 @@ fn without_nul(text: &str) -> Cow<'_, str> {
     }
 }
 
-impl<'a> FromSql<'a> for Value {
-    fn from_sql(ty: &Type, raw: &'a [u8]) -> ConversionResult<Value> {
+impl<'a> FromSql<'a> for SqlValue {
+    fn from_sql(ty: &Type, raw: &'a [u8]) -> ConversionResult<SqlValue> {
         Ok(match *ty {
-            Type::BOOL => Value::Int(bool::from_sql(ty, raw)?.into()),
-            Type::INT4 => Value::Int(i32::from_sql(ty, raw)?.into()),
-            Type::INT8 => Value::Int(i64::from_sql(ty, raw)?),
-            Type::TEXT | Type::NAME => Value::Text(String::from_sql(ty, raw)?),
-            Type::BYTEA => Value::Bytes(raw.to_vec()),
+            Type::BOOL => SqlValue::Int(bool::from_sql(ty, raw)?.into()),
+            Type::INT4 => SqlValue::Int(i32::from_sql(ty, raw)?.into()),
+            Type::INT8 => SqlValue::Int(i64::from_sql(ty, raw)?),
+            Type::TEXT | Type::NAME => SqlValue::Text(String::from_sql(ty, raw)?),
+            Type::BYTEA => SqlValue::Bytes(raw.to_vec()),
             _ => {
                 return Err(
                     format!("the type {ty} is not supported; cast it to BIGINT or TEXT").into(),
@@ -58,8 +58,8 @@ impl<'a> FromSql<'a> for Value {
         })
     }
 
-    fn from_sql_null(_: &Type) -> ConversionResult<Value> {
-        Ok(Value::Null)
+    fn from_sql_null(_: &Type) -> ConversionResult<SqlValue> {
+        Ok(SqlValue::Null)
     }
 
     fn accepts(_: &Type) -> bool {

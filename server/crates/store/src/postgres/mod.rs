@@ -25,7 +25,7 @@ use crate::repository::retention::Cleaner;
 use crate::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch, WriteIntent,
 };
-use connection::Connection;
+use connection::PgConnection;
 use reader::PostgresReader;
 use std::collections::HashMap;
 use transaction::PostgresTransaction;
@@ -39,7 +39,7 @@ const CLEAN_BATCH_FACTOR: usize = 10;
 pub struct Postgres {
     url: PostgresUrl,
     /// `None` after a connection failure. The next transaction reconnects.
-    session: Option<Session>,
+    session: Option<PgSession>,
     /// The number that identifies this server in message ids.
     server: i32,
     /// The pid of the PostgreSQL backend process that served the latest session.
@@ -52,8 +52,8 @@ pub struct Postgres {
 }
 
 /// A connection and the caches that are valid for its lifetime.
-struct Session {
-    connection: Connection,
+struct PgSession {
+    connection: PgConnection,
     /// A cache of the `origin` table, which assigns an id to each [`crate::Record::origin`].
     origins: HashMap<Box<str>, i32>,
 }
@@ -61,8 +61,8 @@ struct Session {
 impl Postgres {
     /// Opens the database for the server called `name`, creating or migrating the schema as needed.
     pub fn open(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
-        Connection::check_listen_support(&url)?;
-        let mut connection = Connection::open(&url)?;
+        PgConnection::check_listen_support(&url)?;
+        let mut connection = PgConnection::open(&url)?;
         // A server must be able to start while the replica is down, so do not wait for replication.
         // These writes are replicated no later than the server's first durable commit.
         connection.execute_batch("SET synchronous_commit = local")?;
@@ -103,7 +103,7 @@ impl Postgres {
             );
             return Err(Error::new(ErrorKind::InUse, message));
         };
-        let session = Some(Session {
+        let session = Some(PgSession {
             connection,
             origins: HashMap::new(),
         });
@@ -121,8 +121,8 @@ impl Postgres {
     /// Like [`Postgres::open`], but fails with [`ErrorKind::Corrupt`] instead of creating the
     /// schema.
     pub fn open_existing(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
-        Connection::check_listen_support(&url)?;
-        if !schema::exists(&mut Connection::open(&url)?)? {
+        PgConnection::check_listen_support(&url)?;
+        if !schema::exists(&mut PgConnection::open(&url)?)? {
             return Err(Error::new(
                 ErrorKind::Corrupt,
                 "the schema hubbub is missing or empty",
@@ -132,12 +132,12 @@ impl Postgres {
     }
 
     /// Returns the current session, reconnecting if necessary.
-    fn session(&mut self) -> Result<&mut Session, Error> {
+    fn session(&mut self) -> Result<&mut PgSession, Error> {
         self.session
             .take_if(|session| !session.connection.is_open());
         let session = match self.session.take() {
             Some(session) => session,
-            None => Session {
+            None => PgSession {
                 connection: self.reconnect()?,
                 origins: HashMap::new(),
             },
@@ -150,8 +150,8 @@ impl Postgres {
     ///
     /// A session whose commit is waiting for the replica is not terminated, because subscribers
     /// would then receive unreplicated messages.
-    fn reconnect(&mut self) -> Result<Connection, Error> {
-        let mut connection = Connection::open(&self.url)?;
+    fn reconnect(&mut self) -> Result<PgConnection, Error> {
+        let mut connection = PgConnection::open(&self.url)?;
         let terminate =
             "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
             WHERE pid = $1 AND locktype = 'advisory' AND classid = 7411 AND objid = $2::integer::oid
@@ -167,7 +167,7 @@ impl Postgres {
 
 /// Waits, for at most `lock_timeout`, until no session holds this server's advisory lock. A session
 /// can briefly outlive its client process.
-fn wait_for_previous_session(connection: &mut Connection, name: &str) -> Result<(), Error> {
+fn wait_for_previous_session(connection: &mut PgConnection, name: &str) -> Result<(), Error> {
     let server: i32 = connection
         .fetch_one("SELECT number FROM hubbub.server WHERE name = $1", &[&name])?
         .get(0);
@@ -179,7 +179,7 @@ fn wait_for_previous_session(connection: &mut Connection, name: &str) -> Result<
 
 /// Acquires the advisory lock that marks a server as running. The lock is held until the connection
 /// closes. Returns the backend pid, or `None` if another session holds the lock.
-fn try_lock_server(connection: &mut Connection, server: i32) -> Result<Option<i32>, Error> {
+fn try_lock_server(connection: &mut PgConnection, server: i32) -> Result<Option<i32>, Error> {
     let rows = connection.fetch_all(
         "SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)",
         &[&server],

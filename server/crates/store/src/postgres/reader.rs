@@ -1,8 +1,8 @@
 //! The PostgreSQL reader, which connects lazily.
 
-use super::connection::Connection;
+use super::connection::PgConnection;
 use super::url::PostgresUrl;
-use crate::sql::Dialect;
+use crate::sql::SqlDialect;
 use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Row, Sql, ToParam};
 use hubbub_shared::clock;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const PAGE_CHANNELS: i64 = 10_000;
 
 pub(super) struct PostgresReader {
     url: PostgresUrl,
-    connection: Option<Connection>,
+    connection: Option<PgConnection>,
     /// Incremented on each connect. See [`Reader::generation`].
     generation: u64,
     connect_failed_at: Option<Instant>,
@@ -36,7 +36,7 @@ impl PostgresReader {
         }
     }
 
-    fn connection(&mut self) -> Result<&mut Connection, Error> {
+    fn connection(&mut self) -> Result<&mut PgConnection, Error> {
         self.connection.take_if(|connection| !connection.is_open());
         if self.connection.is_none()
             && self
@@ -44,7 +44,7 @@ impl PostgresReader {
                 .is_none_or(|at| clock::since(at) > RECONNECT_DELAY)
         {
             self.connection = Some(
-                Connection::open(&self.url)
+                PgConnection::open(&self.url)
                     .inspect_err(|_| self.connect_failed_at = Some(clock::now()))?,
             );
             self.generation += 1;
@@ -56,8 +56,8 @@ impl PostgresReader {
 }
 
 impl Sql for PostgresReader {
-    fn dialect(&self) -> Dialect {
-        Dialect::Postgres
+    fn dialect(&self) -> SqlDialect {
+        SqlDialect::Postgres
     }
 
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {

@@ -1,6 +1,6 @@
 //! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
 
-use super::connection::Connection;
+use super::connection::PgConnection;
 use crate::Error;
 use crate::migrations::{self, MIGRATIONS};
 
@@ -8,7 +8,7 @@ use crate::migrations::{self, MIGRATIONS};
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
 
 /// Creates the schema or migrates it to the latest version.
-pub(super) fn upgrade(connection: &mut Connection) -> Result<(), Error> {
+pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
     connection.execute_batch("BEGIN")?;
     // After an error, the caller drops the connection.
     apply_migrations(connection)?;
@@ -16,13 +16,13 @@ pub(super) fn upgrade(connection: &mut Connection) -> Result<(), Error> {
 }
 
 /// Returns `true` if any version of the schema exists.
-pub(super) fn exists(connection: &mut Connection) -> Result<bool, Error> {
+pub(super) fn exists(connection: &mut PgConnection) -> Result<bool, Error> {
     let select =
         "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
     Ok(connection.fetch_one(select, &[])?.get(0))
 }
 
-fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
+fn apply_migrations(connection: &mut PgConnection) -> Result<(), Error> {
     connection.execute_batch(LOCK)?;
     let version = if exists(connection)? {
         connection

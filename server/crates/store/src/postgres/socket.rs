@@ -23,11 +23,11 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// A connection to PostgreSQL. Clones share it.
 ///
-/// It registers no waker, so its I/O makes progress only within [`Socket::block_on`].
+/// It registers no waker, so its I/O makes progress only within [`PgSocket::block_on`].
 #[derive(Clone)]
-pub(super) struct Socket(Arc<State>);
+pub(super) struct PgSocket(Arc<SocketState>);
 
-struct State {
+struct SocketState {
     socket: socket2::Socket,
     /// Whether a read or a write has returned `WouldBlock` since the last wait.
     wants_read: AtomicBool,
@@ -36,15 +36,15 @@ struct State {
     is_woken: AtomicBool,
 }
 
-impl Wake for State {
+impl Wake for SocketState {
     fn wake(self: Arc<Self>) {
         self.is_woken.store(true, Relaxed);
     }
 }
 
-impl Socket {
+impl PgSocket {
     /// Connects to the first reachable address of `host`. `timeout` is divided among the addresses.
-    pub(super) fn connect(host: &Host, timeout: Duration) -> io::Result<Socket> {
+    pub(super) fn connect(host: &Host, timeout: Duration) -> io::Result<PgSocket> {
         let socket = match host {
             Host::Unix(dir, port) => {
                 let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
@@ -56,7 +56,7 @@ impl Socket {
             Host::Tcp(name, port) => connect_tcp(name, *port, timeout)?,
         };
         let [wants_read, wants_write, is_woken] = [false; 3].map(AtomicBool::new);
-        Ok(Socket(Arc::new(State {
+        Ok(Self(Arc::new(SocketState {
             socket,
             wants_read,
             wants_write,
@@ -87,7 +87,7 @@ impl Socket {
     /// Waits until a blocked read or write may succeed. Returns `false` if the deadline comes
     /// first.
     fn wait(&self, deadline: Instant) -> bool {
-        let State {
+        let SocketState {
             socket,
             wants_read,
             wants_write,
@@ -132,7 +132,7 @@ fn connect_tcp(name: &str, port: u16, timeout: Duration) -> io::Result<socket2::
 }
 
 /// Tries a non-blocking I/O operation. Skips it if it has already returned `WouldBlock` since the
-/// last [`Socket::wait`].
+/// last [`PgSocket::wait`].
 fn try_io(
     is_blocked: &AtomicBool,
     operation: impl FnOnce() -> io::Result<usize>,
@@ -149,7 +149,7 @@ fn try_io(
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for PgSocket {
     fn poll_read(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -162,7 +162,7 @@ impl AsyncRead for Socket {
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for PgSocket {
     fn poll_write(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,

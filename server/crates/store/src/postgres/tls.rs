@@ -1,6 +1,6 @@
 //! A rustls adapter for `tokio_postgres`.
 
-use super::socket::Socket;
+use super::socket::PgSocket;
 use super::url::{Host, PostgresUrl, TlsVerification};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
@@ -103,14 +103,14 @@ impl ServerCertVerifier for AcceptAnyCertificate {
 }
 
 /// A TLS stream to a PostgreSQL server.
-pub(super) struct TlsSocket(tokio_rustls::client::TlsStream<Socket>);
+pub(super) struct TlsSocket(tokio_rustls::client::TlsStream<PgSocket>);
 
-impl TlsConnect<Socket> for Connector {
+impl TlsConnect<PgSocket> for Connector {
     type Stream = TlsSocket;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<TlsSocket>> + Send>>;
 
-    fn connect(self, stream: Socket) -> Self::Future {
+    fn connect(self, stream: PgSocket) -> Self::Future {
         Box::pin(async move { self.tls.connect(self.name, stream).await.map(TlsSocket) })
     }
 }

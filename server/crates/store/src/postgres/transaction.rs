@@ -4,14 +4,14 @@
 //! in memory and pipelined with the commit, so a transaction takes two round trips regardless of
 //! its size.
 
-use super::Session;
+use super::PgSession;
 use super::columns::{
     CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, JobRows, MessageRows,
 };
-use super::connection::{Connection, Values};
+use super::connection::{PgConnection, Values};
 use crate::page::{from_columns, to_columns};
 use crate::repository::queue::{NewJob, QueueId};
-use crate::sql::Dialect;
+use crate::sql::SqlDialect;
 use crate::{
     ChannelState, DedupRecord, Durability, Error, ErrorKind, Param, Payload, Record, Sql, ToParam,
     Transaction, WriteIntent,
@@ -23,7 +23,7 @@ use tokio_postgres::Row;
 
 /// A PostgreSQL write transaction. Rolled back if it is dropped.
 pub(super) struct PostgresTransaction<'a> {
-    connection: &'a mut Connection,
+    connection: &'a mut PgConnection,
     /// The number that identifies this server in message ids.
     server: i32,
     /// A cache of the `origin` table, which assigns an id to each [`Record::origin`] (the name of a
@@ -102,10 +102,10 @@ const CONFIGURE_TRANSACTION: &str =
 
 impl<'a> PostgresTransaction<'a> {
     pub(super) fn begin(
-        Session {
+        PgSession {
             connection,
             origins,
-        }: &'a mut Session,
+        }: &'a mut PgSession,
         server: i32,
         durability: Durability,
         intents: &[WriteIntent],
@@ -321,8 +321,8 @@ impl<'a> PostgresTransaction<'a> {
 }
 
 impl Sql for PostgresTransaction<'_> {
-    fn dialect(&self) -> Dialect {
-        Dialect::Postgres
+    fn dialect(&self) -> SqlDialect {
+        SqlDialect::Postgres
     }
 
     fn query(

@@ -2,7 +2,7 @@
 //!
 //! Uses a dedicated connection that never writes, so it stays responsive while commits are blocked.
 
-use super::connection::Connection;
+use super::connection::PgConnection;
 use super::url::PostgresUrl;
 use crate::{Error, Replication, Watch};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The [`Watch`] implementation for PostgreSQL.
 pub(super) struct PostgresWatch {
     url: PostgresUrl,
-    connection: Option<Connection>,
+    connection: Option<PgConnection>,
     /// Whether this server processes the messages published through SQL. Any server could, but they
     /// would all contend for the same rows.
     is_leader: bool,
@@ -25,13 +25,13 @@ impl PostgresWatch {
         }
     }
 
-    fn connection(&mut self) -> Result<&mut Connection, Error> {
+    fn connection(&mut self) -> Result<&mut PgConnection, Error> {
         self.connection.take_if(|connection| !connection.is_open());
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
                 self.is_leader = false;
-                let mut connection = Connection::open(&self.url)?;
+                let mut connection = PgConnection::open(&self.url)?;
                 connection.execute_batch("LISTEN hubbub")?;
                 connection
             }

@@ -7,7 +7,7 @@
 
 use super::mqtt::{retained, session_queue};
 use super::{FeedCursor, alerts, attachment, feed, monitors, queue};
-use crate::sql::Dialect;
+use crate::sql::SqlDialect;
 use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transaction};
 use hubbub_shared::Topic;
 
@@ -21,7 +21,7 @@ const MAX_LIMIT: u64 = i64::MAX as u64 >> 14;
 
 /// The settings of a channel. The default applies to channels that were never explicitly created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Metadata {
+pub struct StoredMetadata {
     /// Whether the channel exists until it is deleted.
     pub is_permanent: bool,
     pub topic: Option<Topic>,
@@ -40,7 +40,7 @@ pub struct Metadata {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredChannel {
     pub name: String,
-    pub metadata: Metadata,
+    pub metadata: StoredMetadata,
     pub has_messages: bool,
     /// The feed version at which the channel was last deleted, or 0 if it never was.
     pub deleted_version: i64,
@@ -49,13 +49,13 @@ pub struct StoredChannel {
 impl StoredChannel {
     /// Returns whether the channel has settings or messages.
     pub fn is_used(&self) -> bool {
-        self.has_messages || self.metadata != Metadata::default()
+        self.has_messages || self.metadata != StoredMetadata::default()
     }
 }
 
 /// A channel that has messages in the database.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Summary {
+pub struct ChannelSummary {
     pub name: String,
     /// Empty if the channel has no topic.
     pub topic: String,
@@ -98,7 +98,11 @@ pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
 
 /// Returns a page of the non-empty channels whose names start with `prefix` and sort after `after`,
 /// in byte order. An empty page marks the end.
-pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec<Summary>, Error> {
+pub fn with_messages(
+    sql: &mut dyn Sql,
+    prefix: &str,
+    after: &str,
+) -> Result<Vec<ChannelSummary>, Error> {
     // For a channel that was deleted and then reused, the column `created_ms` holds the time of the
     // deletion, so the time of its oldest message is returned instead.
     let select = r#"SELECT name, coalesce(topic, ''), is_durable, max_age_ms, max_bytes, messages,
@@ -110,7 +114,7 @@ pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec
     let start = prefix.max(after);
     let end = format!("{prefix}{}", char::MAX);
     let decode = |row: &Row| {
-        Ok(Summary {
+        Ok(ChannelSummary {
             name: row.get(0)?,
             topic: row.get(1)?,
             retention: row.get::<bool>(2)?.then_some(RetentionLimits {
@@ -203,11 +207,11 @@ pub fn has_room(
 }
 
 /// Replaces the settings of a channel.
-pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result<(), Error> {
+pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> Result<(), Error> {
     sql.flush_channel(name)?;
     let version = feed::advance(sql, FEED)?.number;
 
-    let Metadata {
+    let StoredMetadata {
         is_permanent,
         topic,
         retention,
@@ -358,8 +362,8 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
 /// channel, or 0. Excludes messages that are still in SQLite's staging table.
 pub(crate) fn durable_seq(sql: &mut dyn Sql, name: &str) -> Result<u64, Error> {
     let select = match sql.dialect() {
-        Dialect::Sqlite => "SELECT durable_seq FROM channel WHERE name = $1",
-        Dialect::Postgres => "SELECT last_seq FROM channel WHERE name = $1",
+        SqlDialect::Sqlite => "SELECT durable_seq FROM channel WHERE name = $1",
+        SqlDialect::Postgres => "SELECT last_seq FROM channel WHERE name = $1",
     };
     sql.query_one(select, &[&name])?.get(0)
 }
@@ -416,7 +420,7 @@ fn decode(row: &Row) -> Result<StoredChannel, Error> {
     });
     Ok(StoredChannel {
         name: row.get(0)?,
-        metadata: Metadata {
+        metadata: StoredMetadata {
             is_permanent: row.get(1)?,
             topic,
             retention,

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 
 /// An account's state of one conversation.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Conversation {
+pub struct ConversationRow {
     /// A channel or a pattern.
     pub channel: String,
     /// The read marker. Messages with a greater id are unread.
@@ -31,7 +31,7 @@ macro_rules! select {
 }
 
 /// Returns an account's conversations, in no particular order.
-pub fn list(sql: &mut dyn Sql, account: &str) -> Result<Vec<Conversation>, Error> {
+pub fn list(sql: &mut dyn Sql, account: &str) -> Result<Vec<ConversationRow>, Error> {
     let rows = sql.query(select!("AND is_listed"), &[&account])?;
     rows.iter().map(decode).collect()
 }
@@ -41,7 +41,7 @@ pub fn channel_and_patterns(
     sql: &mut dyn Sql,
     account: &str,
     channel: &str,
-) -> Result<Vec<Conversation>, Error> {
+) -> Result<Vec<ConversationRow>, Error> {
     let select =
         select!("AND is_listed AND (channel = $2 OR channel LIKE '%*%' OR channel LIKE '%>')");
     let rows = sql.query(select, &[&account, &channel])?;
@@ -184,8 +184,8 @@ pub fn expire_abandoned(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
     sql.execute(update, &[&account]).map(drop)
 }
 
-fn decode(row: &Row) -> Result<Conversation, Error> {
-    Ok(Conversation {
+fn decode(row: &Row) -> Result<ConversationRow, Error> {
+    Ok(ConversationRow {
         channel: row.get(0)?,
         read: MessageId {
             hlc: row.get(1)?,

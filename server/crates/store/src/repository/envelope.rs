@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 #[derive(Serialize, Deserialize)]
-struct Metadata<'a, T> {
+struct EnvelopeJson<'a, T> {
     #[serde(flatten)]
     envelope: T,
     kind: PayloadKind,
@@ -27,7 +27,7 @@ struct Metadata<'a, T> {
 pub fn encode(envelope: &impl Serialize, item: Item<'_>) -> String {
     let kind = item.payload.kind();
     let headers = item.headers.map(Into::into);
-    let metadata = Metadata {
+    let metadata = EnvelopeJson {
         envelope,
         kind,
         headers,
@@ -42,7 +42,7 @@ pub fn update<T: Serialize + DeserializeOwned>(
     metadata: &str,
     change: impl FnOnce(&mut T),
 ) -> Option<String> {
-    let mut metadata: Metadata<'_, T> = serde_json::from_str(metadata).ok()?;
+    let mut metadata: EnvelopeJson<'_, T> = serde_json::from_str(metadata).ok()?;
     change(&mut metadata.envelope);
     serde_json::to_string(&metadata).ok()
 }
@@ -55,7 +55,7 @@ pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, ItemBuf<'_>), Error>
             format!("job {} is unreadable: {reason}", job.lease.job),
         )
     };
-    let Metadata {
+    let EnvelopeJson {
         envelope,
         kind,
         headers,

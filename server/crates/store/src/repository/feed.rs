@@ -43,7 +43,7 @@ impl FeedCursor {
 
 /// The changes to a table since a given version.
 #[derive(Debug)]
-pub struct Changes<T> {
+pub struct FeedChanges<T> {
     /// The cursor for the next read. `rows` may include changes that are newer than this cursor,
     /// and the next read returns those again.
     pub cursor: FeedCursor,
@@ -55,16 +55,16 @@ pub struct Changes<T> {
     pub rows: Vec<T>,
 }
 
-impl<T> Changes<T> {
+impl<T> FeedChanges<T> {
     /// Converts the rows.
-    pub fn map<U>(self, convert: impl FnMut(T) -> U) -> Changes<U> {
-        let Changes {
+    pub fn map<U>(self, convert: impl FnMut(T) -> U) -> FeedChanges<U> {
+        let FeedChanges {
             cursor,
             is_snapshot,
             deleted,
             rows,
         } = self;
-        Changes {
+        FeedChanges {
             cursor,
             is_snapshot,
             deleted,
@@ -75,7 +75,7 @@ impl<T> Changes<T> {
 
 /// One version of a feed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Version {
+pub(super) struct FeedVersion {
     feed: &'static str,
     pub number: i64,
     etag: i64,
@@ -84,7 +84,7 @@ pub(super) struct Version {
 }
 
 /// Allocates the next version of a feed. Other writers block until the transaction ends.
-pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, Error> {
+pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<FeedVersion, Error> {
     // All feeds share one lock. Separate locks could deadlock, because a transaction combines many
     // writes and would acquire the locks in any order.
     lock_hub(sql)?;
@@ -95,7 +95,7 @@ pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, 
         SET version = feed.version + 1, etag = $2
         RETURNING version, now_ms()";
     let row = sql.query_one(upsert, &[&feed, &etag])?;
-    Ok(Version {
+    Ok(FeedVersion {
         feed,
         number: row.get(0)?,
         etag,
@@ -113,7 +113,7 @@ pub fn etag(sql: &mut dyn Sql, feed: &str) -> Result<i64, Error> {
 /// Advances a feed, logs the `keys` of the changed rows as JSON, and returns the new [`etag`].
 /// `None` stands for all rows.
 pub fn record(sql: &mut dyn Sql, feed: &'static str, keys: Option<String>) -> Result<i64, Error> {
-    let Version { number, etag, .. } = advance(sql, feed)?;
+    let FeedVersion { number, etag, .. } = advance(sql, feed)?;
     let insert = "INSERT INTO feed_change (feed, version, etag, keys) VALUES ($1, $2, $3, $4)";
     sql.execute(insert, &[&feed, &number, &etag, &keys])?;
     let prune = "DELETE FROM feed_change WHERE feed = $1 AND version <= $2";
@@ -146,7 +146,7 @@ pub fn keys_between<K: DeserializeOwned>(
     Ok(None)
 }
 
-impl Version {
+impl FeedVersion {
     /// Logs the deleted keys with their deletion times, and prunes old log entries.
     pub(super) fn log_deletions(
         self,
@@ -199,10 +199,10 @@ pub(super) fn changes<T>(
     feed: &str,
     since: FeedCursor,
     rows_after: impl FnOnce(&mut dyn Sql, i64) -> Result<Vec<T>, Error>,
-) -> Result<Changes<T>, Error> {
+) -> Result<FeedChanges<T>, Error> {
     let (cursor, horizon) = cursor(sql, feed)?;
     if cursor == since {
-        return Ok(Changes {
+        return Ok(FeedChanges {
             cursor,
             is_snapshot: false,
             deleted: Vec::new(),
@@ -219,7 +219,7 @@ pub(super) fn changes<T>(
                 .iter()
                 .map(|row| row.get(0))
                 .collect::<Result<_, _>>()?;
-            return Ok(Changes {
+            return Ok(FeedChanges {
                 cursor,
                 is_snapshot: false,
                 deleted,
@@ -227,7 +227,7 @@ pub(super) fn changes<T>(
             });
         }
     }
-    Ok(Changes {
+    Ok(FeedChanges {
         cursor,
         is_snapshot: true,
         deleted: Vec::new(),

@@ -18,7 +18,7 @@ pub const DEAD_LETTER_QUEUE: &str = "dead-letters";
 
 /// A stored consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Group {
+pub struct GroupRow {
     /// The id of the group and its queue.
     pub queue: QueueId,
     pub name: String,
@@ -44,7 +44,7 @@ pub struct Backfill {
 
 /// A summary of all groups, which every server polls.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Status {
+pub struct GroupsStatus {
     /// See [`version`].
     pub version: i64,
     /// Whether a backfill is unfinished, or a deleted group still has to be purged.
@@ -57,32 +57,32 @@ pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
 }
 
 /// Returns the version, and whether there is background work.
-pub fn status(sql: &mut dyn Sql) -> Result<Status, Error> {
+pub fn status(sql: &mut dyn Sql) -> Result<GroupsStatus, Error> {
     let select = "SELECT coalesce((SELECT etag FROM feed WHERE name = $1), 0),
             EXISTS (SELECT 1 FROM group_backfill)
                 OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)";
     let row = sql.query_one(select, &[&FEED])?;
-    Ok(Status {
+    Ok(GroupsStatus {
         version: row.get(0)?,
         needs_maintenance: row.get(1)?,
     })
 }
 
 /// Returns all groups.
-pub fn all(sql: &mut dyn Sql) -> Result<Vec<Group>, Error> {
+pub fn all(sql: &mut dyn Sql) -> Result<Vec<GroupRow>, Error> {
     let select = "SELECT queue, name, pattern, owner FROM consumer_group WHERE name IS NOT NULL";
     sql.query(select, &[])?.iter().map(decode).collect()
 }
 
 /// Returns the groups that might match a channel: exact matches and all wildcard groups.
-pub fn candidates(sql: &mut dyn Sql, channel: &str) -> Result<Vec<Group>, Error> {
+pub fn candidates(sql: &mut dyn Sql, channel: &str) -> Result<Vec<GroupRow>, Error> {
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
         WHERE name IS NOT NULL AND (pattern = $1 OR pattern LIKE '%*%' OR pattern LIKE '%>')";
     sql.query(select, &[&channel])?.iter().map(decode).collect()
 }
 
 /// Returns the group with this name and pattern.
-pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<Group>, Error> {
+pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<GroupRow>, Error> {
     let select =
         "SELECT queue, name, pattern, owner FROM consumer_group WHERE name = $1 AND pattern = $2";
     sql.query_opt(select, &[&name, &pattern])?
@@ -110,13 +110,13 @@ pub fn create(
     pattern: &str,
     owner: Option<&str>,
     hlc: u64,
-) -> Result<Group, Error> {
+) -> Result<GroupRow, Error> {
     feed::advance(sql, FEED)?;
     let queue = queue::open(sql, &format!("group/{name}/{pattern}"))?;
     let insert = "INSERT INTO consumer_group (queue, name, pattern, owner, used_ms, retried_hlc)
         VALUES ($1, $2, $3, $4, now_ms(), $5)";
     sql.execute(insert, &[&queue, &name, &pattern, &owner, &hlc])?;
-    Ok(Group {
+    Ok(GroupRow {
         queue,
         name: name.to_owned(),
         pattern: pattern.to_owned(),
@@ -172,7 +172,7 @@ pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
 
 /// Deletes and returns the groups that have been unused for `lifetime`. Also resets the dead letter
 /// quotas whose accounting period began more than `lifetime` ago.
-pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error> {
+pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<GroupRow>, Error> {
     let lifetime = lifetime.as_millis() as i64;
     super::lock_hub(sql)?;
     sql.execute(
@@ -350,7 +350,7 @@ pub fn advance_retried_hlc(
 /// Schedules the messages with HLC values in `(after, until]` to be copied into a group's queue.
 pub fn add_backfill(
     sql: &mut dyn Sql,
-    group: &Group,
+    group: &GroupRow,
     after: u64,
     until: u64,
 ) -> Result<Backfill, Error> {
@@ -404,8 +404,8 @@ pub fn advance_backfill(
     Ok(changed? > 0)
 }
 
-fn decode(row: &Row) -> Result<Group, Error> {
-    Ok(Group {
+fn decode(row: &Row) -> Result<GroupRow, Error> {
+    Ok(GroupRow {
         queue: row.get(0)?,
         name: row.get(1)?,
         pattern: row.get(2)?,

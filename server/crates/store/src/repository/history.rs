@@ -12,7 +12,7 @@
 
 use super::matching_channels::MatchingChannels;
 use crate::page::{is_live, select_messages};
-use crate::sql::Dialect;
+use crate::sql::SqlDialect;
 use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, ToParam, Transaction};
 use hubbub_shared::message::id::MessageId;
 use std::collections::HashSet;
@@ -28,7 +28,7 @@ const MAX_CHANNELS: usize = 10_000;
 const MAX_NEWEST: usize = 50_000;
 
 /// The parameters of a forward [`read`].
-pub struct Query<'a> {
+pub struct HistoryQuery<'a> {
     /// The HLC value after which non-durable messages are read, or `None` to omit them.
     pub after: Option<u64>,
     /// The position after which durable messages are read.
@@ -232,7 +232,10 @@ pub fn had_messages_before(sql: &mut dyn Sql, channel: &str, before: u64) -> Res
 ///
 /// The server number in that id does not identify a server. It is `MessageId::DURABLE` for a
 /// durable channel, and `u16::MAX` otherwise.
-pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, MessageId)>, Error> {
+pub fn evictions(
+    sql: &mut dyn Sql,
+    query: &HistoryQuery<'_>,
+) -> Result<Vec<(String, MessageId)>, Error> {
     let after = query.after.unwrap_or(u64::MAX);
     let rows = match query.names {
         Some(names) => {
@@ -351,7 +354,7 @@ pub fn newest(
 ///
 /// A page costs about as much as the cheaper of two plans: scanning all messages in order, or
 /// listing the channels that have the query's prefixes and searching each of them.
-pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
+pub fn read(reader: &mut dyn Reader, query: &HistoryQuery<'_>) -> Result<Page, Error> {
     // A query without `after` reads durable messages for delivery to live subscribers, which must
     // receive them even if they have expired.
     let expiry = if query.after.is_some() {
@@ -365,12 +368,12 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
             .as_ref()
             .map_or_else(|| (query.accept)(name), |names| names.contains(name))
     };
-    let query = &Query { accept, ..*query };
+    let query = &HistoryQuery { accept, ..*query };
     let mut page = Page::default();
 
     // Without a snapshot, a later statement could see a commit that an earlier one missed.
     reader.snapshot(&mut |sql| {
-        let mut search = Search {
+        let mut search = PageSearch {
             sql,
             query,
             channels: MatchingChannels::new(query),
@@ -410,7 +413,7 @@ fn count_fitting(
 
 /// The index or table in which a message is looked up by HLC value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Source {
+enum HlcIndex {
     Durable,
     WriteBehind,
     /// SQLite's staging table, which holds recent write-behind messages.
@@ -445,19 +448,19 @@ macro_rules! select_nth {
 }
 
 /// The state of the search for one page of [`read`].
-struct Search<'a> {
+struct PageSearch<'a> {
     sql: &'a mut dyn Sql,
-    query: &'a Query<'a>,
+    query: &'a HistoryQuery<'a>,
     channels: MatchingChannels<'a>,
     /// The HLC value, size and source of each message found so far.
-    found: Vec<(u64, usize, Source)>,
+    found: Vec<(u64, usize, HlcIndex)>,
     /// The HLC value up to which every scan so far is complete, or `None` if no scan stopped early.
     end: Option<u64>,
 }
 
-impl Search<'_> {
+impl PageSearch<'_> {
     fn find_durable(&mut self) -> Result<(), Error> {
-        let Query {
+        let HistoryQuery {
             position, names, ..
         } = *self.query;
         let last_position = last_position(self.sql)?;
@@ -467,22 +470,22 @@ impl Search<'_> {
 
         let select = select_keys!("message WHERE server = 0");
         if names.is_some_and(|names| names.len() <= MAX_INDEXED_CHANNELS)
-            || !self.scan_all_channels(Source::Durable, select, position)?
+            || !self.scan_all_channels(HlcIndex::Durable, select, position)?
         {
-            self.scan_matching_channels(Source::Durable, position, last_position)?;
+            self.scan_matching_channels(HlcIndex::Durable, position, last_position)?;
         }
         Ok(())
     }
 
     fn find_staged_durable(&mut self) -> Result<(), Error> {
-        if self.sql.dialect() != Dialect::Sqlite {
+        if self.sql.dialect() != SqlDialect::Sqlite {
             return Ok(());
         }
         let select = select_keys!(
             "staged_message AS message WHERE server = 0
                 AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
         );
-        let Query {
+        let HistoryQuery {
             position, names, ..
         } = *self.query;
         let list: Vec<String> = names
@@ -491,7 +494,7 @@ impl Search<'_> {
             .map(|&name| name.to_owned())
             .collect();
         let params: [&dyn ToParam; 2] = [&names.is_none(), &list];
-        let end = self.scan_repeatedly(Source::StagedDurable, select, position, &params)?;
+        let end = self.scan_repeatedly(HlcIndex::StagedDurable, select, position, &params)?;
         self.stop_at(end);
         Ok(())
     }
@@ -504,8 +507,8 @@ impl Search<'_> {
                 .collect::<Vec<_>>()
         });
         let select = select_keys!("message WHERE server <> 0");
-        if names.is_some() || !self.scan_all_channels(Source::WriteBehind, select, after)? {
-            self.scan_matching_channels(Source::WriteBehind, after, u64::MAX)?;
+        if names.is_some() || !self.scan_all_channels(HlcIndex::WriteBehind, select, after)? {
+            self.scan_matching_channels(HlcIndex::WriteBehind, after, u64::MAX)?;
         }
 
         let select = select_keys!(
@@ -513,7 +516,7 @@ impl Search<'_> {
                 AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
         );
         let end = self.scan_repeatedly(
-            Source::Staged,
+            HlcIndex::Staged,
             select,
             after,
             &[&names.is_none(), &names.unwrap_or_default()],
@@ -526,7 +529,7 @@ impl Search<'_> {
     /// nothing, if it is cheaper to search the matching channels individually.
     fn scan_all_channels(
         &mut self,
-        source: Source,
+        source: HlcIndex,
         select: &'static str,
         after: u64,
     ) -> Result<bool, Error> {
@@ -554,13 +557,13 @@ impl Search<'_> {
     /// Finds the messages with HLC values in `(after, until]` using the per-channel index.
     fn scan_matching_channels(
         &mut self,
-        source: Source,
+        source: HlcIndex,
         after: u64,
         until: u64,
     ) -> Result<(), Error> {
         while !self.channels.list_more(self.sql, MAX_CHANNELS)? {}
         // `server + 0` stops the planner from choosing the HLC index.
-        let (ids, select_nth, select) = if source == Source::Durable {
+        let (ids, select_nth, select) = if source == HlcIndex::Durable {
             (
                 self.channels.with_messages_after(after),
                 select_nth!("server + 0 = 0 AND hlc <= $4"),
@@ -612,10 +615,10 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Repeats [`Search::scan`] until a page is full, at most [`SCAN_FACTOR`] times.
+    /// Repeats [`PageSearch::scan`] until a page is full, at most [`SCAN_FACTOR`] times.
     fn scan_repeatedly(
         &mut self,
-        source: Source,
+        source: HlcIndex,
         select: &'static str,
         mut after: u64,
         params: &[&dyn ToParam],
@@ -637,7 +640,7 @@ impl Search<'_> {
     /// page. Returns the last HLC value if there may be more messages.
     fn scan(
         &mut self,
-        source: Source,
+        source: HlcIndex,
         select: &'static str,
         after: u64,
         until: u64,
@@ -668,7 +671,7 @@ impl Search<'_> {
 
     /// Fetches the earliest messages found, as many as fit in a page.
     fn fetch(mut self, Expiry { now_ms, max_age_ms }: Expiry) -> Result<Page, Error> {
-        let Query {
+        let HistoryQuery {
             accept,
             max_messages,
             max_bytes,
@@ -687,28 +690,28 @@ impl Search<'_> {
         let mut page = Page::default();
         for (source, select) in [
             (
-                Source::Durable,
+                HlcIndex::Durable,
                 concat!(
                     select_messages!(),
                     "message WHERE server = 0 AND hlc = ANY($1)"
                 ),
             ),
             (
-                Source::WriteBehind,
+                HlcIndex::WriteBehind,
                 concat!(
                     select_messages!(),
                     "message WHERE server <> 0 AND hlc = ANY($1)"
                 ),
             ),
             (
-                Source::Staged,
+                HlcIndex::Staged,
                 concat!(
                     select_messages!(),
                     "staged_message AS message WHERE server <> 0 AND hlc = ANY($1)"
                 ),
             ),
             (
-                Source::StagedDurable,
+                HlcIndex::StagedDurable,
                 concat!(
                     select_messages!(),
                     "staged_message AS message WHERE server = 0 AND hlc = ANY($1)"

@@ -24,7 +24,7 @@ pub struct OfflineEnvelope {
 
 /// The storage that inboxes use: in total, and broken down for one sender and one recipient.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Usage {
+pub struct InboxUsage {
     /// The number of messages in all inboxes.
     pub messages: usize,
     /// The payload bytes in all inboxes.
@@ -96,12 +96,12 @@ pub fn push(
 }
 
 /// Measures all inboxes. The cost is linear in the number of messages.
-pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<Usage, Error> {
+pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<InboxUsage, Error> {
     // `CROSS JOIN` keeps SQLite from scanning the jobs of other queues.
     let select =
         "SELECT owner = $1, inbox.queue = $2, count(*), CAST(sum(length(payload)) AS BIGINT)
         FROM inbox CROSS JOIN job WHERE job.queue = inbox.queue GROUP BY 1, 2";
-    let mut usage = Usage::default();
+    let mut usage = InboxUsage::default();
     for row in sql.query(select, &[&owner(sender), &inbox])? {
         let is_sender: bool = row.get(0)?;
         let is_recipient: bool = row.get(1)?;

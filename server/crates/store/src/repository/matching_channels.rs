@@ -1,11 +1,11 @@
-//! Lists the channels that match a history [`Query`], a few at a time.
+//! Lists the channels that match a history [`HistoryQuery`], a few at a time.
 
-use super::history::Query;
+use super::history::HistoryQuery;
 use crate::{Error, Row, Sql};
 
 /// The channels that a query accepts, as far as they have been listed.
 pub(super) struct MatchingChannels<'a> {
-    query: &'a Query<'a>,
+    query: &'a HistoryQuery<'a>,
     /// The prefixes that remain to be listed, from last to first. None starts with another.
     prefixes: Vec<&'a str>,
     /// The last name that was examined under the current prefix, or an empty string.
@@ -21,7 +21,7 @@ struct ListedChannel {
 }
 
 impl<'a> MatchingChannels<'a> {
-    pub(super) fn new(query: &'a Query<'a>) -> MatchingChannels<'a> {
+    pub(super) fn new(query: &'a HistoryQuery<'a>) -> MatchingChannels<'a> {
         let mut prefixes = query.prefixes.to_vec();
         prefixes.sort_unstable();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));

@@ -24,7 +24,7 @@ pub mod silences;
 pub mod unread;
 pub mod usage;
 
-pub use feed::{Changes, FeedCursor};
+pub use feed::{FeedChanges, FeedCursor};
 
 use crate::{Error, Row, Sql};
 

@@ -17,7 +17,7 @@ pub const ROTATION_OVERLAP: Duration = Duration::from_secs(30);
 
 /// A running server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub struct PeerRow {
     /// The run ID, a UUID.
     pub id: String,
     pub name: String,
@@ -28,7 +28,7 @@ pub struct Peer {
 }
 
 /// Adds or renews a server's row.
-pub fn register(sql: &mut dyn Sql, peer: &Peer) -> Result<(), Error> {
+pub fn register(sql: &mut dyn Sql, peer: &PeerRow) -> Result<(), Error> {
     let upsert = "INSERT INTO peer (id, name, address, renewed_ms) VALUES ($1, $2, $3, now_ms())
         ON CONFLICT (id) DO UPDATE SET renewed_ms = excluded.renewed_ms";
     sql.execute(upsert, &[&peer.id, &peer.name, &peer.address])
@@ -51,11 +51,11 @@ pub fn expire(sql: &mut dyn Sql) -> Result<(), Error> {
 }
 
 /// Returns all registered servers.
-pub fn list(sql: &mut dyn Sql) -> Result<Vec<Peer>, Error> {
+pub fn list(sql: &mut dyn Sql) -> Result<Vec<PeerRow>, Error> {
     let rows = sql.query("SELECT id, name, address, renewed_ms FROM peer", &[])?;
     rows.iter()
         .map(|row| {
-            Ok(Peer {
+            Ok(PeerRow {
                 id: row.get(0)?,
                 name: row.get(1)?,
                 address: row.get(2)?,

@@ -36,7 +36,7 @@ pub struct NewJob<'a> {
 }
 
 impl NewJob<'_> {
-    /// Returns the job's size for [`Usage`] accounting.
+    /// Returns the job's size for [`QueueUsage`] accounting.
     pub fn bytes(&self) -> usize {
         JOB_OVERHEAD + self.metadata.len() + self.payload.len()
     }
@@ -98,7 +98,7 @@ pub struct ClaimLimits {
 
 /// The size of a set of jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct QueueUsage {
     /// The number of jobs.
     pub jobs: usize,
     /// The total [`NewJob::bytes`] of the jobs.

@@ -2,7 +2,7 @@
 //!
 //! Each route has one [`queue`] of deliveries. Servers cache the routes. Every change to a
 //! definition updates [`version`] and is logged for [`changed_between`], but changes to a route's
-//! [`Status`] are not.
+//! [`RouteStatus`] are not.
 //!
 //! Functions that write require [`super::lock_hub`], which also orders the row locks of concurrent
 //! transactions.
@@ -48,7 +48,7 @@ pub struct Definition {
 
 /// The results of a route's latest attempts. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default)]
-pub struct Status {
+pub struct RouteStatus {
     /// Whether the latest attempt failed.
     pub is_failing: bool,
     pub success_ms: Option<i64>,
@@ -61,7 +61,7 @@ pub struct Status {
 pub struct StoredRoute {
     pub id: RouteId,
     pub definition: Definition,
-    pub status: Status,
+    pub status: RouteStatus,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
 }
@@ -398,7 +398,7 @@ fn decode(row: &Row) -> Result<StoredRoute, Error> {
             token: row.get(9)?,
             is_ended: row.get(10)?,
         },
-        status: Status {
+        status: RouteStatus {
             is_failing: row.get(11)?,
             success_ms: row.get(12)?,
             error: row.get(13)?,

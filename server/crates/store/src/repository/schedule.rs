@@ -8,7 +8,7 @@ pub const QUEUE: &str = "schedules";
 
 /// A schedule without its message.
 #[derive(Debug, Clone)]
-pub struct Summary {
+pub struct ScheduleSummary {
     /// The due time and the job's id, which [`summaries`] sorts by.
     pub cursor: (i64, i64),
     /// The channel to publish to.
@@ -45,19 +45,19 @@ pub fn get(sql: &mut dyn Sql, id: &str) -> Result<Option<Job>, Error> {
     Ok(queue::load(sql, &[row.get(0)?])?.pop())
 }
 
-/// Returns up to `limit` schedules after a [`Summary::cursor`], excluding any that are currently
-/// being published.
+/// Returns up to `limit` schedules after a [`ScheduleSummary::cursor`], excluding any that are
+/// currently being published.
 pub fn summaries(
     sql: &mut dyn Sql,
     queue: QueueId,
     after: (i64, i64),
     limit: usize,
-) -> Result<Vec<Summary>, Error> {
+) -> Result<Vec<ScheduleSummary>, Error> {
     let select =
         "SELECT due_ms, id, channel, bytes FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3)
         AND NOT (is_leased AND due_ms > now_ms()) ORDER BY due_ms, id LIMIT $4";
     let decode = |row: &Row| {
-        Ok(Summary {
+        Ok(ScheduleSummary {
             cursor: (row.get(0)?, row.get(1)?),
             channel: row.get(2)?,
             bytes: row.get(3)?,

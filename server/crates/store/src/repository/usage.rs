@@ -8,7 +8,7 @@ use crate::{Error, Sql};
 
 /// Something that is counted for each tenant.
 #[derive(Debug, Clone, Copy)]
-pub enum Resource {
+pub enum StoredResource {
     /// The number of heartbeat monitors.
     Monitors,
     /// The number of unresolved alerts.
@@ -21,7 +21,7 @@ pub enum Resource {
 
 /// The result of [`get`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Usage {
+pub struct StoredUsage {
     /// The amount that all tenants use together.
     pub total: usize,
     /// The amount that the given tenant uses.
@@ -30,18 +30,22 @@ pub struct Usage {
 
 /// Returns the usage of a resource. The caller must hold a lock that keeps other transactions from
 /// adding to it.
-pub fn get(sql: &mut dyn Sql, resource: Resource, tenant: &str) -> Result<Usage, Error> {
+pub fn get(
+    sql: &mut dyn Sql,
+    resource: StoredResource,
+    tenant: &str,
+) -> Result<StoredUsage, Error> {
     let name = match resource {
-        Resource::Monitors => "monitors",
-        Resource::Alerts => "alerts",
-        Resource::Channels => "channels",
-        Resource::Schedules => "schedules",
+        StoredResource::Monitors => "monitors",
+        StoredResource::Alerts => "alerts",
+        StoredResource::Channels => "channels",
+        StoredResource::Schedules => "schedules",
     };
     let select = "SELECT
         coalesce((SELECT used FROM quota_usage WHERE resource = $1 AND tenant = '*'), 0),
         coalesce((SELECT used FROM quota_usage WHERE resource = $1 AND tenant = $2), 0)";
     let row = sql.query_one(select, &[&name, &tenant])?;
-    Ok(Usage {
+    Ok(StoredUsage {
         total: row.get(0)?,
         own: row.get(1)?,
     })

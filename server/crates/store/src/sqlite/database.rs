@@ -220,7 +220,7 @@ impl Sqlite {
                 .begin_write(Durability::Relaxed, Purpose::Messages)
                 .and_then(|mut transaction| {
                     transaction.run(|transaction| match scope {
-                        staging::Scope::Durable => transaction.merge_durable(),
+                        staging::MergeScope::Durable => transaction.merge_durable(),
                         _ => transaction.merge_staged(scope).map(drop),
                     })?;
                     Box::new(transaction).commit()

@@ -1,7 +1,7 @@
 //! Translates the statements that both backends share (see [`crate::sql`]) to SQLite syntax, and
 //! runs them.
 
-use crate::{Param, Row, ToParam, Value};
+use crate::{Param, Row, SqlValue, ToParam};
 use hubbub_shared::clock;
 use rusqlite::types::{Null, ValueRef};
 use rusqlite::{CachedStatement, Connection, Result};
@@ -22,10 +22,10 @@ pub(super) fn query(
     let decode = |row: &rusqlite::Row<'_>| {
         let column = |index| {
             Ok(match row.get_ref(index)? {
-                ValueRef::Null => Value::Null,
-                ValueRef::Text(_) => Value::Text(row.get(index)?),
-                ValueRef::Blob(bytes) => Value::Bytes(bytes.to_vec()),
-                ValueRef::Integer(_) | ValueRef::Real(_) => Value::Int(row.get(index)?),
+                ValueRef::Null => SqlValue::Null,
+                ValueRef::Text(_) => SqlValue::Text(row.get(index)?),
+                ValueRef::Blob(bytes) => SqlValue::Bytes(bytes.to_vec()),
+                ValueRef::Integer(_) | ValueRef::Real(_) => SqlValue::Int(row.get(index)?),
             })
         };
         (0..columns).map(column).collect::<Result<_>>().map(Row)

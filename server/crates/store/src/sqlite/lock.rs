@@ -20,11 +20,11 @@ const MAX_SLOTS: u16 = 1_024;
 #[derive(Debug)]
 pub(super) struct WriteLock {
     path: PathBuf,
-    shared: Arc<Shared>,
+    shared: Arc<LockShared>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct LockShared {
     file: File,
     waiter: Mutex<Waiter>,
     acquired: Condvar,
@@ -43,7 +43,7 @@ enum Waiter {
 
 /// Holds the [`WriteLock`] until it is dropped.
 #[derive(Debug)]
-pub(super) struct WriteGuard(Arc<Shared>);
+pub(super) struct WriteGuard(Arc<LockShared>);
 
 impl Drop for WriteGuard {
     fn drop(&mut self) {
@@ -57,7 +57,7 @@ impl WriteLock {
         let file = private_file_options()
             .open(&path)
             .map_err(|error| lock_error(&path, error))?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LockShared {
             file,
             waiter: Mutex::new(Waiter::Idle),
             acquired: Condvar::new(),
@@ -128,7 +128,7 @@ impl WriteLock {
     }
 }
 
-impl Shared {
+impl LockShared {
     fn wait_for_lock(&self) {
         let result = loop {
             match self.file.lock() {

@@ -3,7 +3,7 @@
 use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
-use crate::sql::Dialect;
+use crate::sql::SqlDialect;
 use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Sql, ToParam};
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
 use std::fs::File;
@@ -101,8 +101,8 @@ impl SqliteReader {
 }
 
 impl Sql for SqliteReader {
-    fn dialect(&self) -> Dialect {
-        Dialect::Sqlite
+    fn dialect(&self) -> SqlDialect {
+        SqlDialect::Sqlite
     }
 
     fn query(

@@ -5,10 +5,10 @@ use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
-use super::staging::{self, CommitShape, DurableStaging, Scope, Traffic};
+use super::staging::{self, CommitShape, DurableStaging, MergeScope, TrafficMeter};
 use crate::page::to_columns;
 use crate::repository::search::Watermarks;
-use crate::sql::Dialect;
+use crate::sql::SqlDialect;
 use crate::{
     ChannelState, DedupRecord, Error, ErrorKind, Param, Record, Row, Sql, ToParam, Transaction,
 };
@@ -23,7 +23,7 @@ pub(crate) struct WriterState {
     pub channels: ChannelCache,
     pub(super) space: SpaceLimit,
     pub(super) durable_staging: DurableStaging,
-    pub(super) traffic: Traffic,
+    pub(super) traffic: TrafficMeter,
     /// An upper bound on the ids in the staging table, or `None` if it must be read again.
     pub(super) last_staged_id: Option<i64>,
     /// The number that identifies this server in message ids.
@@ -71,7 +71,7 @@ impl WriterState {
             channels: ChannelCache::default(),
             space,
             durable_staging: DurableStaging::default(),
-            traffic: Traffic::default(),
+            traffic: TrafficMeter::default(),
             last_staged_id: None,
             server,
             stores_publish_counts,
@@ -122,13 +122,13 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(super) staged_rows: Option<i64>,
     /// The watermarks of the search index, once they have been read.
     watermarks: Option<Watermarks>,
-    state: State,
+    state: TransactionState,
     /// Released after the rollback in [`Drop::drop`].
     _guard: Option<WriteGuard>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum State {
+enum TransactionState {
     Open,
     /// An operation failed. SQLite may already have rolled back, so further writes must be
     /// rejected.
@@ -161,7 +161,7 @@ impl<'a> SqliteTransaction<'a> {
             shape: CommitShape::default(),
             staged_rows: None,
             watermarks: None,
-            state: State::Open,
+            state: TransactionState::Open,
             _guard: guard,
         };
 
@@ -182,14 +182,14 @@ impl<'a> SqliteTransaction<'a> {
         &mut self,
         work: impl FnOnce(&mut Self) -> SqliteResult<T>,
     ) -> Result<T, Error> {
-        if self.state == State::Failed {
+        if self.state == TransactionState::Failed {
             return Err(Error::new(
                 ErrorKind::Other,
                 "the transaction was aborted by an earlier error",
             ));
         }
         work(self).map_err(|error| {
-            self.state = State::Failed;
+            self.state = TransactionState::Failed;
             let error = self.writer.files.convert_error(error);
             self.writer.needs_wal_reset |= error.kind == ErrorKind::Io;
             error
@@ -354,8 +354,8 @@ impl<'a> SqliteTransaction<'a> {
 }
 
 impl Sql for SqliteTransaction<'_> {
-    fn dialect(&self) -> Dialect {
-        Dialect::Sqlite
+    fn dialect(&self) -> SqlDialect {
+        SqlDialect::Sqlite
     }
 
     fn request_scrub(&mut self) {
@@ -483,7 +483,7 @@ impl Transaction for SqliteTransaction<'_> {
                 .is_some_and(|cached| !cached.is_durable))
         })?;
         if is_non_durable {
-            self.run(|this| this.merge_staged(Scope::Channel(name)))?;
+            self.run(|this| this.merge_staged(MergeScope::Channel(name)))?;
         } else {
             self.run(|this| this.merge_durable())?;
         }
@@ -495,7 +495,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         self.run(|this| this.writer.space.apply(this.connection, Purpose::Deletion))?;
         self.run(|this| this.merge_durable())?;
-        self.run(|this| this.merge_staged(Scope::Channel(name)))?;
+        self.run(|this| this.merge_staged(MergeScope::Channel(name)))?;
         let (last_seq, durable_seq) = self.run(|this| this.unlink_channel(name))?;
         let insert = "INSERT INTO channel (name, created_ms, last_seq, durable_seq)
             VALUES ($1, now_ms(), $2, $3)";
@@ -506,7 +506,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
         // Merge the staged messages of all channels at once, because channels are usually evicted
         // thousands at a time.
-        self.run(|this| this.merge_staged(Scope::All))?;
+        self.run(|this| this.merge_staged(MergeScope::All))?;
         let select_is_used = "SELECT 1 FROM channel WHERE name = $1
                 AND (is_permanent OR is_durable OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
@@ -596,14 +596,14 @@ impl Transaction for SqliteTransaction<'_> {
             Ok(())
         })?;
         self.writer.last_hlc = self.last_hlc;
-        self.state = State::Committed;
+        self.state = TransactionState::Committed;
         Ok(())
     }
 }
 
 impl Drop for SqliteTransaction<'_> {
     fn drop(&mut self) {
-        if self.state == State::Committed {
+        if self.state == TransactionState::Committed {
             return;
         }
         self.writer.channels.clear();

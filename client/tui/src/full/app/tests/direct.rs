@@ -64,7 +64,7 @@ fn draft_never_reaches_other_user_with_same_name() {
     let mut app = app_in_ops();
     set_live_servers(&mut app, &["alpha", "beta", "gamma"]);
     receive_direct(&mut app, "eve", "beta-1234ab", "I am eve");
-    app.activate_target(&Target::User("eve@beta".into()));
+    app.activate_target(&Addressee::User("eve@beta".into()));
     type_text(&mut app, "my secret is");
     receive_direct(&mut app, "Eve", "gamma-1234ab", "so am I");
     assert_eq!(
@@ -150,7 +150,7 @@ fn anonymous_senders_share_one_saved_conversation() {
 fn message_to_disconnected_user_is_not_rerouted() {
     let mut app = app_in_ops();
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
-    app.activate_target(&Target::User("eve@beta".into()));
+    app.activate_target(&Addressee::User("eve@beta".into()));
     type_text(&mut app, "still there?");
     press(&mut app, "enter");
     app.take_effects();
@@ -175,10 +175,10 @@ fn message_to_disconnected_user_is_not_rerouted() {
         "the draft is restored"
     );
     // Opening the conversation without `@SERVER` looks up the user's server again.
-    app.activate_target(&Target::User("eve".into()));
+    app.activate_target(&Addressee::User("eve".into()));
     assert!(
         app.take_effects()
-            .contains(&Effect::Query(Query::UserServer("eve".into())))
+            .contains(&UiEffect::Query(HubQuery::UserServer("eve".into())))
     );
     app.handle_query_result(QueryResult::UserServer("eve".into(), Some("gamma".into())));
     assert_eq!(app.active().target(), user("eve@gamma"));
@@ -188,7 +188,7 @@ fn message_to_disconnected_user_is_not_rerouted() {
 fn flood_of_senders_does_not_evict_opened_conversation() {
     let mut app = app_in_ops();
     receive_direct(&mut app, "boss", "beta-1234ab", "call me");
-    app.activate_target(&Target::User("boss@beta".into()));
+    app.activate_target(&Addressee::User("boss@beta".into()));
     type_text(&mut app, "unfinished draft");
     press(&mut app, "alt-2");
     for n in 0..600 {

@@ -8,14 +8,14 @@ mod patterns;
 mod sync;
 mod typing;
 
-use super::{App, Effect, LineResult, Mode, Query, QueryResult, SessionIdentity};
+use super::{App, HubQuery, LineResult, Mode, QueryResult, SessionIdentity, UiEffect};
 use crate::full::config::theme::Theme;
-use crate::full::config::{Config, parse};
+use crate::full::config::{TuiConfig, parse};
 use crate::full::input::keys::parse_key;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::EntryKind;
 use crate::inbox::InboxItem;
-use crate::parser::Target;
+use crate::parser::Addressee;
 use chrono::DateTime;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use hubbub_client::{Event, Gap};
@@ -28,7 +28,7 @@ pub(crate) const NOON: i64 = 1_777_550_400_000;
 
 /// Creates an app for user `bob` on server `alpha`, with a 60 × 10 message pane.
 pub(crate) fn new_app(config: &str) -> App {
-    let config: Config = parse(config).unwrap();
+    let config: TuiConfig = parse(config).unwrap();
     let theme = Theme::new(crate::full::config::theme::ThemeChoice::None, |_| None);
     let identity = SessionIdentity {
         name: "bob".into(),
@@ -124,20 +124,20 @@ fn receive_direct(app: &mut App, from: &str, origin: &str, text: &str) {
 }
 
 /// Drains the effects and returns the submitted lines with their targets.
-fn submitted_lines(app: &mut App) -> Vec<(String, Option<Target>)> {
+fn submitted_lines(app: &mut App) -> Vec<(String, Option<Addressee>)> {
     let line = |effect| match effect {
-        Effect::Execute { line, target, .. } => Some((line, target)),
+        UiEffect::Execute { line, target, .. } => Some((line, target)),
         _ => None,
     };
     app.take_effects().into_iter().filter_map(line).collect()
 }
 
-fn channel(name: &str) -> Option<Target> {
-    Some(Target::Channel(name.into()))
+fn channel(name: &str) -> Option<Addressee> {
+    Some(Addressee::Channel(name.into()))
 }
 
-fn user(name: &str) -> Option<Target> {
-    Some(Target::User(name.into()))
+fn user(name: &str) -> Option<Addressee> {
+    Some(Addressee::User(name.into()))
 }
 
 fn entry_texts(app: &App) -> Vec<String> {
@@ -289,7 +289,7 @@ fn scrolling_works_after_visible_entries_are_evicted() {
 
 #[test]
 fn bell_rings_for_mentions_unless_watching_or_muted() {
-    let rings = |app: &mut App| app.take_effects().contains(&Effect::Bell);
+    let rings = |app: &mut App| app.take_effects().contains(&UiEffect::Bell);
     let mut app = app_in_ops();
     receive(&mut app, "dev", "eve", json!("bob is only a word here"));
     assert!(!rings(&mut app));
@@ -337,7 +337,7 @@ fn notification_shows_metadata_and_rings_by_priority() {
         advance_clock(app, 2_000);
         app.take_effects();
         receive_notification(app, headers);
-        app.take_effects().contains(&Effect::Bell)
+        app.take_effects().contains(&UiEffect::Bell)
     };
     let mut app = app_in_ops();
     for (priority, should_ring) in [
@@ -416,7 +416,7 @@ fn disconnect_and_missed_messages_are_reported() {
         ]
     );
     assert_eq!(app.active().draft.text(), "half");
-    app.activate_target(&Target::User("eve".into()));
+    app.activate_target(&Addressee::User("eve".into()));
     assert_eq!(
         entry_texts(&app)[1],
         "* offline for 2.5 s; messages sent meanwhile were lost"
@@ -432,7 +432,7 @@ fn away_status_is_set_when_idle_and_cleared_on_input() {
     let text = "away since 12:00".to_owned();
     assert!(
         app.take_effects()
-            .contains(&Effect::Query(Query::SetAway(text.clone())))
+            .contains(&UiEffect::Query(HubQuery::SetAway(text.clone())))
     );
     // The away message is stored in the user's welcome text, so the previous text must be restored
     // afterward.
@@ -443,7 +443,7 @@ fn away_status_is_set_when_idle_and_cleared_on_input() {
     type_text(&mut app, "x");
     assert_eq!(
         app.take_effects(),
-        [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]
+        [UiEffect::Query(HubQuery::SetWelcome("hi, I am bob".into()))]
     );
     assert!(app.away.is_none());
     // The user returns before the hub has replied.
@@ -456,7 +456,7 @@ fn away_status_is_set_when_idle_and_cleared_on_input() {
     });
     assert_eq!(
         app.take_effects(),
-        [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]
+        [UiEffect::Query(HubQuery::SetWelcome("hi, I am bob".into()))]
     );
 }
 
@@ -495,7 +495,7 @@ fn saved_state_restores_conversations() {
     let mut app = app_in_ops();
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     receive_direct(&mut app, "mallory", "beta-1234ab", "never answered");
-    app.activate_target(&Target::User("eve@beta".into()));
+    app.activate_target(&Addressee::User("eve@beta".into()));
     press(&mut app, "alt-3 alt-m");
     let saved = app.saved_state();
     let mut restored = new_app("");

@@ -45,8 +45,8 @@ fn take_replay(app: &mut App) -> Option<(MessageId, u64)> {
         .take_effects()
         .into_iter()
         .filter_map(|effect| match effect {
-            Effect::Query(Query::History(_)) => panic!("a pattern cannot be paged"),
-            Effect::Replay { since, serial, .. } => Some((since, serial)),
+            UiEffect::Query(HubQuery::History(_)) => panic!("a pattern cannot be paged"),
+            UiEffect::Replay { since, serial, .. } => Some((since, serial)),
             _ => None,
         });
     replays.last()

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::full::app::PageRequest;
-use crate::full::model::paging::{Page, PageBounds};
+use crate::full::model::paging::{PageBounds, PageSpec};
 use hubbub_client::conversation::ConversationChange;
 use hubbub_client::{Message, MessageId};
 use serde_json::{Value, from_value};
@@ -20,9 +20,9 @@ pub(super) fn message(seq: u64, text: &str) -> Message {
     from_value(message).unwrap()
 }
 
-pub(super) fn take_queries(app: &mut App) -> Vec<Query> {
+pub(super) fn take_queries(app: &mut App) -> Vec<HubQuery> {
     let query = |effect| match effect {
-        Effect::Query(query) => Some(query),
+        UiEffect::Query(query) => Some(query),
         _ => None,
     };
     app.take_effects().into_iter().filter_map(query).collect()
@@ -36,7 +36,7 @@ pub(super) fn answer_counts(
 ) {
     app.set_now(app.now() + 1_000);
     let request = take_queries(app).into_iter().find_map(|query| match query {
-        Query::Counts(request) => Some(request),
+        HubQuery::Counts(request) => Some(request),
         _ => None,
     });
     before_reply(app);
@@ -56,7 +56,7 @@ fn ops(read: u64, last: u64, revision: u64) -> Value {
 
 fn page_request(app: &mut App) -> PageRequest {
     let request = take_queries(app).into_iter().find_map(|query| match query {
-        Query::History(request) => Some(request),
+        HubQuery::History(request) => Some(request),
         _ => None,
     });
     request.unwrap()
@@ -98,14 +98,14 @@ fn counts_stay_exact_while_messages_race_with_replies() {
     // Only what has been on the screen is read.
     app.activate(1);
     let request = page_request(&mut app);
-    assert_eq!(request.page, Page::Around(id(2)));
+    assert_eq!(request.page, PageSpec::Around(id(2)));
     answer_page(&mut app, request, 1..21, true);
     let bottom = app.active().scrollback.find_message(id(8)).unwrap().id;
     app.last_frame.row_entries = vec![Some(bottom)];
     assert!(app.mark_frame_read());
     assert_eq!(unread_counts(&app, "ops"), (93, 2));
     app.tick();
-    assert!(take_queries(&mut app).contains(&Query::MarkRead("ops".into(), id(8))));
+    assert!(take_queries(&mut app).contains(&HubQuery::MarkRead("ops".into(), id(8))));
 
     // A message that arrives while the last page is in flight follows that page.
     press(&mut app, "page-down");
@@ -131,7 +131,7 @@ fn messages_watched_before_the_first_count_are_not_a_backlog() {
     answer_counts(&mut app, ops(2, 3, 0), |app| {
         app.handle_incoming(InboxItem::Message(message(3, "@bob")));
     });
-    assert_eq!(page_request(&mut app).page, Page::Latest);
+    assert_eq!(page_request(&mut app).page, PageSpec::Latest);
     assert_eq!(unread_counts(&app, "ops"), (0, 0));
 }
 
@@ -158,7 +158,7 @@ fn deleted_text_survives_neither_in_a_late_page_nor_a_reconnect() {
         answer_counts(&mut app, ops(2, 2, revision), |_| {});
         assert_eq!(entry_texts(&app).len() == 2, is_kept);
     }
-    assert_eq!(page_request(&mut app).page, Page::Latest);
+    assert_eq!(page_request(&mut app).page, PageSpec::Latest);
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn deleted_text_survives_neither_in_search_results_nor_in_command_output() {
     answer_counts(&mut app, ops(2, 2, 0), |_| {});
     let take_search = |app: &mut App| {
         let serial = take_queries(app).into_iter().find_map(|query| match query {
-            Query::Search(serial, _) => Some(serial),
+            HubQuery::Search(serial, _) => Some(serial),
             _ => None,
         });
         serial.unwrap()
@@ -218,7 +218,7 @@ fn rejected_read_marker_is_sent_again_only_after_a_delay() {
     let mut app = app_with_account();
     answer_counts(&mut app, ops(2, 3, 0), |_| {});
     app.conversations[1].mark_read();
-    let query = Query::MarkRead("ops".into(), id(3));
+    let query = HubQuery::MarkRead("ops".into(), id(3));
     app.handle_query_result(QueryResult::Failed(query.clone(), Some("no".into())));
     answer_counts(&mut app, ops(2, 3, 0), |_| {});
     for (ms, is_sent) in [(8_000, false), (1_000, true)] {

@@ -66,7 +66,7 @@ fn double_ctrl_c_quits() {
     type_text(&mut app, "not to be sent");
     press(&mut app, "ctrl-c");
     assert_eq!(app.flash.as_ref().unwrap().0, "press Ctrl-C again to quit");
-    assert!(app.active().draft.is_empty() && !app.take_effects().contains(&Effect::Quit));
+    assert!(app.active().draft.is_empty() && !app.take_effects().contains(&UiEffect::Quit));
     press(&mut app, "up");
     assert_eq!(
         app.active().draft.text(),
@@ -75,11 +75,11 @@ fn double_ctrl_c_quits() {
     );
     press(&mut app, "ctrl-c");
     assert!(
-        !app.take_effects().contains(&Effect::Quit),
+        !app.take_effects().contains(&UiEffect::Quit),
         "a key pressed in between cancels the first Ctrl-C"
     );
     press(&mut app, "ctrl-c");
-    assert!(app.take_effects().contains(&Effect::Quit));
+    assert!(app.take_effects().contains(&UiEffect::Quit));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn history_is_recalled_by_arrows_and_search() {
     assert!(
         !app.take_effects()
             .iter()
-            .any(|e| matches!(e, Effect::SaveHistory(line) if line.contains("s3cret")))
+            .any(|e| matches!(e, UiEffect::SaveHistory(line) if line.contains("s3cret")))
     );
 }
 
@@ -141,7 +141,10 @@ fn tab_completes_and_fetches_names() {
     app.take_effects();
     type_text(&mut app, "/query e");
     press(&mut app, "tab");
-    assert!(app.take_effects().contains(&Effect::Query(Query::Clients)));
+    assert!(
+        app.take_effects()
+            .contains(&UiEffect::Query(HubQuery::Clients))
+    );
     assert_eq!(
         app.active().draft.text(),
         "/query e",
@@ -291,13 +294,13 @@ fn messages_are_copied_as_plain_text() {
     press(&mut app, "alt-c up space up enter");
     let effects = app.take_effects();
     assert!(
-        effects.contains(&Effect::Copy("eve: two\neve: three".into())),
+        effects.contains(&UiEffect::Copy("eve: two\neve: three".into())),
         "{effects:?}"
     );
     press(&mut app, "alt-c enter");
     assert!(
         app.take_effects()
-            .contains(&Effect::Copy("eve: {\"a\":1}".into()))
+            .contains(&UiEffect::Copy("eve: {\"a\":1}".into()))
     );
 }
 
@@ -315,7 +318,7 @@ fn expand_key_toggles_json_folding() {
             app.active()
                 .scroll
                 .visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
-        let text = |r: &crate::full::view::layout::Row| {
+        let text = |r: &crate::full::view::layout::ScreenRow| {
             r.segments
                 .iter()
                 .map(|(t, _)| t.as_str())
@@ -362,7 +365,7 @@ fn copy_mode_freezes_view_and_suspends_mouse_capture() {
     receive(&mut app, "ops", "eve", json!("to be copied"));
     press(&mut app, "alt-c");
     assert!(
-        app.take_effects().contains(&Effect::CaptureMouse(false))
+        app.take_effects().contains(&UiEffect::CaptureMouse(false))
             && !app.active().scroll.is_following()
     );
     for n in 0..150 {
@@ -373,19 +376,19 @@ fn copy_mode_freezes_view_and_suspends_mouse_capture() {
     assert!(
         !effects
             .iter()
-            .any(|effect| matches!(effect, Effect::Copy(_))),
+            .any(|effect| matches!(effect, UiEffect::Copy(_))),
         "the selection was evicted: {effects:?}"
     );
-    assert!(effects.contains(&Effect::CaptureMouse(true)));
+    assert!(effects.contains(&UiEffect::CaptureMouse(true)));
     for keys in ["alt-3", "f1 esc"] {
         press(&mut app, "alt-2 alt-c");
         assert!(
-            app.take_effects().contains(&Effect::CaptureMouse(false)),
+            app.take_effects().contains(&UiEffect::CaptureMouse(false)),
             "{keys}"
         );
         press(&mut app, keys);
         assert!(
-            app.take_effects().contains(&Effect::CaptureMouse(true)),
+            app.take_effects().contains(&UiEffect::CaptureMouse(true)),
             "{keys}"
         );
         assert!(matches!(app.mode, Mode::Typing), "{keys}");
@@ -425,7 +428,7 @@ fn disconnect_cancels_pending_queries() {
     app.handle_incoming(InboxItem::Event(Event::Disconnected {
         reason: "connection reset".into(),
     }));
-    assert!(app.take_effects().contains(&Effect::CancelQueries) && !app.is_fetching_names());
+    assert!(app.take_effects().contains(&UiEffect::CancelQueries) && !app.is_fetching_names());
     // A response that was already in flight is still applied.
     app.handle_query_result(QueryResult::Clients(vec!["eve".into()]));
     assert_eq!(app.active().draft.text(), "/query eve ");

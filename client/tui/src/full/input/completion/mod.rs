@@ -165,7 +165,7 @@ pub(crate) struct Candidate {
 
 /// The candidates for the word at the cursor. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Completion {
+pub(crate) struct Completions {
     /// The start of the byte range to replace.
     pub start: usize,
     /// The exclusive end of that range.
@@ -264,7 +264,7 @@ pub(crate) fn complete(
     line: &str,
     cursor: usize,
     sources: &CompletionSources<'_>,
-) -> Option<Completion> {
+) -> Option<Completions> {
     let Word {
         start,
         mut end,
@@ -290,7 +290,7 @@ pub(crate) fn complete(
     if line[end..].starts_with(' ') && candidates.iter().all(|c| c.text.ends_with(' ')) {
         end += 1;
     }
-    (!candidates.is_empty()).then_some(Completion {
+    (!candidates.is_empty()).then_some(Completions {
         start,
         end,
         candidates,
@@ -451,14 +451,14 @@ fn rank(prefix: &str, name: &str) -> Option<usize> {
 pub(crate) struct CompletionMenu {
     line: String,
     cursor: usize,
-    completion: Completion,
+    completion: Completions,
     /// The index of the selected candidate, or `None` to keep the original text.
     selected: Option<usize>,
 }
 
 impl CompletionMenu {
     /// Creates a menu with no selection.
-    pub(crate) fn new(line: &str, cursor: usize, completion: Completion) -> Self {
+    pub(crate) fn new(line: &str, cursor: usize, completion: Completions) -> Self {
         CompletionMenu {
             line: line.to_string(),
             cursor: line.floor_char_boundary(cursor),
@@ -503,7 +503,7 @@ impl CompletionMenu {
     /// Returns the line with the selected candidate inserted, and the cursor offset just past the
     /// candidate. Returns the original line and cursor if nothing is selected.
     pub(crate) fn apply(&self) -> (String, usize) {
-        let Completion { start, end, .. } = self.completion;
+        let Completions { start, end, .. } = self.completion;
         match (
             self.selected(),
             self.line.get(..start),

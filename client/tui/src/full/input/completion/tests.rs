@@ -8,7 +8,7 @@ fn strings(words: &[&str]) -> Vec<String> {
 }
 
 /// Completes `line` at the cursor marker `|`, using a fixed set of names.
-fn complete_at_marker(line: &str) -> Option<Completion> {
+fn complete_at_marker(line: &str) -> Option<Completions> {
     let cursor = line
         .find('|')
         .expect("the line must contain a cursor marker");
@@ -224,7 +224,7 @@ fn menu_cycles_and_reverts() {
     let mut empty_menu = CompletionMenu::new(
         "é",
         1,
-        Completion {
+        Completions {
             start: 0,
             end: 99,
             candidates: Vec::new(),
@@ -261,7 +261,7 @@ proptest! {
         };
         arg_type_at_cursor(&line, cursor, &commands);
         if let Some(completion) = complete(&line, cursor, &sources) {
-            let Completion { start, end, .. } = completion;
+            let Completions { start, end, .. } = completion;
             prop_assert!(start <= end && line.get(start..end).is_some());
             prop_assert!((1..=MAX_CANDIDATES).contains(&completion.candidates.len()));
             prop_assert!(!line[start..end].trim_end().contains(char::is_whitespace));

@@ -14,8 +14,10 @@
 //!
 //! The caller must:
 //!
-//! - complete each [`Action::Dial`] with `on_handshake` or `on_dial_failed` within a few seconds;
-//! - call `on_link_lost` when a link breaks or misses heartbeats, but not after [`Action::Close`];
+//! - complete each [`ArbiterAction::Dial`] with `on_handshake` or `on_dial_failed` within a few
+//!   seconds;
+//! - call `on_link_lost` when a link breaks or misses heartbeats, but not after
+//!   [`ArbiterAction::Close`];
 //! - call `add_peer` for an unknown peer before `on_handshake`.
 
 use super::handshake::RejectCode;
@@ -78,10 +80,10 @@ pub enum LinkCloseReason {
 
 /// An action for the caller to perform. Actions must be applied in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum ArbiterAction {
     /// Connect to a peer and perform the handshake.
     Dial { peer: Uuid, addr: SocketAddr },
-    /// Send an `Adopt` frame. Always followed by [`Action::Activate`].
+    /// Send an `Adopt` frame. Always followed by [`ArbiterAction::Activate`].
     Adopt { link: u64 },
     /// Start routing traffic over a link. No other link to the peer is active at this point.
     Activate { link: u64, peer: Uuid },
@@ -145,7 +147,7 @@ pub struct LinkArbiter {
     peers: BTreeMap<Uuid, PeerState>,
     /// Maps the ID of each open link to its peer's run ID.
     links: BTreeMap<u64, Uuid>,
-    actions: VecDeque<Action>,
+    actions: VecDeque<ArbiterAction>,
 }
 
 impl LinkArbiter {
@@ -207,8 +209,8 @@ impl LinkArbiter {
         if let Some((link, _)) = peer.active.take() {
             self.links.remove(&link);
             self.actions.extend([
-                Action::Lost { peer: id },
-                Action::Close {
+                ArbiterAction::Lost { peer: id },
+                ArbiterAction::Close {
                     link,
                     reason: LinkCloseReason::NotMember,
                 },
@@ -216,7 +218,7 @@ impl LinkArbiter {
         }
         for (link, _) in std::mem::take(&mut peer.pending) {
             self.links.remove(&link);
-            self.actions.push_back(Action::Close {
+            self.actions.push_back(ArbiterAction::Close {
                 link,
                 reason: LinkCloseReason::NotMember,
             });
@@ -233,7 +235,7 @@ impl LinkArbiter {
         }
         let is_decider = self.is_decider(id);
         let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.is_member) else {
-            self.actions.push_back(Action::Close {
+            self.actions.push_back(ArbiterAction::Close {
                 link,
                 reason: LinkCloseReason::NotMember,
             });
@@ -254,7 +256,7 @@ impl LinkArbiter {
                     if outbound
                         || now.saturating_duration_since(since) < SIMULTANEOUS_DIAL_WINDOW =>
                 {
-                    self.actions.push_back(Action::Close {
+                    self.actions.push_back(ArbiterAction::Close {
                         link,
                         reason: LinkCloseReason::Redundant,
                     });
@@ -270,7 +272,7 @@ impl LinkArbiter {
             if peer.pending.len() > MAX_PENDING_LINKS {
                 let (oldest, _) = peer.pending.remove(0);
                 self.links.remove(&oldest);
-                self.actions.push_back(Action::Close {
+                self.actions.push_back(ArbiterAction::Close {
                     link: oldest,
                     reason: LinkCloseReason::NotAdopted,
                 });
@@ -285,7 +287,7 @@ impl LinkArbiter {
         };
         if self.is_decider(id) {
             self.on_link_lost(now, link);
-            self.actions.push_back(Action::Close {
+            self.actions.push_back(ArbiterAction::Close {
                 link,
                 reason: LinkCloseReason::UnexpectedAdopt,
             });
@@ -306,12 +308,12 @@ impl LinkArbiter {
         };
         let old = peer.active.replace((link, now));
         if old.is_some() {
-            self.actions.push_back(Action::Lost { peer: id });
+            self.actions.push_back(ArbiterAction::Lost { peer: id });
         }
         let others = old.into_iter().chain(std::mem::take(&mut peer.pending));
         for (other, _) in others.filter(|(other, _)| *other != link) {
             self.links.remove(&other);
-            self.actions.push_back(Action::Close {
+            self.actions.push_back(ArbiterAction::Close {
                 link: other,
                 reason: LinkCloseReason::Replaced,
             });
@@ -321,12 +323,13 @@ impl LinkArbiter {
         peer.reported_suspect = false;
         peer.reported_conflict = None;
         if is_decider {
-            self.actions.push_back(Action::Adopt { link });
+            self.actions.push_back(ArbiterAction::Adopt { link });
         }
-        self.actions.push_back(Action::Activate { link, peer: id });
+        self.actions
+            .push_back(ArbiterAction::Activate { link, peer: id });
     }
 
-    /// Handles a failed [`Action::Dial`].
+    /// Handles a failed [`ArbiterAction::Dial`].
     pub fn on_dial_failed(&mut self, now: Instant, id: Uuid, error: DialError) {
         let earliest = self.earliest_dial(now, id);
         let Some(peer) = self.peers.get_mut(&id) else {
@@ -346,7 +349,7 @@ impl LinkArbiter {
         match error {
             DialError::ConnectionRefused | DialError::Rejected(RejectCode::WrongRunId, _) => {
                 if !std::mem::replace(&mut peer.reported_dead, true) {
-                    self.actions.push_back(Action::Dead { peer: id });
+                    self.actions.push_back(ArbiterAction::Dead { peer: id });
                 }
             }
             DialError::Unreachable | DialError::Rejected(RejectCode::Draining, _) => {
@@ -358,7 +361,7 @@ impl LinkArbiter {
                 if previous.is_none_or(|(old_code, old_message)| {
                     old_code != code || old_message != message
                 }) {
-                    self.actions.push_back(Action::Conflict {
+                    self.actions.push_back(ArbiterAction::Conflict {
                         peer: id,
                         code,
                         message,
@@ -391,7 +394,7 @@ impl LinkArbiter {
                 } else {
                     peer.back_off(now, now + delay);
                 }
-                self.actions.push_back(Action::Lost { peer: id });
+                self.actions.push_back(ArbiterAction::Lost { peer: id });
                 self.report_suspect(id);
             }
             None => {
@@ -414,7 +417,7 @@ impl LinkArbiter {
         if let Some(peer) = self.peers.get_mut(&id)
             && !std::mem::replace(&mut peer.reported_suspect, true)
         {
-            self.actions.push_back(Action::Suspect { peer: id });
+            self.actions.push_back(ArbiterAction::Suspect { peer: id });
         }
     }
 
@@ -452,7 +455,7 @@ impl LinkArbiter {
                 .count();
             for (link, _) in peer.pending.drain(..expired_count) {
                 self.links.remove(&link);
-                self.actions.push_back(Action::Close {
+                self.actions.push_back(ArbiterAction::Close {
                     link,
                     reason: LinkCloseReason::NotAdopted,
                 });
@@ -471,7 +474,7 @@ impl LinkArbiter {
         };
         if peer.needs_dial() && matches!(peer.next_dial, NextDial::At(at) if at <= now) {
             peer.is_dialing = true;
-            self.actions.push_back(Action::Dial {
+            self.actions.push_back(ArbiterAction::Dial {
                 peer: id,
                 addr: peer.addr,
             });
@@ -479,7 +482,7 @@ impl LinkArbiter {
     }
 
     /// Returns the next pending action.
-    pub fn poll(&mut self) -> Option<Action> {
+    pub fn poll(&mut self) -> Option<ArbiterAction> {
         self.actions.pop_front()
     }
 }

@@ -85,7 +85,7 @@ struct World {
     partitions: BTreeSet<(usize, usize)>,
     /// The pairs in which the first server can never dial the second.
     one_way: BTreeSet<(usize, usize)>,
-    trace: Vec<(u64, usize, Action)>,
+    trace: Vec<(u64, usize, ArbiterAction)>,
 }
 
 impl World {
@@ -420,11 +420,11 @@ impl World {
             self.trace.push((self.now, server, action.clone()));
             let state = &mut self.servers[server];
             match action {
-                Action::Dial { peer, .. } => {
+                ArbiterAction::Dial { peer, .. } => {
                     assert!(state.dialing.insert(peer), "two dials to {peer}");
                     self.dial(server, peer);
                 }
-                Action::Adopt { link } => {
+                ArbiterAction::Adopt { link } => {
                     let link = link as usize;
                     let end = usize::from(self.links[link].ends[1] == (server, run_id));
                     assert!(
@@ -433,7 +433,7 @@ impl World {
                     );
                     self.send(link, 1 - end, Event::Adopted { link, end: 1 - end });
                 }
-                Action::Activate { link, peer } => {
+                ArbiterAction::Activate { link, peer } => {
                     assert_eq!(
                         state.active.insert(peer, link),
                         None,
@@ -447,7 +447,7 @@ impl World {
                         "unknown link"
                     );
                 }
-                Action::Close { link, .. } => {
+                ArbiterAction::Close { link, .. } => {
                     assert!(
                         state.active.values().all(|active| *active != link),
                         "closed a link in use"
@@ -459,16 +459,16 @@ impl World {
                         self.send(link, 1 - end, Event::Lost { link, end: 1 - end });
                     }
                 }
-                Action::Lost { peer } => {
+                ArbiterAction::Lost { peer } => {
                     assert!(state.active.remove(&peer).is_some(), "no link was in use")
                 }
-                Action::Dead { peer } => {
+                ArbiterAction::Dead { peer } => {
                     assert!(state.reported.insert((peer, "dead")), "reported twice")
                 }
-                Action::Suspect { peer } => {
+                ArbiterAction::Suspect { peer } => {
                     assert!(state.reported.insert((peer, "suspect")), "reported twice")
                 }
-                Action::Conflict { .. } => (),
+                ArbiterAction::Conflict { .. } => (),
             }
         }
         let deadline = self.servers[server].arbiter.deadline();
@@ -548,7 +548,7 @@ impl Drop for SeedGuard {
     }
 }
 
-fn simulate(seed: u64, count: usize) -> Vec<(u64, usize, Action)> {
+fn simulate(seed: u64, count: usize) -> Vec<(u64, usize, ArbiterAction)> {
     let _seed = SeedGuard(seed, count);
     let mut world = World::new(seed, count);
     world.run_until(CONVERGED_BY_MS);

@@ -34,30 +34,30 @@ fn member(server: u128) -> Member {
     }
 }
 
-fn dial(server: u128) -> Action {
-    Action::Dial {
+fn dial(server: u128) -> ArbiterAction {
+    ArbiterAction::Dial {
         peer: id(server),
         addr: addr(server),
     }
 }
 
-fn activate(link: u64, server: u128) -> Action {
-    Action::Activate {
+fn activate(link: u64, server: u128) -> ArbiterAction {
+    ArbiterAction::Activate {
         link,
         peer: id(server),
     }
 }
 
-fn close(link: u64, reason: LinkCloseReason) -> Action {
-    Action::Close { link, reason }
+fn close(link: u64, reason: LinkCloseReason) -> ArbiterAction {
+    ArbiterAction::Close { link, reason }
 }
 
-fn lost(server: u128) -> Action {
-    Action::Lost { peer: id(server) }
+fn lost(server: u128) -> ArbiterAction {
+    ArbiterAction::Lost { peer: id(server) }
 }
 
-fn suspect(server: u128) -> Action {
-    Action::Suspect { peer: id(server) }
+fn suspect(server: u128) -> ArbiterAction {
+    ArbiterAction::Suspect { peer: id(server) }
 }
 
 impl Fixture {
@@ -69,7 +69,7 @@ impl Fixture {
     }
 
     /// Applies `event` at `ms` milliseconds after the start, and returns the resulting actions.
-    fn at(&mut self, ms: u64, event: impl FnOnce(&mut LinkArbiter, Instant)) -> Vec<Action> {
+    fn at(&mut self, ms: u64, event: impl FnOnce(&mut LinkArbiter, Instant)) -> Vec<ArbiterAction> {
         event(&mut self.arbiter, self.start + Duration::from_millis(ms));
         std::iter::from_fn(|| self.arbiter.poll()).collect()
     }
@@ -95,7 +95,7 @@ impl Fixture {
         let adopted = fixture.at(0, |arbiter, now| {
             arbiter.on_handshake(now, 1, id(3), OUTBOUND)
         });
-        assert_eq!(adopted, [Action::Adopt { link: 1 }, activate(1, 3)]);
+        assert_eq!(adopted, [ArbiterAction::Adopt { link: 1 }, activate(1, 3)]);
         fixture
     }
 }
@@ -227,7 +227,7 @@ fn simultaneous_dial_keeps_first_link() {
         [
             lost(3),
             close(1, LinkCloseReason::Replaced),
-            Action::Adopt { link: 3 },
+            ArbiterAction::Adopt { link: 3 },
             activate(3, 3)
         ]
     );
@@ -318,7 +318,10 @@ fn dead_process_is_reported_once_per_outage() {
         let refused = |arbiter: &mut LinkArbiter, now| {
             arbiter.on_dial_failed(now, id(3), DialError::ConnectionRefused)
         };
-        assert_eq!(fixture.at(ms, refused), [Action::Dead { peer: id(3) }]);
+        assert_eq!(
+            fixture.at(ms, refused),
+            [ArbiterAction::Dead { peer: id(3) }]
+        );
         fixture.next_deadline(ms);
         assert_eq!(
             fixture.at(ms + 200, |arbiter, now| arbiter.handle_timeout(now, 0.0)),
@@ -344,7 +347,7 @@ fn conflict_is_reported_once_and_retried_periodically() {
             )
         }
     };
-    let conflict = |message: &str| Action::Conflict {
+    let conflict = |message: &str| ArbiterAction::Conflict {
         peer: id(3),
         code: RejectCode::NameTaken,
         message: message.to_owned(),
@@ -396,7 +399,7 @@ fn removing_peer_closes_links_without_duplicating_dials() {
     let adopted = fixture.at(10, |arbiter, now| {
         arbiter.on_handshake(now, 3, id(3), OUTBOUND)
     });
-    assert_eq!(adopted, [Action::Adopt { link: 3 }, activate(3, 3)]);
+    assert_eq!(adopted, [ArbiterAction::Adopt { link: 3 }, activate(3, 3)]);
 }
 
 #[test]

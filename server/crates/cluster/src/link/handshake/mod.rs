@@ -100,7 +100,7 @@ pub enum HandshakeError {
 
 /// The result of a completed handshake.
 #[derive(Debug)]
-pub struct Session {
+pub struct LinkSession {
     /// The peer's self-reported identity.
     pub peer: Member,
     /// The fingerprint of the peer's TLS certificate.
@@ -166,7 +166,7 @@ impl Hello {
         Ok(())
     }
 
-    fn into_session(self, config: HandshakeConfig, noise: HandshakeState) -> Session {
+    fn into_session(self, config: HandshakeConfig, noise: HandshakeState) -> LinkSession {
         let keys = Arc::new(
             noise
                 .into_stateless_transport_mode()
@@ -178,7 +178,7 @@ impl Hello {
             plaintext: Vec::new(),
         };
         let is_plaintext = self.is_local && config.is_local;
-        Session {
+        LinkSession {
             peer: self.from,
             tls: self.tls,
             is_plaintext,
@@ -216,7 +216,7 @@ impl<'a> Initiator<'a> {
 
     /// Processes the response. Returns the session and the third message, which must be sent before
     /// any other data.
-    pub fn finish(mut self, response: &[u8]) -> Result<(Session, Vec<u8>), HandshakeError> {
+    pub fn finish(mut self, response: &[u8]) -> Result<(LinkSession, Vec<u8>), HandshakeError> {
         let response: Result<Hello, (RejectCode, String)> = read(&mut self.noise, response)?;
         let hello = response.and_then(|hello| hello.validate(self.config.me).map(|()| hello));
         let hello = hello.map_err(|(code, message)| HandshakeError::Rejected(code, message))?;
@@ -234,7 +234,7 @@ impl<'a> Initiator<'a> {
 }
 
 /// The accepting end of a handshake, waiting for proof that the first message was not a replay.
-pub struct Responder(Session);
+pub struct Responder(LinkSession);
 
 impl Responder {
     /// Processes the first message, calling `admit` to authorize the peer, and writes the second
@@ -271,7 +271,7 @@ impl Responder {
     }
 
     /// Verifies the third message and completes the handshake.
-    pub fn finish(mut self, proof: &[u8]) -> Result<Session, HandshakeError> {
+    pub fn finish(mut self, proof: &[u8]) -> Result<LinkSession, HandshakeError> {
         self.0
             .decryptor
             .decrypt_record(proof, &mut Vec::new())

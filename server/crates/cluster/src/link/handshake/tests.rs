@@ -72,7 +72,7 @@ fn handshake(
     a: &Server,
     b: &Server,
     mut tamper: impl FnMut(u8, &mut Vec<u8>),
-) -> Result<(Session, Session), HandshakeError> {
+) -> Result<(LinkSession, LinkSession), HandshakeError> {
     let (initiator, mut hello) = a.initiate(b);
     tamper(1, &mut hello);
     let (responder, mut response) = b.respond(hello)?;
@@ -90,7 +90,7 @@ fn record_pair() -> (Encryptor, Decryptor) {
 }
 
 /// Asserts that a message decrypts in each direction.
-fn assert_round_trip(mut a: Session, mut b: Session) {
+fn assert_round_trip(mut a: LinkSession, mut b: LinkSession) {
     for (encryptor, decryptor) in [
         (&mut a.encryptor, &mut b.decryptor),
         (&mut b.encryptor, &mut a.decryptor),

@@ -12,8 +12,8 @@ use crate::context::Server;
 use crate::groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 use futures::future::{Either, FutureExt, select};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
-use hubbub_engine::{Envelope, Failure};
-use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, LeasedJob};
+use hubbub_engine::{Envelope, JobFailure};
+use hubbub_hub::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, LeasedJob};
 use hubbub_hub::{Now, Timestamp, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -42,7 +42,7 @@ const MAX_JOBS_PER_GROUP: usize = 256;
 const MAX_BYTES_PER_GROUP: usize = 512 << 10;
 
 /// Dispatches the jobs of all consumer groups that have members on this server.
-pub(super) struct Dispatcher {
+pub(super) struct GroupDispatcher {
     server: Arc<Server>,
     /// Notifications that a group's queue has changed.
     hints: HintSubscription,
@@ -57,7 +57,7 @@ pub(super) struct Dispatcher {
 
 /// The writes of one round.
 #[derive(Default)]
-struct Round {
+struct RoundWrites {
     completions: Vec<(Lease, JobUpdate)>,
     renewals: Vec<Lease>,
     claims: Vec<(GroupId, ClaimLimits)>,
@@ -70,10 +70,10 @@ enum JobUpdate {
     Retry(Duration),
     /// Returns the job to the queue immediately.
     Release,
-    DeadLetter(Failure, DeadLetterQuotas),
+    DeadLetter(JobFailure, DeadLetterQuotas),
 }
 
-/// The results of a [`Round`], in the order of its entries.
+/// The results of a [`RoundWrites`], in the order of its entries.
 struct RoundResult {
     /// For each completion, whether its lease was valid.
     lease_valid: Vec<bool>,
@@ -83,13 +83,13 @@ struct RoundResult {
     claimed: Vec<(Vec<Job>, Option<Duration>)>,
 }
 
-impl Dispatcher {
-    pub(super) fn new(server: Arc<Server>) -> Dispatcher {
+impl GroupDispatcher {
+    pub(super) fn new(server: Arc<Server>) -> Self {
         let hints = server
             .engine
             .hints
             .subscribe(|hint| matches!(hint, Hint::Queue(_)));
-        Dispatcher {
+        Self {
             server,
             hints,
             due: BTreeMap::new(),
@@ -116,9 +116,9 @@ impl Dispatcher {
             for group in hub.groups.take_groups_with_new_members() {
                 self.due.insert(group, now);
             }
-            let mut round = Round {
+            let mut round = RoundWrites {
                 renewals: self.take_due_renewals(next_ack_deadline.is_some(), now),
-                ..Round::default()
+                ..RoundWrites::default()
             };
             let completions = hub.groups.deliveries.take_completions(MAX_COMPLETIONS);
             round.completions = self.job_updates(&completions);
@@ -194,9 +194,9 @@ impl Dispatcher {
             .collect()
     }
 
-    fn job_updates(&self, completions: &[Completion]) -> Vec<(Lease, JobUpdate)> {
+    fn job_updates(&self, completions: &[FinishedJob]) -> Vec<(Lease, JobUpdate)> {
         let mut quotas = BTreeMap::new();
-        let to_update = |completion: &Completion| {
+        let to_update = |completion: &FinishedJob| {
             let job = &completion.job;
             let update = match &completion.disposition {
                 Disposition::Ack => JobUpdate::Ack,
@@ -209,7 +209,7 @@ impl Dispatcher {
                         .entry(job.group.id)
                         .or_insert_with(|| self.server.dead_letter_quotas(&job.group));
                     JobUpdate::DeadLetter(
-                        Failure {
+                        JobFailure {
                             group,
                             reason,
                             attempts: job.attempt,
@@ -233,7 +233,7 @@ impl Dispatcher {
     /// capacity. Returns those groups and the time at which to plan again.
     fn plan_claims(
         &mut self,
-        round: &mut Round,
+        round: &mut RoundWrites,
         now: Instant,
     ) -> (Vec<Arc<ConsumerGroup>>, Option<Instant>) {
         let hub = &self.server.hub;
@@ -286,8 +286,8 @@ impl Dispatcher {
     /// `groups`.
     async fn commit(
         &mut self,
-        round: Round,
-        mut completions: Vec<Completion>,
+        round: RoundWrites,
+        mut completions: Vec<FinishedJob>,
         groups: Vec<Arc<ConsumerGroup>>,
     ) {
         let result = self
@@ -379,7 +379,7 @@ impl Dispatcher {
                 group = &*group.key.1, job = id;
                 "deleting a job with a corrupt database row"
             );
-            let completion = Completion {
+            let completion = FinishedJob {
                 job: leased,
                 disposition: Disposition::Ack,
                 on_commit: None,
@@ -404,7 +404,7 @@ impl Dispatcher {
     }
 }
 
-impl Round {
+impl RoundWrites {
     fn write(&self, sql: &mut dyn Sql) -> Result<RoundResult, Error> {
         let mut lease_valid = Vec::new();
         let mut discarded = Vec::new();

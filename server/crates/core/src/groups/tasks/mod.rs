@@ -8,7 +8,7 @@ mod quota;
 
 use crate::context::{Result, Server};
 use crate::groups::create::group_definition;
-use dispatcher::{Dispatcher, LEASE_DURATION, RENEWAL_INTERVAL};
+use dispatcher::{GroupDispatcher, LEASE_DURATION, RENEWAL_INTERVAL};
 use futures::channel::oneshot;
 use futures::future::{join_all, pending};
 use hubbub_cluster::peers::hints::Hint;
@@ -65,7 +65,7 @@ impl GroupTasks {
 
         let (stop, stop_signal) = async_channel::bounded(1);
         let (sender, stopped) = oneshot::channel();
-        let dispatcher = Dispatcher::new(server.clone());
+        let dispatcher = GroupDispatcher::new(server.clone());
         rt::spawn(async move {
             dispatcher.run(stop_signal).await;
             let _ = sender.send(());

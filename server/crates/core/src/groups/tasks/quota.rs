@@ -10,7 +10,7 @@
 use super::TaskContext;
 use crate::context::Result;
 use crate::groups::dead_letters::StageOutcome;
-use hubbub_engine::{Failure, Hint, POLL_INTERVAL};
+use hubbub_engine::{Hint, JobFailure, POLL_INTERVAL};
 use hubbub_hub::groups::{ConsumerGroup, GroupId};
 use hubbub_hub::quota::Tenant;
 use hubbub_runtime::rt;
@@ -84,7 +84,7 @@ impl TaskContext {
                     staged.push(quotas.stage(
                         sql,
                         lease,
-                        &Failure {
+                        &JobFailure {
                             group: name.to_string(),
                             reason,
                             attempts,

@@ -21,7 +21,7 @@ pub(super) const FIELDS: [&str; 10] = [
 ];
 
 /// The values of a message's fields, keyed by their names in ntfy's JSON API.
-pub(crate) type Fields = BTreeMap<&'static str, String>;
+pub(crate) type FieldValues = BTreeMap<&'static str, String>;
 
 /// The input for rendering one message.
 pub(crate) struct RenderJob {
@@ -29,7 +29,7 @@ pub(crate) struct RenderJob {
     /// in `fields`.
     pub name: String,
     /// The fields set by the sender. Each is a template and overrides the built-in format.
-    pub fields: Fields,
+    pub fields: FieldValues,
     /// The value of the `X-GitHub-Event` header.
     pub github_event: Option<String>,
     /// The JSON data that the templates are applied to.
@@ -41,7 +41,7 @@ impl RenderJob {
     ///
     /// Fails with 400 if the name is unknown, the data is not JSON, or a template is invalid or
     /// exceeds a limit, and with 413 if the data has too many values.
-    pub(crate) fn render(self) -> Result<Fields, HttpError> {
+    pub(crate) fn render(self) -> Result<FieldValues, HttpError> {
         check_json_size(&self.data)?;
         let data = json::parse(&self.data).map_err(|error| {
             HttpError::new(40042, format!("templates require a JSON body: {error}"))
@@ -50,7 +50,7 @@ impl RenderJob {
             "alertmanager" => webhooks::alertmanager(&data),
             "grafana" => webhooks::grafana(&data),
             "github" => webhooks::github(&data, self.github_event.as_deref()),
-            name if is_truthy(name) => Fields::new(),
+            name if is_truthy(name) => FieldValues::new(),
             name => {
                 let expected = "expected yes, grafana, alertmanager or github";
                 return Err(HttpError::new(

@@ -1,7 +1,7 @@
 //! Built-in message formats for Alertmanager, Grafana and GitHub webhooks. If a message must be
 //! truncated, it ends with a note on how much was omitted.
 
-use super::Fields;
+use super::FieldValues;
 use crate::ntfy::publication::MAX_TITLE;
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ const SUBJECTS: [(&str, &str); 9] = [
 ];
 
 /// Formats a Prometheus Alertmanager notification.
-pub(crate) fn alertmanager(json: &Value) -> Fields {
+pub(crate) fn alertmanager(json: &Value) -> FieldValues {
     let alerts = list(&json["alerts"]);
     let mut names: Vec<&str> = alerts
         .iter()
@@ -55,7 +55,7 @@ pub(crate) fn alertmanager(json: &Value) -> Fields {
 }
 
 /// Formats a Grafana notification from unified or legacy alerting.
-pub(crate) fn grafana(json: &Value) -> Fields {
+pub(crate) fn grafana(json: &Value) -> FieldValues {
     let emoji = if is_resolved(json) || json["state"] == "ok" {
         "✅"
     } else {
@@ -87,7 +87,7 @@ pub(crate) fn grafana(json: &Value) -> Fields {
 }
 
 /// Formats a GitHub event. `event` is the value of the `X-GitHub-Event` header.
-pub(super) fn github(json: &Value, event: Option<&str>) -> Fields {
+pub(super) fn github(json: &Value, event: Option<&str>) -> FieldValues {
     let repository = &json["repository"];
     let comment = &json["comment"];
     let review = &json["review"];
@@ -284,8 +284,8 @@ fn format_alerts(json: &Value) -> String {
     out
 }
 
-fn build_fields(title: &str, message: &str, click: &str) -> Fields {
-    Fields::from([
+fn build_fields(title: &str, message: &str, click: &str) -> FieldValues {
+    FieldValues::from([
         ("title", truncate(title.trim(), MAX_TITLE)),
         ("message", truncate(message.trim(), MAX_MESSAGE)),
         ("click", click.to_owned()),

@@ -5,22 +5,22 @@
 
 mod page;
 
-use crate::body::Body;
+use crate::body::RequestBody;
 use crate::error::HttpError;
-use crate::request::{MAX_HEAD, Request};
+use crate::request::{HttpRequest, MAX_HEAD};
 use crate::response::{self, Response};
-use crate::session::Session;
+use crate::session::HttpSession;
 use hubbub_core::{LinkedAlert, RequestContext};
 use hubbub_shared::clock;
 
-impl Session {
+impl HttpSession {
     /// Shows the alert that `token` refers to. Acknowledges it first unless the method is `GET` or
     /// `HEAD`.
     pub(super) async fn open_ack_link(
         &mut self,
         token: &str,
-        request: &Request<'_>,
-        body: &mut Body,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         let mut link = self.find_link(token).await?;
         let server = &self.shared.server;

@@ -1,8 +1,8 @@
 //! The webhook of Prometheus Alertmanager. Each alert group becomes one alert.
 
-use super::{Converted, Notification, hash_key, parse_object, priority_of, to_key};
+use super::{Converted, InboundMessage, hash_key, parse_object, priority_of, to_key};
 use crate::error::HttpError;
-use crate::ntfy::template::Fields;
+use crate::ntfy::template::FieldValues;
 use crate::ntfy::template::webhooks::{self, is_resolved, list, text};
 use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
 use serde_json::Value;
@@ -18,7 +18,10 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
 }
 
 /// Converts an alert group, whose title, text and click URL are in `fields`.
-pub(super) fn convert_group(group: &Value, mut fields: Fields) -> Result<Converted, HttpError> {
+pub(super) fn convert_group(
+    group: &Value,
+    mut fields: FieldValues,
+) -> Result<Converted, HttpError> {
     // Notifications prefix the title with the alert's current state.
     if let Some(title) = fields.get_mut("title")
         && let Some(name) = title.strip_prefix("🚨 Alert: ")
@@ -49,11 +52,11 @@ pub(super) fn convert_group(group: &Value, mut fields: Fields) -> Result<Convert
     };
 
     Ok(Converted {
-        message: Some(Notification {
+        message: Some(InboundMessage {
             alert: Some((state, key)),
             priority: firing.iter().map(priority).max(),
             members: members(&firing),
-            ..Notification::from_fields(fields)
+            ..InboundMessage::from_fields(fields)
         }),
         response: None,
     })

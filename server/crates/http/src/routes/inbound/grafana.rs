@@ -1,7 +1,7 @@
 //! The webhook of Grafana. Unified alerting extends Alertmanager's format, and legacy alerting
 //! (before Grafana 11) reports the state of one rule.
 
-use super::{Converted, Notification, alertmanager, hash_key, parse_object, priority_of};
+use super::{Converted, InboundMessage, alertmanager, hash_key, parse_object, priority_of};
 use crate::error::HttpError;
 use crate::ntfy::template::webhooks::{self, text};
 use hubbub_shared::message::alert::AlertState;
@@ -42,10 +42,10 @@ fn convert_legacy(json: &Value) -> Converted {
 
     let key = hash_key(&format!("{}/{}", json["orgId"], json["ruleId"]));
     Converted {
-        message: Some(Notification {
+        message: Some(InboundMessage {
             alert: Some((state, key)),
             priority,
-            ..Notification::from_fields(webhooks::grafana(json))
+            ..InboundMessage::from_fields(webhooks::grafana(json))
         }),
         response: None,
     }

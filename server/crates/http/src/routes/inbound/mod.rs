@@ -8,16 +8,16 @@ mod grafana;
 pub(super) mod pagerduty;
 mod slack;
 
-use crate::body::Body;
+use crate::body::RequestBody;
 use crate::endpoint::WebhookFormat;
 use crate::error::HttpError;
 use crate::ntfy::json;
 use crate::ntfy::publication::{self, MAX_TEXT, MAX_TITLE, Publication};
-use crate::ntfy::template::Fields;
+use crate::ntfy::template::FieldValues;
 use crate::ntfy::template::webhooks::truncate;
-use crate::request::{Request, check_json_size};
+use crate::request::{HttpRequest, check_json_size};
 use crate::response::{self, Response};
-use crate::session::Session;
+use crate::session::HttpSession;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::names::validate_channel_name;
@@ -33,14 +33,14 @@ const MAX_CLICK_BYTES: usize = 2048;
 #[derive(Debug, Default)]
 struct Converted {
     /// The message to publish, or `None` if the event is valid but of no interest.
-    message: Option<Notification>,
+    message: Option<InboundMessage>,
     /// The response that the sender expects on success. By default, the message is echoed.
     response: Option<Response>,
 }
 
 /// The content of a message. Empty strings are omitted.
 #[derive(Debug, Default)]
-struct Notification {
+struct InboundMessage {
     title: String,
     text: String,
     click: String,
@@ -51,7 +51,7 @@ struct Notification {
     members: String,
 }
 
-impl Session {
+impl HttpSession {
     /// Publishes an inbound webhook to `channel`.
     ///
     /// The response is sent after the commit. A storage failure has a 5xx status, which makes the
@@ -60,8 +60,8 @@ impl Session {
         &mut self,
         format: WebhookFormat,
         channel: &str,
-        request: &Request<'_>,
-        body: &mut Body,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         if request.method == "GET" {
             return Err(HttpError::new(40500, "send webhooks as POST requests"));
@@ -99,16 +99,16 @@ impl Session {
     }
 }
 
-impl Notification {
+impl InboundMessage {
     /// Takes the title, text and click URL from the output of a built-in template.
-    fn from_fields(mut fields: Fields) -> Notification {
+    fn from_fields(mut fields: FieldValues) -> Self {
         let [title, text, click] =
             ["title", "message", "click"].map(|name| fields.remove(name).unwrap_or_default());
-        Notification {
+        Self {
             title,
             text,
             click,
-            ..Notification::default()
+            ..Self::default()
         }
     }
 

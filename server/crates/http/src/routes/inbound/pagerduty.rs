@@ -1,7 +1,7 @@
 //! PagerDuty's Events API v2. The `routing_key` in the body is a Hubbub token.
 
-use super::{Converted, Notification, parse_object, priority_of, to_key};
-use crate::body::Body;
+use super::{Converted, InboundMessage, parse_object, priority_of, to_key};
+use crate::body::RequestBody;
 use crate::error::HttpError;
 use crate::ntfy::publication;
 use crate::ntfy::template::webhooks::{first_non_empty, text, truncate};
@@ -47,7 +47,7 @@ pub(crate) struct Rejected<'a> {
 }
 
 /// Returns the routing key from the start of the body, without consuming the body.
-pub(crate) async fn peek_routing_key(body: &mut Body) -> Result<Option<String>, HttpError> {
+pub(crate) async fn peek_routing_key(body: &mut RequestBody) -> Result<Option<String>, HttpError> {
     Ok(find_routing_key(&body.peek(ROUTING_KEY_WINDOW).await?))
 }
 
@@ -95,17 +95,17 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
                 r#"trigger requires a summary, as in "payload":{"summary":"disk full"}"#,
             );
         }
-        AlertState::Open => Notification {
+        AlertState::Open => InboundMessage {
             title: summary.to_owned(),
             text: truncate(&details(payload), MAX_TEXT_BYTES),
             click: first_non_empty([&event["links"][0]["href"], &event["client_url"]]).to_owned(),
             priority: priority_of(text(&payload["severity"])),
-            ..Notification::default()
+            ..InboundMessage::default()
         },
-        AlertState::Acked | AlertState::Resolved => Notification {
+        AlertState::Acked | AlertState::Resolved => InboundMessage {
             title: summary.to_owned(),
             text: publication::default_alert_text(state, &dedup_key).unwrap_or_default(),
-            ..Notification::default()
+            ..InboundMessage::default()
         },
     };
 
@@ -115,7 +115,7 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
         dedup_key: &dedup_key,
     };
     Ok(Converted {
-        message: Some(Notification {
+        message: Some(InboundMessage {
             alert: Some((state, to_key(&dedup_key))),
             ..content
         }),

@@ -1,7 +1,7 @@
 //! Slack's incoming webhooks, which Mattermost and Rocket.Chat also accept. A payload becomes an
 //! ordinary plain-text message.
 
-use super::{Converted, Notification, parse_object};
+use super::{Converted, InboundMessage, parse_object};
 use crate::error::HttpError;
 use crate::ntfy::template::webhooks::{list, text};
 use crate::response::{self, TEXT};
@@ -21,7 +21,7 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
             .map_or(body, |(_, json)| json.as_bytes()),
     )?;
 
-    let mut message = Notification::default();
+    let mut message = InboundMessage::default();
     push_blocks(&payload["blocks"], &mut message);
     // Next to blocks, `text` is only a fallback.
     if message.text.is_empty() {
@@ -43,8 +43,8 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     })
 }
 
-fn push_attachment(attachment: &Value, message: &mut Notification) {
-    let length = |message: &Notification| message.title.len() + message.text.len();
+fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
+    let length = |message: &InboundMessage| message.title.len() + message.text.len();
     let length_before = length(message);
 
     push_line(text(&attachment["pretext"]), message);
@@ -73,7 +73,7 @@ fn push_attachment(attachment: &Value, message: &mut Notification) {
 
 /// Appends the text of Block Kit blocks. Images and interactive elements are skipped, except for
 /// buttons that open a URL.
-fn push_blocks(blocks: &Value, message: &mut Notification) {
+fn push_blocks(blocks: &Value, message: &mut InboundMessage) {
     for block in list(blocks) {
         match text(&block["type"]) {
             "header" => push_heading(text(&block["text"]["text"]), message),
@@ -100,7 +100,7 @@ fn push_blocks(blocks: &Value, message: &mut Notification) {
     }
 }
 
-fn push_button(element: &Value, message: &mut Notification) {
+fn push_button(element: &Value, message: &mut InboundMessage) {
     if let Some(url) = element["url"].as_str() {
         let label = text(&element["text"]["text"]);
         push_line(&format!("{label}: {url}"), message);
@@ -127,7 +127,7 @@ fn push_rich_text(element: &Value, out: &mut String) {
 }
 
 /// Uses the first heading as the title, and appends later ones to the text.
-fn push_heading(markup: &str, message: &mut Notification) {
+fn push_heading(markup: &str, message: &mut InboundMessage) {
     if message.title.is_empty() {
         message.title = to_plain_text(markup.trim());
     } else {
@@ -135,7 +135,7 @@ fn push_heading(markup: &str, message: &mut Notification) {
     }
 }
 
-fn push_line(markup: &str, message: &mut Notification) {
+fn push_line(markup: &str, message: &mut InboundMessage) {
     if !markup.trim().is_empty() {
         message.text += &to_plain_text(markup.trim());
         message.text.push('\n');

@@ -1,15 +1,15 @@
 //! The sans-I/O state machine that coordinates a fleet of test clients.
 //!
-//! The caller supplies the time and performs the [`Effect`]s returned by
+//! The caller supplies the time and performs the [`FleetEffect`]s returned by
 //! [`Coordinator::poll_effect`]. A test run starts when the first client joins, and ends when no
 //! client is active or queued.
 //!
 //! A client has two numbers: a *key*, which identifies its connection, and an *id*, which it is
 //! assigned when it becomes active. Ids start at 100 in each run.
 
-use super::line::Line;
+use super::line::FleetLine;
 use hubbub_hub::{Now, Timestamp, seconds};
-use hubbub_shared::legacy::fleet::{ClientReport, Event, Report, Status};
+use hubbub_shared::legacy::fleet::{ClientReport, FleetEvent, FleetReport, FleetStatus};
 use std::collections::{HashSet, VecDeque};
 use std::time::Instant;
 
@@ -48,15 +48,15 @@ pub(crate) enum LineOutcome {
 
 /// An action for the caller to perform. The first field is always the client's key.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Effect {
+pub(super) enum FleetEffect {
     /// Send a line to the client.
     Send(u64, String),
     /// Mark the client as active, now that it has been assigned an id.
     Activate(u64),
     /// Publish an event to a channel on behalf of the client.
-    Publish(u64, String, Event),
+    Publish(u64, String, FleetEvent),
     /// Store the report of the finished run. The key is that of the last client to leave.
-    Report(u64, Box<Report>),
+    Report(u64, Box<FleetReport>),
 }
 
 /// The progress of an active client through the protocol.
@@ -126,7 +126,7 @@ pub(super) struct Coordinator {
     queued_keys: HashSet<u64>,
     /// The base name and numeric suffix of the previous run.
     last_run_name: (String, u32),
-    effects: VecDeque<Effect>,
+    effects: VecDeque<FleetEffect>,
 }
 
 impl Coordinator {
@@ -143,7 +143,7 @@ impl Coordinator {
     }
 
     /// Returns the next effect to perform, if any.
-    pub(super) fn poll_effect(&mut self) -> Option<Effect> {
+    pub(super) fn poll_effect(&mut self) -> Option<FleetEffect> {
         self.effects.pop_front()
     }
 
@@ -155,7 +155,7 @@ impl Coordinator {
     pub(super) fn handle_line(
         &mut self,
         key: u64,
-        line: Line,
+        line: FleetLine,
         identity: impl FnOnce() -> ClientIdentity,
         now: Now,
     ) -> LineOutcome {
@@ -164,66 +164,68 @@ impl Coordinator {
         }
         let Some(active) = self.run.as_mut().and_then(|run| run.find(key)) else {
             return match line {
-                Line::GetCid => self.enqueue(key, identity(), now),
+                FleetLine::GetCid => self.enqueue(key, identity(), now),
                 // A client may leave without ever joining.
-                Line::Done => LineOutcome::Done,
+                FleetLine::Done => LineOutcome::Done,
                 _ => LineOutcome::Invalid("get_cid must be sent first"),
             };
         };
 
         let id = active.report.id;
         let event = match line {
-            Line::GetCid => return LineOutcome::Invalid("an id was already assigned"),
-            Line::Ready => {
+            FleetLine::GetCid => return LineOutcome::Invalid("an id was already assigned"),
+            FleetLine::Ready => {
                 if active.phase != Phase::HasId {
                     return LineOutcome::Invalid("ready is only allowed once, before start");
                 }
                 active.phase = Phase::Ready;
                 self.effects
-                    .push_back(Effect::Send(key, "run_tests\n".to_owned()));
-                Event::Ready { id }
+                    .push_back(FleetEffect::Send(key, "run_tests\n".to_owned()));
+                FleetEvent::Ready { id }
             }
-            Line::FileStats { chunk_mb, file_mb } => {
+            FleetLine::FileStats { chunk_mb, file_mb } => {
                 active.report.chunk_mb = Some(chunk_mb);
                 active.report.file_mb = Some(file_mb);
-                Event::FileStats {
+                FleetEvent::FileStats {
                     id,
                     chunk_mb,
                     file_mb,
                 }
             }
-            Line::Start => {
+            FleetLine::Start => {
                 if let Phase::Started(_) = active.phase {
                     return LineOutcome::Invalid("start was already sent");
                 }
                 active.phase = Phase::Started(now.instant);
-                Event::Started { id }
+                FleetEvent::Started { id }
             }
-            Line::Heartbeat => {
+            FleetLine::Heartbeat => {
                 active.report.heartbeats += 1;
-                Event::Heartbeat { id }
+                FleetEvent::Heartbeat { id }
             }
-            Line::Stats { .. } | Line::FileRoll if !matches!(active.phase, Phase::Started(_)) => {
+            FleetLine::Stats { .. } | FleetLine::FileRoll
+                if !matches!(active.phase, Phase::Started(_)) =>
+            {
                 return LineOutcome::Invalid("start must be sent first");
             }
-            Line::Stats { cpu, memory } => {
+            FleetLine::Stats { cpu, memory } => {
                 active.cpu.add(cpu);
                 active.memory.add(memory);
-                Event::Stats {
+                FleetEvent::Stats {
                     id,
                     cpu_percent: cpu,
                     memory_percent: memory,
                 }
             }
-            Line::FileRoll => {
+            FleetLine::FileRoll => {
                 active.report.files += 1;
-                Event::FileRoll {
+                FleetEvent::FileRoll {
                     id,
                     files: active.report.files,
                 }
             }
-            Line::Done => {
-                self.finish_client(key, Status::Pass, "done", now);
+            FleetLine::Done => {
+                self.finish_client(key, FleetStatus::Pass, "done", now);
                 return LineOutcome::Done;
             }
         };
@@ -236,7 +238,7 @@ impl Coordinator {
         if let Some(id) = self.id(key) {
             self.publish_event(
                 key,
-                Event::InvalidLine {
+                FleetEvent::InvalidLine {
                     id,
                     line,
                     reason: reason.to_owned(),
@@ -254,13 +256,14 @@ impl Coordinator {
             let queued = self.queue.remove(index);
             if let (Some(queued), Some(run)) = (queued, &self.run) {
                 let channel = queue_channel(run);
-                let event = Event::LeftQueue {
+                let event = FleetEvent::LeftQueue {
                     client: queued.identity.client,
                 };
-                self.effects.push_back(Effect::Publish(key, channel, event));
+                self.effects
+                    .push_back(FleetEffect::Publish(key, channel, event));
             }
         } else if self.id(key).is_some() {
-            self.finish_client(key, Status::Aborted, reason, now);
+            self.finish_client(key, FleetStatus::Aborted, reason, now);
         }
     }
 
@@ -290,12 +293,12 @@ impl Coordinator {
         if let (Some(queued), Some(run)) =
             (self.queue.back().filter(|last| last.key == key), &self.run)
         {
-            let event = Event::Waiting {
+            let event = FleetEvent::Waiting {
                 client: queued.identity.client.clone(),
                 position: self.queue.len(),
             };
             self.effects
-                .push_back(Effect::Publish(key, queue_channel(run), event));
+                .push_back(FleetEffect::Publish(key, queue_channel(run), event));
         }
         LineOutcome::Accepted
     }
@@ -362,7 +365,7 @@ impl Coordinator {
             self.queued_keys.remove(&key);
             let id = run.next_id;
             run.next_id += 1;
-            let event = Event::Joined {
+            let event = FleetEvent::Joined {
                 id,
                 client: identity.client.clone(),
                 addr: identity.addr.clone(),
@@ -373,7 +376,7 @@ impl Coordinator {
                 phase: Phase::HasId,
                 report: ClientReport {
                     id,
-                    status: Status::Aborted,
+                    status: FleetStatus::Aborted,
                     reason: String::new(),
                     client: identity.client,
                     addr: identity.addr,
@@ -388,20 +391,20 @@ impl Coordinator {
                 cpu: Mean::default(),
                 memory: Mean::default(),
             });
-            self.effects.push_back(Effect::Activate(key));
+            self.effects.push_back(FleetEffect::Activate(key));
             self.effects
-                .push_back(Effect::Send(key, format!("set_cid:{id}\n")));
+                .push_back(FleetEffect::Send(key, format!("set_cid:{id}\n")));
             self.effects
-                .push_back(Effect::Publish(key, client_channel(run, id), event));
+                .push_back(FleetEffect::Publish(key, client_channel(run, id), event));
         }
     }
 
-    fn publish_event(&mut self, key: u64, event: Event) {
+    fn publish_event(&mut self, key: u64, event: FleetEvent) {
         let Some(run) = &self.run else {
             return;
         };
         if let Some(active) = run.active.iter().find(|active| active.key == key) {
-            self.effects.push_back(Effect::Publish(
+            self.effects.push_back(FleetEffect::Publish(
                 key,
                 client_channel(run, active.report.id),
                 event,
@@ -409,7 +412,7 @@ impl Coordinator {
         }
     }
 
-    fn finish_client(&mut self, key: u64, status: Status, reason: &str, now: Now) {
+    fn finish_client(&mut self, key: u64, status: FleetStatus, reason: &str, now: Now) {
         let Some(run) = &mut self.run else {
             return;
         };
@@ -431,7 +434,11 @@ impl Coordinator {
         report.cpu_percent = cpu.value();
         report.memory_percent = memory.value();
         run.ended.push(report.clone());
-        let effect = Effect::Publish(key, client_channel(run, report.id), Event::Ended(report));
+        let effect = FleetEffect::Publish(
+            key,
+            client_channel(run, report.id),
+            FleetEvent::Ended(report),
+        );
         self.effects.push_back(effect);
 
         self.activate_queued(now);
@@ -458,9 +465,9 @@ impl Coordinator {
         ended.sort_by_key(|client| client.id);
         let passed = ended
             .iter()
-            .filter(|client| client.status == Status::Pass)
+            .filter(|client| client.status == FleetStatus::Pass)
             .count() as u64;
-        let report = Report {
+        let report = FleetReport {
             server: self.server.clone(),
             started_at: started_at.timestamp().to_string(),
             // The wall clock may have been set back, but the end must not be before the start.
@@ -471,14 +478,14 @@ impl Coordinator {
             clients: ended,
             run: name,
         };
-        let effect = Effect::Publish(
+        let effect = FleetEffect::Publish(
             key,
             format!("fleet.{}.report", report.run),
-            Event::Report(report.clone()),
+            FleetEvent::Report(report.clone()),
         );
         self.effects.push_back(effect);
         self.effects
-            .push_back(Effect::Report(key, Box::new(report)));
+            .push_back(FleetEffect::Report(key, Box::new(report)));
     }
 }
 

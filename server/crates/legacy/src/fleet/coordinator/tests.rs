@@ -28,7 +28,7 @@ impl Fleet {
     }
 
     fn handle_line(&mut self, key: u64, line: &str) -> LineOutcome {
-        let line = Line::parse(line.as_bytes()).expect("line is valid");
+        let line = FleetLine::parse(line.as_bytes()).expect("line is valid");
         let identity = || ClientIdentity {
             client: format!("anon-{key}"),
             addr: format!("127.0.0.1:{key}"),
@@ -47,36 +47,36 @@ impl Fleet {
         sent_lines(&self.effects())
     }
 
-    fn effects(&mut self) -> Vec<Effect> {
+    fn effects(&mut self) -> Vec<FleetEffect> {
         std::iter::from_fn(|| self.coordinator.poll_effect()).collect()
     }
 
-    fn disconnect(&mut self, key: u64) -> Vec<Effect> {
+    fn disconnect(&mut self, key: u64) -> Vec<FleetEffect> {
         self.coordinator
             .handle_disconnect(key, "connection reset", self.now);
         self.effects()
     }
 }
 
-fn sent_lines(effects: &[Effect]) -> Vec<(u64, String)> {
-    let as_line = |effect: &Effect| match effect {
-        Effect::Send(key, line) => Some((*key, line.trim_end().to_owned())),
+fn sent_lines(effects: &[FleetEffect]) -> Vec<(u64, String)> {
+    let as_line = |effect: &FleetEffect| match effect {
+        FleetEffect::Send(key, line) => Some((*key, line.trim_end().to_owned())),
         _ => None,
     };
     effects.iter().filter_map(as_line).collect()
 }
 
-fn published_events(effects: &[Effect]) -> Vec<(String, Event)> {
-    let as_event = |effect: &Effect| match effect {
-        Effect::Publish(_, channel, event) => Some((channel.clone(), event.clone())),
+fn published_events(effects: &[FleetEffect]) -> Vec<(String, FleetEvent)> {
+    let as_event = |effect: &FleetEffect| match effect {
+        FleetEffect::Publish(_, channel, event) => Some((channel.clone(), event.clone())),
         _ => None,
     };
     effects.iter().filter_map(as_event).collect()
 }
 
-fn report(effects: &[Effect]) -> Option<Report> {
+fn report(effects: &[FleetEffect]) -> Option<FleetReport> {
     effects.iter().find_map(|effect| match effect {
-        Effect::Report(_, report) => Some((**report).clone()),
+        FleetEffect::Report(_, report) => Some((**report).clone()),
         _ => None,
     })
 }
@@ -111,7 +111,7 @@ fn completed_session_produces_report() {
     let client = &report.clients[0];
     assert_eq!(
         (client.id, client.status, client.reason.as_str()),
-        (100, Status::Pass, "done")
+        (100, FleetStatus::Pass, "done")
     );
     assert_eq!(
         (client.ran_s, client.files, client.heartbeats),
@@ -153,7 +153,7 @@ fn sixth_client_is_queued_until_slot_frees() {
         assert_eq!(fleet.handle_line(key, "get_cid"), LineOutcome::Accepted);
         let effects = fleet.effects();
         assert_eq!(sent_lines(&effects), []);
-        let waiting = Event::Waiting {
+        let waiting = FleetEvent::Waiting {
             client: format!("anon-{key}"),
             position: key as usize - 5,
         };
@@ -175,11 +175,11 @@ fn sixth_client_is_queued_until_slot_frees() {
     assert_eq!(fleet.handle_line(2, "done"), LineOutcome::Done);
     let effects = fleet.effects();
     assert_eq!(sent_lines(&effects), [(6, "set_cid:105".to_owned())]);
-    assert!(effects.contains(&Effect::Activate(6)));
+    assert!(effects.contains(&FleetEffect::Activate(6)));
     assert!(
         published_events(&effects)
             .iter()
-            .any(|(_, event)| matches!(event, Event::Joined { waited_s: 4.0, .. }))
+            .any(|(_, event)| matches!(event, FleetEvent::Joined { waited_s: 4.0, .. }))
     );
     assert_eq!(
         sent_lines(&fleet.disconnect(5)),
@@ -210,7 +210,7 @@ fn disconnect_without_done_aborts_client() {
     let client = &report.clients[0];
     assert_eq!(
         (client.status, client.reason.as_str(), client.ran_s),
-        (Status::Aborted, "connection reset", 3.0)
+        (FleetStatus::Aborted, "connection reset", 3.0)
     );
     assert_eq!((client.cpu_percent, client.file_mb), (None, None));
 }
@@ -268,7 +268,7 @@ fn out_of_order_lines_have_no_effect() {
         .report_invalid_line(1, "nope".into(), "unknown");
     assert!(matches!(
         published_events(&fleet.effects())[0].1,
-        Event::InvalidLine { id: 100, .. }
+        FleetEvent::InvalidLine { id: 100, .. }
     ));
 }
 
@@ -344,8 +344,8 @@ proptest! {
             }
             for effect in fleet.effects() {
                 match effect {
-                    Effect::Send(_, line) if line.starts_with("set_cid:") => ids.push(line),
-                    Effect::Report(_, report) => {
+                    FleetEffect::Send(_, line) if line.starts_with("set_cid:") => ids.push(line),
+                    FleetEffect::Report(_, report) => {
                         let reported: BTreeSet<u64> =
                             report.clients.iter().map(|client| client.id).collect();
                         prop_assert_eq!(reported.len(), report.clients.len());

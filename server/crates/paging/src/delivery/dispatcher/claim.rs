@@ -3,16 +3,16 @@
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
 use crate::delivery::Routes;
-use crate::delivery::job::{self, AlertNotice, Delivery, Subject, alert_job_key};
+use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_key};
 use crate::delivery::route::{Path, Route, authorize_ack};
-use hubbub_notify::{Kind, Notification};
+use hubbub_notify::{OutboundKind, OutboundMessage};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::overlap;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::Error;
-use hubbub_store::repository::conversations::{self, Conversation};
+use hubbub_store::repository::conversations::{self, ConversationRow};
 use hubbub_store::repository::queue::{self, Job};
 use hubbub_store::repository::routes::{self, RouteId};
 use hubbub_store::repository::{alerts, envelope};
@@ -37,7 +37,7 @@ const READ_GRACE_MS: i64 = 5_000;
 /// A job that is ready to be sent.
 pub(super) struct Claimed {
     pub attempt: Attempt,
-    pub notification: Notification,
+    pub notification: OutboundMessage,
 }
 
 /// The result of [`claim`] for one route.
@@ -108,7 +108,7 @@ fn check_jobs(
 ) -> Result<Claim, Error> {
     let mut jobs = Vec::new();
     for job in due {
-        let (delivery, message) = match envelope::decode::<Delivery>(job) {
+        let (delivery, message) = match envelope::decode::<RouteJob>(job) {
             Ok(decoded) => decoded,
             Err(error) => {
                 recorder.fail(&Attempt::new(route, job, None), &error.message)?;
@@ -154,7 +154,7 @@ fn check_read_marker(
     routes: &Routes,
     route: &Route,
     job: &Job,
-    delivery: &Delivery,
+    delivery: &RouteJob,
 ) -> Result<Decision, Error> {
     // A collapsed notification also stands for messages of other conversations.
     let is_single_message = delivery.alert().is_none() && delivery.more == 0;
@@ -172,7 +172,7 @@ fn check_read_marker(
     }
 
     // The level of the channel itself takes precedence over those of patterns.
-    let is_muted = |conversation: &Conversation| conversation.notify == NotifyLevel::Muted;
+    let is_muted = |conversation: &ConversationRow| conversation.notify == NotifyLevel::Muted;
     let exact = containing.iter().find(|exact| exact.channel == *channel);
     if exact.map_or_else(|| containing.iter().all(is_muted), is_muted)
         || containing.iter().any(|any| any.read >= delivery.message.id)
@@ -191,7 +191,7 @@ fn decide(
     recorder: &mut Recorder<'_>,
     route: &Route,
     job: &Job,
-    delivery: &Delivery,
+    delivery: &RouteJob,
     message: &ItemBuf<'_>,
 ) -> Result<Decision, Error> {
     let table = recorder.table;
@@ -244,7 +244,7 @@ fn find_path<'a, 'b: 'a>(
     first: Option<&'a Route>,
     route: &'a Route,
     job: &Job,
-    delivery: &Delivery,
+    delivery: &RouteJob,
     message: &ItemBuf<'_>,
 ) -> Result<Path<'a>, Option<String>> {
     let channel = delivery.source(job);
@@ -343,7 +343,7 @@ fn ack_token(
     recorder: &mut Recorder<'_>,
     route: &Route,
     job: &Job,
-    delivery: &Delivery,
+    delivery: &RouteJob,
 ) -> Result<Option<String>, Error> {
     let access = recorder.access;
     if let Some((notice, channel)) = delivery.alert().zip(delivery.source(job))
@@ -363,16 +363,16 @@ fn ack_token(
 
 fn to_notification(
     job: &Job,
-    delivery: Delivery,
+    delivery: RouteJob,
     message: ItemBuf<'_>,
     ack_token: Option<String>,
-) -> Notification {
+) -> OutboundMessage {
     let channel = delivery.source(job).map(str::to_owned);
     let kind = match delivery.subject {
-        Subject::Message => Kind::Message,
-        Subject::Mention => Kind::Mention,
-        Subject::Direct => Kind::Direct,
-        Subject::Alert(notice) => Kind::Alert(hubbub_notify::Alert {
+        JobSubject::Message => OutboundKind::Message,
+        JobSubject::Mention => OutboundKind::Mention,
+        JobSubject::Direct => OutboundKind::Direct,
+        JobSubject::Alert(notice) => OutboundKind::Alert(hubbub_notify::AlertDetails {
             id: notice.alert as u64,
             key: notice.key,
             reason: notice.reason,
@@ -381,7 +381,7 @@ fn to_notification(
             ack_token,
         }),
     };
-    Notification {
+    OutboundMessage {
         id: delivery.notification_id,
         message_id: job
             .channel

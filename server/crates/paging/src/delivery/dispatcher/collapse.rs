@@ -3,7 +3,7 @@
 //! Each route from a person has two token buckets. Channel traffic has its own, so that it cannot
 //! swallow a direct message or a mention.
 
-use crate::delivery::job::{Delivery, Subject, priority};
+use crate::delivery::job::{JobSubject, RouteJob, priority};
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{self, Job};
 use hubbub_store::repository::routes::RouteId;
@@ -23,7 +23,7 @@ pub(super) struct Buckets([i64; 2]);
 
 impl Buckets {
     /// Takes a token for the first attempt of a delivery.
-    pub(super) fn charge(&mut self, subject: &Subject, now_ms: i64) {
+    pub(super) fn charge(&mut self, subject: &JobSubject, now_ms: i64) {
         if let Some(index) = bucket_index(subject) {
             self.0[index] = self.0[index].max(now_ms) + REFILL_MS;
         }
@@ -45,9 +45,9 @@ impl Buckets {
         now_ms: i64,
     ) -> Result<bool, Error> {
         let jobs = queue::list_unattempted(sql, route, MAX_JOBS)?;
-        let mut fresh: [Vec<(&Job, Delivery)>; 2] = Default::default();
+        let mut fresh: [Vec<(&Job, RouteJob)>; 2] = Default::default();
         for job in &jobs {
-            if let Some(delivery) = Delivery::of(job)
+            if let Some(delivery) = RouteJob::of(job)
                 && let Some(index) = bucket_index(&delivery.subject)
             {
                 fresh[index].push((job, delivery));
@@ -72,11 +72,11 @@ impl Buckets {
     }
 }
 
-fn bucket_index(subject: &Subject) -> Option<usize> {
+fn bucket_index(subject: &JobSubject) -> Option<usize> {
     match subject {
-        Subject::Message => Some(0),
-        Subject::Mention | Subject::Direct => Some(1),
-        Subject::Alert(_) => None,
+        JobSubject::Message => Some(0),
+        JobSubject::Mention | JobSubject::Direct => Some(1),
+        JobSubject::Alert(_) => None,
     }
 }
 
@@ -85,11 +85,11 @@ fn bucket_index(subject: &Subject) -> Option<usize> {
 fn merge(
     sql: &mut dyn Sql,
     route: RouteId,
-    mut jobs: Vec<(&Job, Delivery)>,
+    mut jobs: Vec<(&Job, RouteJob)>,
     due_ms: i64,
 ) -> Result<(), Error> {
     jobs.sort_by_cached_key(|(job, _)| {
-        envelope::decode::<Delivery>(job).map_or(0, |(_, message)| priority(&message.headers))
+        envelope::decode::<RouteJob>(job).map_or(0, |(_, message)| priority(&message.headers))
     });
     let Some((newest, mut delivery)) = jobs.pop() else {
         return Ok(());
@@ -98,7 +98,7 @@ fn merge(
     let leases: Vec<_> = jobs.iter().map(|(job, _)| job.lease).collect();
     queue::ack(sql, &leases)?;
 
-    let (_, message) = envelope::decode::<Delivery>(newest)?;
+    let (_, message) = envelope::decode::<RouteJob>(newest)?;
     let mut job = delivery.encode(newest.channel.as_deref(), message.item());
     job.due_ms = Some(due_ms);
     queue::enqueue(sql, route, &[job.to_row()])

@@ -19,7 +19,7 @@ use futures::{FutureExt, StreamExt};
 use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
-use hubbub_notify::{Outcome, Verdict};
+use hubbub_notify::{SendOutcome, Verdict};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -44,12 +44,12 @@ const CLEANUP_CONCURRENCY: usize = 4;
 /// A route's backlog is measured whenever it may have grown by its limit divided by this value.
 const BACKLOG_CHECK_DIVISOR: usize = 16;
 
-enum Event {
+enum DispatchEvent {
     /// A transaction on this server has created jobs.
     Woken(Wakeups),
     /// The routes that have due jobs, each with whether the first is urgent.
     Polled(Vec<(RouteId, bool)>),
-    Sent(Attempt, Pool, Outcome, Duration),
+    Sent(Attempt, Pool, SendOutcome, Duration),
     Committed(Arc<Batch>, Result<BatchOutput, ProtocolError>),
     /// The backlog of a route is within its limit again.
     Trimmed(RouteId),
@@ -61,7 +61,7 @@ enum Event {
 /// The input of one transaction.
 #[derive(Default)]
 struct Batch {
-    attempts: Vec<(Attempt, Outcome)>,
+    attempts: Vec<(Attempt, SendOutcome)>,
     /// The jobs to return to their queues unsent.
     released: Vec<Lease>,
     /// The routes whose released or retried jobs about alerts must return to the front.
@@ -105,11 +105,11 @@ impl Batch {
     }
 }
 
-struct Dispatcher {
+struct RouteDispatcher {
     routes: Arc<Routes>,
     engine: Engine,
     max_backlog_bytes: usize,
-    events: FuturesUnordered<BoxFuture<'static, Event>>,
+    events: FuturesUnordered<BoxFuture<'static, DispatchEvent>>,
     scheduler: Scheduler<Claimed>,
     /// The results that the next transaction records.
     pending: Batch,
@@ -139,7 +139,7 @@ pub async fn run(
     stop: impl Future + Send + 'static,
 ) {
     rt::spawn(purge_deleted_routes(engine.clone()));
-    let mut dispatcher = Dispatcher {
+    let mut dispatcher = RouteDispatcher {
         routes,
         engine,
         max_backlog_bytes,
@@ -157,13 +157,13 @@ pub async fn run(
         failing: HashSet::new(),
         is_stopping: false,
     };
-    dispatcher.add_event(stop.map(|_| Event::Stop));
+    dispatcher.add_event(stop.map(|_| DispatchEvent::Stop));
     dispatcher.await_wakeup();
     dispatcher.poll_after(Duration::ZERO);
     dispatcher.run().await;
 }
 
-impl Dispatcher {
+impl RouteDispatcher {
     async fn run(mut self) {
         loop {
             let now = clock::now();
@@ -196,13 +196,13 @@ impl Dispatcher {
         }
     }
 
-    fn add_event(&mut self, event: impl Future<Output = Event> + Send + 'static) {
+    fn add_event(&mut self, event: impl Future<Output = DispatchEvent> + Send + 'static) {
         self.events.push(event.boxed());
     }
 
-    fn handle(&mut self, event: Event) {
+    fn handle(&mut self, event: DispatchEvent) {
         match event {
-            Event::Woken(wakeups) => {
+            DispatchEvent::Woken(wakeups) => {
                 self.await_wakeup();
                 for (route, jobs) in wakeups.routes {
                     self.mark_due(route, jobs.is_urgent);
@@ -210,7 +210,7 @@ impl Dispatcher {
                     self.trim_if_needed(route);
                 }
             }
-            Event::Polled(due) => {
+            DispatchEvent::Polled(due) => {
                 self.poll_after(POLL_INTERVAL);
                 self.claimed_since_poll.clear();
                 for (route, is_urgent) in due {
@@ -218,19 +218,19 @@ impl Dispatcher {
                 }
                 self.prune();
             }
-            Event::Sent(attempt, pool, outcome, latency) => {
+            DispatchEvent::Sent(attempt, pool, outcome, latency) => {
                 self.finish_send(attempt, pool, outcome, latency);
             }
-            Event::Committed(batch, result) => self.finish_commit(&batch, result),
-            Event::Trimmed(route) => {
+            DispatchEvent::Committed(batch, result) => self.finish_commit(&batch, result),
+            DispatchEvent::Trimmed(route) => {
                 self.trimming.remove(&route);
                 self.trim_if_needed(route);
             }
-            Event::Stop => {
+            DispatchEvent::Stop => {
                 self.is_stopping = true;
-                self.add_event(rt::sleep(STOP_GRACE).map(|()| Event::Abort));
+                self.add_event(rt::sleep(STOP_GRACE).map(|()| DispatchEvent::Abort));
             }
-            Event::Abort => self
+            DispatchEvent::Abort => self
                 .pending
                 .released
                 .extend(std::mem::take(&mut self.leases)),
@@ -239,7 +239,9 @@ impl Dispatcher {
 
     fn await_wakeup(&mut self) {
         let wakeups = self.routes.wakeups.1.clone();
-        self.add_event(async move { Event::Woken(wakeups.recv().await.unwrap_or_default()) });
+        self.add_event(
+            async move { DispatchEvent::Woken(wakeups.recv().await.unwrap_or_default()) },
+        );
     }
 
     /// Looks for retries that have become due, and for the jobs of other servers.
@@ -249,10 +251,10 @@ impl Dispatcher {
         self.add_event(async move {
             rt::sleep(delay).await;
             if cache.table().is_empty() {
-                return Event::Polled(Vec::new());
+                return DispatchEvent::Polled(Vec::new());
             }
             let due = store.query(Tenant::default().id, |sql| routes::with_due_jobs(sql));
-            Event::Polled(due.await.unwrap_or_default())
+            DispatchEvent::Polled(due.await.unwrap_or_default())
         });
     }
 
@@ -307,11 +309,17 @@ impl Dispatcher {
                 &attempt.route,
                 &notification,
             );
-            Event::Sent(attempt, pool, outcome, clock::since(started))
+            DispatchEvent::Sent(attempt, pool, outcome, clock::since(started))
         }));
     }
 
-    fn finish_send(&mut self, attempt: Attempt, pool: Pool, outcome: Outcome, latency: Duration) {
+    fn finish_send(
+        &mut self,
+        attempt: Attempt,
+        pool: Pool,
+        outcome: SendOutcome,
+        latency: Duration,
+    ) {
         let route = &attempt.route;
         let should_pause = matches!(outcome.verdict, Verdict::Retry(Some(_)) | Verdict::Gone);
         self.scheduler
@@ -363,7 +371,7 @@ impl Dispatcher {
             .engine
             .store
             .transact_without_fsync(move |sql| input.write(sql, &cache));
-        self.add_event(commit.map(|result| Event::Committed(batch, result)));
+        self.add_event(commit.map(|result| DispatchEvent::Committed(batch, result)));
     }
 
     fn finish_commit(&mut self, batch: &Batch, result: Result<BatchOutput, ProtocolError>) {
@@ -421,7 +429,7 @@ impl Dispatcher {
             let engine = self.engine.clone();
             let trimmed = trim_backlog(cache, engine, route, max_bytes);
             // After an error, the next new jobs trigger another attempt.
-            self.add_event(trimmed.map(move |_| Event::Trimmed(id)));
+            self.add_event(trimmed.map(move |_| DispatchEvent::Trimmed(id)));
         }
     }
 }

@@ -2,14 +2,14 @@
 //! routes.
 
 use crate::delivery::enqueue::enqueue_report;
-use crate::delivery::job::{AlertNotice, Delivery, alert_job_key};
-use crate::delivery::route::{Endpoint, Route};
+use crate::delivery::job::{AlertNotice, RouteJob, alert_job_key};
+use crate::delivery::route::{Route, RouteTarget};
 use crate::delivery::table::RouteTable;
 use crate::delivery::wakeups::Wakeups;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
-use hubbub_engine::{Envelope, Failure};
-use hubbub_notify::{Outcome, Verdict};
+use hubbub_engine::{Envelope, JobFailure};
+use hubbub_notify::{SendOutcome, Verdict};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState};
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
@@ -43,13 +43,13 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub(super) fn new(route: &Arc<Route>, job: &Job, delivery: Option<&Delivery>) -> Attempt {
+    pub(super) fn new(route: &Arc<Route>, job: &Job, delivery: Option<&RouteJob>) -> Attempt {
         Attempt {
             route: route.clone(),
             lease: job.lease,
             attempts: job.attempts,
             created_ms: job.created_ms,
-            alert: delivery.and_then(Delivery::alert).cloned(),
+            alert: delivery.and_then(RouteJob::alert).cloned(),
         }
     }
 }
@@ -81,7 +81,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Records the outcomes of attempts, which are in the order of their completion.
-    pub(super) fn record(&mut self, attempts: &[(Attempt, Outcome)]) -> Result<(), Error> {
+    pub(super) fn record(&mut self, attempts: &[(Attempt, SendOutcome)]) -> Result<(), Error> {
         let accepted: Vec<_> = attempts
             .iter()
             .filter(|(_, outcome)| outcome.verdict == Verdict::Accepted)
@@ -131,7 +131,7 @@ impl<'a> Recorder<'a> {
             return Ok(());
         };
         let route = &attempt.route;
-        let failure = Failure {
+        let failure = JobFailure {
             group: format!("route-{}", route.id),
             reason: reason.to_owned(),
             attempts: attempt.attempts,
@@ -169,7 +169,7 @@ impl<'a> Recorder<'a> {
         const REASON: &str = "too many notifications were waiting";
 
         for job in queue::load(self.sql, jobs)? {
-            let attempt = Attempt::new(route, &job, Delivery::of(&job).as_ref());
+            let attempt = Attempt::new(route, &job, RouteJob::of(&job).as_ref());
             let alert = match &attempt.alert {
                 Some(notice) => alerts::get(self.sql, notice.alert)?,
                 None => None,
@@ -181,7 +181,7 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    fn record_failure(&mut self, attempt: &Attempt, outcome: &Outcome) -> Result<(), Error> {
+    fn record_failure(&mut self, attempt: &Attempt, outcome: &SendOutcome) -> Result<(), Error> {
         let route = attempt.route.id;
         let error = outcome.response.as_str();
         let pause = match outcome.verdict {
@@ -242,7 +242,7 @@ impl<'a> Recorder<'a> {
 
     /// Stores the new address of a target that has moved.
     fn move_route(&mut self, id: RouteId, target: &str) -> Result<(), Error> {
-        let (Some(definition), Ok(endpoint)) = (self.definition(id)?, Endpoint::parse(target))
+        let (Some(definition), Ok(endpoint)) = (self.definition(id)?, RouteTarget::parse(target))
         else {
             return Ok(());
         };

@@ -9,7 +9,7 @@
 use super::session_queue::{Occupancy, charge};
 use super::sessions::SessionId;
 use crate::repository::lock_hub;
-use crate::repository::queue::{self, Lease, NewJob, Usage};
+use crate::repository::queue::{self, Lease, NewJob, QueueUsage};
 use crate::{Error, Sql};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -37,7 +37,7 @@ pub fn add(
     let mut occupancy = Occupancy {
         owner,
         is_attached: false,
-        queue: Usage::default(),
+        queue: QueueUsage::default(),
         owner_bytes,
         total_bytes,
     };

@@ -3,7 +3,7 @@
 //! Servers buffer their updates, so updates can arrive out of order. Conflicts are resolved by
 //! last-writer-wins, using the publish time on the database clock.
 
-use crate::repository::feed::{self, Changes, FeedCursor};
+use crate::repository::feed::{self, FeedChanges, FeedCursor};
 use crate::repository::lock_hub;
 use crate::{Error, Param, Reader, Row, Sql, ToParam};
 use hubbub_shared::clock;
@@ -53,12 +53,12 @@ pub struct SaveOutcome {
     pub superseded: Vec<(String, Option<Retained>)>,
 }
 
-/// The size limit of [`Summary::preview`].
+/// The size limit of [`RetainedSummary::preview`].
 pub const MAX_PREVIEW_BYTES: usize = 128;
 
 /// A retained message as it is listed.
 #[derive(Debug)]
-pub struct Summary {
+pub struct RetainedSummary {
     pub channel: String,
     /// The payload length.
     pub bytes: u64,
@@ -178,7 +178,7 @@ pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
 pub fn changes(
     sql: &mut dyn Reader,
     since: FeedCursor,
-) -> Result<Changes<(String, Retained)>, Error> {
+) -> Result<FeedChanges<(String, Retained)>, Error> {
     feed::changes(sql, FEED, since, |sql, after| {
         let select = "SELECT owner, expires_ms, headers, reply, payload, channel
             FROM mqtt_retained
@@ -191,13 +191,13 @@ pub fn changes(
 }
 
 /// Describes the unexpired messages of `channels`, in byte order.
-pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Summary>, Error> {
+pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<RetainedSummary>, Error> {
     let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms,
             CASE WHEN length(payload) <= CAST($2 AS BIGINT) THEN payload END
         FROM mqtt_retained
         WHERE channel = ANY($1) AND (expires_ms IS NULL OR expires_ms > now_ms())";
     let summary = |row: &Row| {
-        Ok(Summary {
+        Ok(RetainedSummary {
             channel: row.get(0)?,
             bytes: row.get(1)?,
             updated_ms: row.get(2)?,
@@ -226,7 +226,7 @@ fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String
 
 fn write(
     sql: &mut dyn Sql,
-    version: feed::Version,
+    version: feed::FeedVersion,
     updates: &[(&str, Option<&Retained>, i64)],
 ) -> Result<(), Error> {
     let mut rows = Vec::new();

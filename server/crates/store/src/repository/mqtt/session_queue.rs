@@ -12,7 +12,7 @@
 use super::redeliveries;
 use super::sessions::SessionId;
 use crate::repository::lock_hub;
-use crate::repository::queue::{self, Job, NewJob, Usage};
+use crate::repository::queue::{self, Job, NewJob, QueueUsage};
 use crate::{Error, Param, Row, Sql};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -39,7 +39,7 @@ pub struct Occupancy<'a> {
     /// Whether the session has a connection.
     pub is_attached: bool,
     /// The size of the session's queue.
-    pub queue: Usage,
+    pub queue: QueueUsage,
     /// The bytes in all of the owner's queues.
     pub owner_bytes: usize,
     /// The bytes in the queues of all sessions.
@@ -49,7 +49,7 @@ pub struct Occupancy<'a> {
 impl Occupancy<'_> {
     /// Accounts for an additional job of the given size.
     pub(crate) fn grow(&mut self, bytes: usize) {
-        self.queue = Usage {
+        self.queue = QueueUsage {
             jobs: self.queue.jobs + 1,
             bytes: self.queue.bytes + bytes,
         };
@@ -94,7 +94,7 @@ pub fn write(
             remove,
         } = &writes[&id];
         let owner_growth = growth.entry(owner).or_default();
-        let before = Usage {
+        let before = QueueUsage {
             jobs: row.get(3)?,
             bytes: row.get(4)?,
         };
@@ -198,7 +198,7 @@ pub fn read(sql: &mut dyn Sql, session: SessionId, after: i64) -> Result<Vec<Job
 
 /// The stored queue of a connected session.
 #[derive(Debug)]
-pub struct Backlog {
+pub struct SessionBacklog {
     /// The key of the session.
     pub key: String,
     /// The position of the last job.
@@ -210,11 +210,11 @@ pub struct Backlog {
 
 /// Returns the sessions that are connected to one server, and that have queued jobs or have missed
 /// a message. `server_origin` is the unique name that the server received when it started.
-pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<Backlog>, Error> {
+pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<SessionBacklog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
         WHERE connected_server = $1 AND (queued > 0 OR overflow_token = token)";
     let backlog = |row: &Row| {
-        Ok(Backlog {
+        Ok(SessionBacklog {
             key: row.get(0)?,
             last_position: row.get(1)?,
             overflow_token: row.get(2)?,

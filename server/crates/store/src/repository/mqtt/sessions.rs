@@ -4,7 +4,7 @@
 //! Each connection gets a fencing token, which invalidates the writes of earlier connections.
 
 use super::{redeliveries, session_queue};
-use crate::repository::feed::{self, Changes, FeedCursor, Version};
+use crate::repository::feed::{self, FeedChanges, FeedCursor, FeedVersion};
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, NewJob, QueueId};
 use crate::{Error, Param, Reader, Row, Sql};
@@ -35,7 +35,7 @@ pub struct Fence {
 
 /// The client that a session belongs to, and its connection parameters.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Identity {
+pub struct SessionClient {
     /// Identifies the session: a hash of the account and the client id.
     pub key: String,
     pub client_id: String,
@@ -57,24 +57,24 @@ pub struct Identity {
 
 /// A stored session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Session {
+pub struct SessionRow {
     /// The session's id and current fencing token.
     pub fence: Fence,
     /// The feed version of the latest change.
     pub version: i64,
-    pub identity: Identity,
+    pub identity: SessionClient,
     /// The time of the last disconnect, in milliseconds since the Unix epoch.
     pub disconnected_ms: Option<i64>,
     /// The number of undelivered messages.
     pub queued: u64,
     /// The subscriptions, ordered by number.
-    pub subscriptions: Vec<Subscription>,
+    pub subscriptions: Vec<SubscriptionRow>,
 }
 
 /// A session's entry in the change feed.
 #[derive(Debug)]
 pub struct SessionUpdate {
-    pub session: Session,
+    pub session: SessionRow,
     /// The numbers of the deleted subscriptions, to be applied first. If this is `Some`, `session`
     /// contains only new and changed subscriptions.
     pub unsubscribed: Option<Vec<u64>>,
@@ -82,7 +82,7 @@ pub struct SessionUpdate {
 
 /// A subscription of a session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Subscription {
+pub struct SubscriptionRow {
     /// Identifies the subscription within its session.
     pub number: u64,
     /// The topic filter.
@@ -97,9 +97,9 @@ pub struct Subscription {
 
 /// A modification of a session.
 #[derive(Debug, Clone)]
-pub enum Change {
+pub enum Mutation {
     /// Adds or replaces a subscription.
-    Subscribe(Subscription),
+    Subscribe(SubscriptionRow),
     /// Deletes the subscription with this number.
     Unsubscribe(u64),
     /// Records that the retained messages of all subscriptions have been sent.
@@ -115,35 +115,35 @@ pub enum Change {
         /// The delay in seconds and the serialized will message, to be queued in [`WILLS`].
         will: Option<(u32, String)>,
     },
-    /// Reverts a [`Change::Detach`] made by a peer that wrongly considered this server dead.
-    /// Contains the value to restore in [`Identity::connected_server`].
+    /// Reverts a [`Mutation::Detach`] made by a peer that wrongly considered this server dead.
+    /// Contains the value to restore in [`SessionClient::connected_server`].
     Reattach(String),
     /// Deletes the session.
     Delete,
 }
 
-impl Change {
+impl Mutation {
     /// Returns `true` if the change affects state that servers cache. Packet ids are not cached, so
     /// each step of a QoS 2 exchange writes only one small row.
     pub fn affects_cache(&self) -> bool {
         !matches!(
             self,
-            Change::Receive(_) | Change::Release(_) | Change::RetainedSent
+            Self::Receive(_) | Self::Release(_) | Self::RetainedSent
         )
     }
 
     /// Returns the packet id that the change records or releases, and `true` if it records it.
     pub fn packet_id(&self) -> Option<(u16, bool)> {
         match *self {
-            Change::Receive(packet) => Some((packet, true)),
-            Change::Release(packet) => Some((packet, false)),
+            Self::Receive(packet) => Some((packet, true)),
+            Self::Release(packet) => Some((packet, false)),
             _ => None,
         }
     }
 
     /// Returns `true` if the change deletes the session.
     pub fn is_deletion(&self) -> bool {
-        matches!(self, Change::Detach { expiry_s: 0, .. } | Change::Delete)
+        matches!(self, Self::Detach { expiry_s: 0, .. } | Self::Delete)
     }
 }
 
@@ -151,7 +151,7 @@ impl Change {
 #[derive(Debug, Clone)]
 pub struct AttachRequest {
     /// The identity of the new connection.
-    pub identity: Identity,
+    pub identity: SessionClient,
     /// The stored session that the caller last saw, for optimistic concurrency control.
     pub expected: Option<Fence>,
     /// Whether to discard the stored session.
@@ -168,7 +168,7 @@ pub struct AttachOutcome {
     /// Whether an earlier session was resumed.
     pub is_resumed: bool,
     /// The session's subscriptions, ordered by number.
-    pub subscriptions: Vec<Subscription>,
+    pub subscriptions: Vec<SubscriptionRow>,
     /// The session's unreleased QoS 2 packet ids.
     pub received: Vec<u16>,
     /// The delayed will message of a discarded session, which the caller must publish.
@@ -241,7 +241,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
         ON CONFLICT (id) DO UPDATE
         SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7,
             extra_bytes = $8, connected_server = $9, expiry_s = $10, disconnected_ms = NULL";
-    let Identity {
+    let SessionClient {
         key,
         client_id,
         name,
@@ -277,7 +277,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
 
 /// Applies changes in order. Returns `false`, without changing anything, if the token is stale or
 /// the session no longer exists.
-pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool, Error> {
+pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bool, Error> {
     lock_hub(sql)?;
     let id = fence.session;
     let select = "SELECT key FROM mqtt_session WHERE id = $1 AND token = $2";
@@ -287,7 +287,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
 
     let version = changes
         .iter()
-        .any(Change::affects_cache)
+        .any(Mutation::affects_cache)
         .then(|| feed::advance(sql, FEED))
         .transpose()?;
     if let Some(version) = version {
@@ -297,7 +297,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
         )?;
         let key: &str = row.get(0)?;
         let unsubscribed = changes.iter().filter_map(|change| match change {
-            Change::Unsubscribe(number) => Some(format!("{key}/{number}")),
+            Mutation::Unsubscribe(number) => Some(format!("{key}/{number}")),
             _ => None,
         });
         let keys: Vec<String> = unsubscribed.collect();
@@ -313,7 +313,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
     write_packet_ids(sql, &[(fence, changes)])?;
     for change in changes {
         match change {
-            Change::Subscribe(Subscription {
+            Mutation::Subscribe(SubscriptionRow {
                 number,
                 filter,
                 options,
@@ -340,26 +340,26 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                     ],
                 )?;
             }
-            Change::Unsubscribe(number) => {
+            Mutation::Unsubscribe(number) => {
                 sql.execute(
                     "DELETE FROM mqtt_subscription WHERE session = $1 AND number = $2",
                     &[&id, number],
                 )?;
             }
-            Change::RetainedSent => {
+            Mutation::RetainedSent => {
                 let update = "UPDATE mqtt_subscription
                     SET retained_pending = false
                     WHERE session = $1 AND retained_pending";
                 sql.execute(update, &[&id])?;
             }
-            Change::Receive(_) | Change::Release(_) => {}
-            Change::Detach { expiry_s: 0, .. } | Change::Delete => {
+            Mutation::Receive(_) | Mutation::Release(_) => {}
+            Mutation::Detach { expiry_s: 0, .. } | Mutation::Delete => {
                 return version.map_or(Ok(false), |version| remove(sql, version, id));
             }
-            Change::Detach { expiry_s, will } => {
+            Mutation::Detach { expiry_s, will } => {
                 detach(sql, id, row.get(0)?, *expiry_s, will.as_ref())?
             }
-            Change::Reattach(server_origin) => {
+            Mutation::Reattach(server_origin) => {
                 sql.execute(
                     "UPDATE mqtt_session SET connected_server = $2, disconnected_ms = NULL
                     WHERE id = $1",
@@ -373,10 +373,10 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
 }
 
 /// Like [`apply`] for many sessions at once, in a constant number of round trips. Applies only the
-/// changes that have a [`Change::packet_id`]. Returns the fencing tokens that are stale.
+/// changes that have a [`Mutation::packet_id`]. Returns the fencing tokens that are stale.
 pub fn apply_packet_ids(
     sql: &mut dyn Sql,
-    changes: &[(Fence, &[Change])],
+    changes: &[(Fence, &[Mutation])],
 ) -> Result<HashSet<i64>, Error> {
     if changes.is_empty() {
         return Ok(HashSet::new());
@@ -447,7 +447,10 @@ macro_rules! select_sessions {
 /// A session is returned with all its subscriptions only if a connection has attached to it since
 /// the cursor. Otherwise, only the changed subscriptions are returned, so that the cost of a
 /// `SUBSCRIBE` does not grow with the number of existing subscriptions.
-pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<SessionUpdate>, Error> {
+pub fn changes(
+    sql: &mut dyn Reader,
+    since: FeedCursor,
+) -> Result<FeedChanges<SessionUpdate>, Error> {
     let mut changes = feed::changes(sql, FEED, since, |sql, after| {
         let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
         let (updated, reattached): (Vec<_>, Vec<_>) = rows
@@ -491,13 +494,13 @@ pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Sessio
 }
 
 /// Returns the sessions whose latest change is newer than `version`, with all their subscriptions.
-pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<Session>, Error> {
+pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<SessionRow>, Error> {
     let rows = sql.query(select_sessions!("WHERE version > $1"), &[&version])?;
     load_sessions(sql, &rows, ALL_VERSIONS)
 }
 
 /// Lists up to `limit` sessions in id order, optionally filtered by client id or name.
-pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<Session>, Error> {
+pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<SessionRow>, Error> {
     let select = select_sessions!(
         "WHERE CAST($1 AS TEXT) IS NULL OR client_id = $1 OR name = $1 ORDER BY id LIMIT $2"
     );
@@ -506,10 +509,10 @@ pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<S
 }
 
 /// Records and releases packet ids. Of several changes to one id, the last one applies.
-fn write_packet_ids(sql: &mut dyn Sql, changes: &[(Fence, &[Change])]) -> Result<(), Error> {
+fn write_packet_ids(sql: &mut dyn Sql, changes: &[(Fence, &[Mutation])]) -> Result<(), Error> {
     let mut latest = BTreeMap::new();
     for (fence, changes) in changes {
-        for (packet, is_received) in changes.iter().filter_map(Change::packet_id) {
+        for (packet, is_received) in changes.iter().filter_map(Mutation::packet_id) {
             latest.insert((fence.session, packet), is_received);
         }
     }
@@ -570,7 +573,7 @@ fn detach(
 
 /// Deletes a session and its queue. Its delayed will message becomes due (MQTT 5.0 §3.1.3.2.2), and
 /// its shared-subscription messages are queued for redelivery to other subscribers (§4.8.2).
-fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
+fn remove(sql: &mut dyn Sql, version: FeedVersion, id: SessionId) -> Result<bool, Error> {
     let delete =
         "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
     let Some(row) = sql.query_opt(delete, &[&id])? else {
@@ -591,7 +594,7 @@ fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Er
 }
 
 /// Decodes sessions, with the subscriptions whose version exceeds `after`.
-fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Session>, Error> {
+fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<SessionRow>, Error> {
     if rows.is_empty() {
         return Ok(Vec::new());
     }
@@ -602,7 +605,7 @@ fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Sess
     let select = "SELECT number, filter, options, identifier, retained_pending, session
             FROM mqtt_subscription
         WHERE session = ANY($1) AND version > $2";
-    let mut subscriptions = HashMap::<i64, Vec<Subscription>>::new();
+    let mut subscriptions = HashMap::<i64, Vec<SubscriptionRow>>::new();
     for row in sql.query(select, &[&ids, &after])? {
         subscriptions
             .entry(row.get(5)?)
@@ -616,10 +619,10 @@ fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Sess
     }
 
     let session = |row: &Row| {
-        Ok(Session {
+        Ok(SessionRow {
             fence: decode_fence(row)?,
             version: row.get(2)?,
-            identity: Identity {
+            identity: SessionClient {
                 key: row.get(3)?,
                 client_id: row.get(4)?,
                 name: row.get(5)?,
@@ -646,8 +649,8 @@ fn decode_fence(row: &Row) -> Result<Fence, Error> {
     })
 }
 
-fn decode_subscription(row: &Row) -> Result<Subscription, Error> {
-    Ok(Subscription {
+fn decode_subscription(row: &Row) -> Result<SubscriptionRow, Error> {
+    Ok(SubscriptionRow {
         number: row.get(0)?,
         filter: row.get(1)?,
         options: row.get(2)?,

@@ -31,7 +31,7 @@ impl SizeMetric {
 
 /// The locked row of a channel.
 #[derive(Clone, Copy)]
-pub(super) struct LockedChannel {
+pub(super) struct LockedRow {
     is_deleted: bool,
     pub is_durable: bool,
     /// Whether the channel counts toward the disk budget.
@@ -47,7 +47,7 @@ pub(super) struct LockedChannel {
     is_changed: bool,
 }
 
-impl LockedChannel {
+impl LockedRow {
     pub(super) fn size(&self, metric: SizeMetric) -> i64 {
         metric.size(self.bytes, self.messages)
     }
@@ -76,7 +76,7 @@ struct Victim {
 /// Deletes messages. Methods return `false` if the work budget ran out before they finished.
 pub(super) struct Deleter<'a> {
     sql: &'a mut dyn Sql,
-    channels: BTreeMap<i64, LockedChannel>,
+    channels: BTreeMap<i64, LockedRow>,
     /// The remaining work budget. Each message costs 1, plus 1 for every [`PAGE_BYTES`] of its
     /// size.
     remaining: usize,
@@ -89,7 +89,7 @@ impl<'a> Deleter<'a> {
     /// messages. [`Deleter::finish`] must be called before the commit.
     pub(super) fn new(sql: &'a mut dyn Sql, rows: &[Row], limit: usize) -> Result<Self, Error> {
         let decode = |row: &Row| {
-            let channel = LockedChannel {
+            let channel = LockedRow {
                 is_deleted: row.get(1)?,
                 is_durable: row.get(2)?,
                 is_budgeted: row.get(8)?,
@@ -112,7 +112,7 @@ impl<'a> Deleter<'a> {
     }
 
     /// Returns the current state of a channel, or `None` if it has no row.
-    pub(super) fn channel(&self, id: i64) -> Option<LockedChannel> {
+    pub(super) fn channel(&self, id: i64) -> Option<LockedRow> {
         self.channels.get(&id).copied()
     }
 
@@ -191,7 +191,7 @@ impl<'a> Deleter<'a> {
             SET messages = $2, bytes = $3, oldest_ms = $4,
                 evicted_hlc = CASE WHEN evicted_hlc < $5 THEN $5 ELSE evicted_hlc END
             WHERE id = $1";
-        let params = |(id, channel): (&i64, &LockedChannel)| {
+        let params = |(id, channel): (&i64, &LockedRow)| {
             vec![
                 Param::Int(*id),
                 Param::Int(channel.messages),
@@ -335,7 +335,7 @@ impl<'a> Deleter<'a> {
         Ok(())
     }
 
-    fn update(&mut self, id: i64, change: impl FnOnce(&mut LockedChannel)) {
+    fn update(&mut self, id: i64, change: impl FnOnce(&mut LockedRow)) {
         if let Some(channel) = self.channels.get_mut(&id) {
             change(channel);
             channel.is_changed = true;

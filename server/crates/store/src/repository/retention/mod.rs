@@ -71,8 +71,8 @@ impl Expiry {
 /// The limits on all channels together, except those that an admin or a rule has made durable.
 ///
 /// The disk space is divided into *shares* by max-min fairness: one for all non-durable channels,
-/// and one for each [`disk_share`](super::channels::Metadata::disk_share). The largest share loses
-/// messages first, so a tenant cannot evict the durable messages of one that stores less.
+/// and one for each [`disk_share`](super::channels::StoredMetadata::disk_share). The largest share
+/// loses messages first, so a tenant cannot evict the durable messages of one that stores less.
 /// Within a share, private channels lose messages last, because others can flood the public ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {

@@ -30,10 +30,10 @@ pub(super) use select_documents;
 pub(super) const WHOLE_PAYLOAD: usize = i32::MAX as usize;
 
 /// Identifies a message by its id and the id of its channel.
-pub(super) type Key = (MessageId, i64);
+pub(super) type DocumentKey = (MessageId, i64);
 
 /// Decodes the first three columns of a row: `hlc`, `server` and `channel`.
-pub(super) fn decode_key(row: &Row) -> Result<Key, Error> {
+pub(super) fn decode_key(row: &Row) -> Result<DocumentKey, Error> {
     let id = MessageId {
         hlc: row.get(0)?,
         server: row.get(1)?,

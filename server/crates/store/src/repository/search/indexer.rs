@@ -4,7 +4,7 @@
 //! locks the rows of its messages. It never waits for a lock, and gives up the batch instead.
 
 use super::backlog::Watermarks;
-use super::document::{self, Document, Key, WHOLE_PAYLOAD, decode_key};
+use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, decode_key};
 use super::inverted_index;
 use super::terms::Term;
 use crate::{Database, Durability, Error, Param, Row, Sql, Transaction};
@@ -110,7 +110,7 @@ fn next_batch(
     sql: &mut dyn Sql,
     watermarks: Watermarks,
     max_batches: usize,
-) -> Result<Option<Vec<Key>>, Error> {
+) -> Result<Option<Vec<DocumentKey>>, Error> {
     let select_new = "SELECT * FROM (
             SELECT hlc, server, channel,
                 octet_length(payload) + coalesce(octet_length(headers), 0)
@@ -154,7 +154,7 @@ fn next_batch(
 fn index_batch(
     sql: &mut dyn Sql,
     mut watermarks: Watermarks,
-    batch: &[Key],
+    batch: &[DocumentKey],
 ) -> Result<bool, Error> {
     let lock = "SELECT 1 FROM search_progress
         WHERE durable_hlc = $1 AND write_behind_hlc = $2
@@ -188,7 +188,7 @@ fn index_batch(
 }
 
 /// Locks the messages with these HLC values, except those that are locked already.
-fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<HashSet<Key>, Error> {
+fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<HashSet<DocumentKey>, Error> {
     let mut locked = HashSet::new();
     for lock in [
         "SELECT hlc, server, channel FROM message WHERE server = 0 AND hlc = ANY($1)
@@ -203,7 +203,7 @@ fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<HashSet<Key>, Error>
     Ok(locked)
 }
 
-fn are_known(rows: &[Row], known: &HashSet<Key>) -> Result<bool, Error> {
+fn are_known(rows: &[Row], known: &HashSet<DocumentKey>) -> Result<bool, Error> {
     rows.iter().try_fold(
         true,
         |all, row| Ok(all && known.contains(&decode_key(row)?)),

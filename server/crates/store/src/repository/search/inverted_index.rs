@@ -6,7 +6,7 @@
 //! while it has few matches. Sampling ends it where the matches become dense.
 
 use super::terms::{Term, join};
-use crate::sql::Dialect;
+use crate::sql::SqlDialect;
 use crate::{Error, HlcRange, Row, Sql};
 use hubbub_shared::clock;
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<u64, Vec<Term>>) -> Re
         terms.sort_unstable();
         terms.dedup();
         terms.truncate(MAX_TERMS);
-        if dialect == Dialect::Postgres {
+        if dialect == SqlDialect::Postgres {
             terms.extend(PERIOD_SHIFTS.map(|shift| Term::period(shift, hlc >> shift)));
         }
         hlcs.push(hlc as i64);
@@ -48,11 +48,11 @@ pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<u64, Vec<Term>>) -> Re
 
     match dialect {
         // Ascending rowids let FTS5 write the whole batch as one segment.
-        Dialect::Sqlite => hlcs.iter().zip(&texts).try_for_each(|(hlc, text)| {
+        SqlDialect::Sqlite => hlcs.iter().zip(&texts).try_for_each(|(hlc, text)| {
             let insert = "INSERT OR REPLACE INTO search_index (rowid, terms) VALUES ($1, $2)";
             sql.execute(insert, &[hlc, text]).map(drop)
         }),
-        Dialect::Postgres => {
+        SqlDialect::Postgres => {
             let insert = "INSERT INTO search_index (hlc, terms)
                 SELECT hlc, terms::tsvector
                 FROM unnest($1::bigint[], $2::text[]) AS new (hlc, terms)
@@ -65,8 +65,8 @@ pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<u64, Vec<Term>>) -> Re
 /// Removes the entries for these HLC values.
 pub(super) fn remove(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<(), Error> {
     let delete = match sql.dialect() {
-        Dialect::Sqlite => "DELETE FROM search_index WHERE rowid = ANY($1)",
-        Dialect::Postgres => "DELETE FROM search_index WHERE hlc = ANY($1)",
+        SqlDialect::Sqlite => "DELETE FROM search_index WHERE rowid = ANY($1)",
+        SqlDialect::Postgres => "DELETE FROM search_index WHERE hlc = ANY($1)",
     };
     sql.execute(delete, &[&hlcs]).map(drop)
 }
@@ -124,7 +124,7 @@ impl Scan {
         range: HlcRange,
         limit: usize,
     ) -> Result<Candidates, Error> {
-        if sql.dialect() == Dialect::Sqlite {
+        if sql.dialect() == SqlDialect::Sqlite {
             let select = "SELECT rowid FROM search_index
                 WHERE search_index MATCH $1 AND rowid > $2 AND rowid < $3
                 ORDER BY rowid DESC LIMIT $4";

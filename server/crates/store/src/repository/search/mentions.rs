@@ -1,7 +1,7 @@
 //! Counts the unread messages that mention a name.
 
 use super::backlog::tail_start;
-use super::document::{self, Document, Key, WHOLE_PAYLOAD, decode_key, select_documents};
+use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, decode_key, select_documents};
 use crate::{Error, Row, Sql, ToParam};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::fold_case;
@@ -30,7 +30,7 @@ pub fn count_mentions(
     markers: &[(&str, MessageId)],
 ) -> Result<Vec<u64>, Error> {
     let name = fold_case(name);
-    let mut tally = Tally::new(sql, markers)?;
+    let mut tally = MentionCounts::new(sql, markers)?;
     let tag = format!("@{name}");
     let address = format!("{name}:");
     let escape = "\\u00";
@@ -69,7 +69,7 @@ pub fn count_mentions(
         ORDER BY hlc LIMIT $2"
     );
     let mut backlog = HashSet::new();
-    let mut add = |(id, _): Key| {
+    let mut add = |(id, _): DocumentKey| {
         backlog.insert(id.hlc as i64);
     };
     let start = tail_start(sql)?;
@@ -101,7 +101,7 @@ fn for_each_key(
     select: &'static str,
     mut from: u64,
     params: &[&dyn ToParam],
-    visit: &mut dyn FnMut(Key),
+    visit: &mut dyn FnMut(DocumentKey),
 ) -> Result<(), Error> {
     loop {
         let params = [&[&from as &dyn ToParam, &PAGE_KEYS], params].concat();
@@ -122,7 +122,7 @@ fn for_each_key(
 
 /// The counts for a list of read markers.
 #[derive(Default)]
-struct Tally {
+struct MentionCounts {
     counts: Vec<u64>,
     /// By channel id, its markers and their indexes in `counts`.
     channels: HashMap<i64, Vec<(MessageId, usize)>>,
@@ -132,8 +132,8 @@ struct Tally {
     oldest_unread: Option<u64>,
 }
 
-impl Tally {
-    fn new(sql: &mut dyn Sql, markers: &[(&str, MessageId)]) -> Result<Tally, Error> {
+impl MentionCounts {
+    fn new(sql: &mut dyn Sql, markers: &[(&str, MessageId)]) -> Result<MentionCounts, Error> {
         let names: Vec<String> = markers.iter().map(|(name, _)| (*name).to_owned()).collect();
         let select = "SELECT name, id, last_hlc FROM channel WHERE name = ANY($1)";
         let rows = sql.query(select, &[&names])?;
@@ -142,9 +142,9 @@ impl Tally {
             stored.insert(row.get(0)?, (row.get(1)?, row.get(2)?));
         }
 
-        let mut tally = Tally {
+        let mut tally = Self {
             counts: vec![0; markers.len()],
-            ..Tally::default()
+            ..Self::default()
         };
         for (index, (name, marker)) in markers.iter().enumerate() {
             let Some(&(id, last_hlc)) = stored.get(name) else {
@@ -160,7 +160,7 @@ impl Tally {
     }
 
     /// Counts a message that mentions the name.
-    fn add(&mut self, (id, channel): Key) {
+    fn add(&mut self, (id, channel): DocumentKey) {
         for (marker, index) in self.channels.get(&channel).into_iter().flatten() {
             self.counts[*index] += u64::from(id > *marker);
         }

@@ -24,5 +24,5 @@ pub(crate) use backlog::Watermarks;
 pub(crate) use indexer::{forget, reindex};
 pub use indexer::{index, index_bulk};
 pub use mentions::count_mentions;
-pub use query::{Matches, Query, find};
+pub use query::{SearchMatches, SearchQuery, find};
 pub use words::Words;

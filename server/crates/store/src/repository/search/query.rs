@@ -5,7 +5,7 @@
 //! ends at the latest point at which any scan stopped.
 
 use super::backlog::tail_start;
-use super::document::{self, Document, Key, select_documents};
+use super::document::{self, Document, DocumentKey, select_documents};
 use super::inverted_index::{Candidates, Scan};
 use super::terms::Term;
 use super::words::Words;
@@ -26,7 +26,7 @@ const MAX_CHANNEL_TERMS: usize = 128;
 const MAX_LISTED_CHANNELS: usize = 20_000;
 
 /// The parameters of [`find`].
-pub struct Query<'a> {
+pub struct SearchQuery<'a> {
     pub words: &'a Words,
     /// The sender's name, in any case.
     pub from: Option<&'a str>,
@@ -46,20 +46,20 @@ pub struct Query<'a> {
 
 /// The result of [`find`].
 #[derive(Debug, Default)]
-pub struct Matches {
+pub struct SearchMatches {
     pub page: Page,
-    /// The [`Query::before`] that continues the search, or `None` if it is complete. The work per
-    /// call is bounded, so even an empty page can have a next one. The value depends on messages
-    /// that the query does not accept, so it must not be sent to a client.
+    /// The [`SearchQuery::before`] that continues the search, or `None` if it is complete. The work
+    /// per call is bounded, so even an empty page can have a next one. The value depends on
+    /// messages that the query does not accept, so it must not be sent to a client.
     pub next: Option<MessageId>,
 }
 
 /// Returns the newest unexpired messages that match `query`, whether or not they are indexed yet.
-pub fn find(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Matches, Error> {
+pub fn find(reader: &mut dyn Reader, query: &SearchQuery<'_>) -> Result<SearchMatches, Error> {
     let expiry = reader.expiry();
-    let mut matches = Matches::default();
+    let mut matches = SearchMatches::default();
     reader.snapshot(&mut |sql| {
-        let mut search = Search {
+        let mut search = IndexSearch {
             sql,
             query,
             expiry,
@@ -81,22 +81,22 @@ pub fn find(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Matches, Error
     Ok(matches)
 }
 
-struct Search<'a> {
+struct IndexSearch<'a> {
     sql: &'a mut dyn Sql,
-    query: &'a Query<'a>,
+    query: &'a SearchQuery<'a>,
     expiry: Expiry,
     /// The HLC values that the page can still include.
     range: HlcRange,
     /// Whether a scan has used up its budget.
     is_cut_short: bool,
     /// The newest matches and their sizes: at most one more than fits in the page.
-    found: BTreeMap<Key, usize>,
+    found: BTreeMap<DocumentKey, usize>,
     /// By channel id, the time in Unix milliseconds before which messages have expired, or `None`
     /// if the query does not accept the channel.
     channels: HashMap<i64, Option<i64>>,
 }
 
-impl Search<'_> {
+impl IndexSearch<'_> {
     fn run(&mut self) -> Result<(), Error> {
         let mut channel = None;
         if let Some(name) = self.query.channel {
@@ -263,7 +263,7 @@ impl Search<'_> {
         Ok(bytes)
     }
 
-    /// Adds the channels of `documents` to [`Search::channels`].
+    /// Adds the channels of `documents` to [`IndexSearch::channels`].
     fn load_channels(&mut self, documents: &[Document<'_>]) -> Result<(), Error> {
         let mut ids: Vec<i64> = documents.iter().map(|document| document.channel).collect();
         ids.retain(|id| !self.channels.contains_key(id));
@@ -322,14 +322,14 @@ impl Search<'_> {
     }
 
     /// Fetches the newest matches, as many as fit in a page.
-    fn fetch(mut self) -> Result<Matches, Error> {
+    fn fetch(mut self) -> Result<SearchMatches, Error> {
         let mut next = self.is_cut_short.then_some(MessageId {
             hlc: self.range.after + 1,
             server: 0,
         });
         self.found.retain(|(id, _), _| id.hlc > self.range.after);
 
-        let mut keys = Vec::<Key>::new();
+        let mut keys = Vec::<DocumentKey>::new();
         let mut bytes = 0;
         for (key, size) in self.found.iter().rev() {
             bytes += size;
@@ -344,7 +344,7 @@ impl Search<'_> {
 
         let mut page = Page::default();
         if keys.is_empty() {
-            return Ok(Matches { page, next });
+            return Ok(SearchMatches { page, next });
         }
         let select = concat!(
             select_messages!("channel"),
@@ -371,6 +371,6 @@ impl Search<'_> {
             }
         }
         page.sort_and_keep_last(usize::MAX);
-        Ok(Matches { page, next })
+        Ok(SearchMatches { page, next })
     }
 }

@@ -11,7 +11,7 @@
 //! Only the merge updates the rows of the channels. Until then, their last sequence numbers are in
 //! the writer's channel cache. A writer whose cache lacks them merges before it assigns another.
 
-use super::{MAX_BYTES, Scope};
+use super::{MAX_BYTES, MergeScope};
 use crate::sqlite::SqliteTransaction;
 use crate::sqlite::space::Purpose;
 use crate::{Error, Record, Transaction};
@@ -116,7 +116,11 @@ impl SqliteTransaction<'_> {
             if rows > 0 {
                 // Emptying the whole table is cheaper, unless it adds many write-behind messages.
                 let is_full = rows >= MAX_ROWS;
-                let scope = if is_full { Scope::All } else { Scope::Durable };
+                let scope = if is_full {
+                    MergeScope::All
+                } else {
+                    MergeScope::Durable
+                };
                 if this.merge_staged(scope)?.len() > rows / 3 {
                     this.writer.durable_staging.backoff = BACKOFF_FACTOR * rows;
                 }
@@ -137,7 +141,7 @@ impl SqliteTransaction<'_> {
         self.writer
             .space
             .apply(self.connection, Purpose::Deletion)?;
-        self.merge_staged(Scope::Durable)?;
+        self.merge_staged(MergeScope::Durable)?;
         self.writer.space.apply(self.connection, purpose)
     }
 

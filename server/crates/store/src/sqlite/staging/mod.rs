@@ -35,7 +35,7 @@ pub(super) const INSERT: &str = "INSERT INTO staged_message (id, published, chan
 
 /// The staged messages that a merge moves.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Scope<'a> {
+pub(super) enum MergeScope<'a> {
     All,
     Durable,
     Channel(&'a str),
@@ -44,9 +44,9 @@ pub(super) enum Scope<'a> {
 /// Detects low traffic, at which most messages are staged write-behind messages. A saturating
 /// counter, which those messages increment and all others decrement.
 #[derive(Debug, Default)]
-pub(super) struct Traffic(u8);
+pub(super) struct TrafficMeter(u8);
 
-impl Traffic {
+impl TrafficMeter {
     fn record_staged(&mut self, messages: usize) {
         self.0 = self
             .0
@@ -67,12 +67,12 @@ impl Traffic {
 pub(super) fn due(
     connection: &Connection,
     expiry: Option<Expiry>,
-) -> Result<Option<Scope<'static>>> {
+) -> Result<Option<MergeScope<'static>>> {
     if needs_merge(connection, expiry)? {
-        return Ok(Some(Scope::All));
+        return Ok(Some(MergeScope::All));
     }
     let mut select = connection.prepare_cached("SELECT 1 FROM staged_message WHERE server = 0")?;
-    Ok(select.exists([])?.then_some(Scope::Durable))
+    Ok(select.exists([])?.then_some(MergeScope::Durable))
 }
 
 /// Returns `true` if any rows are staged. With an `expiry`, the oldest row must also have been
@@ -131,7 +131,7 @@ impl SqliteTransaction<'_> {
         if is_channel_full || self.count_staged()? >= MAX_ROWS {
             self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
-            let names = self.run(|this| this.merge_staged(Scope::All))?;
+            let names = self.run(|this| this.merge_staged(MergeScope::All))?;
             trim_now(self, names.iter().map(|name| (name.as_str(), limits)))?;
             return Ok(false);
         }
@@ -240,7 +240,7 @@ impl SqliteTransaction<'_> {
     }
 
     /// Moves staged messages into `message`. Returns the affected channels.
-    pub(super) fn merge_staged(&mut self, scope: Scope<'_>) -> Result<Vec<String>> {
+    pub(super) fn merge_staged(&mut self, scope: MergeScope<'_>) -> Result<Vec<String>> {
         if !needs_merge(self.connection, None)? {
             return Ok(Vec::new());
         }
@@ -248,9 +248,9 @@ impl SqliteTransaction<'_> {
 
         let (staged, channel) = match scope {
             // Without a condition, `DELETE` frees the pages instead of rewriting them.
-            Scope::All => ("staged_message", None),
-            Scope::Durable => ("staged_message WHERE server = 0", None),
-            Scope::Channel(name) => (
+            MergeScope::All => ("staged_message", None),
+            MergeScope::Durable => ("staged_message WHERE server = 0", None),
+            MergeScope::Channel(name) => (
                 "staged_message WHERE channel = (SELECT id FROM channel WHERE name = ?1)",
                 Some(name),
             ),
