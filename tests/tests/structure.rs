@@ -289,6 +289,29 @@ fn import_cycles_are_small() {
 }
 
 #[test]
+fn public_type_names_are_unique() {
+    // `Client` is both the library's handle and the server's record of a connection.
+    let exempt = ["Client", "Error", "Result"];
+    let mut definitions = BTreeMap::<String, Vec<PathBuf>>::new();
+    for path in files_where(|_| true) {
+        let text = std::fs::read_to_string(workspace_root().join(&path)).unwrap();
+        for line in text.lines() {
+            let mut words = line.split(|c: char| !c.is_alphanumeric());
+            if words.next() == Some("pub")
+                && let Some("struct" | "enum" | "trait" | "type") = words.next()
+                && let Some(name) = words.next()
+                && !exempt.contains(&name)
+            {
+                let paths = definitions.entry(name.to_owned()).or_default();
+                paths.push(path.clone());
+            }
+        }
+    }
+    definitions.retain(|_, paths| paths.len() > 1);
+    assert!(definitions.is_empty(), "{definitions:#?}");
+}
+
+#[test]
 fn protocols_do_not_depend_on_each_other() {
     let protocols = ["http", "legacy", "mqtt", "native", "nats"];
     for protocol in protocols {
