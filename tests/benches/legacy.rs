@@ -106,10 +106,9 @@ const BENCHMARKS: &[Benchmark] = &[
         command: &["points", "--clients", "10000", "--at-once", "10000"],
         saturated: false,
         metrics: &[
-            // In the command's output, `door` holds the results of the hub's listener.
-            metric("served by the hub", "/door/served", "", ""),
-            metric("total time", "/door/seconds", "s", ""),
-            metric("client latency, p99", "/door/delay_us/p99", "µs", ""),
+            metric("served by the hub", "/listener/served", "", ""),
+            metric("total time", "/listener/seconds", "s", ""),
+            metric("client latency, p99", "/listener/delay_us/p99", "µs", ""),
             metric("served by the blocking server", "/blocking/served", "", ""),
             metric("total time", "/blocking/seconds", "s", ""),
             metric("client latency, p99", "/blocking/delay_us/p99", "µs", ""),

@@ -229,7 +229,7 @@ def accounts():
     command("password", ann, password="battery-staple")
     command("ban", target="192.0.2.1", reason="spam", **{"for": "1h"})
     assert all(query("access").values())
-    assert query("access", who="ann", right="read", subject="ops")["allowed"]
+    assert query("access", who="ann", permission="read", subject="ops")["allowed"]
     command("unban", target="192.0.2.1")
     command("token", action="delete", of=restricted["id"])
 

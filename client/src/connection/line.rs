@@ -125,7 +125,7 @@ impl CommandLine {
         let line = Self::new("serve").text("service", service);
         match description {
             "" => line,
-            description => line.text("about", description),
+            description => line.text("description", description),
         }
     }
 

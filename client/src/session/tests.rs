@@ -111,7 +111,7 @@ fn reconnect_restores_subscriptions_and_services() {
         concat!(
             r#"{"op":"subscribe","channels":["ops.>"],"id":1}"#,
             "\n",
-            r#"{"op":"serve","service":"add","about":"adds","id":2}"#,
+            r#"{"op":"serve","service":"add","description":"adds","id":2}"#,
             "\n"
         )
     );
@@ -178,7 +178,7 @@ fn handles_closing_heartbeats_and_errors_without_id() {
             r#"{"event":"ping"}"#,
             r#"{"re":null,"error":{"code":"bad-channel","message":"first"}}"#,
             r#"{"re":null,"error":{"code":"bad-channel","message":"second"}}"#,
-            r#"{"event":"closing","code":"draining","message":"bye","retry_ms":7,"try":["b:1"]}"#,
+            r#"{"event":"closing","code":"draining","message":"bye","retry_ms":7,"alternate_servers":["b:1"]}"#,
         ],
     );
     assert_eq!(effects.lines, b"\n");

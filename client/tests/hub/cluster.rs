@@ -319,9 +319,11 @@ fn draining_server_redirects_new_clients() {
                  \"retry_ms\":0{extra}}}\n"
             )
         };
-        // `try` lists the addresses that the client is redirected to.
-        let (redirecting, _) =
-            mock_server(&[&closing(&format!(",\"try\":[\"{}\"]", beta.addr()))]).await;
+        let (redirecting, _) = mock_server(&[&closing(&format!(
+            ",\"alternate_servers\":[\"{}\"]",
+            beta.addr()
+        ))])
+        .await;
         assert_eq!(
             Options::new(&redirecting)
                 .connect()

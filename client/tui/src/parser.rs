@@ -64,7 +64,7 @@ pub(crate) enum ParsedLine {
     /// Registers a service.
     Serve {
         service: String,
-        about: String,
+        description: String,
     },
     /// Unregisters a service.
     Unserve {
@@ -350,7 +350,7 @@ fn to_action(
         }
         Op::Serve => ParsedLine::Serve {
             service: required("service")?,
-            about: optional("about")?.unwrap_or_default(),
+            description: optional("description")?.unwrap_or_default(),
         },
         Op::Unserve => ParsedLine::Unserve {
             service: required("service")?,

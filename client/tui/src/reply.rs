@@ -204,7 +204,7 @@ mod tests {
     fn help_omits_json_only_commands() {
         let row = |name| {
             format!(
-                r#"{{"name":"{name}","aliases":[],"usage":"","about":"does it","arguments":[]}}"#
+                r#"{{"name":"{name}","aliases":[],"usage":"","description":"does it","arguments":[]}}"#
             )
         };
         let list = format!(

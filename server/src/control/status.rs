@@ -354,7 +354,7 @@ mod tests {
             \"uptime_s\":3723.9,\"clients\":3,\"clients_total\":9,\"clients_refused\":0,\
             \"channels\":4,\"subscriptions\":5,\"patterns\":1,\"messages_in\":70,\
             \"messages_out\":210,\"bytes_in\":1,\"bytes_out\":2,\"slow_consumers\":0,\
-            \"refusals\":0,\"services\":2,\"requests_open\":0,\"requests_total\":0,\
+            \"errors\":0,\"services\":2,\"requests_open\":0,\"requests_total\":0,\
             \"history_bytes\":0}}\n";
         let (guard, server) = fake_server(dir.path(), canned_response);
         let pid_file = dir.path().join("hubbubd.pid");

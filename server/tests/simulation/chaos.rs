@@ -226,7 +226,7 @@ impl World {
         self.clients[client_idx].services.insert(service.to_owned());
         self.send_command(
             client_idx,
-            &format!(r#""op":"serve","service":"{service}","about":"a test service""#),
+            &format!(r#""op":"serve","service":"{service}","description":"a test service""#),
         );
     }
 

@@ -13,14 +13,14 @@
  * @type {readonly Spec[]}
  */
 export const LOCAL_COMMANDS = [
-  { name: "me", usage: "TEXT…", about: "send an action, such as /me waves" },
-  { name: "query", usage: "NAME", about: "open a direct conversation", aliases: ["dm"] },
-  { name: "go", usage: "CHANNEL", about: "open a channel" },
-  { name: "mute", usage: "", about: "mute or unmute this conversation" },
-  { name: "away", usage: "[TEXT…]", about: "set or clear your away message" },
-  { name: "search", usage: "TEXT…", about: "search all channels and your direct messages" },
-  { name: "password", usage: "", about: "change your password" },
-  { name: "keys", usage: "", about: "show keyboard shortcuts" },
+  { name: "me", usage: "TEXT…", description: "send an action, such as /me waves" },
+  { name: "query", usage: "NAME", description: "open a direct conversation", aliases: ["dm"] },
+  { name: "go", usage: "CHANNEL", description: "open a channel" },
+  { name: "mute", usage: "", description: "mute or unmute this conversation" },
+  { name: "away", usage: "[TEXT…]", description: "set or clear your away message" },
+  { name: "search", usage: "TEXT…", description: "search all channels and your direct messages" },
+  { name: "password", usage: "", description: "change your password" },
+  { name: "keys", usage: "", description: "show keyboard shortcuts" },
 ].map((command) => ({ aliases: [], arguments: [], ...command }));
 
 /** Arguments that are written as NAME=VALUE. */

@@ -85,7 +85,7 @@
  * @property {string} name
  * @property {string[]} aliases
  * @property {string} usage
- * @property {string} about
+ * @property {string} description
  * @property {string[]} arguments The JSON keys.
  */
 /**
@@ -253,7 +253,7 @@
 /**
  * @typedef {{ token: string, name?: string, password?: string, display_name?: string }} SignupArgs
  */
-/** @typedef {{ who?: string, right?: string, subject?: string }} AccessArgs */
+/** @typedef {{ who?: string, permission?: string, subject?: string }} AccessArgs */
 /** @typedef {{ action: "ack" | "resolve", channel: string, alert_id: number }} AlertArgs */
 /**
  * @typedef {{ channel?: string, every?: string, cron?: string, tz?: string, grace?: string }

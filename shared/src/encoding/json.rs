@@ -401,7 +401,8 @@ pub fn push_revocation(fields: &[(&str, &str)], message: &str, out: &mut Vec<u8>
     out.push(b'}');
 }
 
-/// Appends a `closing` event. Its `try` field lists other servers that the client can connect to.
+/// Appends a `closing` event. Its `alternate_servers` field lists other servers that the client can
+/// connect to.
 pub fn push_closing(
     error: &ProtocolError,
     retry_ms: u64,
@@ -415,7 +416,7 @@ pub fn push_closing(
     push_denial_reason(error, out);
     out.extend_from_slice(br#","retry_ms":"#);
     out.extend_from_slice(itoa::Buffer::new().format(retry_ms).as_bytes());
-    out.extend_from_slice(br#","try":["#);
+    out.extend_from_slice(br#","alternate_servers":["#);
     for (n, addr) in alternate_servers.iter().enumerate() {
         if n > 0 {
             out.push(b',');

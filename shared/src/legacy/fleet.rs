@@ -86,7 +86,6 @@ pub enum FleetEvent {
     InvalidLine {
         id: u64,
         line: String,
-        #[serde(rename = "why")]
         reason: String,
     },
     /// The client finished or disconnected.

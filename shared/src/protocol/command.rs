@@ -187,15 +187,14 @@ use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 // `Reply`, and the semantics unless they are `Mutating`.
 //
 // Some argument names are terse: `once` is an idempotency key, `repeat` marks a retry, `keep` is a
-// retention period, `wait` is an ack timeout, `right` is a permission, and `can` is a list of ACL
-// rules.
+// retention period, `wait` is an ack timeout, and `can` is a list of ACL rules.
 commands! {
     Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
         "publish a message to a channel"
         [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
          opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel)
         -> Published;
-    Help "help" [] "[VERB]" "list all commands, or describe one" [opt("verb", RestOfLine)] Public
+    Help "help" [] "[COMMAND]" "list all commands, or describe one" [opt("command", RestOfLine)] Public
         -> Help, ReadOnly;
     Hello "hello" [] "" "set connection options and get the server's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly),
@@ -350,9 +349,9 @@ commands! {
         "send a request to a service and wait for the response"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),
          opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Service) -> Request;
-    Serve "serve" [] "SERVICE [ABOUT…]"
+    Serve "serve" [] "SERVICE [DESCRIPTION…]"
         "provide a service; requests arrive as events, in text as request ID SERVICE NAME: TEXT"
-        [req("service", Word), opt("about", RestOfLine)] Read(Service) -> Done, ConnectionScoped;
+        [req("service", Word), opt("description", RestOfLine)] Read(Service) -> Done, ConnectionScoped;
     Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public
         -> Done, ConnectionScoped;
     Respond "respond" [] "REQUEST_ID [TEXT…]" "respond to a request"
@@ -380,7 +379,7 @@ commands! {
     Access "access" [] "[WHO [read|write SUBJECT]]"
         "list accounts, tokens and rules; with WHO, show that account's permissions; with \
          SUBJECT, explain the access decision"
-        [opt("who", Word), opt("right", Word), opt("subject", Word)] Public
+        [opt("who", Word), opt("permission", Word), opt("subject", Word)] Public
         -> Access | Decision, ReadOnly;
     Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]"
         "add, change or delete an account"

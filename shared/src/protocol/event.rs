@@ -349,7 +349,7 @@ pub struct Closing {
     #[serde(default)]
     pub retry_ms: u64,
     /// The addresses of other servers to try.
-    #[serde(default, rename = "try")]
+    #[serde(default)]
     pub alternate_servers: Vec<String>,
 }
 

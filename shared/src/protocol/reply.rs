@@ -184,7 +184,7 @@ pub struct CommandHelp {
     /// The syntax in the text protocol.
     pub usage: String,
     /// A one-line summary.
-    pub about: String,
+    pub description: String,
     /// The argument keys in the JSON protocol.
     pub arguments: Vec<String>,
 }
@@ -371,7 +371,7 @@ pub struct StoreInfo {
     /// (the synchronous replica is missing) or `unavailable`.
     pub durability: String,
     /// A human-readable explanation of `durability`.
-    pub about: String,
+    pub description: String,
 }
 
 /// A channel's metadata and statistics.
@@ -671,7 +671,7 @@ pub struct ServiceInfo {
     /// The service's name.
     pub name: String,
     /// The service's description.
-    pub about: String,
+    pub description: String,
     /// The number of clients that provide the service. For a built-in service, the hub counts as
     /// one provider.
     pub providers: u64,
@@ -895,7 +895,7 @@ pub struct StatsReply {
     /// Clients closed as slow consumers.
     pub slow_consumers: u64,
     /// Rejected commands.
-    pub refusals: u64,
+    pub errors: u64,
     /// Currently registered services.
     pub services: u64,
     /// Service requests that await a response.

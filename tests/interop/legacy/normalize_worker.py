@@ -40,7 +40,7 @@ def serve(sock, args):
     def send(command):
         sock.sendall(json.dumps(command).encode() + b"\n")
 
-    send({"op": "serve", "service": "normalize", "about": "normalizes names in an external worker", "id": "serve"})
+    send({"op": "serve", "service": "normalize", "description": "normalizes names in an external worker", "id": "serve"})
     for line in sock.makefile("r", encoding="utf-8"):
         message = json.loads(line)
         if message.get("event") == "request" and message.get("service") == "normalize":

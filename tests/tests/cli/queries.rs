@@ -65,7 +65,7 @@ fn lists_are_printed_as_tables() {
     assert_table(&["who", "ops"], &["NAME"], &["bob@alpha"]);
     assert_table(
         &["services"],
-        &["NAME", "PROVIDERS", "ABOUT"],
+        &["NAME", "PROVIDERS", "DESCRIPTION"],
         &["upper", "1", "makes it loud"],
     );
     hub.named(Encoding::Text, "gone").call("close").ok();

@@ -15,7 +15,13 @@ fn command_output_becomes_response() {
     let hub = Hub::start();
     let _upper = serve(
         &hub,
-        &["upper", "--exec", "tr a-z A-Z", "--about", "makes it loud"],
+        &[
+            "upper",
+            "--exec",
+            "tr a-z A-Z",
+            "--description",
+            "makes it loud",
+        ],
     );
     assert_eq!(
         hubbub(&hub, ["request", "upper", "hello there"]).ok(),

@@ -41,9 +41,9 @@ define_guarantees! {
     CLOSING_IS_LAST "`closing` is the last event on a connection.",
     CLOSING_REASON "| `draining` | server | The server is about to stop. |",
     CLOSING_RETRY_DELAY
-        "below 200 if `try` lists other servers, and otherwise between 200 and 1,500.",
+        "below 200 if `alternate_servers` lists other servers, and otherwise between 200 and 1,500.",
     CLOSING_SUGGESTS_PEERS
-        "`try` lists the client addresses of other servers in order of preference.",
+        "`alternate_servers` lists the client addresses of other servers in order of preference.",
     DRAIN_COMPLETES_REQUESTS
         "It rejects new requests with `draining`, but still delivers the responses to pending \
          ones.",

@@ -304,7 +304,7 @@ impl ReplyChecker {
 }
 
 /// Checks that a `closing` event was caused by a drain, and that its reconnect delay (`retry_ms`)
-/// and suggested servers (`try`) are valid.
+/// and suggested servers (`alternate_servers`) are valid.
 fn check_closing(
     history: &History,
     client: &Conn,
@@ -325,10 +325,10 @@ fn check_closing(
         return;
     }
     if closing.get("text").is_some() {
-        return; // the text encoding has no `retry_ms` or `try`
+        return; // the text encoding has no `retry_ms` or `alternate_servers`
     }
 
-    let suggested: Vec<&str> = closing["try"]
+    let suggested: Vec<&str> = closing["alternate_servers"]
         .as_array()
         .into_iter()
         .flatten()
@@ -369,7 +369,7 @@ fn check_closing(
     if suggested.is_empty() && reachable {
         report(
             CLOSING_SUGGESTS_PEERS,
-            "`try` is empty although peers are reachable",
+            "`alternate_servers` is empty although peers are reachable",
         );
     }
 }

@@ -33,7 +33,7 @@ open 2 1
 /// - `wait T`: T seconds pass.
 ///
 /// The servers have the addresses `a` and `b`. In the JSON, `re` is the `id` of the command that a
-/// reply belongs to, and `try` lists the servers that a client should reconnect to.
+/// reply belongs to, and `alternate_servers` lists the servers that a client should reconnect to.
 const INVALID: &[(Guarantee, &str)] = &[
     (guarantees::ONE_REPLY, r#"1 > {"op":"ping","id":9}"#),
     (
@@ -79,33 +79,33 @@ const INVALID: &[(Guarantee, &str)] = &[
         r#"fault Drain 1
            2 > {"op":"publish","channel":"room","data":"5","id":5}
            2 < {"re":5,"ok":{"origin":"b-1","seq":1,"subscribers":1}}
-           2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+           2 < {"event":"closing","code":"draining","retry_ms":9,"alternate_servers":["a"]}
            end 2"#,
     ),
     (
         guarantees::CLOSING_IS_LAST,
         r#"fault Drain 1
-           2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+           2 < {"event":"closing","code":"draining","retry_ms":9,"alternate_servers":["a"]}
            deliver 2 5 1"#,
     ),
     (
         guarantees::CLOSING_REASON,
-        r#"2 < {"event":"closing","code":"slow-consumer","retry_ms":0,"try":[]}"#,
+        r#"2 < {"event":"closing","code":"slow-consumer","retry_ms":0,"alternate_servers":[]}"#,
     ),
     (
         guarantees::CLOSING_RETRY_DELAY,
         r#"fault Drain 1
-           2 < {"event":"closing","code":"draining","retry_ms":900,"try":["a"]}"#,
+           2 < {"event":"closing","code":"draining","retry_ms":900,"alternate_servers":["a"]}"#,
     ),
     (
         guarantees::CLOSING_SUGGESTS_PEERS,
         r#"fault Drain 1
-           2 < {"event":"closing","code":"draining","retry_ms":900,"try":[]}"#,
+           2 < {"event":"closing","code":"draining","retry_ms":900,"alternate_servers":[]}"#,
     ),
     (
         guarantees::CLOSING_SUGGESTS_PEERS,
         r#"fault Drain 1
-           2 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}"#,
+           2 < {"event":"closing","code":"draining","retry_ms":9,"alternate_servers":["b"]}"#,
     ),
     (
         guarantees::DRAIN_COMPLETES_REQUESTS,
@@ -116,7 +116,7 @@ const INVALID: &[(Guarantee, &str)] = &[
            wait 3
            fault Drain 0
            1 < {"re":7,"ok":{}}
-           1 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}
+           1 < {"event":"closing","code":"draining","retry_ms":9,"alternate_servers":["b"]}
            end 1"#,
     ),
     (
@@ -124,7 +124,7 @@ const INVALID: &[(Guarantee, &str)] = &[
         r#"1 > {"op":"ping","id":9}
            wait 3
            fault Drain 0
-           1 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}
+           1 < {"event":"closing","code":"draining","retry_ms":9,"alternate_servers":["b"]}
            end 1"#,
     ),
     (
@@ -215,7 +215,7 @@ const VALID: &[&str] = &[
        2 < {"event":"notice","code":"gap"}"#,
     "fault Kill 1\nend 2\npublish 5 1\nexited 1\nhealed 1",
     r#"fault Drain 1
-       2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+       2 < {"event":"closing","code":"draining","retry_ms":9,"alternate_servers":["a"]}
        end 2
        publish 5 1"#,
 ];

@@ -51,12 +51,12 @@ fn hoard_patterns(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
 }
 
 fn hoard_services(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
-    let about = "x".repeat(1_024);
+    let description = "x".repeat(1_024);
     let mut rejections = 0;
     let attackers = (0..100).map(|c| {
         let mut client = hub.client(Encoding::Json);
         let service = |n| format!("s{round}.{c}.{n}.{}", "x".repeat(150));
-        let serve = |n| json!({"op": "serve", "service": service(n), "about": about});
+        let serve = |n| json!({"op": "serve", "service": service(n), "description": description});
         rejections += count_rejections(&mut client, (0..100).map(serve));
         client
     });

@@ -400,8 +400,7 @@ fn stats_reflect_client_activity(encoding: Encoding) {
     }
     assert_eq!(number("subscriptions"), 2.0);
     assert_eq!(number("patterns"), 1.0);
-    // `refusals` counts the commands that failed.
-    assert_eq!(number("refusals"), 1.0);
+    assert_eq!(number("errors"), 1.0);
     assert_eq!(number("clients"), 1.0);
     assert_eq!(number("pid"), f64::from(hub.process().0));
     assert!(number("bytes_in") > 50.0 && number("uptime_s") > 0.0);

@@ -369,7 +369,7 @@ fn text_encoding_escapes_control_characters() {
     send(&mut writer, json!({"op": "welcome", "text": payload}));
     send(
         &mut writer,
-        json!({"op": "serve", "service": "odd", "about": payload}),
+        json!({"op": "serve", "service": "odd", "description": payload}),
     );
     send(&mut writer, json!({"op": "hello", "client": payload}));
 

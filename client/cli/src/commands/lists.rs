@@ -104,7 +104,7 @@ pub(crate) async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Fai
         let Some(store) = &list.store else {
             return Ok(());
         };
-        out.bytes(&hubbub_console::output::format_notice(&store.about))
+        out.bytes(&hubbub_console::output::format_notice(&store.description))
     })
     .await
 }
@@ -186,7 +186,7 @@ fn print_services(list: &ServicesReply, out: &mut Output) -> Result<(), Failure>
         .right("ERRORS", |service| service.errors)
         .right("P50 µs", |service| service.p50_us)
         .right("P99 µs", |service| service.p99_us)
-        .left("ABOUT", |service| &service.about);
+        .left("DESCRIPTION", |service| &service.description);
     print_list(out, &table, "no services", false, &list.missing)
 }
 

@@ -346,8 +346,7 @@ fn points_load_test_compares_with_blocking_server() {
         svg.display()
     );
     let report: serde_json::Value = serde_json::from_str(&expect_success(server, &args)).unwrap();
-    // `door` is the JSON key of the server under test.
-    for side in ["door", "blocking"] {
+    for side in ["listener", "blocking"] {
         let side = &report[side];
         assert_eq!(
             (&side["served"], &side["most_at_once"]),

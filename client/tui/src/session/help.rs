@@ -36,7 +36,12 @@ pub(super) fn push_full_screen_help(
     let hub_commands = hub_commands
         .iter()
         .filter(|row| LocalCommand::find(&row.name).is_none())
-        .map(|row| (format!("{} {}", row.name, row.usage), row.about.as_str()));
+        .map(|row| {
+            (
+                format!("{} {}", row.name, row.usage),
+                row.description.as_str(),
+            )
+        });
     let commands: Vec<_> = hub_commands
         .chain(
             LOCAL_COMMANDS

@@ -253,13 +253,16 @@ impl ChatSession {
             ParsedLine::Publish { channel, text } => self.publish(channel, text),
             ParsedLine::Join { patterns, group } => self.subscribe(patterns, group),
             ParsedLine::Part { patterns } => self.unsubscribe(patterns),
-            ParsedLine::Serve { service, about } => {
+            ParsedLine::Serve {
+                service,
+                description,
+            } => {
                 let client = self.client.clone();
                 let lines = self.ok_line(format!(
                     "serving {service}; reply with /respond REQUEST_ID TEXT"
                 ));
                 catch_errors(async move {
-                    let requests = client.serve(&service, &about).await?;
+                    let requests = client.serve(&service, &description).await?;
                     let changes = vec![ChatChange::Serving(service, requests)];
                     Ok(ChatOutcome {
                         lines,

@@ -21,7 +21,7 @@ pub struct Builtin {
     /// The name that clients use in requests.
     pub name: &'static str,
     /// The description shown by the `services` command.
-    pub about: &'static str,
+    pub description: &'static str,
     /// Estimates the CPU time needed for a request.
     pub cost: fn(&Task<'_>) -> Cost,
     /// Handles a request and returns the response as JSON.
@@ -35,56 +35,56 @@ pub struct Builtin {
 pub const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "echo",
-        about: "returns the request's payload",
+        description: "returns the request's payload",
         cost: |_| Cost::Inline,
         handler: text::echo,
         replaceable: false,
     },
     Builtin {
         name: "factor",
-        about: "returns the prime factors of an integer",
+        description: "returns the prime factors of an integer",
         cost: factor::cost,
         handler: factor::handle,
         replaceable: false,
     },
     Builtin {
         name: "fibonacci",
-        about: "returns the nth Fibonacci number",
+        description: "returns the nth Fibonacci number",
         cost: fibonacci::cost,
         handler: fibonacci::handle,
         replaceable: false,
     },
     Builtin {
         name: "normalize",
-        about: "converts the name of a person or organization to its canonical form",
+        description: "converts the name of a person or organization to its canonical form",
         cost: |_| Cost::Short,
         handler: normalize::handle,
         replaceable: true,
     },
     Builtin {
         name: "palindrome",
-        about: "checks whether a string is a palindrome, ignoring whitespace",
+        description: "checks whether a string is a palindrome, ignoring whitespace",
         cost: |task| task.cost_by_size(4 << 10),
         handler: text::palindrome,
         replaceable: false,
     },
     Builtin {
         name: "points",
-        about: "returns 16 random bytes and the two points that they encode",
+        description: "returns 16 random bytes and the two points that they encode",
         cost: |_| Cost::Inline,
         handler: random::points,
         replaceable: false,
     },
     Builtin {
         name: "reverse",
-        about: "reverses a string by grapheme cluster",
+        description: "reverses a string by grapheme cluster",
         cost: |task| task.cost_by_size(512),
         handler: text::reverse,
         replaceable: false,
     },
     Builtin {
         name: "uuid",
-        about: "returns a new UUID, with the request's title",
+        description: "returns a new UUID, with the request's title",
         cost: |task| task.cost_by_size(4 << 10),
         handler: random::uuid,
         replaceable: false,

@@ -27,12 +27,11 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
         name: spec.name.to_owned(),
         aliases: spec.aliases.iter().map(|a| (*a).to_owned()).collect(),
         usage: spec.usage.to_owned(),
-        about: spec.about.to_owned(),
+        description: spec.about.to_owned(),
         arguments: spec.args.iter().map(|a| a.name.to_owned()).collect(),
     };
-    // `verb` is the protocol's name for the command to describe.
     let commands = match command
-        .text("verb")?
+        .text("command")?
         .unwrap_or_default()
         .trim()
         .trim_start_matches('/')
@@ -106,8 +105,7 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
         bytes_in: counters.bytes_in.get(),
         bytes_out: counters.bytes_out.get(),
         slow_consumers: counters.slow_consumers.get(),
-        // `refusals` is the protocol's name for error replies.
-        refusals: counters.errors.get(),
+        errors: counters.errors.get(),
         services,
         requests_open,
         requests_total,

@@ -118,8 +118,7 @@ pub(super) fn authorizer(access: Arc<AccessControl>) -> Authorizer {
 
 pub(super) fn serve(call: Call<'_>) -> Result<Outcome> {
     let service = call.command.required("service")?;
-    // `about` is the protocol's name for the description.
-    let description = call.command.text("about")?.unwrap_or_default();
+    let description = call.command.text("description")?.unwrap_or_default();
     call.server
         .services
         .offer(call.caller.client()?, &service, description.trim(), None)?;

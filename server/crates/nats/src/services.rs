@@ -100,7 +100,7 @@ impl ReplyTarget {
         };
         for service in services
             .iter()
-            .filter(|service| service.about != SERVICE_DESCRIPTION && !is_hidden(service))
+            .filter(|service| service.description != SERVICE_DESCRIPTION && !is_hidden(service))
         {
             // Service names allow fewer characters than subjects. The name doubles as the service
             // ID.
@@ -119,7 +119,7 @@ impl ReplyTarget {
                 json!({"type": kind, "name": name, "id": name, "version": version, "metadata": {}});
             let subject = hubbub_core::translate::SUBJECTS.name(&service.name);
             if verb == "INFO" {
-                reply["description"] = json!(service.about);
+                reply["description"] = json!(service.description);
                 reply["endpoints"] =
                     json!([{"name": name, "subject": subject, "queue_group": "q", "metadata": {}}]);
             } else if verb == "STATS" {

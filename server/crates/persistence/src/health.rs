@@ -58,7 +58,7 @@ pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
     Some(StoreInfo {
         writable,
         durability: code.to_owned(),
-        about: format!("{subject} {description}"),
+        description: format!("{subject} {description}"),
     })
 }
 

@@ -333,7 +333,7 @@ impl Store {
                     log::Level::Info
                 },
                 "{}",
-                info.about
+                info.description
             );
         }
     }

@@ -96,7 +96,7 @@ impl ServiceDispatcher {
         if let Some(builtin) = find_builtin(name)
             && service.providers.is_empty()
         {
-            service.about = builtin.about.to_owned();
+            service.description = builtin.description.to_owned();
         }
         self.mark_changed(name);
         self.remove_if_unused(name);

@@ -106,7 +106,7 @@ impl Services {
         let pool = Arc::new(WorkerPool::new(pool::Priority::Low, workers));
         let dispatcher = ServiceDispatcher {
             services: builtins()
-                .map(|builtin| (builtin.name.into(), Service::new(builtin.about)))
+                .map(|builtin| (builtin.name.into(), Service::new(builtin.description)))
                 .collect(),
             changed: None,
             pending: PendingReplies::default(),
@@ -132,7 +132,7 @@ impl Services {
         &self,
         client: &Arc<Client>,
         name: &str,
-        about: &str,
+        description: &str,
         alias: Option<&str>,
     ) -> Result<(), ProtocolError> {
         let name = validate_name(name)?;
@@ -140,7 +140,7 @@ impl Services {
             let message = format!("{name} is a built-in service; choose another name");
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
-        if about.len() > MAX_SHORT_TEXT_BYTES {
+        if description.len() > MAX_SHORT_TEXT_BYTES {
             let message =
                 format!("description too long: the limit is {MAX_SHORT_TEXT_BYTES} bytes");
             return Err(ProtocolError::new(Code::TooLarge, message));
@@ -172,8 +172,8 @@ impl Services {
             .services
             .entry(name.clone())
             .or_insert_with(|| Service::new(""));
-        if !about.is_empty() {
-            service.about = about.to_owned();
+        if !description.is_empty() {
+            service.description = description.to_owned();
         }
         let provider = service
             .providers
@@ -227,7 +227,7 @@ impl Services {
             .services
             .get(name)
             .filter(|service| service.is_offered())
-            .map(|service| service.about.clone())
+            .map(|service| service.description.clone())
     }
 
     /// Returns the services that a client offers.
@@ -618,7 +618,7 @@ impl Services {
         let dispatcher = self.dispatcher.lock();
         let row = |name: &Arc<str>, service: &Service| ServiceInfo {
             name: name.to_string(),
-            about: service.about.clone(),
+            description: service.description.clone(),
             providers: service.providers.len() as u64
                 + u64::from(is_served_by_builtin(name, service)),
             requests: service.requests,

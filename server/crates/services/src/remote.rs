@@ -42,7 +42,7 @@ pub struct RemoteRequest<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// The service's description.
-    pub about: String,
+    pub description: String,
     /// The number of clients that provide the service.
     pub providers: u32,
 }
@@ -170,7 +170,7 @@ impl Services {
             let service = dispatcher
                 .services
                 .entry(name.into())
-                .or_insert_with(|| Service::new(&offer.about));
+                .or_insert_with(|| Service::new(&offer.description));
             service.servers.retain(|other| other.key() != server.key());
             service.servers.push(server.clone());
         } else if let Some(service) = dispatcher.services.get_mut(name) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The state of one service.
 pub(super) struct Service {
     /// The description shown in the list of services.
-    pub about: String,
+    pub description: String,
     /// Local clients that offer the service, by client key.
     pub providers: IndexMap<u64, LocalProvider, foldhash::fast::RandomState>,
     /// Peers that have providers.
@@ -51,13 +51,13 @@ impl Provider {
 
 impl Service {
     /// Creates a service without providers.
-    pub(super) fn new(about: &str) -> Self {
+    pub(super) fn new(description: &str) -> Self {
         let max_latency_us =
             hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
         let latencies =
             Histogram::new_with_bounds(1, max_latency_us, 1).expect("the bounds are constants");
         Service {
-            about: about.to_owned(),
+            description: description.to_owned(),
             providers: IndexMap::default(),
             servers: Vec::new(),
             round_robin_index: 0,
@@ -110,7 +110,7 @@ impl Service {
     pub(super) fn offer(&self) -> Option<Offer> {
         let providers = self.providers.len() as u32;
         (providers > 0).then(|| Offer {
-            about: self.about.clone(),
+            description: self.description.clone(),
             providers,
         })
     }

@@ -9,14 +9,14 @@ use std::net::SocketAddr;
 pub(super) const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "test.broken",
-        about: "fails",
+        description: "fails",
         cost: |_| Cost::Long,
         handler: |_| panic!("intentional panic"),
         replaceable: false,
     },
     Builtin {
         name: "test.replaceable",
-        about: "the built-in version",
+        description: "the built-in version",
         cost: |task| {
             if task.payload.len() < 3 {
                 Cost::Inline
@@ -29,7 +29,7 @@ pub(super) const BUILTINS: &[Builtin] = &[
     },
     Builtin {
         name: "test.endless",
-        about: "works until it is cancelled",
+        description: "works until it is cancelled",
         cost: |_| Cost::Long,
         handler: |task| loop {
             task.cancellation.check()?;
@@ -412,7 +412,10 @@ fn client_provider_replaces_builtin_while_connected() {
     assert_eq!(
         (
             fixture.service_info("test.replaceable").providers,
-            fixture.service_info("test.replaceable").about.as_str()
+            fixture
+                .service_info("test.replaceable")
+                .description
+                .as_str()
         ),
         (1, "the built-in version")
     );
@@ -424,7 +427,10 @@ fn client_provider_replaces_builtin_while_connected() {
     assert_eq!(
         (
             fixture.service_info("test.replaceable").providers,
-            fixture.service_info("test.replaceable").about.as_str()
+            fixture
+                .service_info("test.replaceable")
+                .description
+                .as_str()
         ),
         (1, "better")
     );
@@ -454,7 +460,10 @@ fn client_provider_replaces_builtin_while_connected() {
     assert_eq!(
         (
             fixture.service_info("test.replaceable").requests,
-            fixture.service_info("test.replaceable").about.as_str()
+            fixture
+                .service_info("test.replaceable")
+                .description
+                .as_str()
         ),
         (5, "the built-in version")
     );

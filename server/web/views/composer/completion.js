@@ -44,10 +44,10 @@ export function suggest(state, input, isExplicit) {
       .filter(({ name, aliases }) =>
         [name, ...aliases].some((verb) => `/${verb}`.startsWith(prefix)),
       )
-      .map(({ name, usage, about }) => ({
+      .map(({ name, usage, description }) => ({
         text: `/${name} `,
         label: ["span", {}, ["b", {}, name], ` ${usage}`],
-        hint: about,
+        hint: description,
       }));
   }
 

@@ -211,7 +211,7 @@ function renderAccessCheck(dashboard) {
 
   onSubmit(form, async () => {
     result.textContent = await dashboard
-      .checkAccess({ who: account.value, right: permission.value, subject: channel.value })
+      .checkAccess({ who: account.value, permission: permission.value, subject: channel.value })
       .then(({ isAllowed, reason }) => `${isAllowed ? "Yes" : "No"}: ${reason}`)
       .catch((error) => `Cannot check: ${errorMessage(error)}`);
   });

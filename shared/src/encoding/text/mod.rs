@@ -519,7 +519,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             let store = list
                 .store
                 .as_ref()
-                .map(|store| format!("; {}", store.about));
+                .map(|store| format!("; {}", store.description));
             pluralize(list.servers.len(), "server") + &store.unwrap_or_default()
         }
         Reply::Channels(list) => {
@@ -630,9 +630,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         }
         Reply::Services(list) => {
             for service in &list.services {
-                let about = remark(&service.about);
+                let description = remark(&service.description);
                 rows.row(&format!(
-                    "{} providers={} requests={} errors={} p50={}us p99={}us{about}",
+                    "{} providers={} requests={} errors={} p50={}us p99={}us{description}",
                     service.name,
                     service.providers,
                     service.requests,
@@ -784,13 +784,13 @@ impl RowWriter<'_> {
     /// too long, the description starts on the next line.
     fn help_row(&mut self, help: &CommandHelp) {
         const USAGE_WIDTH: usize = 26;
-        const ABOUT_WIDTH: usize = 78 - USAGE_WIDTH - 1;
+        const DESCRIPTION_WIDTH: usize = 78 - USAGE_WIDTH - 1;
         let mut usage = format!("{} {}", help.name, help.usage);
         usage.truncate(usage.trim_end().len());
         if usage.chars().count() > USAGE_WIDTH {
             self.row(&std::mem::take(&mut usage));
         }
-        for line in wrap_words(&help.about, ABOUT_WIDTH) {
+        for line in wrap_words(&help.description, DESCRIPTION_WIDTH) {
             self.row(&format!(
                 "{:<USAGE_WIDTH$} {line}",
                 std::mem::take(&mut usage)
@@ -813,7 +813,7 @@ impl RowWriter<'_> {
 
     fn help_details(&mut self, help: &CommandHelp) {
         self.row(format!("{} {}", help.name, help.usage).trim_end());
-        for line in wrap_words(&help.about, 78) {
+        for line in wrap_words(&help.description, 78) {
             self.row(line);
         }
         if !help.aliases.is_empty() {

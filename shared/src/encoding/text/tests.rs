@@ -65,7 +65,7 @@ fn help_fits_into_80_columns() {
         name: spec.name.to_owned(),
         aliases: Vec::new(),
         usage: spec.usage.to_owned(),
-        about: spec.about.to_owned(),
+        description: spec.about.to_owned(),
         arguments: Vec::new(),
     };
     let all: Vec<CommandHelp> = crate::protocol::command::COMMANDS.iter().map(row).collect();
@@ -90,7 +90,7 @@ fn help_fits_into_80_columns() {
         assert!(
             words(&list).contains(&words(&format!(
                 "{} {} {}",
-                help.name, help.usage, help.about
+                help.name, help.usage, help.description
             ))),
             "{list}"
         );
@@ -247,7 +247,7 @@ proptest! {
             "data": text,
         });
         let service = json!({
-            "name": channel, "about": text, "providers": 1, "requests": 1, "errors": 0,
+            "name": channel, "description": text, "providers": 1, "requests": 1, "errors": 0,
             "p50_us": 1, "p99_us": 1,
         });
         let channel_info = json!({

@@ -60,10 +60,13 @@ fn serves_500_concurrent_clients() {
         svg.to_str().unwrap(),
     ];
     let report = points(&hub, &args).json().remove(0);
-    // The report compares the hub (under the key `door`) with a simple blocking server.
+    // The report compares the hub with a simple blocking server.
     // `most_at_once` is the peak number of concurrent connections.
     assert_eq!(
-        (&report["door"]["served"], &report["door"]["most_at_once"]),
+        (
+            &report["listener"]["served"],
+            &report["listener"]["most_at_once"]
+        ),
         (&500.into(), &500.into())
     );
     // The kernel may drop some connections to the blocking server (SYN cookies). Each connection

@@ -30,8 +30,7 @@ fn draining_server_redirects_clients_to_peers() {
     };
     assert_eq!(closing["code"], "draining");
 
-    // `try` lists the addresses that the client should reconnect to.
-    let mut suggested: Vec<&str> = closing["try"]
+    let mut suggested: Vec<&str> = closing["alternate_servers"]
         .as_array()
         .unwrap()
         .iter()
@@ -65,7 +64,7 @@ fn consecutive_shutdowns_redirect_to_remaining_server() {
         let closing =
             std::iter::repeat_with(|| client.event().json).find(|json| json["event"] == "closing");
         let closing = closing.unwrap();
-        let suggested = closing["try"].as_array().unwrap();
+        let suggested = closing["alternate_servers"].as_array().unwrap();
         assert!(
             suggested
                 .iter()

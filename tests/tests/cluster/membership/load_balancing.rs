@@ -40,8 +40,7 @@ fn clients_are_redirected_to_less_loaded_server() {
             (&closing["event"], &closing["code"]),
             (&json!("closing"), &json!("too-many"))
         );
-        // `try` lists the addresses that the client should reconnect to.
-        assert_eq!(closing["try"], json!([idle_addr]));
+        assert_eq!(closing["alternate_servers"], json!([idle_addr]));
         assert!(
             redirected.next_event().is_none(),
             "the connection should be closed"

@@ -241,6 +241,6 @@ fn services_are_listed_once_with_all_their_providers() {
             (&json!(4), &json!(6)),
             "{work}"
         );
-        assert_eq!(work["about"], "does things");
+        assert_eq!(work["description"], "does things");
     }
 }

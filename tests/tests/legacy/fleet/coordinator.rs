@@ -269,10 +269,10 @@ fn invalid_lines_are_ignored_without_ending_run() {
         "ready\nstart\nstart\nready\nsend_stats:nan:1\nsend_stats:1:inf\nsend_stats:-1:1\ndone\n",
     );
     assert_eq!(client.read_to_end(), b"");
-    // The `nonsense` event reports an invalid line, and its `why` field holds the reason.
+    // The `nonsense` event reports an invalid line.
     let event = watcher.wait_for("nonsense");
     assert!(
-        event["why"]
+        event["reason"]
             .as_str()
             .is_some_and(|reason| !reason.is_empty()),
         "{event}"

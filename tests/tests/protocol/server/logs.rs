@@ -29,7 +29,7 @@ fn attempt_log_injection(format: &str) -> (Hub, String) {
         .call_json(json!({"op": "create", "channel": "c", "topic": FORGED}))
         .ok();
     client
-        .call_json(json!({"op": "serve", "service": "s", "about": FORGED}))
+        .call_json(json!({"op": "serve", "service": "s", "description": FORGED}))
         .ok();
     client
         .call_json(json!({"op": "publish", "channel": FORGED, "data": FORGED}))

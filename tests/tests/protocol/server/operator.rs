@@ -106,10 +106,15 @@ fn closing_event_includes_retry_delay_and_other_servers() {
     let closing = std::iter::from_fn(|| client.next_event())
         .find(|e| e.get("event") == "closing")
         .unwrap();
-    // `try` lists the addresses of other servers that the client can reconnect to.
     let keys: Vec<&String> = closing.json.as_object().unwrap().keys().collect();
-    assert_eq!(keys, ["code", "event", "message", "retry_ms", "try"]);
-    assert!(closing.get("retry_ms").as_u64().unwrap() > 0 && closing.get("try").is_array());
+    assert_eq!(
+        keys,
+        ["alternate_servers", "code", "event", "message", "retry_ms"]
+    );
+    assert!(
+        closing.get("retry_ms").as_u64().unwrap() > 0
+            && closing.get("alternate_servers").is_array()
+    );
 }
 
 #[test]

@@ -44,7 +44,7 @@ fn valid_value(arg: &Arg, tested: &Arg) -> Option<&'static str> {
         ("group", _) if needs_group => "workers",
         ("ack", _) if needs_group => "true",
         ("who" | "target" | "of" | "to", _) => "ann",
-        ("access" | "right", _) => "read",
+        ("access" | "permission", _) => "read",
         ("at", _) => "1h",
         ("service", _) => "fibonacci",
         ("data", _) => "1",

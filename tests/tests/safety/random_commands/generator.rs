@@ -125,7 +125,7 @@ impl Generator {
             "tz" => "UTC europe/berlin",
             "cron" => "@daily @yearly",
             "notify" => "all mentions muted",
-            "right" | "access" => "read write",
+            "permission" | "access" => "read write",
             "scope" | "state" => "server all",
             "can" => return format!("{}={}", self.word("read write"), self.word(CHANNELS)).into(),
             "limit" | "priority" | "in_flight" | "attempts" => return self.rng.u8(1..6).into(),

@@ -40,8 +40,8 @@ pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Fa
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
 
     if let [who, permission, subject] = args.check.as_slice() {
-        // On the wire, `who` is the account name and `right` is the permission to check.
-        let params = json!({ "who": who, "right": permission, "subject": subject });
+        // On the wire, `who` is the account name.
+        let params = json!({ "who": who, "permission": permission, "subject": subject });
         let decision: DecisionReply = hub.client.command("access", params).await?;
         let answer = if decision.allowed { "yes" } else { "no" };
         print_result(globals.json, &decision, |out| {

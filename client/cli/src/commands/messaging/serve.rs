@@ -31,7 +31,7 @@ const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
 #[command(after_help = "\
 Examples:
   hubbub serve upper --exec 'tr a-z A-Z'
-  hubbub serve disk --about 'free space' --exec 'df -h'
+  hubbub serve disk --description 'free space' --exec 'df -h'
   hubbub serve sum --json --exec 'jq add' --parallel 8 --timeout 2s
 
 The command receives the request on standard input. Its standard output, without the final newline, is the \
@@ -49,7 +49,7 @@ pub(crate) struct ServeArgs {
     exec: String,
     /// Description shown by hubbub services
     #[arg(long, value_name = "TEXT", default_value = "")]
-    about: String,
+    description: String,
     /// Maximum number of concurrent commands [default: the number of CPUs]
     #[arg(long, value_name = "N", value_parser = parse_positive::<NonZeroUsize>)]
     parallel: Option<NonZeroUsize>,
@@ -67,7 +67,7 @@ pub(crate) async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failur
     };
     let client = connect_globals.connect(OnDisconnect::Reconnect).await?;
     let mut events = client.events().fuse();
-    let mut requests = client.serve(&args.service, &args.about).await?;
+    let mut requests = client.serve(&args.service, &args.description).await?;
     print_notice(&format!(
         "serving {} as {} on {}",
         args.service,

@@ -26,9 +26,8 @@ pub(super) struct LoadReport {
     pub servers: Vec<ServerResult>,
 }
 
-/// The JSON keys of the two results. `door` is the server under test; that name is kept for
-/// compatibility with existing scripts.
-const JSON_KEYS: [&str; 2] = ["door", "blocking"];
+/// The JSON keys of the two results: the server under test, and the blocking server.
+const JSON_KEYS: [&str; 2] = ["listener", "blocking"];
 
 impl LoadReport {
     /// Renders the report as text tables.
@@ -216,14 +215,14 @@ pub(super) mod tests {
         let json = example().json();
         assert_eq!(
             (
-                &json["door"]["served"],
+                &json["listener"]["served"],
                 &json["blocking"]["failed"]["timed_out"]
             ),
             (&1000.into(), &5.into())
         );
         assert_eq!(json["blocking"]["backlog"], 128);
         assert!(
-            json["door"]["delay_us"]["p99_9"]
+            json["listener"]["delay_us"]["p99_9"]
                 .as_f64()
                 .is_some_and(|us| us > 9_900.0)
         );

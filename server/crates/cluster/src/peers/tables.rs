@@ -59,7 +59,7 @@ impl TableRow for Interest {
 
 impl TableRow for Offer {
     fn digest(&self, hasher: &mut Fnv) {
-        hasher.write_str(&self.about);
+        hasher.write_str(&self.description);
         hasher.write_u64(u64::from(self.providers));
     }
 }

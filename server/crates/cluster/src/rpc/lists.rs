@@ -382,7 +382,7 @@ pub fn channel_bytes(channel: &ChannelInfo) -> usize {
 
 /// Returns the approximate encoded size of a service's row.
 fn service_bytes(service: &ServiceInfo) -> usize {
-    150 + service.name.len() + 2 * service.about.len()
+    150 + service.name.len() + 2 * service.description.len()
 }
 
 /// A list reply that is assembled from the responses of several servers.
@@ -485,8 +485,8 @@ impl Merge for ServicesReply {
                     merged.errors += service.errors;
                     merged.p50_us = merged.p50_us.max(service.p50_us);
                     merged.p99_us = merged.p99_us.max(service.p99_us);
-                    if merged.about.is_empty() {
-                        merged.about = service.about;
+                    if merged.description.is_empty() {
+                        merged.description = service.description;
                     }
                 }
             }

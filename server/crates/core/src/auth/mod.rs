@@ -558,14 +558,17 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
         find_account(&server.access.cache(), grantee)?;
     }
 
-    // `right` is the protocol's name for the permission to check.
-    let Some(permission) = command.text("right")? else {
+    let Some(permission) = command.text("permission")? else {
         return list_access(&call, grantee.map(Cow::into_owned)).await;
     };
     let permission = match permission.parse::<Access>()? {
         Access::Read => Permission::Read,
         Access::Write => Permission::Write,
-        _ => return Err(ProtocolError::bad_argument("right must be read or write")),
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "permission must be read or write",
+            ));
+        }
     };
     let subject: Subject = command.required("subject")?.parse()?;
     let (allowed, reason) = server.access.explain(

@@ -102,8 +102,8 @@ const STATS_METRICS: &[StatsMetric] = &[
         "Clients disconnected for reading too slowly.",
         |s| s.slow_consumers as f64,
     ),
-    ("refusals", Kind::Counter, "Commands rejected.", |s| {
-        s.refusals as f64
+    ("errors", Kind::Counter, "Commands rejected.", |s| {
+        s.errors as f64
     }),
     ("services", Kind::Gauge, "Registered services.", |s| {
         s.services as f64
