@@ -19,7 +19,8 @@ use hubbub_hub::{
 use hubbub_shared::encoding::{
     Decoded, Decoder, Encoding, MessageRef, Payload, PublishPrefix, Utf8Window,
 };
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::limits::Limits;
 use std::net::SocketAddr;
@@ -115,9 +116,9 @@ fn encode(bencher: Bencher, encoding: Encoding) {
     let message = MessageRef {
         channel: "ops.builds",
         from: "bob",
-        seq: 123_456,
+        seq: Seq::new(123_456),
         id: Some(MessageId {
-            hlc: MessageId::hlc_at(1_777_627_800_123),
+            hlc: Hlc::at(1_777_627_800_123),
             server: 7,
         }),
         origin: "alpha-3f2a9c",

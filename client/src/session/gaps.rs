@@ -3,7 +3,8 @@
 //! Sequence numbers are consecutive per channel and *origin*. The origin is the source that
 //! assigned the number: the database for durable messages, otherwise a server process.
 
-use hubbub_shared::message::TRANSIENT_SEQ;
+use hubbub_shared::message::id::Position;
+use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 
 /// The maximum number of origins tracked per channel. The least recently seen origin is evicted
 /// first. The limit is higher than the number of servers in any cluster, because each server
@@ -27,7 +28,7 @@ pub(crate) enum SeqStatus {
 pub(crate) struct SeqTracker(Vec<(Box<str>, LastSeen)>);
 
 /// The sequence number of an origin's last message, and its position if the message is durable.
-type LastSeen = (u64, Option<u64>);
+type LastSeen = (Seq, Option<Position>);
 
 impl SeqTracker {
     /// Records a message and classifies it. The first message from an origin sets the baseline.
@@ -35,7 +36,12 @@ impl SeqTracker {
     /// Durable messages are deduplicated by their `position` in the database's commit order. Their
     /// sequence numbers are not reliable, because they repeat after the database is restored from a
     /// backup.
-    pub(crate) fn record(&mut self, origin: &str, seq: u64, position: Option<u64>) -> SeqStatus {
+    pub(crate) fn record(
+        &mut self,
+        origin: &str,
+        seq: Seq,
+        position: Option<Position>,
+    ) -> SeqStatus {
         if seq == TRANSIENT_SEQ {
             return SeqStatus::InOrder;
         }
@@ -54,7 +60,7 @@ impl SeqTracker {
         if is_duplicate {
             return SeqStatus::Duplicate;
         }
-        let missed = seq.saturating_sub(last.0 + 1);
+        let missed = seq.distance_from(last.0 + 1);
         *last = (seq, position);
         if missed == 0 {
             SeqStatus::InOrder
@@ -64,7 +70,7 @@ impl SeqTracker {
     }
 
     /// Returns the sequence number of the last message recorded from `origin`.
-    pub(crate) fn last_seq(&self, origin: &str) -> Option<u64> {
+    pub(crate) fn last_seq(&self, origin: &str) -> Option<Seq> {
         let (_, (seq, _)) = self.0.iter().find(|(known, _)| **known == *origin)?;
         Some(*seq)
     }
@@ -90,7 +96,7 @@ mod tests {
         let mut tracker = SeqTracker::default();
         let statuses: Vec<_> = [5, 6, 9, 9, 7, 10]
             .iter()
-            .map(|seq| tracker.record("a-1", *seq, None))
+            .map(|seq| tracker.record("a-1", Seq::new(*seq), None))
             .collect();
         assert_eq!(
             statuses,
@@ -109,7 +115,7 @@ mod tests {
     fn transient_messages_are_neither_duplicates_nor_gaps() {
         let mut tracker = SeqTracker::default();
         assert_eq!(
-            [0, 5, 0, 0, 6].map(|seq| tracker.record("a-1", seq, None)),
+            [0, 5, 0, 0, 6].map(|seq| tracker.record("a-1", Seq::new(seq), None)),
             [SeqStatus::InOrder; 5]
         );
     }
@@ -117,27 +123,31 @@ mod tests {
     #[test]
     fn origins_are_tracked_independently() {
         let mut tracker = SeqTracker::default();
-        assert_eq!(tracker.record("a-1", 7, None), SeqStatus::InOrder);
-        assert_eq!(tracker.record("b-1", 1, None), SeqStatus::InOrder);
-        assert_eq!(tracker.record("a-1", 8, None), SeqStatus::InOrder);
-        assert_eq!(tracker.record("b-1", 3, None), SeqStatus::Gap(1));
-        assert_eq!(tracker.record("a-2", 1, None), SeqStatus::InOrder);
+        assert_eq!(tracker.record("a-1", Seq::new(7), None), SeqStatus::InOrder);
+        assert_eq!(tracker.record("b-1", Seq::new(1), None), SeqStatus::InOrder);
+        assert_eq!(tracker.record("a-1", Seq::new(8), None), SeqStatus::InOrder);
+        assert_eq!(tracker.record("b-1", Seq::new(3), None), SeqStatus::Gap(1));
+        assert_eq!(tracker.record("a-2", Seq::new(1), None), SeqStatus::InOrder);
     }
 
     #[test]
     fn least_recently_seen_origin_is_evicted() {
         let mut tracker = SeqTracker::default();
         for n in 0..MAX_ORIGINS {
-            tracker.record(&n.to_string(), 1, None);
+            tracker.record(&n.to_string(), Seq::new(1), None);
         }
-        tracker.record("0", 2, None);
-        tracker.record("one more", 1, None);
+        tracker.record("0", Seq::new(2), None);
+        tracker.record("one more", Seq::new(1), None);
         assert_eq!(tracker.0.len(), MAX_ORIGINS);
         assert_eq!(
-            tracker.record("0", 4, None),
+            tracker.record("0", Seq::new(4), None),
             SeqStatus::Gap(1),
             "seen recently"
         );
-        assert_eq!(tracker.record("1", 9, None), SeqStatus::InOrder, "evicted");
+        assert_eq!(
+            tracker.record("1", Seq::new(9), None),
+            SeqStatus::InOrder,
+            "evicted"
+        );
     }
 }

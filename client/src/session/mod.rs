@@ -20,6 +20,7 @@ use crate::session::router::{Router, SubscriptionId};
 use crate::transport::addresses::ClusterAddrs;
 use futures::channel::oneshot;
 use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::message::id::Position;
 use hubbub_shared::protocol::event::{self, Closing, Incoming, Notice, Request};
 use hubbub_shared::protocol::reply::{HelloReply, SubscribedReply};
 use hubbub_shared::{Code, ProtocolError};
@@ -572,7 +573,7 @@ pub(crate) fn start_cursor(reply: &RawValue) -> Option<Cursor> {
     let SubscribedReply { id, position, .. } = serde_json::from_str(reply.get()).ok()?;
     Some(Cursor {
         id: id?,
-        position: position.map(|id| id.hlc),
+        position: position.map(|id| Position::from_hlc(id.hlc)),
     })
 }
 

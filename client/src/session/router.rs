@@ -543,7 +543,7 @@ impl RouteEntry {
             _ => return false,
         };
         match tracker.last_seq(&message.origin) {
-            Some(last) => message.seq.checked_sub(1) == Some(last),
+            Some(last) => message.seq.distance_from(last) == 1,
             None => (self.start.zip(message.id)).is_some_and(|(start, id)| start.precedes(id)),
         }
     }
@@ -682,7 +682,7 @@ mod tests {
     use crate::client::consumer::ConsumerConfig;
     use crate::queue::{QueueReceiver, queue};
     use futures::{FutureExt, StreamExt};
-    use hubbub_shared::message::id::MessageId;
+    use hubbub_shared::message::id::{Hlc, MessageId};
 
     fn message(channel: &str, origin: &str, seq: u64) -> Message {
         let json = format!(
@@ -960,9 +960,14 @@ mod tests {
         assert_eq!(received(&mut sub), ["ops 1", "ops 3"]);
     }
 
+    fn message_id(hlc: u64, server: u16) -> MessageId {
+        let hlc = Hlc::new(hlc);
+        MessageId { hlc, server }
+    }
+
     /// Returns a message on `ops` that has an ID and matched `pattern`.
     fn message_with_id(hlc: u64, server: u16, pattern: &str, seq: u64) -> Message {
-        let id = Some(MessageId { hlc, server });
+        let id = Some(message_id(hlc, server));
         let via = (pattern != "ops").then(|| pattern.to_owned());
         Message {
             id,
@@ -977,7 +982,7 @@ mod tests {
         let mut ops = subscribe(&mut router, 1, &["ops"], None);
         let since = |router: &Router| router.restore_args()[0].3.map(|since| since.to_string());
         assert_eq!(since(&router), None, "a hub without ids");
-        let id = |hlc| MessageId { hlc, server: 1 };
+        let id = |hlc| message_id(hlc, 1);
         router.confirm(1, Some(id(10).into()));
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(10).to_string()));
@@ -1010,7 +1015,7 @@ mod tests {
         let mut router = Router::new(true);
         let (sender, mut ops) = queue(6, 1 << 20);
         router.add(1, vec![Pattern::parse("ops").unwrap()], None, None, sender);
-        router.confirm(1, Some(MessageId { hlc: 10, server: 1 }.into()));
+        router.confirm(1, Some(message_id(10, 1).into()));
         let mut jobs = subscribe(&mut router, 2, &["ops"], Some("workers"));
         router.on_disconnected(false);
         router.route_message(message_with_id(9, 2, ">", 1));
@@ -1035,11 +1040,11 @@ mod tests {
             ("$sys.clients", 1),
             ("$dm.a~1.b~2", 1),
             ("$dm.a~1.b~2", 1),
-            ("$account.a~1", TRANSIENT_SEQ),
-            ("$account.a~1", TRANSIENT_SEQ),
+            ("$account.a~1", TRANSIENT_SEQ.get()),
+            ("$account.a~1", TRANSIENT_SEQ.get()),
         ] {
             let mut message = message(channel, "b", seq);
-            message.id = Some(MessageId { hlc: 9, server: 2 });
+            message.id = Some(message_id(9, 2));
             assert_eq!(router.route_message(message), None);
         }
         assert_eq!(
@@ -1068,7 +1073,7 @@ mod tests {
         let mut router = Router::new(true);
         let (sender, mut live) = queue(9, 1 << 20);
         router.add(1, vec![Pattern::parse("*").unwrap()], None, None, sender);
-        router.confirm(1, Some(MessageId { hlc: 2, server: 1 }.into()));
+        router.confirm(1, Some(message_id(2, 1).into()));
         let (sender, _replaying) = queue(9, 1 << 20);
         let hour = Since::from(std::time::Duration::from_secs(3600));
         router.add(
@@ -1126,11 +1131,7 @@ mod tests {
             .iter()
             .map(|(id, _, _, since)| (*id, since.unwrap().to_string()))
             .collect();
-        let id = MessageId {
-            hlc: 101,
-            server: 1,
-        }
-        .to_string();
+        let id = message_id(101, 1).to_string();
         assert_eq!(since, [(1, id.clone()), (2, id)]);
         router.on_restored();
         router.confirm(2, None);

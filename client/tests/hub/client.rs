@@ -60,13 +60,17 @@ fn message_is_delivered_with_headers_and_reply_channel() {
             .send()
             .await
             .unwrap();
-        assert_eq!((published.seq, published.subscribers), (1, 1));
+        assert_eq!((published.seq.get(), published.subscribers), (1, 1));
         for sub in [&mut exact, &mut wildcard] {
             let Some(Delivery::Message(message)) = sub.next().await else {
                 panic!("expected a message")
             };
             assert_eq!(
-                (message.channel.as_str(), message.from.as_str(), message.seq),
+                (
+                    message.channel.as_str(),
+                    message.from.as_str(),
+                    message.seq.get()
+                ),
                 ("ops", "alice", 1)
             );
             assert_eq!(message.data.get(), r#"{"build":512}"#);
@@ -87,7 +91,10 @@ fn unacked_publishes_are_ordered_and_flushed() {
             alice.publish_with("ops", n).send_unacked().await.unwrap();
         }
         alice.flush().await.unwrap();
-        assert_eq!(alice.publish("ops", "last").await.unwrap().seq, 20_001);
+        assert_eq!(
+            alice.publish("ops", "last").await.unwrap().seq.get(),
+            20_001
+        );
         for n in 0..20_000 {
             let Some(Delivery::Message(message)) = sub.next().await else {
                 panic!("expected message {n}")
@@ -282,7 +289,7 @@ fn commands_wait_for_reconnect() {
             client.command::<serde_json::Value>("welcome", json!({"text": "on call"})),
             restore_route
         );
-        assert_eq!(published.unwrap().seq, 1);
+        assert_eq!(published.unwrap().seq.get(), 1);
         assert_eq!(welcome.unwrap()["text"], "on call");
     });
 }
@@ -579,9 +586,13 @@ fn disconnects_never_lose_messages_without_reporting_gap() {
             loop {
                 match ops.next().await.unwrap() {
                     Delivery::Message(message) => {
-                        assert!(message.seq > last_seq, "{} after {last_seq}", message.seq);
+                        assert!(
+                            message.seq.get() > last_seq,
+                            "{} after {last_seq}",
+                            message.seq.get()
+                        );
                         arrived += 1;
-                        last_seq = message.seq;
+                        last_seq = message.seq.get();
                         if message.data.get() == r#""last""# {
                             return (arrived, missed);
                         }

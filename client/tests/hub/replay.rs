@@ -108,7 +108,10 @@ fn replay_longer_than_queue_applies_backpressure() {
                 .all(|marker| marker == "disconnected" || marker == "reconnected"),
             "{markers:?}"
         );
-        assert_eq!(client.publish("ops", "last").await.unwrap().seq, 20_001);
+        assert_eq!(
+            client.publish("ops", "last").await.unwrap().seq.get(),
+            20_001
+        );
     });
 }
 

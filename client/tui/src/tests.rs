@@ -335,7 +335,7 @@ fn publish_during_replays(patterns: &str) {
                 loop {
                     match inbox.next().await {
                         InboxItem::Message(message) => {
-                            break assert_eq!(message.seq, seq, "{patterns}");
+                            break assert_eq!(message.seq.get(), seq, "{patterns}");
                         }
                         InboxItem::Replayed(_, Ok(_)) => {
                             inbox.replay(&client, pattern.clone(), since, 0).unwrap();

@@ -262,7 +262,7 @@ impl<'a> BatchPrefixes<'a> {
         // Only the last digit of `seq` is patched, so each multiple of 10 needs a new template.
         let start = out.len();
         let seq = self.first.seq + n as u64;
-        if seq.is_multiple_of(10) {
+        if seq.get().is_multiple_of(10) {
             self.template = None;
         }
         let Some((template, last_digit)) = &self.template else {
@@ -280,7 +280,7 @@ impl<'a> BatchPrefixes<'a> {
         };
 
         out.extend_from_within(template.clone());
-        out[start + (last_digit - template.start)] = b'0' + (seq % 10) as u8;
+        out[start + (last_digit - template.start)] = b'0' + (seq.get() % 10) as u8;
         if let Some(first) = self.first.id {
             let id = first.offset_by(n).to_text();
             let end = out.len() - BEFORE_DATA.len();
@@ -299,7 +299,7 @@ pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) -
     out.extend_from_slice(br#"","from":""#);
     out.extend_from_slice(message.from.as_bytes());
     out.extend_from_slice(br#"","seq":"#);
-    out.extend_from_slice(itoa::Buffer::new().format(message.seq).as_bytes());
+    out.extend_from_slice(itoa::Buffer::new().format(message.seq.get()).as_bytes());
     let last_digit = out.len() - 1;
     out.extend_from_slice(br#","origin":""#);
     out.extend_from_slice(message.origin.as_bytes());
@@ -435,7 +435,7 @@ pub fn push_published(id: &str, published: &PublishedRef<'_>, out: &mut Vec<u8>)
     out.extend_from_slice(published.origin.as_bytes());
     out.extend_from_slice(br#"","seq":"#);
     let mut digits = itoa::Buffer::new();
-    out.extend_from_slice(digits.format(published.seq).as_bytes());
+    out.extend_from_slice(digits.format(published.seq.get()).as_bytes());
     out.extend_from_slice(br#","id":""#);
     out.extend_from_slice(&published.id.to_text());
     out.extend_from_slice(br#"","subscribers":"#);

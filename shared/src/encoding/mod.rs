@@ -13,6 +13,7 @@ pub mod scan;
 pub mod text;
 mod utf8;
 
+use crate::message::Seq;
 use crate::message::id::MessageId;
 use crate::protocol::command::Command;
 use crate::protocol::error::{Code, ProtocolError};
@@ -45,7 +46,7 @@ pub struct MessageRef<'a> {
     /// The publisher's name.
     pub from: &'a str,
     /// The message's sequence number within its channel and origin.
-    pub seq: u64,
+    pub seq: Seq,
     /// The message's id, if the recipient requested ids.
     pub id: Option<MessageId>,
     /// The source that assigned `seq`: the database for a durable channel, otherwise a server
@@ -84,7 +85,7 @@ pub struct PublishedRef<'a> {
     /// The source that assigned `seq`; see [`MessageRef::origin`].
     pub origin: &'a str,
     /// The message's sequence number within its channel and origin.
-    pub seq: u64,
+    pub seq: Seq,
     /// The message's id.
     pub id: MessageId,
     /// The number of subscribers that the message was queued to.
@@ -545,7 +546,7 @@ mod tests {
             let message = MessageRef {
                 channel: "ops",
                 from: "bob",
-                seq: 7,
+                seq: Seq::new(7),
                 id: extra.map(|_| MessageId::default()),
                 origin: "alpha-1",
                 at: "2026",

@@ -1,6 +1,6 @@
 //! Cursors for resuming a subscription.
 
-use crate::message::id::MessageId;
+use crate::message::id::{MessageId, Position};
 use crate::protocol::error::ProtocolError;
 use std::fmt;
 use std::str::FromStr;
@@ -18,7 +18,7 @@ pub struct Cursor {
     /// The position in the database's commit order ([`MessageId::position`]) up to which all
     /// durable messages were received. If `None`, the hub estimates it from `id` and may redeliver
     /// some messages.
-    pub position: Option<u64>,
+    pub position: Option<Position>,
 }
 
 impl Cursor {
@@ -79,22 +79,28 @@ impl FromStr for Cursor {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::message::id::Hlc;
 
     #[test]
     fn only_durable_messages_advance_position() {
-        let overtaking = MessageId { hlc: 9, server: 7 };
-        let cursor = Cursor::advance(None, MessageId::durable(5));
+        let overtaking = MessageId {
+            hlc: Hlc::new(9),
+            server: 7,
+        };
+        let cursor = Cursor::advance(None, MessageId::durable(Position::new(5)));
         let cursor = Cursor::advance(Some(cursor), overtaking);
 
         assert_eq!(
             cursor,
             Cursor {
                 id: overtaking,
-                position: Some(5)
+                position: Some(Position::new(5))
             }
         );
-        assert!(cursor.precedes(MessageId::durable(6)));
-        assert!(!cursor.precedes(MessageId::durable(5)) && !cursor.precedes(overtaking));
+        assert!(cursor.precedes(MessageId::durable(Position::new(6))));
+        assert!(
+            !cursor.precedes(MessageId::durable(Position::new(5))) && !cursor.precedes(overtaking)
+        );
         assert_eq!(cursor.to_string().parse().ok(), Some(cursor));
         assert!(
             format!("{overtaking}.{overtaking}")

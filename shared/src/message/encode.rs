@@ -32,7 +32,8 @@ pub fn push_batch(
 mod tests {
     use super::*;
     use crate::encoding::Payload;
-    use crate::message::id::MessageId;
+    use crate::message::Seq;
+    use crate::message::id::{Hlc, MessageId};
     use proptest::prelude::*;
 
     proptest! {
@@ -46,8 +47,8 @@ mod tests {
             let first = MessageRef {
                 channel: "ops.disk",
                 from: "ann",
-                seq: 10_u64.pow(exponent).saturating_sub(distance_below),
-                id: hlc.map(|hlc| MessageId { hlc, server: 7 }),
+                seq: Seq::new(10_u64.pow(exponent)).saturating_sub(distance_below),
+                id: hlc.map(|hlc| MessageId { hlc: Hlc::new(hlc), server: 7 }),
                 origin: "alpha-1",
                 at: "2026-01-02T03:04:05.678Z",
                 payload: Payload::Text(""),

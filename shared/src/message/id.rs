@@ -6,6 +6,7 @@
 //! whichever server's clock is furthest ahead. It may therefore run ahead of real time, so compute
 //! a message's age from its timestamp and not from its id.
 
+use super::counter::counter;
 use crate::protocol::error::ProtocolError;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
@@ -22,6 +23,43 @@ const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
 /// into the next millisecond.
 const COUNTER_BITS: u32 = 13;
 
+counter! {
+    /// A hybrid logical clock (HLC) value: a Unix time in milliseconds, then a 13-bit counter.
+    Hlc
+}
+
+impl Hlc {
+    /// Returns the first clock value of the given Unix millisecond, clamped to the representable
+    /// range.
+    pub const fn at(unix_ms: i64) -> Hlc {
+        let ms = if unix_ms < 0 { 0 } else { unix_ms as u64 };
+        Hlc((if ms < MAX_MS { ms } else { MAX_MS - 1 }) << COUNTER_BITS)
+    }
+
+    /// Returns the value's Unix time in milliseconds.
+    pub const fn unix_ms(self) -> i64 {
+        (self.0 >> COUNTER_BITS) as i64
+    }
+}
+
+counter! {
+    /// A durable message's place in the commit order across all channels. It is stored as the
+    /// [`Hlc`] value in the message's id.
+    Position
+}
+
+impl Position {
+    /// Returns the position that a durable message with this clock value has.
+    pub const fn from_hlc(hlc: Hlc) -> Position {
+        Position(hlc.0)
+    }
+
+    /// Returns the clock value that a durable message at this position has.
+    pub const fn hlc(self) -> Hlc {
+        Hlc(self.0)
+    }
+}
+
 /// A message id: 12 letters and digits. Ids sort by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(
@@ -32,7 +70,7 @@ const COUNTER_BITS: u32 = 13;
 pub struct MessageId {
     /// The hybrid logical clock value: milliseconds and a counter. Strictly increasing on each
     /// server.
-    pub hlc: u64,
+    pub hlc: Hlc,
     /// The number of the server that accepted the message.
     pub server: u16,
 }
@@ -42,9 +80,9 @@ impl MessageId {
     pub const DURABLE: u16 = 0;
 
     /// Returns the id of the durable message at `position` in the database's commit order.
-    pub const fn durable(position: u64) -> MessageId {
+    pub const fn durable(position: Position) -> MessageId {
         MessageId {
-            hlc: position,
+            hlc: position.hlc(),
             server: MessageId::DURABLE,
         }
     }
@@ -52,21 +90,22 @@ impl MessageId {
     /// Returns the position of a durable message, or `None` if the message is not durable.
     /// Positions increase in commit order across all channels.
     #[inline]
-    pub fn position(self) -> Option<u64> {
-        (self.server == MessageId::DURABLE).then_some(self.hlc)
+    pub fn position(self) -> Option<Position> {
+        (self.server == MessageId::DURABLE).then_some(Position::from_hlc(self.hlc))
     }
 
-    /// Returns the first clock value of the given Unix millisecond, clamped to the representable
-    /// range.
-    pub const fn hlc_at(unix_ms: i64) -> u64 {
-        let ms = if unix_ms < 0 { 0 } else { unix_ms as u64 };
-        (if ms < MAX_MS { ms } else { MAX_MS - 1 }) << COUNTER_BITS
+    /// Returns the least id of the given Unix millisecond.
+    pub const fn first_at(unix_ms: i64) -> MessageId {
+        MessageId {
+            hlc: Hlc::at(unix_ms),
+            server: 0,
+        }
     }
 
     /// Returns the greatest id before the given Unix millisecond.
     pub const fn last_before(unix_ms: i64) -> MessageId {
         MessageId {
-            hlc: MessageId::hlc_at(unix_ms).saturating_sub(1),
+            hlc: Hlc::at(unix_ms).saturating_sub(1),
             server: u16::MAX,
         }
     }
@@ -74,14 +113,14 @@ impl MessageId {
     /// Returns the id's Unix time in milliseconds. Under heavy load, it may be slightly later than
     /// the message's timestamp.
     pub const fn unix_ms(self) -> i64 {
-        (self.hlc >> COUNTER_BITS) as i64
+        self.hlc.unix_ms()
     }
 
     /// Returns the id of the message that comes `n` messages after this one in the same batch.
     #[inline]
     pub const fn offset_by(self, n: usize) -> MessageId {
         MessageId {
-            hlc: self.hlc + n as u64,
+            hlc: Hlc(self.hlc.0 + n as u64),
             server: self.server,
         }
     }
@@ -89,10 +128,10 @@ impl MessageId {
     /// Encodes the id as ASCII.
     #[inline]
     pub fn to_text(self) -> [u8; LENGTH] {
-        let counter = self.hlc & ((1 << COUNTER_BITS) - 1);
+        let counter = self.hlc.0 & ((1 << COUNTER_BITS) - 1);
         // Split the 12 digits into two halves of six. The time has seven digits, so its last digit
         // is the first of the low half.
-        let ms = self.hlc >> COUNTER_BITS;
+        let ms = self.hlc.0 >> COUNTER_BITS;
         let rest = counter << 16 | u64::from(self.server);
         let high = ms / 62;
         let low = ms % 62 * 62u64.pow(5) + rest;
@@ -148,7 +187,7 @@ impl FromStr for MessageId {
             let rest = (rest.len() == LENGTH - TIME_LENGTH).then(|| decode_base62(rest))??;
             let counter = rest >> 16;
             (counter < 1 << COUNTER_BITS).then_some(MessageId {
-                hlc: ms << COUNTER_BITS | counter,
+                hlc: Hlc(ms << COUNTER_BITS | counter),
                 server: rest as u16,
             })
         };
@@ -180,14 +219,14 @@ mod tests {
     #[test]
     fn id_encodes_timestamp() {
         let id = MessageId {
-            hlc: MessageId::hlc_at(1_797_532_800_000) + 1,
+            hlc: Hlc::at(1_797_532_800_000) + 1,
             server: 7,
         };
         assert_eq!(
             (id.to_string().as_str(), id.unix_ms()),
             ("Ve5QRQ800H39", 1_797_532_800_000)
         );
-        assert_eq!(MessageId::hlc_at(-1), 0);
+        assert_eq!(Hlc::at(-1), Hlc::ZERO);
     }
 
     #[test]
@@ -205,8 +244,10 @@ mod tests {
     }
 
     fn any_id() -> impl Strategy<Value = MessageId> {
-        (0..MAX_MS << COUNTER_BITS, any::<u16>())
-            .prop_map(|(hlc, server)| MessageId { hlc, server })
+        (0..MAX_MS << COUNTER_BITS, any::<u16>()).prop_map(|(hlc, server)| MessageId {
+            hlc: Hlc(hlc),
+            server,
+        })
     }
 
     proptest! {

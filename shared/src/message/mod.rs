@@ -5,6 +5,7 @@
 
 pub mod alert;
 pub mod amendment;
+mod counter;
 pub mod cursor;
 pub(crate) mod encode;
 pub mod headers;
@@ -20,9 +21,15 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
+counter::counter! {
+    /// A message's sequence number. Each origin numbers each channel's messages consecutively,
+    /// starting at 1.
+    Seq
+}
+
 /// The `seq` of a transient message, which is delivered only to live subscribers and never stored.
 /// It does not consume a sequence number, so it leaves no gap in its channel.
-pub const TRANSIENT_SEQ: u64 = 0;
+pub const TRANSIENT_SEQ: Seq = Seq::ZERO;
 
 /// A message without the metadata that the hub assigns on acceptance. `ItemBuf<'static>` owns its
 /// contents.

@@ -3,10 +3,10 @@
 //! The server encodes the same objects directly through [`crate::encoding`], without these types.
 
 use crate::encoding::{MessageRef, Payload};
-use crate::message::amendment;
 use crate::message::headers::Headers;
 use crate::message::id::MessageId;
 use crate::message::notification::Notification;
+use crate::message::{Seq, amendment};
 use crate::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -108,7 +108,8 @@ pub struct Message {
     /// The publisher's name.
     pub from: String,
     /// The message's sequence number within its channel and origin. It starts at 1 and has no gaps.
-    pub seq: u64,
+    #[cfg_attr(feature = "schema", schemars(with = "u64"))]
+    pub seq: Seq,
     /// The source that assigned `seq`: the database for a durable channel, otherwise a server
     /// process. A server has a new origin after each restart.
     pub origin: String,
@@ -209,7 +210,8 @@ impl Message {
         let seq = seq
             .parse()
             .ok()
-            .filter(|n: &u64| *n > 0 && !seq.starts_with('0'))?;
+            .filter(|n: &u64| *n > 0 && !seq.starts_with('0'))
+            .map(Seq::new)?;
         rest = after.strip_prefix(r#","origin":""#)?;
 
         let origin = take_string(&mut rest, r#"","at":""#)?;

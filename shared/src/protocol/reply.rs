@@ -4,6 +4,7 @@
 //! [`crate::encoding::text`] renders their text form.
 
 use crate::fingerprint::Fingerprint;
+use crate::message::Seq;
 use crate::message::headers::Headers;
 use crate::message::id::MessageId;
 use crate::protocol::access::{Access, Rule};
@@ -465,7 +466,8 @@ pub struct PublishedReply {
     /// process. A server has a new origin after each restart.
     pub origin: String,
     /// The message's sequence number within its channel and origin.
-    pub seq: u64,
+    #[cfg_attr(feature = "schema", schemars(with = "u64"))]
+    pub seq: Seq,
     /// The message's id.
     #[serde(default)]
     pub id: MessageId,

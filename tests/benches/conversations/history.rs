@@ -1,6 +1,7 @@
 //! Generates the history of a busy hub, and writes it directly to the database.
 
 use anyhow::Result;
+use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::{channels, now_ms};
 use hubbub_store::{Database, Durability, Payload, Record, RetentionLimits, WriteIntent};
@@ -73,7 +74,7 @@ impl History {
                     0 => CHANNELS,
                     _ => zipf(CHANNELS as f64, &mut rng),
                 };
-                transaction.append(&intents[index].channel, 0, &record)?;
+                transaction.append(&intents[index].channel, Seq::ZERO, &record)?;
             }
             transaction.commit()?;
         }
@@ -84,7 +85,7 @@ impl History {
     /// Returns the id of message `n`.
     pub(crate) fn id(&self, n: usize) -> MessageId {
         let offset_ms = DURATION_MS / self.messages as i64 * n as i64;
-        MessageId::durable(MessageId::hlc_at(self.start_ms + offset_ms))
+        MessageId::first_at(self.start_ms + offset_ms)
     }
 
     /// Returns 4 to 20 words, of which `word0` is the most frequent. Every message has either

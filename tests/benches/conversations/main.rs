@@ -14,6 +14,7 @@ mod report;
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, value_parser};
 use history::{CHANNELS, History, QUIET_CHANNEL, QUIET_SENDER, READER, channel};
+use hubbub_shared::message::id::Hlc;
 use hubbub_tests::environment::postgres;
 use hubbub_tests::{Backend, Client, Encoding, Hub, Storage, wait};
 use report::{Report, Target, mebibytes, quantile};
@@ -237,10 +238,10 @@ fn add_account(hub: &Hub, name: &str, pattern: &str) -> Client {
 }
 
 /// Waits until the messages up to `hlc` are indexed. Fails if the index stops growing.
-fn wait_for_index(storage: &Storage, hlc: u64) -> Result<()> {
+fn wait_for_index(storage: &Storage, hlc: Hlc) -> Result<()> {
     let mut indexed = 0;
     let mut advanced_at = Instant::now();
-    while indexed < hlc {
+    while indexed < hlc.get() {
         std::thread::sleep(Duration::from_millis(500));
         let now = query_number(storage, "SELECT durable_hlc FROM search_progress")?;
         if now > indexed {

@@ -1,7 +1,8 @@
 //! Grows a database through the store's own write path, which is much faster than publishing.
 
 use anyhow::Result;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::{channels, search};
 use hubbub_store::{Database, Durability, Payload, Record, RetentionLimits, WriteIntent};
 use hubbub_tests::Storage;
@@ -79,12 +80,12 @@ pub(crate) fn grow(
 
     let single = format!("single{step}");
     let selective = format!("selective{step}");
-    let start = MessageId::durable(seeder.next_hlc());
+    let start = MessageId::durable(Position::from_hlc(seeder.next_hlc()));
     let mut recent = start;
     let mut probes = 0;
     for n in 0..count {
         if n == count - RECENT_MESSAGES {
-            recent = MessageId::durable(seeder.next_hlc());
+            recent = MessageId::durable(Position::from_hlc(seeder.next_hlc()));
         }
         seeder.push(channel(DATA, (old_channels + n) % channels))?;
         if probes * count <= n * PROBE_MESSAGES && probes < PROBE_MESSAGES {
@@ -111,7 +112,7 @@ pub(crate) fn grow(
 #[derive(Default)]
 struct Counters {
     /// The last sequence number that the server, rather than the database, has assigned.
-    last_seq: u64,
+    last_seq: Seq,
     published: u64,
 }
 
@@ -119,9 +120,9 @@ struct Counters {
 struct Seeder {
     database: Box<dyn Database>,
     counters: HashMap<String, Counters>,
-    last_hlc: u64,
+    last_hlc: Hlc,
     /// The channel and the id's clock value of each message in the next commit.
-    pending: Vec<(String, u64)>,
+    pending: Vec<(String, Hlc)>,
 }
 
 impl Seeder {
@@ -147,8 +148,8 @@ impl Seeder {
         crate::observer::stored_messages(&mut *self.database.reader()?)
     }
 
-    fn next_hlc(&mut self) -> u64 {
-        self.last_hlc = MessageId::hlc_at(now_ms()).max(self.last_hlc + 1);
+    fn next_hlc(&mut self) -> Hlc {
+        self.last_hlc = Hlc::at(now_ms()).max(self.last_hlc + 1);
         self.last_hlc
     }
 
@@ -191,14 +192,14 @@ impl Seeder {
             let text = payload(n);
             let mut record = Record {
                 hlc: *hlc,
-                at_ms: MessageId::durable(*hlc).unix_ms(),
+                at_ms: hlc.unix_ms(),
                 from: "sensor",
                 payload: Payload::Text(&text),
                 ..Record::default()
             };
             if is_durable(name) {
                 (record.origin, record.server) = (&durable_origin, Some(MessageId::DURABLE));
-                transaction.append(name, 0, &record)?;
+                transaction.append(name, Seq::ZERO, &record)?;
             } else {
                 counters.last_seq += 1;
                 (record.origin, record.seq) = (ORIGIN, counters.last_seq);

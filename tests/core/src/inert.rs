@@ -3,6 +3,7 @@
 use futures::future::{BoxFuture, pending};
 use hubbub_core::{Server, ServerConfig};
 use hubbub_runtime::rt;
+use hubbub_shared::message::id::Hlc;
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     Budget, ChannelRow, Database, Durability, Error, Expiry, Reader, Row, Sql, ToParam,
@@ -44,7 +45,7 @@ impl Database for Inert {
         Ok(Box::new(Inert))
     }
 
-    fn last_hlc(&self) -> u64 {
+    fn last_hlc(&self) -> Hlc {
         unreachable!()
     }
 

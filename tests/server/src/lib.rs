@@ -21,7 +21,8 @@ use hubbub_hub::{
 use hubbub_net::listener::Listener;
 use hubbub_server::protocols;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::protocol::limits::Limits;
 use std::future::{Future, pending};
 use std::net::Shutdown;
@@ -106,6 +107,7 @@ impl Hub {
             )
             .unwrap()
             .first_seq
+            .get()
         })
     }
 
@@ -124,11 +126,11 @@ impl Hub {
                 origin,
                 from: "hub",
                 at: &at,
-                first_seq,
+                first_seq: Seq::new(first_seq),
                 first_id,
                 items: &items,
                 idempotency_keys: &[],
-                previous_position: 0,
+                previous_position: Position::ZERO,
             };
             hub.channels
                 .deliver_from_peer(

@@ -1,7 +1,8 @@
 //! Fault injection for a real database.
 
 use hubbub_shared::clock;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
@@ -111,7 +112,7 @@ impl Database for Faulty<dyn Database> {
         self.inner.server()
     }
 
-    fn last_hlc(&self) -> u64 {
+    fn last_hlc(&self) -> Hlc {
         self.inner.last_hlc()
     }
 
@@ -197,17 +198,17 @@ impl Transaction for Faulty<dyn Transaction + '_> {
     }
 
     delegate! {
-        fn append(channel: &str, floor: u64, record: &Record<'_>) -> u64;
-        fn last_position() -> u64;
-        fn channel_last_hlc(channel: &str) -> u64;
-        fn init_durable_seq(channel: &str, seq: u64) -> ();
+        fn append(channel: &str, floor: Seq, record: &Record<'_>) -> Seq;
+        fn last_position() -> Position;
+        fn channel_last_hlc(channel: &str) -> Hlc;
+        fn init_durable_seq(channel: &str, seq: Seq) -> ();
         fn save(channel: &str, record: &Record<'_>) -> ();
         fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64)) -> bool;
-        fn update_counters(channel: &str, last_seq: u64, published: u64, now_ms: i64) -> ();
+        fn update_counters(channel: &str, last_seq: Seq, published: u64, now_ms: i64) -> ();
         fn channel_state(name: &str) -> ChannelState;
         fn flush_channel(name: &str) -> ();
         fn reset_channel(name: &str) -> ();
-        fn evict_channel(name: &str) -> u64;
+        fn evict_channel(name: &str) -> Hlc;
         fn find_dedup_records(channel: &str, prefix: &str, numbers: Range<u64>) -> Vec<DedupRecord>;
         fn save_dedup_record(channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> ();
         fn groups_version() -> i64;

@@ -1,7 +1,7 @@
 //! Full-text search and the index of mentions.
 
 use crate::conversations::fixture::{Team, publish, text, texts};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::search::{self, SearchQuery, Words};
 use hubbub_store::repository::{channels, retention};
 use hubbub_store::{Database, Durability, Expiry, Payload, Reader, Record};
@@ -122,7 +122,7 @@ fn staged_messages_are_found_before_and_after_the_merge() {
 
     let late = Stored {
         id: MessageId {
-            hlc: MessageId::hlc_at(START_MS) + 1,
+            hlc: Hlc::at(START_MS) + 1,
             server: 9,
         },
         channel: "other",
@@ -172,7 +172,7 @@ impl Stored {
         let words = words.into_iter().filter(|(is_used, _)| *is_used);
         Stored {
             id: MessageId {
-                hlc: MessageId::hlc_at(START_MS + n / 4 * 60_000),
+                hlc: Hlc::at(START_MS + n / 4 * 60_000),
                 server,
             },
             channel,
@@ -283,7 +283,7 @@ impl Model {
         accept: &dyn Fn(&str) -> bool,
     ) -> Vec<MessageId> {
         let mut ids = Vec::new();
-        let mut next = Some(MessageId::durable(u64::MAX));
+        let mut next = Some(MessageId::durable(Position::MAX));
         while let Some(before) = next
             && ids.len() < COMPARED
         {

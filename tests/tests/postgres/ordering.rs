@@ -57,7 +57,7 @@ fn next_messages(subscription: &TimedStream<Delivery>, count: usize) -> Vec<(u64
     while messages.len() < count {
         match subscription.next().1 {
             Delivery::Message(message) => {
-                messages.push((message.seq, message.data.get().replace('"', "")))
+                messages.push((message.seq.get(), message.data.get().replace('"', "")))
             }
             Delivery::Gap(gap) => panic!("a gap of {} after {:?}", gap.missed, messages.last()),
             Delivery::Disconnected | Delivery::Reconnected => {}
@@ -86,7 +86,10 @@ fn history_stays_consistent_as_servers_are_killed_in_turn() {
             let client = library_client(&cluster.addrs(n), &format!("p{n}")).client;
             scope.spawn(move || {
                 load.publish(n, |text| {
-                    block_on(client.publish("logs.shop", text)).unwrap().seq
+                    block_on(client.publish("logs.shop", text))
+                        .unwrap()
+                        .seq
+                        .get()
                 })
             })
         });

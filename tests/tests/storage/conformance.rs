@@ -1,6 +1,7 @@
 //! Conformance tests for the store crate, run against SQLite and PostgreSQL without a server.
 
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, NewJob, QueueId};
 use hubbub_store::repository::usage::{self, StoredResource};
 use hubbub_store::repository::{alerts, channels, history, monitors, schedule};
@@ -194,25 +195,25 @@ fn last_position_survives_message_deletion(storage: &Storage) {
         keys: Vec::new(),
     }];
     let mut transaction = database.begin(Durability::Sync, &intents).unwrap();
-    for position in [7, 9] {
+    for position in [7, 9].map(Position::new) {
         let record = Record {
-            hlc: position,
+            hlc: position.hlc(),
             server: Some(MessageId::DURABLE),
             ..Record::default()
         };
-        transaction.append("ops", 0, &record).unwrap();
+        transaction.append("ops", Seq::ZERO, &record).unwrap();
         assert_eq!(transaction.last_position().unwrap(), position);
     }
     transaction.commit().unwrap();
 
     let mut reader = database.reader().unwrap();
-    assert_eq!(history::last_position(&mut *reader).unwrap(), 9);
+    assert_eq!(history::last_position(&mut *reader).unwrap().get(), 9);
     assert_eq!(
         commit(database, |sql| sql
             .execute("DELETE FROM message WHERE server = 0", &[])),
         2
     );
-    assert_eq!(history::last_position(&mut *reader).unwrap(), 9);
+    assert_eq!(history::last_position(&mut *reader).unwrap().get(), 9);
 }
 
 fn usage_counters_follow_their_rows(storage: &Storage) {

@@ -1,6 +1,8 @@
 //! Tests how the SQLite backend handles a killed process, a failing or full disk, and a corrupt
 //! file.
 
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::Hlc;
 use hubbub_store::repository::history;
 use hubbub_store::{Database, Durability, Error, ErrorKind, HlcRange, Payload, Record, Sqlite};
 use hubbub_tests::prerequisite::{self, Tmpfs};
@@ -18,8 +20,7 @@ fn open(dir: &Path) -> Sqlite {
 
 /// Appends one message to `ops` and returns its HLC value and sequence number.
 fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(u64, u64), Error> {
-    // A hybrid logical clock (HLC) value is the time in milliseconds, shifted left by 13 bits.
-    let hlc = database.last_hlc().max((NOW_MS as u64) << 13) + 1;
+    let hlc = database.last_hlc().max(Hlc::at(NOW_MS)) + 1;
     let mut transaction = database.begin(durability, &[])?;
     let record = Record {
         hlc,
@@ -28,9 +29,9 @@ fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(
         payload: Payload::Text(text),
         ..Record::default()
     };
-    let seq = transaction.append("ops", 0, &record)?;
+    let seq = transaction.append("ops", Seq::ZERO, &record)?;
     transaction.commit()?;
-    Ok((hlc, seq))
+    Ok((hlc.get(), seq.get()))
 }
 
 /// Returns the HLC value and sequence number of every message in `ops`.
@@ -44,7 +45,7 @@ fn stored_messages(database: &Sqlite) -> Vec<(u64, u64)> {
     )
     .unwrap();
     page.iter()
-        .map(|(_, record)| (record.hlc, record.seq))
+        .map(|(_, record)| (record.hlc.get(), record.seq.get()))
         .collect()
 }
 

@@ -1,7 +1,8 @@
 //! Tests SQLite's staging table, which buffers messages before they are merged into the main table.
 //! Staged messages must behave like merged ones and reduce write amplification.
 
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::{channels, retention, search, unread};
 use hubbub_store::{
@@ -17,11 +18,11 @@ const TEXT: &str = "01234567890123456789012345678901234567890123456789\
 /// Returns the `n`th message across all channels, with sequence number `seq`.
 fn record(n: u64, seq: u64) -> Record<'static> {
     let at_ms = NOW_MS + 100 * n as i64;
-    let hlc = MessageId::hlc_at(at_ms);
+    let hlc = Hlc::at(at_ms);
     let payload = Payload::Text(TEXT);
     Record {
         hlc,
-        seq,
+        seq: Seq::new(seq),
         origin: "alpha-1",
         at_ms,
         from: "sensor",
@@ -44,11 +45,16 @@ fn save(
     max_messages: u64,
 ) -> bool {
     let is_staged = transaction
-        .stage(channel, &[record], record.seq, (max_messages, 4 << 20))
+        .stage(
+            channel,
+            &[record],
+            record.seq.get(),
+            (max_messages, 4 << 20),
+        )
         .unwrap();
     if !is_staged {
         transaction
-            .update_counters(channel, record.seq, record.seq, NOW_MS)
+            .update_counters(channel, record.seq, record.seq.get(), NOW_MS)
             .unwrap();
         transaction.save(channel, &record).unwrap();
         retention::trim(transaction, channel, (max_messages, 4 << 20)).unwrap();
@@ -57,7 +63,7 @@ fn save(
 }
 
 fn seqs(page: &Page) -> Vec<u64> {
-    page.iter().map(|(_, record)| record.seq).collect()
+    page.iter().map(|(_, record)| record.seq.get()).collect()
 }
 
 #[test]
@@ -89,11 +95,11 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
         (Some(&["a"][..]), &[1, 2, 3, 4, 5, 6]),
     ] {
         let mut actual = Vec::new();
-        let mut after = Some(0);
+        let mut after = Some(Hlc::ZERO);
         while after.is_some() {
             let query = HistoryQuery {
                 after,
-                position: 0,
+                position: Position::ZERO,
                 names,
                 prefixes: &[],
                 accept: &|_| true,
@@ -118,7 +124,11 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     let mut counts = Vec::new();
     reader
         .for_each_channel(&mut |channel| {
-            counts.push((channel.name.to_owned(), channel.last_seq, channel.published))
+            counts.push((
+                channel.name.to_owned(),
+                channel.last_seq.get(),
+                channel.published,
+            ))
         })
         .unwrap();
     counts.sort();
@@ -234,14 +244,14 @@ fn with_durable_channels(dir: &std::path::Path, limits: RetentionLimits) -> Sqli
 /// positions and sequence numbers.
 fn append(transaction: &mut dyn Transaction, numbers: std::ops::Range<u64>) {
     for n in numbers {
-        let previous = n.checked_sub(1).map_or(0, |n| record(n, 0).hlc);
-        assert_eq!(transaction.last_position().unwrap(), previous);
+        let previous = n.checked_sub(1).map_or(Hlc::ZERO, |n| record(n, 0).hlc);
+        assert_eq!(transaction.last_position().unwrap().hlc(), previous);
         let record = Record {
             server: Some(MessageId::DURABLE),
             ..record(n, 0)
         };
-        let seq = transaction.append(&format!("d.{}", n % DURABLE_CHANNELS), 0, &record);
-        assert_eq!(seq.unwrap(), n / DURABLE_CHANNELS + 1);
+        let seq = transaction.append(&format!("d.{}", n % DURABLE_CHANNELS), Seq::ZERO, &record);
+        assert_eq!(seq.unwrap().get(), n / DURABLE_CHANNELS + 1);
     }
 }
 
@@ -267,7 +277,7 @@ fn staged_durable_messages_are_read_in_order_and_counted() {
 
     let mut reader = database.reader().unwrap();
     let position = history::last_position(&mut *reader).unwrap();
-    assert_eq!(position, record(299, 0).hlc);
+    assert_eq!(position.hlc(), record(299, 0).hlc);
     for (names, after, expected) in [
         (None, None, (0..300).collect()),
         (Some(&["d.7"][..]), None, vec![7, 107, 207]),
@@ -278,11 +288,11 @@ fn staged_durable_messages_are_read_in_order_and_counted() {
         ),
     ] {
         let mut actual = Vec::new();
-        let mut cursor = Some(0);
+        let mut cursor = Some(Hlc::ZERO);
         while let Some(position) = cursor {
             let query = HistoryQuery {
                 after: after.and(cursor),
-                position,
+                position: Position::from_hlc(position),
                 names,
                 prefixes: &[],
                 accept: &|_| true,
@@ -365,7 +375,13 @@ fn imported_message_does_not_renumber_a_staged_channel() {
     commit(&mut database, |transaction| {
         transaction.save("d.0", &durable(200, 5_000)).unwrap();
         transaction.flush_channel("d.0").unwrap();
-        assert_eq!(transaction.append("d.0", 0, &durable(201, 0)).unwrap(), 3);
+        assert_eq!(
+            transaction
+                .append("d.0", Seq::ZERO, &durable(201, 0))
+                .unwrap()
+                .get(),
+            3
+        );
     });
 }
 
@@ -449,7 +465,7 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
         // A burst is saved channel by channel.
         let numbers = (0..200).flat_map(|first| (first..PREFILL).step_by(200));
         for (channel, record) in numbers.map(message) {
-            let text = sentence(record.hlc);
+            let text = sentence(record.hlc.get());
             let payload = Payload::Text(&text);
             transaction
                 .save(&channel, &Record { payload, ..record })
@@ -464,7 +480,7 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
         let first = PREFILL + 20 * flush;
         commit(&mut database, |transaction| {
             for (channel, record) in (first..first + 20).map(message) {
-                let text = sentence(record.hlc);
+                let text = sentence(record.hlc.get());
                 let payload = Payload::Text(&text);
                 let record = Record { payload, ..record };
                 save(transaction, &channel, record, HISTORY_LIMIT);

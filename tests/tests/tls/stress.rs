@@ -39,7 +39,7 @@ fn two_hundred_clients_receive_all_messages_in_order() {
         let receiving = join_all(subscriptions.iter_mut().map(|subscription| async {
             for expected in 1..=MESSAGES {
                 match subscription.next().await {
-                    Some(Delivery::Message(message)) => assert_eq!(message.seq, expected),
+                    Some(Delivery::Message(message)) => assert_eq!(message.seq.get(), expected),
                     other => panic!("expected message {expected}, got {other:?}"),
                 }
             }

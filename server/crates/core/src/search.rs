@@ -9,7 +9,7 @@ use hubbub_cluster::rpc::history::message_bytes;
 use hubbub_cluster::rpc::lists::truncate_rows;
 use hubbub_engine::ALL_CHANNELS;
 use hubbub_shared::clock;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{Pattern, is_system_channel, quote};
 use hubbub_shared::protocol::access::Permission;
@@ -81,15 +81,14 @@ impl SearchRequest {
             Some(limit) => limit.min(MAX_SEARCH_RESULTS as u64) as usize,
         };
         let pattern = command.text("channel")?;
-        let first_at = |ms| MessageId::durable(MessageId::hlc_at(ms));
         Ok(Self {
             words: Words::parse(&command.required("text")?)?,
             pattern: pattern.map(|text| Pattern::parse(&text)).transpose()?,
             from: command.text("from")?.map(String::from),
             after: parse_bound(command, "since", now_ms, MessageId::last_before)?
                 .unwrap_or_default(),
-            before: parse_bound(command, "before", now_ms, first_at)?
-                .unwrap_or(MessageId::durable(u64::MAX)),
+            before: parse_bound(command, "before", now_ms, MessageId::first_at)?
+                .unwrap_or(MessageId::durable(Position::MAX)),
             limit,
         })
     }

@@ -9,7 +9,7 @@ use hubbub_engine::Engine;
 use hubbub_engine::history::{ForwardRead, read_before};
 use hubbub_hub::{Now, Principal, Retention, TurnContext};
 use hubbub_persistence::RetentionPolicy;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::{Code, clock};
@@ -30,10 +30,10 @@ fn start() -> Arc<Server> {
 }
 
 /// An ID that follows those of all messages.
-const END: MessageId = MessageId::durable(u64::MAX);
+const END: MessageId = MessageId::durable(Position::MAX);
 
 /// Reads the first page of matching messages after an HLC value.
-fn read_after(engine: &Engine, filter: &str, hlc: u64) -> Vec<(MessageId, ItemBuf<'static>)> {
+fn read_after(engine: &Engine, filter: &str, hlc: Hlc) -> Vec<(MessageId, ItemBuf<'static>)> {
     let read = ForwardRead::new(Pattern::parse(filter).unwrap(), hlc);
     let page = block_on(engine.store.query(0, move |sql| read.records(sql))).unwrap();
     page.iter()
@@ -90,7 +90,7 @@ fn task_publishes_and_reads_history_in_both_directions() {
     );
 
     let engine = &server.engine;
-    assert_eq!(read_after(engine, "photos.*", 0), sent);
+    assert_eq!(read_after(engine, "photos.*", Hlc::ZERO), sent);
     assert_eq!(read_after(engine, "photos.new", sent[0].0.hlc), sent[1..]);
     let ids: Vec<_> = sent.iter().map(|(id, _)| *id).collect();
     assert_eq!(ids_before(engine, "photos.new", END, 3), ids);
@@ -101,7 +101,7 @@ fn task_publishes_and_reads_history_in_both_directions() {
 fn paging_includes_messages_with_equal_hlc() {
     let engine = start().engine.clone();
     let at_ms = clock::unix_ms();
-    let first_hlc = MessageId::hlc_at(clock::unix_ms());
+    let first_hlc = Hlc::at(clock::unix_ms());
     // Three of these IDs have the same hybrid logical clock (HLC) value and differ only in
     // `server`.
     let ids = [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId {
@@ -129,7 +129,7 @@ fn paging_includes_messages_with_equal_hlc() {
     });
     block_on(import).unwrap();
 
-    let forward = read_after(&engine, "ops", 0);
+    let forward = read_after(&engine, "ops", Hlc::ZERO);
     assert!(forward.iter().map(|(id, _)| id).eq(&ids));
     for limit in 1..=3 {
         assert_eq!(ids_before(&engine, "ops", END, limit), ids);

@@ -5,7 +5,7 @@
 use hubbub_cluster::rpc::history::{HistoryPage, RetentionWindow};
 use hubbub_hub::{ReadStart, is_server_local};
 use hubbub_persistence::{message_id, to_message};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::HistoryReply;
@@ -26,20 +26,20 @@ const BACKWARD_PAGE_BYTES: usize = 2 << 20;
 pub struct ForwardRead {
     pub patterns: Vec<Pattern>,
     /// The HLC value after which non-durable messages are read.
-    pub hlc: u64,
+    pub hlc: Hlc,
     /// The position after which durable messages are read.
-    pub position: u64,
+    pub position: Position,
     /// Whether to look for messages that retention has already deleted.
     pub finds_gaps: bool,
 }
 
 impl ForwardRead {
     /// Starts all messages of `pattern` after the same HLC value, and ignores gaps.
-    pub fn new(pattern: Pattern, hlc: u64) -> ForwardRead {
+    pub fn new(pattern: Pattern, hlc: Hlc) -> ForwardRead {
         ForwardRead {
             patterns: vec![pattern],
             hlc,
-            position: hlc,
+            position: Position::from_hlc(hlc),
             finds_gaps: false,
         }
     }
@@ -105,7 +105,7 @@ pub fn read_latest(
         .as_ref()
         .map_or(limit, |window| window.limits.messages.min(limit));
     let after = match since {
-        ReadStart::Start | ReadStart::AfterSeq(_) => 0,
+        ReadStart::Start | ReadStart::AfterSeq(_) => Hlc::ZERO,
         ReadStart::Time(at_ms) => MessageId::last_before(at_ms).hlc,
         ReadStart::AfterId(id) => id.hlc,
     };
@@ -150,7 +150,10 @@ pub fn read_before(
     server: u16,
 ) -> Result<HistoryReply, Error> {
     let before = id.hlc.saturating_add(u64::from(id.server > 0));
-    let range = HlcRange { after: 0, before };
+    let range = HlcRange {
+        after: Hlc::ZERO,
+        before,
+    };
     let mut page = history::newest(reader, channel, range, limit, BACKWARD_PAGE_BYTES)?;
     let oldest = |page: &Page| Some(message_id(&page.iter().next()?.1, server));
     let mut older = None;

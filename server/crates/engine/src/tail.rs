@@ -12,7 +12,7 @@ use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::{Page, Record};
@@ -93,7 +93,12 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
 
 /// Delivers the messages in `page`, which follow position `previous`. `last_position` is the newest
 /// position in the database.
-async fn deliver_page(writer: &Writer, mut previous: u64, last_position: u64, page: &Page) {
+async fn deliver_page(
+    writer: &Writer,
+    mut previous: Position,
+    last_position: Position,
+    page: &Page,
+) {
     writer.input_gate.wait().await;
     let hub = &writer.hub;
     let mut turn = TurnContext::new(Now::read());
@@ -117,9 +122,10 @@ async fn deliver_page(writer: &Writer, mut previous: u64, last_position: u64, pa
             // Consecutive messages from two connections that share a name look like one batch.
             // Split them at the original boundary, so that each batch is matched with its own
             // publisher.
-            let boundary = tail.lock().batch_boundary(first.hlc);
+            let position = Position::from_hlc(first.hlc);
+            let boundary = tail.lock().batch_boundary(position);
             let length = boundary.map_or(remaining.len(), |end| {
-                remaining.len().min((end - first.hlc) as usize)
+                remaining.len().min((end - position) as usize)
             });
             let items: Vec<_> = remaining[..length]
                 .iter()
@@ -131,20 +137,22 @@ async fn deliver_page(writer: &Writer, mut previous: u64, last_position: u64, pa
                 from: first.from,
                 at: &Timestamp::from_unix_ms(first.at_ms),
                 first_seq: first.seq,
-                first_id: MessageId::durable(first.hlc),
+                first_id: MessageId::durable(position),
                 items: &items,
                 idempotency_keys: &[],
                 previous_position: previous,
             };
             let receivers = hub.channels.deliver_durable(&batch, &mut turn).unwrap_or(0);
             turn.messages_out += receivers * length as u64;
-            previous = remaining[length - 1].1.hlc;
+            previous = Position::from_hlc(remaining[length - 1].1.hlc);
             remaining = &remaining[length..];
         }
     }
 
-    let end = page.resume_after().unwrap_or(last_position);
-    hub.channels.history.observe(end);
+    let end = page
+        .resume_after()
+        .map_or(last_position, Position::from_hlc);
+    hub.channels.history.observe(end.hlc());
     if !tail.lock().try_advance_to(previous, end) || page.has_more() {
         tail.request_catch_up();
     }

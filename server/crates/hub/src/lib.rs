@@ -54,6 +54,7 @@ pub use turn::{DirtyOutboxes, MAX_WORK, NANOS_PER_WORK_UNIT, TurnContext};
 use dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
 use groups::Groups;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
+use hubbub_shared::message::Seq;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::protocol::reply::ClientInfo;
@@ -643,7 +644,7 @@ fn record_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: Instant)
         // A direct message has no sequence number, so use the key's numeric suffix as one. This
         // lets consecutive keys merge into one cache entry.
         let published = PublishOutcome {
-            first_seq: key.number,
+            first_seq: Seq::new(key.number),
             receivers: 1,
             ..PublishOutcome::default()
         };

@@ -9,7 +9,8 @@ use crate::dedup::IdempotencyKeys;
 use crate::outbox::buffers::ReceiveBuffer;
 use crate::time::Timestamp;
 pub use hubbub_shared::message::Item;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{MessageId, Position};
 use std::sync::Arc;
 
 /// The sender of a batch, and its delivery options.
@@ -36,12 +37,12 @@ pub struct Publisher<'a> {
 /// The values assigned to a batch of durable messages when it was committed.
 #[derive(Debug, Clone, Copy)]
 pub struct CommitInfo {
-    pub first_seq: u64,
+    pub first_seq: Seq,
     pub first_id: MessageId,
     /// When the server accepted the batch.
     pub at: Timestamp,
     /// The position of the preceding durable message in the global order across all channels.
-    pub previous_position: u64,
+    pub previous_position: Position,
 }
 
 impl<'a> Publisher<'a> {
@@ -91,18 +92,18 @@ pub struct MessageBatch<'a> {
     /// When the server accepted the batch.
     pub at: &'a Timestamp,
     /// The sequence number of the first message.
-    pub first_seq: u64,
+    pub first_seq: Seq,
     /// The ID of the first message. The remaining IDs are consecutive.
     pub first_id: MessageId,
     pub items: &'a [Item<'a>],
     pub idempotency_keys: &'a [IdempotencyKeys<'a>],
     /// The position of the preceding durable message in the global order across all channels, or 0
     /// if this batch is not durable.
-    pub previous_position: u64,
+    pub previous_position: Position,
 }
 
 impl<'a> MessageBatch<'a> {
-    pub(crate) fn last_seq(&self) -> u64 {
+    pub(crate) fn last_seq(&self) -> Seq {
         self.first_seq
             .saturating_add(self.items.len().saturating_sub(1) as u64)
     }
@@ -155,7 +156,7 @@ pub struct Audience<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PublishOutcome {
     /// The sequence number of the first message.
-    pub first_seq: u64,
+    pub first_seq: Seq,
     /// The ID of the first message. The remaining IDs are consecutive.
     pub first_id: MessageId,
     /// The number of clients that each message was queued to.

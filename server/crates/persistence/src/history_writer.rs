@@ -8,6 +8,8 @@ use super::Callback;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
 use hubbub_shared::clock;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::Hlc;
 use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
@@ -376,7 +378,10 @@ impl HistoryWriter {
                 }
                 Ok(()) => history.mark_saved(
                     channel,
-                    unsaved.records.as_deref().map_or(0, RecordBuffer::last_seq),
+                    unsaved
+                        .records
+                        .as_deref()
+                        .map_or(Seq::ZERO, RecordBuffer::last_seq),
                 ),
                 Err(_) => history.mark_changed(channel),
             }
@@ -427,10 +432,14 @@ impl HistoryWriter {
                 let last_stored_hlc = if is_discarded {
                     transaction.evict_channel(name)?
                 } else {
-                    0
+                    Hlc::ZERO
                 };
-                if last_stored_hlc > 0 || unsaved.dropped_until.is_some() {
-                    losses.push((name, unsaved.dropped_until.unwrap_or(0), last_stored_hlc));
+                if last_stored_hlc > Hlc::ZERO || unsaved.dropped_until.is_some() {
+                    losses.push((
+                        name,
+                        unsaved.dropped_until.unwrap_or_default(),
+                        last_stored_hlc,
+                    ));
                 }
             }
             history::record_evicted_channels(transaction, &losses)
@@ -658,7 +667,7 @@ fn write_channel(
 
 /// Converts an in-memory record to its stored form.
 pub fn to_stored_record<'a>(
-    seq: u64,
+    seq: Seq,
     origin: &'a str,
     record: &'a hubbub_hub::CachedRecord<'_>,
 ) -> Record<'a> {
@@ -715,7 +724,7 @@ mod tests {
             },
             Vec::new(),
         ));
-        hub.channels.history.resume(7, 0);
+        hub.channels.history.resume(7, Hlc::ZERO);
         let mut writer = HistoryWriter::new(
             Box::new(Sqlite::in_memory(1 << 24).unwrap()),
             &hub,

@@ -155,7 +155,7 @@ pub fn restore(
     // Delivery of durable messages starts after the last stored one. New IDs must be greater than
     // its position.
     let position = history::last_position(&mut *reader)?;
-    hub.channels.history.observe(position);
+    hub.channels.history.observe(position.hlc());
     let current_id = hub.channels.history.next_id(clock::unix_ms(), 1);
     hub.channels
         .tail

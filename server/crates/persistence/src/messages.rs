@@ -2,7 +2,7 @@
 
 use hubbub_hub::{Hub, Timestamp};
 use hubbub_shared::encoding::{MessageRef, Payload, json};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::event::Message;
 use hubbub_store::repository::{history, retention};
 use hubbub_store::{Error, Record, Transaction};
@@ -11,14 +11,11 @@ use std::collections::BTreeSet;
 /// Returns a message's timestamp in Unix milliseconds and the hybrid logical clock (HLC) value of
 /// its ID, or `None` if the timestamp is invalid. If the message has no ID, the HLC value is
 /// derived from the timestamp.
-pub fn timestamp_and_hlc(message: &Message) -> Option<(i64, u64)> {
+pub fn timestamp_and_hlc(message: &Message) -> Option<(i64, Hlc)> {
     let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at)
         .ok()?
         .timestamp_millis();
-    Some((
-        at_ms,
-        message.id.map_or(MessageId::hlc_at(at_ms), |id| id.hlc),
-    ))
+    Some((at_ms, message.id.map_or(Hlc::at(at_ms), |id| id.hlc)))
 }
 
 /// Imports historical messages into `channels` and returns how many were new.
@@ -29,7 +26,7 @@ pub fn import(
     hub: &Hub,
 ) -> Result<u64, Error> {
     let cache_limits = hub.channels.history.limits;
-    let server = hub.channels.history.id(0).server;
+    let server = hub.channels.history.server();
     let limits = |channel: &str| {
         hub.channels
             .retention(channel)

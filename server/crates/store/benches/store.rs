@@ -5,6 +5,8 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_shared::clock;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, Position};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::retention;
 use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite};
@@ -46,8 +48,8 @@ impl Publisher {
         let at_ms = (*hlc >> 13) as i64;
         let payload = Payload::Text(payload);
         Record {
-            hlc: *hlc,
-            seq,
+            hlc: Hlc::new(*hlc),
+            seq: Seq::new(seq),
             origin: "alpha-b67c13",
             at_ms,
             from: "ann",
@@ -67,7 +69,7 @@ impl Publisher {
             transaction
                 .append(
                     &self.names[self.seq as usize % self.names.len()],
-                    0,
+                    Seq::ZERO,
                     &record,
                 )
                 .unwrap();
@@ -182,7 +184,9 @@ fn main() {
         let mut publisher = Publisher::new(1_000_000);
         let mut transaction = publisher.database.begin(Durability::Relaxed, &[]).unwrap();
         for name in &publisher.names {
-            transaction.update_counters(name, 1, 1, NOW_MS).unwrap();
+            transaction
+                .update_counters(name, Seq::new(1), 1, NOW_MS)
+                .unwrap();
         }
         transaction.commit().unwrap();
         (publisher.database.reader().unwrap(), publisher)
@@ -209,10 +213,10 @@ fn main() {
         (publisher.database.reader().unwrap(), publisher)
     };
     // The HLC value of the middle one of the 300,000 messages.
-    let middle = ((NOW_MS as u64) << 13) + 150_000 * 7;
+    let middle = Hlc::at(NOW_MS) + 150_000 * 7;
     let query = |accept, max_messages| HistoryQuery {
         after: Some(middle),
-        position: middle,
+        position: Position::from_hlc(middle),
         names: None,
         prefixes: &[],
         accept,

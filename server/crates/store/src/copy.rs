@@ -11,6 +11,7 @@ use crate::{
     ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, Sqlite, ToParam, Transaction,
     WriteIntent,
 };
+use hubbub_shared::message::id::{Hlc, Position};
 
 /// The maximum number of messages, and their maximum total size in bytes, that one transaction
 /// copies.
@@ -139,13 +140,13 @@ fn copy_channel(
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), Error> {
     let name = channel.name;
-    let mut next_page_after = Some(0);
+    let mut next_page_after = Some(Hlc::ZERO);
     while let Some(after) = next_page_after {
         let names = Some(&[name][..]);
         let accept = &|channel: &str| channel == name;
         let query = HistoryQuery {
             after: Some(after),
-            position: after,
+            position: Position::from_hlc(after),
             names,
             prefixes: &[],
             accept,
@@ -177,8 +178,10 @@ fn copy_channel(
             // it becomes durable again.
             let mut seq = channels::durable_seq(reader, name)?;
             if channel.retention.is_some() {
-                let last_stored = page.iter().map(|(_, record)| record.seq).max().unwrap_or(0);
-                seq = seq.max(channel.last_seq).max(last_stored);
+                let last_stored = page.iter().map(|(_, record)| record.seq).max();
+                seq = seq
+                    .max(channel.last_seq)
+                    .max(last_stored.unwrap_or_default());
             }
             transaction.init_durable_seq(name, seq)?;
         }

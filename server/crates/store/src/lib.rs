@@ -13,7 +13,7 @@
 //! let now_ms = 1_797_532_800_000;
 //! let mut database = Sqlite::open(dir.path())?;
 //! let mut transaction = database.begin(Durability::Sync, &[])?;
-//! let hlc = hubbub_shared::message::id::MessageId::hlc_at(now_ms);
+//! let hlc = hubbub_shared::message::id::Hlc::at(now_ms);
 //! let payload = Payload::Text("hello");
 //! let record = Record { hlc, at_ms: now_ms, from: "ann", payload, ..Record::default() };
 //! let seq = transaction.append("ops", 0, &record)?;
@@ -50,15 +50,16 @@ pub use traits::{
     Database, Durability, HlcRange, Reader, Replication, Transaction, Watch, WriteIntent,
 };
 
-use hubbub_shared::message::Item;
+use hubbub_shared::message::id::Hlc;
+use hubbub_shared::message::{Item, Seq};
 
 /// A borrowed message, as stored in the history.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Record<'a> {
     /// The hybrid logical clock value in the message's id. Unique among the messages of one server.
-    pub hlc: u64,
+    pub hlc: Hlc,
     /// The sequence number within the channel.
-    pub seq: u64,
+    pub seq: Seq,
     /// The name of the counter that assigned `seq`. Each start of a server has its own origin, and
     /// all durable messages have the origin of the database.
     pub origin: &'a str,
@@ -78,8 +79,8 @@ pub struct Record<'a> {
 impl Default for Record<'_> {
     fn default() -> Self {
         Record {
-            hlc: 0,
-            seq: 0,
+            hlc: Hlc::ZERO,
+            seq: Seq::ZERO,
             origin: "",
             server: None,
             at_ms: 0,
@@ -118,7 +119,7 @@ pub struct ChannelRow<'a> {
     pub created_ms: i64,
     /// The last sequence number. Sequence numbers are never reused, even after the channel is
     /// deleted.
-    pub last_seq: u64,
+    pub last_seq: Seq,
     /// The total number of messages ever published.
     pub published: u64,
     /// Whether the channel was explicitly created or configured, and so exists until it is deleted.
@@ -167,9 +168,9 @@ pub struct DedupRecord {
     /// The number of messages.
     pub count: u64,
     /// The sequence number of the first message.
-    pub seq: u64,
+    pub seq: Seq,
     /// The HLC value of the first message.
-    pub hlc: u64,
+    pub hlc: Hlc,
     /// The number of the server that accepted the messages. When writing, `None` means this server.
     pub server: Option<u16>,
 }

@@ -1,7 +1,7 @@
 //! Pages of stored messages, and the mapping between messages and columns.
 
 use crate::{Error, Payload, Record, Row};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 
 /// Expands to the start of a `SELECT` whose rows [`Page::push`] accepts. `$2` and `$3` are the
 /// fields of [`crate::Expiry`].
@@ -35,7 +35,7 @@ pub(crate) use select_messages;
 pub struct Page {
     rows: Vec<(MessageId, Row)>,
     /// The HLC value at which the page ends, if the query's message or byte limit truncated it.
-    pub(crate) end: Option<u64>,
+    pub(crate) end: Option<Hlc>,
     /// The channel and id of each message that was omitted because it has expired.
     pub expired: Vec<(String, MessageId)>,
 }
@@ -63,7 +63,7 @@ impl Page {
 
     /// Returns the HLC value after which the next page starts, or `None` for the last page. Only
     /// meaningful for forward reads.
-    pub fn resume_after(&self) -> Option<u64> {
+    pub fn resume_after(&self) -> Option<Hlc> {
         self.end
     }
 

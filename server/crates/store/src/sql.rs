@@ -21,6 +21,8 @@
 //! text, so store payloads as bytes.
 
 use crate::{Error, ErrorKind};
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, Position};
 
 /// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can
 /// only be rolled back.
@@ -137,8 +139,11 @@ to_param! {
     bool => |flag| Param::Int((*flag).into());
     // Values above `i64::MAX` saturate, which suits counts and limits. To store all bits of a hash
     // or a random number, cast it to `i64` first.
-    u64 => |number| Param::Int(i64::try_from(*number).unwrap_or(i64::MAX));
-    usize => |number| Param::Int(i64::try_from(*number).unwrap_or(i64::MAX));
+    u64 => |number| saturating_int(*number);
+    usize => |number| saturating_int(*number as u64);
+    Seq => |seq| saturating_int(seq.get());
+    Hlc => |hlc| saturating_int(hlc.get());
+    Position => |position| saturating_int(position.get());
     str => |text| Param::Text(text);
     String => |text| Param::Text(text);
     [u8] => |bytes| Param::Bytes(bytes);
@@ -153,6 +158,10 @@ to_param! {
         SqlValue::Text(text) => Param::Text(text),
         SqlValue::Bytes(bytes) => Param::Bytes(bytes),
     };
+}
+
+fn saturating_int(number: u64) -> Param<'static> {
+    Param::Int(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
 impl<T: ToParam + ?Sized> ToParam for &T {
@@ -225,6 +234,9 @@ from_value! {
     u16 => SqlValue::Int(number) => (*number).try_into().ok();
     u8 => SqlValue::Int(number) => (*number).try_into().ok();
     usize => SqlValue::Int(number) => (*number).try_into().ok();
+    Seq => SqlValue::Int(number) => (*number).try_into().ok().map(Seq::new);
+    Hlc => SqlValue::Int(number) => (*number).try_into().ok().map(Hlc::new);
+    Position => SqlValue::Int(number) => (*number).try_into().ok().map(Position::new);
     bool => SqlValue::Int(number) => Some(*number != 0);
     &'a str => SqlValue::Text(text) => Some(text);
     String => SqlValue::Text(text) => Some(text.clone());

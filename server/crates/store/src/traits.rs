@@ -2,7 +2,8 @@
 
 use crate::repository::queue::{NewJob, QueueId};
 use crate::{Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::time::Duration;
 
 /// The durability guarantee of a commit.
@@ -18,17 +19,17 @@ pub enum Durability {
 /// An exclusive range of hybrid logical clock (HLC) values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HlcRange {
-    /// The exclusive lower bound. To start at a given time, use `MessageId::hlc_at(time) - 1`.
-    pub after: u64,
+    /// The exclusive lower bound. To start at a given time, use `Hlc::at(time) - 1`.
+    pub after: Hlc,
     /// The exclusive upper bound.
-    pub before: u64,
+    pub before: Hlc,
 }
 
 impl HlcRange {
     /// The unbounded range.
     pub const ALL: HlcRange = HlcRange {
-        after: 0,
-        before: u64::MAX,
+        after: Hlc::ZERO,
+        before: Hlc::MAX,
     };
 }
 
@@ -48,7 +49,7 @@ pub trait Database: Send {
     fn server(&self) -> u16;
     /// Returns the greatest HLC value ever written. New values must be greater, even if the system
     /// clock went backward.
-    fn last_hlc(&self) -> u64;
+    fn last_hlc(&self) -> Hlc;
     /// Returns the name that identifies this database as the source of sequence numbers. It is the
     /// [`Record::origin`] of every durable message, whichever server wrote it.
     fn origin(&self) -> &str;
@@ -106,19 +107,19 @@ pub trait Transaction: Sql {
     /// `record.seq` is ignored. The assigned number is greater than both the channel's last stored
     /// sequence number and `floor`, the last sequence number in the hub's memory. If the message is
     /// already stored because this is a retry, its original sequence number is returned.
-    fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error>;
+    fn append(&mut self, channel: &str, floor: Seq, record: &Record<'_>) -> Result<Seq, Error>;
     /// Returns the position of the last durable message, and blocks other writers of durable
     /// messages until this transaction ends.
     ///
     /// A *position* is the HLC value of a durable message, which orders it across all channels.
     /// Adding a message with the server number `MessageId::DURABLE` advances the position.
-    fn last_position(&mut self) -> Result<u64, Error>;
+    fn last_position(&mut self) -> Result<Position, Error>;
     /// Returns the HLC value of a channel's last message, or 0. New messages must have a greater
     /// one.
-    fn channel_last_hlc(&mut self, channel: &str) -> Result<u64, Error>;
+    fn channel_last_hlc(&mut self, channel: &str) -> Result<Hlc, Error>;
     /// Makes a durable channel's sequence numbers start after `seq`, unless any have already been
     /// assigned.
-    fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
+    fn init_durable_seq(&mut self, channel: &str, seq: Seq) -> Result<(), Error>;
     /// Stores a message of a non-durable channel under its existing sequence number. Does nothing
     /// if it is already stored.
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error>;
@@ -143,7 +144,7 @@ pub trait Transaction: Sql {
     fn update_counters(
         &mut self,
         channel: &str,
-        last_seq: u64,
+        last_seq: Seq,
         published: u64,
         now_ms: i64,
     ) -> Result<(), Error>;
@@ -160,7 +161,7 @@ pub trait Transaction: Sql {
     ///
     /// Returns the HLC value of the channel's last message, or 0 if the channel is not removed. A
     /// backend that only decides at the commit returns the HLC value in both cases.
-    fn evict_channel(&mut self, name: &str) -> Result<u64, Error>;
+    fn evict_channel(&mut self, name: &str) -> Result<Hlc, Error>;
     /// Returns the records of earlier publishes to a channel whose idempotency keys have this
     /// prefix and a suffix in `numbers`.
     fn find_dedup_records(

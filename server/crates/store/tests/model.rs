@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_shared::Topic;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, Position};
 use hubbub_store::repository::channels::{self, StoredMetadata};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::retention;
@@ -116,8 +118,8 @@ impl Message {
 
     fn record(&self) -> Record<'_> {
         Record {
-            hlc: self.hlc,
-            seq: self.seq,
+            hlc: Hlc::new(self.hlc),
+            seq: Seq::new(self.seq),
             origin: if self.hlc.is_multiple_of(5) {
                 "beta-1"
             } else {
@@ -185,8 +187,9 @@ impl Model {
                     *durable_seq = floor.max(*durable_seq) + 1;
                     let message = Message::new(next_hlc(), *durable_seq);
                     let seq = transaction
-                        .append(CHANNELS[channel], floor, &message.record())
-                        .unwrap();
+                        .append(CHANNELS[channel], Seq::new(floor), &message.record())
+                        .unwrap()
+                        .get();
                     assert_eq!(seq, message.seq);
                     (state.last_seq, state.published) =
                         (state.last_seq.max(seq), state.published + 1);
@@ -202,8 +205,9 @@ impl Model {
                     return;
                 };
                 let seq = transaction
-                    .append(CHANNELS[channel], 1_000_000, &message.record())
-                    .unwrap();
+                    .append(CHANNELS[channel], Seq::new(1_000_000), &message.record())
+                    .unwrap()
+                    .get();
                 assert_eq!(seq, message.seq);
                 transaction
                     .save(CHANNELS[channel], &message.record())
@@ -227,7 +231,12 @@ impl Model {
                 }
                 state.published = state.published.max(state.last_seq);
                 transaction
-                    .update_counters(CHANNELS[channel], state.last_seq, state.published, 0)
+                    .update_counters(
+                        CHANNELS[channel],
+                        Seq::new(state.last_seq),
+                        state.published,
+                        0,
+                    )
                     .unwrap();
             }
             Step::Trim {
@@ -326,7 +335,7 @@ impl Model {
                     .position(|name| *name == channel.name)
                     .unwrap();
                 let state = ModelChannel {
-                    last_seq: channel.last_seq,
+                    last_seq: channel.last_seq.get(),
                     published: channel.published,
                     is_permanent: channel.is_permanent,
                     retention: channel.retention,
@@ -350,7 +359,7 @@ impl Model {
             state.was_deleted = stored.deleted_version > 0;
         }
         assert_eq!(channels, self.channels);
-        assert_eq!(database.last_hlc(), self.last_hlc);
+        assert_eq!(database.last_hlc().get(), self.last_hlc);
 
         // Read all channels but one, in small pages.
         let mut expected: Vec<(&str, Message)> = Vec::new();
@@ -364,14 +373,14 @@ impl Model {
         }
         expected.sort_by_key(|(_, message)| message.hlc);
         let mut actual = Vec::new();
-        let mut after = Some(0);
+        let mut after = Some(Hlc::ZERO);
         while after.is_some() {
             let accept = &|name: &str| name != CHANNELS[1];
             let page = history::read(
                 reader,
                 &HistoryQuery {
                     after,
-                    position: 0,
+                    position: Position::ZERO,
                     names: None,
                     prefixes: &[],
                     accept,
@@ -397,7 +406,7 @@ impl Model {
 fn messages(page: &hubbub_store::Page) -> Vec<Message> {
     page.iter()
         .map(|(_, record)| {
-            let message = Message::new(record.hlc, record.seq);
+            let message = Message::new(record.hlc.get(), record.seq.get());
             assert_eq!(
                 Record {
                     server: None,

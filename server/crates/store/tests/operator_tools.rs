@@ -3,7 +3,8 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_store::repository::history;
 use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite, SqliteReader, check};
 use rusqlite::types::Value;
@@ -19,7 +20,7 @@ fn create_database(dir: &Path) -> Sqlite {
         let at_ms = NOW_MS + 7 * n as i64;
         let payload = [Payload::Text("it's up"), Payload::Json("[1]")][n % 2];
         let record = Record {
-            hlc: MessageId::hlc_at(at_ms) + n as u64,
+            hlc: Hlc::at(at_ms) + n as u64,
             origin: "alpha-1",
             at_ms,
             from: "ann",
@@ -27,7 +28,7 @@ fn create_database(dir: &Path) -> Sqlite {
             headers: (n == 0).then_some(r#"{"a":"b"}"#),
             ..Record::default()
         };
-        transaction.append(channel, 41, &record).unwrap();
+        transaction.append(channel, Seq::new(41), &record).unwrap();
     }
     transaction.commit().unwrap();
     database
@@ -55,10 +56,7 @@ fn history_view_is_readable_without_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let database = create_database(dir.path());
     let path = dir.path().join("hubbub.db");
-    let hlcs = [
-        MessageId::hlc_at(NOW_MS),
-        MessageId::hlc_at(NOW_MS + 14) + 2,
-    ];
+    let hlcs = [Hlc::at(NOW_MS), Hlc::at(NOW_MS + 14) + 2];
     let [first, last] = hlcs.map(|hlc| MessageId {
         hlc,
         server: database.server(),
@@ -100,12 +98,14 @@ fn history_view_ids_match_protocol_ids() {
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut transaction = database.begin(Durability::Relaxed, &[]).unwrap();
     // Spread the clock values over a wide range, to exercise all digits of the id.
-    let hlcs: Vec<u64> = (0..1000).map(|n| 1 + n * n * n * 28_000_017 + n).collect();
+    let hlcs: Vec<Hlc> = (0..1000)
+        .map(|n| Hlc::new(1 + n * n * n * 28_000_017 + n))
+        .collect();
     for hlc in &hlcs {
         transaction
             .append(
                 "ops",
-                0,
+                Seq::ZERO,
                 &Record {
                     hlc: *hlc,
                     ..Record::default()

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::encoding::{Encoding, Outgoing, PublishedRef};
+use crate::message::Seq;
 use crate::message::id::MessageId;
 use crate::names::{ChannelName, ClientName};
 use crate::protocol::command::Op;
@@ -148,7 +149,7 @@ fn title_precedes_payload() {
         let message = MessageRef {
             channel: "ops",
             from: "ann",
-            seq: 1,
+            seq: Seq::new(1),
             id: None,
             origin: "alpha-1",
             at: "2026",
@@ -210,7 +211,7 @@ proptest! {
             let message = MessageRef {
                 channel: &channel,
                 from,
-                seq: 1,
+                seq: Seq::new(1),
                 id: None,
                 origin,
                 at,
@@ -233,8 +234,9 @@ proptest! {
         prop_assert_eq!(line_prefixes(&Outgoing::Notice("welcome", &text)), ["* "]);
         prop_assert_eq!(line_prefixes(&Outgoing::Closing(&error, 0, &[])), ["* closing: "]);
         prop_assert_eq!(line_prefixes(&Outgoing::Error(None, &error)), ["error "]);
+        let seq = Seq::new(1);
         let published =
-            PublishedRef { origin: "alpha-1", seq: 1, id: MessageId::default(), subscribers: 1 };
+            PublishedRef { origin: "alpha-1", seq, id: MessageId::default(), subscribers: 1 };
         prop_assert_eq!(line_prefixes(&Outgoing::Published(None, &channel, published)), ["ok"]);
 
         let client = json!({

@@ -7,6 +7,7 @@ use crate::worker::{Role, Worker};
 use futures::executor::block_on;
 use futures::{FutureExt, Stream, StreamExt};
 use hubbub_client::{ConsumerConfig, Delivery, Message, MessageId, Since};
+use hubbub_shared::message::id::Hlc;
 use hubbub_tests::{Client, Encoding};
 use serde_json::json;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -55,7 +56,7 @@ pub(super) fn start(spawner: &mut Spawner<'_>, operator: &mut Client) {
     ] {
         for channel in channels {
             operator.call(&format!("create {channel}")).ok();
-            let mut after = MessageId { hlc: 0, server: 0 };
+            let mut after = MessageId::default();
             let name = format!("history: {channel}");
             spawner.spawn(&name, Role::Consumer, move |worker, tokens| {
                 audit_history(worker, tokens, channel, promise, &mut after);
@@ -125,7 +126,7 @@ fn audit_history(
 ) {
     worker.pause(4_000);
     let cutoff = (SystemTime::now() - AUDIT_DELAY).duration_since(UNIX_EPOCH);
-    let cutoff = MessageId::hlc_at(cutoff.expect("the clock is set").as_millis() as i64);
+    let cutoff = Hlc::at(cutoff.expect("the clock is set").as_millis() as i64);
     let mut client = worker.client(Encoding::Json, &tokens.ann);
     let reply = client.call_json(json!({"op": "history", "channel": channel, "after": *after}));
     for message in array(&reply.json()["messages"]) {

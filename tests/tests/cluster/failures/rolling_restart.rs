@@ -119,7 +119,10 @@ fn publish(client: &Client, stop: &AtomicBool, count: &AtomicUsize) -> AckTimes 
         }
         // A failed publish has an unknown outcome, so only acknowledged ones are recorded.
         if let Ok(published) = block_on(client.publish("flow", n)) {
-            let previous = acked.insert((published.origin.clone(), published.seq), Instant::now());
+            let previous = acked.insert(
+                (published.origin.clone(), published.seq.get()),
+                Instant::now(),
+            );
             assert!(previous.is_none(), "acknowledged twice: {published:?}");
             count.fetch_add(1, Ordering::Relaxed);
         }
@@ -173,7 +176,7 @@ fn receive(deliveries: &TimedStream<Delivery>, mut remaining_publishers: usize) 
             Delivery::Message(message) => {
                 let previous = received
                     .messages
-                    .insert((message.origin.clone(), message.seq), at);
+                    .insert((message.origin.clone(), message.seq.get()), at);
                 assert!(
                     previous.is_none(),
                     "duplicate: {} {}",

@@ -2,6 +2,8 @@
 //! every server.
 
 use crate::safety::fixture::{add_account, add_admin, create_token, history, login};
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::Hlc;
 use hubbub_store::repository::channels::{self, StoredMetadata};
 use hubbub_store::{Durability, WriteIntent};
 use hubbub_tests::environment::storage::Backend;
@@ -151,8 +153,8 @@ fn user_cannot_erase_stored_messages_of_uncached_channel(storage: &Storage) {
     let mut database = storage.open("beta");
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
     let record = hubbub_store::Record {
-        hlc: 1 << 53,
-        seq: 1,
+        hlc: Hlc::new(1 << 53),
+        seq: Seq::new(1),
         origin: "beta-1",
         from: "ann",
         ..Default::default()

@@ -2,7 +2,7 @@
 //! longer available.
 
 use hubbub_shared::message::cursor::Cursor;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_tests::{Client, Encoding, Hub, Storage, on_every_store, wait};
 use serde_json::{Value, json};
 use std::thread;
@@ -19,7 +19,7 @@ on_every_store!(
 );
 
 /// One year in units of the hybrid logical clock.
-const YEAR: u64 = MessageId::hlc_at(365 * 86_400_000);
+const YEAR: u64 = Hlc::at(365 * 86_400_000).get();
 
 fn start(storage: &Storage, name: &str) -> Hub {
     let mut hub = storage.hub_named(name).run_dir(&storage.path().join("run"));
@@ -58,7 +58,7 @@ fn pattern_cursor_resumes_across_servers_under_load(storage: &Storage) {
     let mut received = Vec::new();
     let mut cursor = Cursor {
         id: MessageId::default(),
-        position: Some(0),
+        position: Some(Position::ZERO),
     };
     let mut resume = |hub: &Hub| {
         for message in messages(&mut subscribe(hub, "k.>", &cursor.to_string())) {
@@ -68,7 +68,7 @@ fn pattern_cursor_resumes_across_servers_under_load(storage: &Storage) {
         }
     };
 
-    let mut acknowledged: Vec<u64> = thread::scope(|scope| {
+    let mut acknowledged: Vec<Position> = thread::scope(|scope| {
         let publishers = [0, 1, 2, 3].map(|n| {
             let mut client = hubs[n % 2].client(Encoding::Json);
             let mut publish =

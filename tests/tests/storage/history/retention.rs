@@ -1,6 +1,7 @@
 //! Replay, expiry and eviction of stored messages, on both SQLite and PostgreSQL.
 
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::channels::sequence_watermark;
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::{
@@ -28,10 +29,10 @@ const NOW_MS: i64 = 1_797_532_800_000;
 /// [`NOW_MS`].
 fn record(seq: u64) -> Record<'static> {
     let at_ms = NOW_MS + seq as i64;
-    let hlc = MessageId::hlc_at(at_ms);
+    let hlc = Hlc::at(at_ms);
     Record {
         hlc,
-        seq,
+        seq: Seq::new(seq),
         origin: "alpha-1",
         server: Some(7),
         at_ms,
@@ -60,7 +61,7 @@ fn save(database: &mut dyn Database, messages: &[(String, Record<'_>)]) {
 fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, usize) {
     let mut seqs = Vec::new();
     let examined = Cell::new(0);
-    let mut after = Some(0);
+    let mut after = Some(Hlc::ZERO);
     let accept = &|name: &str| {
         examined.set(examined.get() + 1);
         accept(name)
@@ -68,7 +69,7 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
     while after.is_some() {
         let query = HistoryQuery {
             after,
-            position: u64::MAX,
+            position: Position::MAX,
             names: None,
             prefixes: &[],
             accept,
@@ -76,7 +77,7 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
             max_bytes: 1 << 20,
         };
         let page = history::read(reader, &query).unwrap();
-        seqs.extend(page.iter().map(|(_, record)| record.seq));
+        seqs.extend(page.iter().map(|(_, record)| record.seq.get()));
         after = page.resume_after();
     }
     (seqs, examined.get())
@@ -137,11 +138,11 @@ fn selective_replay_examines_only_its_prefixes(storage: &Storage) {
     };
     let mut reader = database.reader().unwrap();
     let mut seqs = Vec::new();
-    let mut after = Some(0);
+    let mut after = Some(Hlc::ZERO);
     while let Some(position) = after {
         let query = HistoryQuery {
             after,
-            position,
+            position: Position::from_hlc(position),
             names: None,
             prefixes: &["rare.1", "absent.", "rare."],
             accept,
@@ -149,7 +150,7 @@ fn selective_replay_examines_only_its_prefixes(storage: &Storage) {
             max_bytes: 1 << 20,
         };
         let page = history::read(&mut *reader, &query).unwrap();
-        seqs.extend(page.iter().map(|(_, record)| record.seq));
+        seqs.extend(page.iter().map(|(_, record)| record.seq.get()));
         after = page.resume_after();
     }
     assert_eq!(seqs, Vec::from_iter((0..6_000).step_by(100)));
@@ -166,7 +167,7 @@ fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
         (
             format!("c{channel}"),
             Record {
-                seq,
+                seq: Seq::new(seq),
                 server,
                 ..record(seq / 3)
             },
@@ -183,11 +184,11 @@ fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
         let accept = &|name: &str| names.contains(&name);
         let mut seqs = Vec::new();
         let mut pages = 0;
-        let mut after = Some(0);
+        let mut after = Some(Hlc::ZERO);
         while let Some(position) = after {
             let query = HistoryQuery {
                 after,
-                position,
+                position: Position::from_hlc(position),
                 names: query_by_name.then_some(&names),
                 prefixes: &[],
                 accept,
@@ -201,7 +202,7 @@ fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
                         .iter()
                         .is_sorted_by_key(|(_, record)| (record.hlc, record.server))
             );
-            seqs.extend(page.iter().map(|(_, record)| record.seq));
+            seqs.extend(page.iter().map(|(_, record)| record.seq.get()));
             pages += 1;
             after = page.resume_after();
         }
@@ -210,7 +211,7 @@ fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
         let expected = messages
             .iter()
             .filter(|(name, _)| accept(name))
-            .map(|(_, record)| record.seq);
+            .map(|(_, record)| record.seq.get());
         assert_eq!(seqs, Vec::from_iter(expected), "{names:?}");
         assert!(
             !query_by_name || pages <= seqs.len() / 15 + 1,
@@ -238,7 +239,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
         ("forever", Some(7)),
     ] {
         for (seq, (hlc_day, day)) in (1..).zip(days) {
-            let hlc = MessageId::hlc_at(at(hlc_day)) + messages.len() as u64;
+            let hlc = Hlc::at(at(hlc_day)) + messages.len() as u64;
             messages.push((
                 channel.to_owned(),
                 Record {
@@ -281,8 +282,8 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
                 let accept = |name: &str| name == channel;
                 let [by_name, by_predicate] = [Some(&names[..]), None].map(|names| {
                     let query = HistoryQuery {
-                        after: Some(0),
-                        position: 0,
+                        after: Some(Hlc::ZERO),
+                        position: Position::ZERO,
                         names,
                         prefixes: &[],
                         accept: &accept,
@@ -293,7 +294,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
                 });
                 for page in [newest, by_name, by_predicate] {
                     assert_eq!(
-                        Vec::from_iter(page.iter().map(|(_, record)| record.seq)),
+                        Vec::from_iter(page.iter().map(|(_, record)| record.seq.get())),
                         seqs,
                         "{channel}, day {day}"
                     );
@@ -476,7 +477,7 @@ fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) 
     };
     save(&mut *database, &[("imported".into(), imported)]);
     let watermark = sequence_watermark(&mut *database.reader().unwrap(), "imported");
-    assert_eq!(watermark.unwrap(), 0);
+    assert_eq!(watermark.unwrap(), Seq::ZERO);
 
     drop(database);
     let hub = storage.hub().args(["--keep=abandoned=1h"]).start();

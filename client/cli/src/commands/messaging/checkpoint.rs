@@ -11,7 +11,7 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_notice;
 use hubbub_console::private_file;
 use hubbub_shared::clock;
-use hubbub_shared::message::TRANSIENT_SEQ;
+use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use hubbub_shared::names::ClientName;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -35,7 +35,7 @@ type Seen = HashMap<(String, String), LastProcessed>;
 
 #[derive(Debug, Clone, Copy)]
 struct LastProcessed {
-    seq: u64,
+    seq: Seq,
     /// The value of [`Checkpoint::clock`] when the message was processed, for LRU eviction.
     tick: u64,
 }
@@ -47,7 +47,7 @@ struct CheckpointFile {
     since: String,
     /// The last processed messages, as (channel, origin, sequence number).
     #[serde(default)]
-    seen: Vec<(String, String, u64)>,
+    seen: Vec<(String, String, Seq)>,
 }
 
 /// The persistent read position of a named subscriber.
@@ -63,7 +63,7 @@ pub(crate) struct Checkpoint {
     seen: Seen,
     /// The last sequence numbers that the previous invocation processed, by channel and origin. An
     /// entry is removed when the first new message for it arrives.
-    previous_seqs: HashMap<(String, String), u64>,
+    previous_seqs: HashMap<(String, String), Seq>,
     /// A logical clock that advances with each processed message.
     clock: u64,
     /// The messages being processed, oldest first, as (message, is completed).
@@ -196,7 +196,7 @@ impl Checkpoint {
         match self.previous_seqs.get(&key) {
             Some(seq) if message.seq <= *seq && !is_beyond_cursor => Continuity::Duplicate,
             Some(seq) => {
-                let missed = message.seq.saturating_sub(seq + 1);
+                let missed = message.seq.distance_from(*seq + 1);
                 self.previous_seqs.remove(&key);
                 match missed {
                     0 => Continuity::InOrder,
@@ -355,10 +355,11 @@ pub(crate) fn unsupported_hub() -> Failure {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use hubbub_shared::message::id::Hlc;
 
     fn message(channel: &str, seq: u64) -> Message {
         let id = hubbub_client::MessageId {
-            hlc: seq,
+            hlc: Hlc::new(seq),
             server: 1,
         };
         serde_json::from_value(serde_json::json!({

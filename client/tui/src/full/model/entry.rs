@@ -6,8 +6,8 @@ use hubbub_client::{Message, MessageId};
 use hubbub_console::{ansi, render};
 use hubbub_shared::encoding::json as wire;
 use hubbub_shared::encoding::text::delivery::alert_label;
-use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -68,7 +68,7 @@ pub(crate) struct ChatMessage {
     pub id: Option<MessageId>,
     /// The origin (the server or database that numbered the message) and the sequence number, used
     /// to detect gaps. `None` for transient messages and for direct messages that are not stored.
-    pub origin_seq: Option<(Box<str>, u64)>,
+    pub origin_seq: Option<(Box<str>, Seq)>,
     /// The number of messages that are missing directly before this one.
     pub missing_before: u64,
     /// Whether it was sent under the user's name, from any device.

@@ -155,7 +155,7 @@ impl Scrollback {
                 }) => {
                     let previous = previous_seq.insert((&*channel, &*origin), *seq);
                     *missing_before =
-                        previous.map_or(0, |previous| seq.saturating_sub(previous + 1));
+                        previous.map_or(0, |previous| seq.distance_from(previous + 1));
                 }
                 // A gap in the live messages has its own entry.
                 EntryKind::Gap(_) => previous_seq.clear(),
@@ -302,13 +302,18 @@ impl Scrollback {
 mod tests {
     use super::super::entry::{ChatMessage, text_payload};
     use super::*;
+    use hubbub_shared::message::Seq;
+    use hubbub_shared::message::id::Hlc;
 
     fn entry_kind(origin: &str, seq: u64) -> EntryKind {
         EntryKind::Message(message(origin, seq))
     }
 
     fn id(hlc: u64, server: u16) -> MessageId {
-        MessageId { hlc, server }
+        MessageId {
+            hlc: Hlc::new(hlc),
+            server,
+        }
     }
 
     fn page(seqs: impl IntoIterator<Item = u64>) -> Vec<(i64, ChatMessage)> {
@@ -318,7 +323,7 @@ mod tests {
     fn message(origin: &str, seq: u64) -> ChatMessage {
         ChatMessage {
             id: Some(id(seq, u16::from(origin != "a"))),
-            origin_seq: Some((origin.into(), seq)),
+            origin_seq: Some((origin.into(), Seq::new(seq))),
             ..ChatMessage::new("eve", text_payload(&format!("{origin} {seq}")))
         }
     }

@@ -10,7 +10,8 @@ use hubbub_hub::{self as hub, Audience, Interest, Item};
 use hubbub_services::{Offer, RemoteRequest};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::names::{validate_channel_name, validate_client_name, validate_sender};
 use hubbub_shared::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
@@ -79,7 +80,7 @@ pub struct RemoteBatch<'a> {
     /// The publish time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     /// The sequence number of the first message.
-    pub first_seq: u64,
+    pub first_seq: Seq,
     /// The ID of the first message.
     pub first_id: MessageId,
     pub items: Items<'a>,
@@ -88,7 +89,7 @@ pub struct RemoteBatch<'a> {
     /// For a batch on a durable channel, the position of the message that precedes it in the global
     /// order of all durable messages. The receiver uses it to detect gaps. It is 0 for other
     /// batches.
-    pub previous_position: u64,
+    pub previous_position: Position,
 }
 
 /// The messages of a batch. Up to two are stored inline, because most batches are short when there
@@ -127,7 +128,7 @@ pub enum Control {
         sent_us: u64,
         /// The hybrid logical clock from which the sender generates message IDs. The receiver
         /// advances its own clock to at least this value.
-        id_clock: u64,
+        id_clock: Hlc,
     },
     /// Acknowledges a heartbeat, and thereby all frames that preceded it.
     HeartbeatAck {
@@ -297,11 +298,11 @@ fn encode_batch_frame(
         encode_short_str(batch.channel, out);
         encode_short_str(batch.from, out);
         out.extend_from_slice(&batch.at.unix_ms().to_be_bytes());
-        out.extend_from_slice(&batch.first_seq.to_be_bytes());
-        out.extend_from_slice(&batch.first_id.hlc.to_be_bytes());
+        out.extend_from_slice(&batch.first_seq.get().to_be_bytes());
+        out.extend_from_slice(&batch.first_id.hlc.get().to_be_bytes());
         out.extend_from_slice(&batch.first_id.server.to_be_bytes());
         if batch.first_id.position().is_some() {
-            out.extend_from_slice(&batch.previous_position.to_be_bytes());
+            out.extend_from_slice(&batch.previous_position.get().to_be_bytes());
         }
 
         out.extend_from_slice(&(batch.items.len() as u32).to_be_bytes());
@@ -383,14 +384,14 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
     let channel = reader.channel()?;
     let from = validate_sender(reader.short_str()?).map_err(|_| "invalid name")?;
     let at_ms = i64::from_be_bytes(reader.array()?);
-    let first_seq = u64::from_be_bytes(reader.array()?);
-    let hlc = u64::from_be_bytes(reader.array()?);
+    let first_seq = Seq::new(u64::from_be_bytes(reader.array()?));
+    let hlc = Hlc::new(u64::from_be_bytes(reader.array()?));
     let server = u16::from_be_bytes(reader.array()?);
     let first_id = MessageId { hlc, server };
     let previous_position = if first_id.position().is_some() {
-        u64::from_be_bytes(reader.array()?)
+        Position::new(u64::from_be_bytes(reader.array()?))
     } else {
-        0
+        Position::ZERO
     };
 
     let count = u32::from_be_bytes(reader.array()?) as usize;

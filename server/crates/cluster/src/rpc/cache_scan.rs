@@ -8,7 +8,7 @@ use super::history::{HistoryPage, message_bytes, to_messages};
 use super::lists::{ENTRY_COST, SCAN_CHUNK};
 use hubbub_hub::quota::memory;
 use hubbub_hub::{ActivityIndex, Channel, Hub, ReadStart, RecordBuffer, TurnContext};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::Pattern;
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -27,7 +27,7 @@ const BACKLOG_ENTRY_BYTES: usize = 48;
 
 /// Channel names, each with a lower bound on the hybrid logical clock (HLC) value of its next
 /// message.
-type ScanBacklog = BTreeSet<(u64, Arc<str>)>;
+type ScanBacklog = BTreeSet<(Hlc, Arc<str>)>;
 
 /// A scan of the messages that this server has accepted on the channels that match some patterns.
 pub struct CacheScan {
@@ -38,9 +38,9 @@ pub struct CacheScan {
     backlog: ScanBacklog,
     max_backlog: usize,
     /// The channels that it has read. They return to `backlog` when the page is complete.
-    visited: Vec<(u64, Arc<str>)>,
+    visited: Vec<(Hlc, Arc<str>)>,
     /// The HLC value up to which these channels account for all messages.
-    complete_until: u64,
+    complete_until: Hlc,
     /// Whether they account for all messages that were published before the page was requested.
     is_current: bool,
     /// The page in progress, and whether its end has been chosen.
@@ -54,7 +54,7 @@ impl CacheScan {
     /// memory allows, and ends before the first message of any other.
     pub fn new(
         patterns: Vec<Pattern>,
-        hlc: u64,
+        hlc: Hlc,
         max_channels: usize,
         hub: &Hub,
         turn: &TurnContext,
@@ -78,7 +78,7 @@ impl CacheScan {
     }
 
     /// Returns the HLC value at which the scan ends. Later messages need a new scan.
-    pub fn end(&self) -> u64 {
+    pub fn end(&self) -> Hlc {
         self.complete_until
     }
 
@@ -88,7 +88,7 @@ impl CacheScan {
     /// Returns `None` if the turn must yield. In that case, call this again with the same `hlc`.
     pub fn next_page(
         &mut self,
-        hlc: u64,
+        hlc: Hlc,
         hub: &Hub,
         turn: &mut TurnContext,
     ) -> Option<HistoryPage> {
@@ -132,7 +132,7 @@ impl CacheScan {
 
     /// Adds a channel to the backlog if it has messages after `hlc`. If there are then too many,
     /// forgets the one whose messages come last.
-    fn add_channel(&mut self, channel: &Channel, hlc: u64, hub: &Hub, turn: &mut TurnContext) {
+    fn add_channel(&mut self, channel: &Channel, hlc: Hlc, hub: &Hub, turn: &mut TurnContext) {
         self.page.is_known = true;
         let cached = self.read_cache(channel, hlc, hub, turn);
         let first = cached.iter().next().map(|(_, record)| record.hlc);
@@ -150,7 +150,7 @@ impl CacheScan {
     fn read_cache(
         &mut self,
         channel: &Channel,
-        hlc: u64,
+        hlc: Hlc,
         hub: &Hub,
         turn: &mut TurnContext,
     ) -> RecordBuffer {
@@ -166,7 +166,7 @@ impl CacheScan {
     }
 
     /// Adds a channel's messages after `hlc` to the page.
-    fn read_channel(&mut self, channel: &Channel, hlc: u64, hub: &Hub, turn: &mut TurnContext) {
+    fn read_channel(&mut self, channel: &Channel, hlc: Hlc, hub: &Hub, turn: &mut TurnContext) {
         // A later message could overtake one of a channel that the search has already passed.
         let until = self.until().min(self.complete_until);
         let history = &hub.channels.history;
@@ -196,7 +196,7 @@ impl CacheScan {
         }
     }
 
-    fn take_page(&mut self, hlc: u64, hub: &Hub) -> HistoryPage {
+    fn take_page(&mut self, hlc: Hlc, hub: &Hub) -> HistoryPage {
         let history = &hub.channels.history;
         (self.is_current, self.is_page_planned, self.page_bytes) = (false, false, 0);
         if let Some(until) = &mut self.page.until {
@@ -216,13 +216,13 @@ impl CacheScan {
     }
 
     /// Returns the HLC value at which the page ends so far.
-    fn until(&self) -> u64 {
-        self.page.until.map_or(u64::MAX, |until| until.hlc)
+    fn until(&self) -> Hlc {
+        self.page.until.map_or(Hlc::MAX, |until| until.hlc)
     }
 }
 
 /// Returns the greatest id with this HLC value.
-fn last_id_at(hlc: u64) -> MessageId {
+fn last_id_at(hlc: Hlc) -> MessageId {
     MessageId {
         hlc,
         server: u16::MAX,
@@ -241,7 +241,7 @@ struct ChannelSearch {
     /// The number of channels under all prefixes so far.
     listed_by_name: usize,
     /// The next key in the activity index.
-    activity_key: u64,
+    activity_key: Hlc,
 }
 
 impl ChannelSearch {
@@ -257,7 +257,7 @@ impl ChannelSearch {
             let Some((last_key, _)) = active.last() else {
                 return false;
             };
-            self.activity_key = last_key + 1;
+            self.activity_key = *last_key + 1;
             turn.consume_budget(ENTRY_COST * active.len() * patterns.len());
             let is_match =
                 |channel: &Arc<Channel>| patterns.iter().any(|p| p.matches(&channel.name));

@@ -3,7 +3,8 @@
 use super::lists::ENTRY_COST;
 use hubbub_hub::{CachedRecord, Channel, HistoryLimits, Hub, ReadStart, Timestamp, TurnContext};
 use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::protocol::event::Message;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ pub struct HistoryPage {
     /// Whether a read of the latest messages has left out older ones that were requested.
     pub truncated: bool,
     /// The position of the newest durable message, or `None` if the database was not read.
-    pub head: Option<u64>,
+    pub head: Option<Position>,
     /// The channels that have a gap, because retention removed messages that come after the start
     /// of the page. Each is paired with the ID of its last removed message.
     pub evicted: Vec<(String, MessageId)>,
@@ -86,7 +87,7 @@ pub struct RetentionWindow {
     in_memory: Vec<(MessageId, usize)>,
     /// The HLC timestamp of the newest message that this server evicted from memory, or 0 if there
     /// is none. Messages up to that timestamp may never have been written to the database.
-    pub evicted_hlc: u64,
+    pub evicted_hlc: Hlc,
 }
 
 impl RetentionWindow {
@@ -129,7 +130,7 @@ pub fn latest_cached(
     let mut window = RetentionWindow {
         limits: history.limits,
         in_memory: Vec::new(),
-        evicted_hlc: 0,
+        evicted_hlc: Hlc::ZERO,
     };
     let Some(channel) = hub.channels.find(name) else {
         let is_durable = hub.channels.retention(name).is_some();
@@ -140,18 +141,18 @@ pub fn latest_cached(
     page.is_known = true;
     page.messages = to_messages(hub, &channel, cached.iter(), usize::MAX, turn).0;
     let size =
-        |(_, record): (u64, CachedRecord<'_>)| (history.id(record.hlc), record.content_len());
+        |(_, record): (Seq, CachedRecord<'_>)| (history.id(record.hlc), record.content_len());
     window.in_memory = cached.iter().map(size).collect();
-    window.evicted_hlc = cached.evicted_hlc.unwrap_or(0);
+    window.evicted_hlc = cached.evicted_hlc.unwrap_or_default();
     (page, (!channel.is_durable()).then_some(window))
 }
 
 /// Converts `id` to an HLC timestamp for this server. A local message sorts after `id` if and only
 /// if its timestamp is greater than the result.
-pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
+pub fn resume_hlc(id: MessageId, hub: &Hub) -> Hlc {
     // IDs with equal timestamps are ordered by server number.
     id.hlc
-        .saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
+        .saturating_sub(u64::from(hub.channels.history.server() > id.server))
 }
 
 /// Converts up to `limit` unexpired records to messages. Also returns the hybrid logical clock
@@ -159,10 +160,10 @@ pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
 pub(super) fn to_messages<'a>(
     hub: &Hub,
     channel: &Channel,
-    records: impl Iterator<Item = (u64, CachedRecord<'a>)>,
+    records: impl Iterator<Item = (Seq, CachedRecord<'a>)>,
     limit: usize,
     turn: &mut TurnContext,
-) -> (Vec<Message>, Option<u64>) {
+) -> (Vec<Message>, Option<Hlc>) {
     let mut records = records.peekable();
     if records.peek().is_none() {
         return (Vec::new(), None);
@@ -170,7 +171,7 @@ pub(super) fn to_messages<'a>(
     let expired_before = hub.expired_before(&channel.name, turn.now);
     let mut expired = None;
     let mut bytes = 0;
-    let message = |(seq, record): (u64, CachedRecord<'_>)| {
+    let message = |(seq, record): (Seq, CachedRecord<'_>)| {
         if record.at_ms < expired_before {
             expired = Some(record.hlc);
             return None;
@@ -200,10 +201,14 @@ mod tests {
 
     #[test]
     fn truncation_keeps_equal_clock_values_together() {
+        let id = |hlc, server| MessageId {
+            hlc: Hlc::new(hlc),
+            server,
+        };
         let message = |(hlc, server)| {
             let json = r#"{"channel":"a","from":"ann","seq":1,"origin":"o","at":"now","data":1}"#;
             Message {
-                id: Some(MessageId { hlc, server }),
+                id: Some(id(hlc, server)),
                 ..serde_json::from_str(json).expect("a message")
             }
         };
@@ -214,9 +219,6 @@ mod tests {
         };
 
         page.truncate(2, usize::MAX);
-        assert_eq!(
-            (page.messages.len(), page.until),
-            (3, Some(MessageId { hlc: 2, server: 2 }))
-        );
+        assert_eq!((page.messages.len(), page.until), (3, Some(id(2, 2))));
     }
 }

@@ -20,6 +20,7 @@ use hubbub_persistence::READ_TIMEOUT;
 use hubbub_services::Services;
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{DirectRef, Payload, PayloadBuf};
+use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{Pattern, validate_client_name};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -106,7 +107,7 @@ pub struct RemoteReceipt {
     /// Identifies the server process that accepted the messages, as in a message's `origin` field.
     pub origin: String,
     /// The `seq` of the first message.
-    pub seq: u64,
+    pub seq: Seq,
     /// The ID of the first message.
     pub id: MessageId,
     /// The number of clients that each message was queued for.

@@ -5,8 +5,8 @@ use crate::context::{OwnedCall, Result};
 use futures::future::try_join_all;
 use hubbub_hub::{Now, check_size};
 use hubbub_shared::clock;
-use hubbub_shared::message::Headers;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::Hlc;
+use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::names::{quote, validate_channel_name, validate_sender};
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 const MAX_ORIGIN_BYTES: usize = 64;
 /// The highest sequence number to import. Later messages continue from it, and must stay within
 /// the integers that JavaScript and the database can represent.
-const MAX_SEQ: u64 = 1 << 52;
+const MAX_SEQ: Seq = Seq::new(1 << 52);
 
 pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
@@ -34,7 +34,7 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
         ))
     })?;
 
-    let max_hlc = MessageId::hlc_at(server.hub.channels.history.clock_ms(clock::unix_ms()) + 1);
+    let max_hlc = Hlc::at(server.hub.channels.history.clock_ms(clock::unix_ms()) + 1);
     messages
         .iter()
         .try_for_each(|message| validate_imported(message, max_hlc))?;
@@ -70,7 +70,7 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// Checks that an imported message is valid and that its time is not in the future.
-fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
+fn validate_imported(message: &Message, max_hlc: Hlc) -> Result<()> {
     let invalid = |field: &str, text: &str| {
         Err(ProtocolError::bad_argument(format!(
             "invalid {field} in an imported message: {}",

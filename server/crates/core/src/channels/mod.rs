@@ -13,6 +13,7 @@ use crate::context::{
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::lists::{self, ENTRY_COST};
 use hubbub_hub::{Client, ClientSubscription, MemberConfig, ReadStart, TurnContext};
+use hubbub_shared::message::Seq;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, quote, validate_channel_name};
@@ -371,13 +372,14 @@ pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Res
     let Ok(text) = command.text(name) else {
         return Ok(command
             .number(name)?
+            .map(Seq::new)
             .map_or(ReadStart::Start, ReadStart::AfterSeq));
     };
     let Some(text) = text else {
         return Ok(ReadStart::Start);
     };
     if let Ok(seq) = text.parse() {
-        return Ok(ReadStart::AfterSeq(seq));
+        return Ok(ReadStart::AfterSeq(Seq::new(seq)));
     }
     if let Ok(id) = text.parse() {
         return Ok(ReadStart::AfterId(id));

@@ -11,7 +11,7 @@ use hubbub_paging::delivery::job::truncate;
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::amendment::{DELETED_BY, SOURCE_ID};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
@@ -70,8 +70,8 @@ impl Cascade {
     /// `storage` if the database fails. Running the cascade again completes it.
     pub(crate) async fn run(mut self, engine: &Engine, tenant: u64) -> Result<()> {
         let mut after = match &self.source {
-            AmendedContent::Channel => 0,
-            AmendedContent::Message(id, _) => MessageId::hlc_at(id.unix_ms() - MAX_CLOCK_SKEW_MS),
+            AmendedContent::Channel => Hlc::ZERO,
+            AmendedContent::Message(id, _) => Hlc::at(id.unix_ms() - MAX_CLOCK_SKEW_MS),
             AmendedContent::Alert(id, _) => id.hlc,
         };
         loop {

@@ -9,7 +9,7 @@ use hubbub_hub::Principal;
 use hubbub_hub::groups::{GroupDefinition, GroupKey};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
 use hubbub_store::repository::groups::{self, Backfill, GroupRow};
@@ -29,7 +29,7 @@ const MAX_ATTEMPTS: usize = 3;
 struct CreateGroups {
     /// Each group, with the cached row that the caller was authorized against.
     groups: Vec<(GroupKey, Option<GroupDefinition>)>,
-    backfill_after: Option<u64>,
+    backfill_after: Option<Hlc>,
 }
 
 /// The current rows of the groups in a [`CreateGroups`], and the backfills of the new ones.
@@ -64,7 +64,7 @@ pub(crate) fn group_definition(
 pub(super) async fn ensure_groups(
     call: Arc<OwnedCall>,
     keys: Vec<GroupKey>,
-    backfill_after: Option<u64>,
+    backfill_after: Option<Hlc>,
 ) -> Result<()> {
     call.server.require_shared_database()?;
     let hub = &call.server.hub;
@@ -226,17 +226,11 @@ impl CreateGroups {
         let now_ms = call.server.hub.channels.history.clock_ms(clock::unix_ms());
         let mut backfills = Vec::new();
         for (pattern, name) in absent {
-            let row = groups::create(
-                sql,
-                name,
-                pattern.as_str(),
-                owner,
-                MessageId::hlc_at(now_ms),
-            )?;
+            let row = groups::create(sql, name, pattern.as_str(), owner, Hlc::at(now_ms))?;
             if let Some(after) = self.backfill_after {
                 // Extend the backfill past the present, to cover messages that other servers accept
                 // before they have loaded the group.
-                let until = MessageId::hlc_at(now_ms + BACKFILL_DELAY.as_millis() as i64);
+                let until = Hlc::at(now_ms + BACKFILL_DELAY.as_millis() as i64);
                 backfills.push(groups::add_backfill(sql, &row, after, until)?);
             }
             rows.push(row);

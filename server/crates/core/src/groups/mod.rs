@@ -14,6 +14,7 @@ use hubbub_cluster::rpc::PeerRequest;
 use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
 use hubbub_hub::{MemberConfig, Principal, is_server_local};
 use hubbub_shared::duration;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
@@ -73,7 +74,7 @@ pub(super) fn parse_consumer_config(
 pub(super) fn create_and_join(
     call: Call<'_>,
     mut keys: Vec<GroupKey>,
-    backfill_after: Option<u64>,
+    backfill_after: Option<Hlc>,
     join: impl FnOnce(RequestContext<'_>) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     keys.sort();

@@ -14,7 +14,8 @@ use hubbub_cluster::rpc::lists::truncate_rows;
 use hubbub_engine::history::{ForwardRead, read_before, read_latest};
 use hubbub_hub::{Client, ReadStart, Timestamp};
 use hubbub_persistence::read_error;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::{Pattern, is_inbox, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -24,7 +25,7 @@ use hubbub_shared::protocol::reply::{HistoryReply, Reply};
 use hubbub_store::Reader;
 
 /// An id that follows those of all messages.
-const END: MessageId = MessageId::durable(u64::MAX);
+const END: MessageId = MessageId::durable(Position::MAX);
 
 pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
     let limit = call
@@ -98,7 +99,7 @@ fn page_after(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> 
     let after = match since {
         ReadStart::AfterId(id) => id,
         ReadStart::Time(at_ms) => MessageId::last_before(at_ms),
-        ReadStart::Start | ReadStart::AfterSeq(0) => MessageId::default(),
+        ReadStart::Start | ReadStart::AfterSeq(Seq::ZERO) => MessageId::default(),
         ReadStart::AfterSeq(_) => {
             let message =
                 "after must be a message id, a time or an age, because seq differs between servers";
@@ -111,7 +112,7 @@ fn page_after(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> 
     let mut scan = CacheScan::new(patterns.to_vec(), hlc, 1, &call.server.hub, call.turn);
     let reply = move |ctx: RequestContext<'_>, cached| {
         let stored = ForwardRead {
-            position: after.hlc,
+            position: Position::from_hlc(after.hlc),
             ..ForwardRead::new(patterns[0].clone(), hlc)
         };
         let channel = channel.clone();
@@ -193,7 +194,7 @@ fn parse_before(call: &Call<'_>) -> Result<MessageId> {
     match parse_since(command, "before", call.turn.now.unix_ms)? {
         ReadStart::Start => Ok(END),
         ReadStart::AfterId(id) => Ok(id),
-        ReadStart::Time(at_ms) => Ok(MessageId::durable(MessageId::hlc_at(at_ms))),
+        ReadStart::Time(at_ms) => Ok(MessageId::first_at(at_ms)),
         ReadStart::AfterSeq(_) => Err(ProtocolError::bad_argument(
             "before must be now, a message id, a time or an age, because seq differs between servers",
         )),

@@ -17,7 +17,8 @@ use hubbub_hub::{
 };
 use hubbub_persistence::{WriteOp, to_stored_record, to_stored_retention};
 use hubbub_shared::clock;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::sessions::{self, Fence, Mutation};
@@ -56,7 +57,7 @@ struct WrittenPartition {
     is_duplicate: bool,
     published: PublishOutcome,
     /// The position of the preceding message in the global order of durable messages.
-    previous_position: u64,
+    previous_position: Position,
 }
 
 impl DurableBatch {
@@ -233,9 +234,11 @@ impl WriteOp for DurableBatch {
         // channel has only just become durable.
         let history = &hub.channels.history;
         let mut previous_position = transaction.last_position()?;
-        history.observe(previous_position.max(transaction.channel_last_hlc(name)?));
-        self.first_id =
-            MessageId::durable(history.next_id(clock::unix_ms(), batch.messages.len()).hlc);
+        let last_hlc = transaction.channel_last_hlc(name)?;
+        history.observe(previous_position.hlc().max(last_hlc));
+        let reserved = history.next_id(clock::unix_ms(), batch.messages.len());
+        let first_position = Position::from_hlc(reserved.hlc);
+        self.first_id = MessageId::durable(first_position);
         // A database failover may have lost messages that were already delivered. Do not reuse
         // their sequence numbers.
         let mut min_seq = batch.channel.durable_seq();
@@ -272,11 +275,11 @@ impl WriteOp for DurableBatch {
                 if segment.is_duplicate {
                     continue;
                 }
-                let position = self.first_id.offset_by(index).hlc;
+                let position = first_position + index as u64;
                 let stored = store::Record {
-                    hlc: position,
+                    hlc: position.hlc(),
                     server: Some(MessageId::DURABLE),
-                    ..to_stored_record(0, origin(hub), &record)
+                    ..to_stored_record(Seq::ZERO, origin(hub), &record)
                 };
                 let seq = transaction.append(name, min_seq, &stored)?;
                 let stored = store::Record { seq, ..stored };
@@ -308,7 +311,7 @@ impl WriteOp for DurableBatch {
         if let Some(client) = batch.client()
             && segments.iter().any(|segment| !segment.is_duplicate)
         {
-            let positions = self.first_id.hlc..self.first_id.offset_by(batch.messages.len()).hlc;
+            let positions = first_position..first_position + batch.messages.len() as u64;
             let publisher = LocalPublisher {
                 positions,
                 name: self.from.shared(),

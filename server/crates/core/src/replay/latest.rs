@@ -5,6 +5,7 @@ use crate::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_cluster::rpc::history::latest_cached;
 use hubbub_hub::{ClientSubscription, ReadStart};
 use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::event::Message;
 use hubbub_store::HlcRange;
 use hubbub_store::repository::history;
@@ -54,7 +55,7 @@ pub fn replay_latest(
                 reader,
                 name,
                 HlcRange {
-                    after: 0,
+                    after: Hlc::ZERO,
                     before: start_id.hlc,
                 },
                 1,

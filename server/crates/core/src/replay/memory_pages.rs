@@ -7,7 +7,7 @@ use hubbub_cluster::rpc::cache_scan::{CacheScan, PAGE_MESSAGES};
 use hubbub_cluster::rpc::history::HistoryPage;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{Hub, TurnContext};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::Pattern;
 
 /// The maximum number of channels that one scan merges. Freeing its state takes a few milliseconds.
@@ -23,9 +23,9 @@ pub(crate) struct MemoryPages {
     collected: HistoryPage,
     /// `collected` contains every message up to this time, which is a value of the hybrid logical
     /// clock (HLC) in message ids.
-    scanned_until: u64,
+    scanned_until: Hlc,
     /// The HLC value after which the previously returned page started.
-    last_page_start: u64,
+    last_page_start: Hlc,
 }
 
 impl MemoryPages {
@@ -37,7 +37,7 @@ impl MemoryPages {
     pub(crate) fn page_after(
         &mut self,
         patterns: &[Pattern],
-        hlc: u64,
+        hlc: Hlc,
         hub: &Hub,
         turn: &mut TurnContext,
     ) -> Option<HistoryPage> {
@@ -56,7 +56,7 @@ impl MemoryPages {
             self.is_scanning = false;
             self.collected
                 .truncate(usize::MAX, memory::fair_share() / 2);
-            let until = self.collected.until.map_or(u64::MAX, |until| until.hlc);
+            let until = self.collected.until.map_or(Hlc::MAX, |until| until.hlc);
             self.scanned_until = until.min(scan.end());
         }
         self.last_page_start = hlc;
@@ -117,7 +117,7 @@ mod tests {
     }
 
     /// Returns the ids of all messages after `hlc`, and the work that reading them was charged.
-    fn replay(hub: &Hub, mut hlc: u64) -> (Vec<MessageId>, usize) {
+    fn replay(hub: &Hub, mut hlc: Hlc) -> (Vec<MessageId>, usize) {
         let patterns = [Pattern::parse("c.>").unwrap()];
         let mut pages = MemoryPages::default();
         let mut ids = Vec::new();
@@ -158,12 +158,18 @@ mod tests {
         let mut pages = MemoryPages::default();
         let mut turn = TurnContext::new(Now::read());
         turn.consume_budget(usize::MAX);
-        assert!(pages.page_after(&patterns, 0, &hub, &mut turn).is_none());
+        assert!(
+            pages
+                .page_after(&patterns, Hlc::ZERO, &hub, &mut turn)
+                .is_none()
+        );
 
         // The second of these goes to a new channel, and the third to the old one.
         published.extend(publish(&hub, Now::read(), 3, 2, 1));
         let mut turn = TurnContext::new(Now::read());
-        let page = pages.page_after(&patterns, 0, &hub, &mut turn).unwrap();
+        let page = pages
+            .page_after(&patterns, Hlc::ZERO, &hub, &mut turn)
+            .unwrap();
         let ids: Vec<_> = page.messages.iter().filter_map(|m| m.id).collect();
         assert!(!ids.is_empty() && published.starts_with(&ids), "{ids:?}");
     }
@@ -175,7 +181,7 @@ mod tests {
         let size = 500;
         let published = publish(&hub, Now::read(), count, count / 2, size);
 
-        let (replayed, work) = replay(&hub, 0);
+        let (replayed, work) = replay(&hub, Hlc::ZERO);
         assert_eq!(replayed, published);
         // Converting a message is charged its size. Reading every channel for every page would more
         // than double the total.

@@ -28,7 +28,7 @@ use hubbub_hub::{Client, ClientSubscription, Handler, HandlerAction, Hub, Timest
 use hubbub_persistence::read_error;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::message::cursor::Cursor;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
@@ -67,11 +67,11 @@ impl ReplayStart {
     }
 
     /// Returns the HLC value after which a new consumer group is backfilled with history.
-    pub(super) fn backfill_after(self) -> u64 {
+    pub(super) fn backfill_after(self) -> Hlc {
         match self {
             ReplayStart::AfterClientCursor(Cursor { id, position })
             | ReplayStart::AfterLocalCursor(Cursor { id, position }) => {
-                position.map_or(id.hlc, |position| id.hlc.min(position))
+                position.map_or(id.hlc, |position| id.hlc.min(position.hlc()))
             }
             ReplayStart::At(_) => self.id().hlc,
         }
@@ -128,13 +128,13 @@ struct Replay {
     /// peers whose ids are slightly lower than the starting id.
     allows_for_skew: bool,
     /// The position up to which this replay has sent durable messages.
-    sent_position: u64,
+    sent_position: Position,
     /// How far this server's live delivery had advanced when the current page was requested, as a
     /// position. Messages in the page that lie beyond it are not sent.
-    live_position: u64,
+    live_position: Position,
     /// The last position in the database at the first read. The replay does not finish until
     /// `live_position` has reached it.
-    database_position: Option<u64>,
+    database_position: Option<Position>,
     /// The id after which the next page of non-durable messages starts.
     page_start: MessageId,
     /// The ids of the non-durable messages that were already sent. A later page or the buffer may
@@ -167,7 +167,7 @@ impl Replay {
     ) -> Replay {
         let hub = &server.hub;
         let id = start.id();
-        let is_peer_id = id.position().is_none() && id.server != hub.channels.history.id(0).server;
+        let is_peer_id = id.position().is_none() && id.server != hub.channels.history.server();
         let may_be_from_peer = matches!(start, ReplayStart::AfterClientCursor(_))
             && (is_peer_id || server.cluster.peers.has_links());
         let allows_for_skew = may_be_from_peer
@@ -186,7 +186,7 @@ impl Replay {
             }) => position,
             ReplayStart::AfterClientCursor(_) if id.position().is_none() => {
                 let recorded = hub.channels.tail.lock().position_at(id.hlc);
-                let estimate = rewind(id).hlc;
+                let estimate = Position::from_hlc(rewind(id).hlc);
                 recorded.map_or(estimate, |recorded| {
                     if may_be_from_peer {
                         recorded.min(estimate)
@@ -195,7 +195,7 @@ impl Replay {
                     }
                 })
             }
-            _ => id.hlc,
+            _ => Position::from_hlc(id.hlc),
         };
         Replay {
             subscriptions,
@@ -208,7 +208,7 @@ impl Replay {
             },
             allows_for_skew,
             sent_position: position,
-            live_position: 0,
+            live_position: Position::ZERO,
             database_position: None,
             page_start: if allows_for_skew { rewind(id) } else { id },
             sent_ids: BTreeSet::new(),
@@ -289,7 +289,9 @@ impl Replay {
                     return Ok(None);
                 }
                 if !self.database_skipped {
-                    let page_end = page.until.map_or(u64::MAX, |until| until.hlc);
+                    let page_end = page
+                        .until
+                        .map_or(Position::MAX, |until| Position::from_hlc(until.hlc));
                     self.sent_position = self.sent_position.max(page_end.min(self.live_position));
                 }
 

@@ -12,6 +12,7 @@ use hubbub_hub::PrivateChannels;
 use hubbub_hub::groups::ConsumerGroup;
 use hubbub_shared::clock;
 use hubbub_shared::message::amendment::SOURCE_ID;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
@@ -83,7 +84,10 @@ impl Engine {
             history::newest(sql, &name, HlcRange::ALL, 1, 0)
         });
         let newest = newest.await?;
-        let until = newest.iter().next().map_or(0, |(_, letter)| letter.hlc);
+        let until = newest
+            .iter()
+            .next()
+            .map_or(Hlc::ZERO, |(_, letter)| letter.hlc);
         let mut retried = 0;
 
         while let Some(after) = self

@@ -2,7 +2,7 @@
 
 use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::{Headers, Item};
+use hubbub_shared::message::{Headers, Item, Seq};
 use hubbub_shared::names::is_dead_letter_channel;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{NewJob, QueueId};
@@ -18,7 +18,7 @@ pub struct Envelope {
     /// The server or database that assigned `seq`.
     pub origin: String,
     /// The sequence number, which is consecutive for each channel and `origin`.
-    pub seq: u64,
+    pub seq: Seq,
     /// Publish time, in Unix milliseconds.
     pub at_ms: i64,
     /// The publisher's name.

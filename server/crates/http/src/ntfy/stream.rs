@@ -19,8 +19,8 @@ use hubbub_hub::{Client, ClientSubscription, CloseReason, Format, Hub, TurnConte
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::websocket::{self, WsDecoded};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
-use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::{LENGTH, MessageId};
+use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::{Reply, SchedulesReply};
 use hubbub_shared::{clock, duration};
@@ -275,7 +275,7 @@ impl StreamRequest {
             let message = MessageRef {
                 channel: &schedule.channel,
                 from: &schedule.from,
-                seq: 0,
+                seq: Seq::ZERO,
                 id: Some(schedule.id),
                 origin: "",
                 at: &schedule.at,

@@ -10,12 +10,13 @@ use crate::routing::fan_out::FanOut;
 use crate::routing::matcher::{Matcher, PatternNode};
 use crate::routing::remote;
 use crate::turn::TurnContext;
+use hubbub_shared::message::Seq;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
 impl Channel {
     /// Returns the highest sequence number that this server has seen on a durable message, or 0.
-    pub fn durable_seq(&self) -> u64 {
+    pub fn durable_seq(&self) -> Seq {
         self.state.lock().durable_seq
     }
 

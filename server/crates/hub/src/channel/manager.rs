@@ -18,6 +18,7 @@ use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
 use crate::time::Now;
 use crate::turn::TurnContext;
 use dashmap::DashMap;
+use hubbub_shared::message::Seq;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{
     Pattern, is_dead_letter_channel, is_inbox, is_system_channel, strip_hash, validate_channel_name,
@@ -96,7 +97,7 @@ pub struct RestoredChannel<'a> {
     pub name: &'a str,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
-    pub last_seq: u64,
+    pub last_seq: Seq,
     /// Total number of messages ever published to the channel.
     pub messages: u64,
     /// Whether the database holds messages for the channel, from any server.
@@ -205,7 +206,7 @@ impl ChannelManager {
         let mut is_new = false;
         let entry = self.by_name.entry(name.clone()).or_insert_with(|| {
             is_new = true;
-            let base = self.seq_watermark(&name).load(Ordering::Acquire);
+            let base = Seq::new(self.seq_watermark(&name).load(Ordering::Acquire));
             let mut channel = Channel::new(name, now.unix_ms, base, 0);
             // The map entry is locked here. A concurrent `set_metadata` has therefore either
             // updated the cache already, or will find this channel afterwards.
@@ -252,6 +253,7 @@ impl ChannelManager {
         let base = self
             .inbox_watermark
             .fetch_add(messages as u64, Ordering::AcqRel);
+        let base = Seq::new(base);
         let channel = Channel::unregistered(validate_channel_name(name)?.into(), now.unix_ms, base);
         if let Some(interests) = self.remote.get(bare) {
             channel.set_remote(interests.clone());
@@ -283,7 +285,7 @@ impl ChannelManager {
         let is_tombstone = !row.is_permanent && row.messages == 0 && !row.has_stored_messages;
         if is_tombstone || self.by_name.len() >= self.max_channels || memory::is_low() {
             self.seq_watermark(row.name)
-                .fetch_max(row.last_seq, Ordering::Relaxed);
+                .fetch_max(row.last_seq.get(), Ordering::Relaxed);
             return is_tombstone;
         }
 
@@ -391,7 +393,8 @@ impl ChannelManager {
         self.deliver_as(&batch, &publisher, audience, turn)
             .ok()
             .or_else(|| {
-                let unregistered = Channel::unregistered(batch.channel.into(), turn.now.unix_ms, 0);
+                let unregistered =
+                    Channel::unregistered(batch.channel.into(), turn.now.unix_ms, Seq::ZERO);
                 unregistered
                     .deliver_numbered(&batch, &publisher, audience, &self.matcher, turn)
                     .ok()

@@ -24,7 +24,8 @@ use crate::routing::matcher::{Matcher, PatternMatches, PatternNode};
 use crate::routing::remote::{self, Interest, RemoteInterests};
 use crate::routing::subscribers::Subscribers;
 use crate::turn::TurnContext;
-use hubbub_shared::message::TRANSIENT_SEQ;
+use hubbub_shared::message::id::{Hlc, Position};
+use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use hubbub_shared::names::is_inbox;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -56,7 +57,7 @@ pub struct Channel {
     pub created_ms: i64,
     /// Sequence numbers start after this value. It is at least the last sequence number of any
     /// removed channel, so a recreated channel never reuses one.
-    base_seq: u64,
+    base_seq: Seq,
     /// Number of messages published before the server last started.
     restored_messages: u64,
     /// Selects the channel's queue in [`crate::channel::eviction::IdleChannels`].
@@ -87,7 +88,7 @@ pub struct Channel {
 
 #[derive(Default)]
 struct ChannelInner {
-    seq: u64,
+    seq: Seq,
     is_permanent: bool,
     /// The version of the database's channel metadata when this channel was created or last
     /// cleared. Deletions up to this version predate the channel's messages, and are ignored.
@@ -98,11 +99,11 @@ struct ChannelInner {
     history_index: HistoryIndex,
     /// The hybrid logical clock (HLC) value of the last non-durable message, or 0 once that message
     /// is saved.
-    unsaved_hlc: u64,
+    unsaved_hlc: Hlc,
     /// The channel's key in the [`ActivityIndex`], or 0.
-    activity_key: u64,
+    activity_key: Hlc,
     /// The highest sequence number seen on a durable message. The database assigns these.
-    durable_seq: u64,
+    durable_seq: Seq,
     /// Number of durable messages committed by this server.
     committed_count: u64,
     /// The matcher version for which `matched` is valid.
@@ -127,7 +128,7 @@ pub struct Retention {
 /// A snapshot of the channel state that the history writer must save.
 #[derive(Debug)]
 pub struct UnsavedState {
-    pub last_seq: u64,
+    pub last_seq: Seq,
     /// Total number of messages ever published to the channel.
     pub message_count: u64,
     /// The metadata version at which the channel was created or last cleared. A deletion with a
@@ -136,7 +137,7 @@ pub struct UnsavedState {
     /// Messages that are not in the database yet.
     pub records: Option<Arc<RecordBuffer>>,
     /// If messages were dropped before they could be saved, the HLC value of the last of them.
-    pub dropped_until: Option<u64>,
+    pub dropped_until: Option<Hlc>,
     /// Whether the channel was removed from memory.
     pub is_removed: bool,
 }
@@ -148,7 +149,7 @@ pub struct ChannelRemoved;
 impl Channel {
     /// Creates a channel. `restored_messages` is the number of messages published to it before the
     /// server last started.
-    pub fn new(name: Arc<str>, created_ms: i64, base_seq: u64, restored_messages: u64) -> Self {
+    pub fn new(name: Arc<str>, created_ms: i64, base_seq: Seq, restored_messages: u64) -> Self {
         let history_index = HistoryIndex::starting_after(base_seq);
         let state = ChannelInner {
             seq: base_seq,
@@ -176,7 +177,7 @@ impl Channel {
     }
 
     /// Creates a temporary channel that serves one batch and is not in the channel table.
-    pub fn unregistered(name: Arc<str>, now_ms: i64, base_seq: u64) -> Self {
+    pub fn unregistered(name: Arc<str>, now_ms: i64, base_seq: Seq) -> Self {
         Channel {
             is_removed: AtomicBool::new(true),
             ..Channel::new(name, now_ms, base_seq, 0)
@@ -239,7 +240,7 @@ impl Channel {
                 first_id,
                 items,
                 idempotency_keys: publisher.idempotency_keys,
-                previous_position: 0,
+                previous_position: Position::ZERO,
             };
             state.fan_out(&batch, publisher, matcher, turn)
         };
@@ -439,11 +440,12 @@ impl Channel {
             }
         }
 
-        let is_disposable =
-            state.seq == self.base_seq && self.restored_messages == 0 && state.durable_seq == 0
-                || is_inbox(&self.name);
+        let is_disposable = state.seq == self.base_seq
+            && self.restored_messages == 0
+            && state.durable_seq == Seq::ZERO
+            || is_inbox(&self.name);
         if is_disposable && state.is_idle() {
-            seq_watermark.fetch_max(state.seq, Ordering::AcqRel);
+            seq_watermark.fetch_max(state.seq.get(), Ordering::AcqRel);
             state.is_removed = true;
             self.is_removed.store(true, Ordering::Relaxed);
         }
@@ -486,25 +488,25 @@ impl Channel {
         } else {
             // Leave the epoch unchanged. The history writer then treats the channel's counts as
             // obsolete and does not save them.
-            seq_watermark.fetch_max(state.seq, Ordering::AcqRel);
+            seq_watermark.fetch_max(state.seq.get(), Ordering::AcqRel);
             state.is_removed = true;
             self.is_removed.store(true, Ordering::Relaxed);
         }
-        state.unsaved_hlc = 0;
+        state.unsaved_hlc = Hlc::ZERO;
         state.clear_history()
     }
 
     /// Returns the total number of messages published since the channel was created.
     pub fn message_count(&self) -> u64 {
         let state = self.state.lock();
-        self.restored_messages + state.seq - self.base_seq + state.committed_count
+        self.restored_messages + (state.seq - self.base_seq) + state.committed_count
     }
 
-    pub(crate) fn activity_key(&self) -> u64 {
+    pub(crate) fn activity_key(&self) -> Hlc {
         self.state.lock().activity_key
     }
 
-    pub fn last_seq(&self) -> u64 {
+    pub fn last_seq(&self) -> Seq {
         self.state.lock().seq
     }
 
@@ -552,13 +554,13 @@ impl Channel {
     }
 
     /// Makes reads take the messages up to `seq` from the database, where one of them was changed.
-    pub fn invalidate_history(&self, seq: u64) {
+    pub fn invalidate_history(&self, seq: Seq) {
         self.state.lock().history_index.invalidate(seq);
     }
 
     /// Returns `true` if this server has accepted messages that are not yet in the database.
     pub fn has_unsaved(&self) -> bool {
-        self.state.lock().unsaved_hlc > 0
+        self.state.lock().unsaved_hlc > Hlc::ZERO
     }
 
     /// Spills the channel's messages, after [`History`] has taken the channel from the log's list
@@ -640,12 +642,13 @@ impl Channel {
         let state = self.state.lock();
         UnsavedState {
             last_seq: state.seq,
-            message_count: self.restored_messages + state.seq - self.base_seq
+            message_count: self.restored_messages
+                + (state.seq - self.base_seq)
                 + state.committed_count,
             epoch: state.epoch,
             records: state.history_index.unsaved(),
             dropped_until: if state.is_removed {
-                Some(state.unsaved_hlc).filter(|hlc| *hlc > 0)
+                Some(state.unsaved_hlc).filter(|hlc| *hlc > Hlc::ZERO)
             } else {
                 state.history_index.dropped_until()
             },
@@ -659,12 +662,12 @@ impl Channel {
 
     /// Records that messages up to `seq` are in the database. Returns the change in the spill
     /// buffer's size in bytes.
-    pub fn mark_saved(&self, seq: u64) -> isize {
+    pub fn mark_saved(&self, seq: Seq) -> isize {
         let mut state = self.state.lock();
         let before = state.history_index.memory();
         state.history_index.mark_saved(seq);
         if seq == state.seq {
-            state.unsaved_hlc = 0;
+            state.unsaved_hlc = Hlc::ZERO;
         }
         state.history_index.memory() as isize - before as isize
     }
@@ -686,7 +689,7 @@ impl Channel {
             return None;
         }
 
-        seq_watermark.fetch_max(state.seq, Ordering::AcqRel);
+        seq_watermark.fetch_max(state.seq.get(), Ordering::AcqRel);
         state.is_removed = true;
         self.is_removed.store(true, Ordering::Relaxed);
         (state.matched, state.matched_version) = Default::default();

@@ -12,7 +12,7 @@
 use crate::client::Client;
 use crate::message::MessageBatch;
 use futures::task::AtomicWaker;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -36,25 +36,25 @@ pub struct Tail {
 /// The state of a [`Tail`]. Holding its lock blocks the delivery of durable messages.
 #[derive(Default)]
 pub struct TailState {
-    position: u64,
+    position: Position,
     /// The highest HLC value assigned before this server started.
-    started_after: u64,
+    started_after: Hlc,
     /// The local publishers of undelivered batches, in position order.
     publishers: VecDeque<LocalPublisher>,
     /// Batches that were overtaken, meaning that a message with a higher ID was delivered before
     /// them. Each entry holds the position just before the batch, and the highest HLC value that
     /// this server had seen when it delivered the batch.
-    overtaken: VecDeque<(u64, u64)>,
+    overtaken: VecDeque<(Position, Hlc)>,
     /// The *lagging* clients, which missed durable messages while the database was unavailable.
     /// Maps each client's key to a pair: the client, and the last position that it received.
-    lagging: HashMap<u64, (Weak<Client>, u64)>,
+    lagging: HashMap<u64, (Weak<Client>, Position)>,
 }
 
 /// The local connection that published a durable batch.
 #[derive(Clone)]
 pub struct LocalPublisher {
     /// The positions of the batch's messages.
-    pub positions: Range<u64>,
+    pub positions: Range<Position>,
     /// The name under which the batch was published.
     pub name: Arc<str>,
     pub client: Arc<Client>,
@@ -65,7 +65,7 @@ pub struct LocalPublisher {
 impl Tail {
     /// Initializes the tail with the database's last `position` and the current HLC value. Must be
     /// called before any client connects.
-    pub fn start(&self, origin: &str, position: u64, hlc: u64) {
+    pub fn start(&self, origin: &str, position: Position, hlc: Hlc) {
         let _ = self.origin.set(origin.into());
         *self.state.lock() = TailState {
             position,
@@ -105,13 +105,13 @@ impl Tail {
 
 impl TailState {
     /// Returns the position up to which this server has delivered all durable messages.
-    pub fn position(&self) -> u64 {
+    pub fn position(&self) -> Position {
         self.position
     }
 
     /// Returns the position up to which a client has received the durable messages of all its
     /// subscriptions.
-    pub fn position_of(&self, client: &Client) -> u64 {
+    pub fn position_of(&self, client: &Client) -> Position {
         self.lagging
             .get(&client.key)
             .map_or(self.position, |(_, position)| *position)
@@ -122,7 +122,7 @@ impl TailState {
     ///
     /// All durable messages up to the returned position were delivered before the message at `hlc`.
     /// Returns `None` if that message predates the start of this server process.
-    pub fn position_at(&self, hlc: u64) -> Option<u64> {
+    pub fn position_at(&self, hlc: Hlc) -> Option<Position> {
         let overtaken = self
             .overtaken
             .iter()
@@ -130,7 +130,7 @@ impl TailState {
         (hlc > self.started_after).then(|| {
             overtaken
                 .map_or(self.position, |(before, _)| *before)
-                .min(hlc)
+                .min(Position::from_hlc(hlc))
         })
     }
 
@@ -143,9 +143,10 @@ impl TailState {
     /// Unregisters the publisher of the batch that starts at `first`, after its transaction has
     /// failed.
     pub fn remove_publisher(&mut self, first: MessageId) {
+        let first = Position::from_hlc(first.hlc);
         if let Ok(index) = self
             .publishers
-            .binary_search_by_key(&first.hlc, |publisher| publisher.positions.start)
+            .binary_search_by_key(&first, |publisher| publisher.positions.start)
         {
             self.publishers.remove(index);
         }
@@ -157,7 +158,7 @@ impl TailState {
     /// Delivering a later message would make the client resume after the gap and never receive the
     /// missed messages. The delivery of all durable messages therefore pauses until the client is
     /// closed.
-    pub fn add_lagging(&mut self, client: &Arc<Client>, position: u64) {
+    pub fn add_lagging(&mut self, client: &Arc<Client>, position: Position) {
         if self.lagging.len() == self.lagging.capacity() {
             self.lagging
                 .retain(|_, (client, _)| client.strong_count() > 0);
@@ -185,7 +186,7 @@ impl TailState {
     ///
     /// Returns `false`, and does not advance, if delivery has not reached `previous` or any client
     /// is lagging.
-    pub fn try_advance_to(&mut self, previous: u64, position: u64) -> bool {
+    pub fn try_advance_to(&mut self, previous: Position, position: Position) -> bool {
         if previous > self.position || !self.lagging.is_empty() {
             return false;
         }
@@ -200,10 +201,10 @@ impl TailState {
     pub(crate) fn advance(
         &mut self,
         batch: &MessageBatch<'_>,
-        last_hlc: u64,
+        last_hlc: Hlc,
     ) -> Option<(usize, Option<LocalPublisher>)> {
         let before = self.position;
-        let first = batch.first_id.hlc;
+        let first = Position::from_hlc(batch.first_id.hlc);
         let last = first + batch.items.len().saturating_sub(1) as u64;
         if !self.try_advance_to(batch.previous_position, last) {
             return None;
@@ -212,7 +213,7 @@ impl TailState {
             return Some((batch.items.len(), None));
         }
 
-        if last_hlc > last {
+        if last_hlc > last.hlc() {
             if self.overtaken.len() == MAX_OVERTAKEN {
                 self.overtaken.pop_front();
             }
@@ -235,12 +236,12 @@ impl TailState {
             .pop_front_if(|publisher| publisher.positions.end <= last + 1)
             .is_some()
         {}
-        Some(((before + 1).saturating_sub(first) as usize, publisher))
+        Some(((before + 1).distance_from(first) as usize, publisher))
     }
 
     /// Returns the next boundary between locally published batches: the end of the batch that
     /// contains `position`, or else the start of the next batch.
-    pub fn batch_boundary(&self, position: u64) -> Option<u64> {
+    pub fn batch_boundary(&self, position: Position) -> Option<Position> {
         let next = self
             .publishers
             .iter()
@@ -259,6 +260,7 @@ mod tests {
     use super::*;
     use crate::{Item, Timestamp};
     use hubbub_shared::encoding::Payload;
+    use hubbub_shared::message::Seq;
 
     /// Advances past a batch of three messages, and returns how many were already delivered.
     fn advance(
@@ -273,13 +275,13 @@ mod tests {
             origin: "hub-1",
             from: "ann",
             at: &Timestamp::from_unix_ms(0),
-            first_seq: 1,
-            first_id: MessageId::durable(first),
+            first_seq: Seq::new(1),
+            first_id: MessageId::durable(Position::new(first)),
             items: &items,
             idempotency_keys: &[],
-            previous_position,
+            previous_position: Position::new(previous_position),
         };
-        tail.advance(&batch, last_hlc)
+        tail.advance(&batch, Hlc::new(last_hlc))
             .map(|(delivered, _)| delivered)
     }
 
@@ -291,9 +293,9 @@ mod tests {
         assert_eq!(advance(&mut tail, 0, 10, 0), Some(3));
 
         // A page read from the database ended in the middle of the next batch.
-        assert!(tail.try_advance_to(12, 20));
+        assert!(tail.try_advance_to(Position::new(12), Position::new(20)));
         assert_eq!(
-            (advance(&mut tail, 12, 20, 0), tail.position()),
+            (advance(&mut tail, 12, 20, 0), tail.position().get()),
             (Some(1), 22)
         );
     }
@@ -301,13 +303,13 @@ mod tests {
     #[test]
     fn id_maps_to_position_before_overtaken_batches() {
         let mut tail = TailState {
-            position: 3,
-            started_after: 5,
+            position: Position::new(3),
+            started_after: Hlc::new(5),
             ..TailState::default()
         };
         advance(&mut tail, 3, 10, 15);
         assert_eq!(
-            [5, 15, 16].map(|hlc| tail.position_at(hlc)),
+            [5, 15, 16].map(|hlc| tail.position_at(Hlc::new(hlc)).map(Position::get)),
             [None, Some(3), Some(12)]
         );
     }

@@ -404,6 +404,7 @@ impl DedupCache {
 mod tests {
     use super::*;
     use hubbub_shared::clock;
+    use hubbub_shared::message::Seq;
     use hubbub_shared::message::id::MessageId;
     use proptest::prelude::*;
 
@@ -415,7 +416,7 @@ mod tests {
         PublishReceipt {
             origin: None,
             published: PublishOutcome {
-                first_seq,
+                first_seq: Seq::new(first_seq),
                 first_id: MessageId::default(),
                 receivers: 1,
             },
@@ -427,7 +428,7 @@ mod tests {
         let keys = [key(text, 0)];
         let segments = cache.partition("ops", &keys, 1, now);
         match &segments[0].receipt {
-            Some(receipt) => (receipt.published.first_seq, false),
+            Some(receipt) => (receipt.published.first_seq.get(), false),
             None => {
                 cache.record("ops", &keys, &receipt(seq), now);
                 (seq, true)

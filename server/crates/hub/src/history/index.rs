@@ -8,6 +8,8 @@ use super::record::{RawRecord, RecordParts};
 use super::record_buffer::RecordBuffer;
 use super::{HistoryLimits, ReadStart};
 use crate::message::{Item, Publisher};
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::Hlc;
 use std::sync::Arc;
 
 /// A channel's view of the history cache. Protected by the channel's lock.
@@ -21,17 +23,17 @@ pub(crate) struct HistoryIndex {
     /// messages as its limit allows, or as many bytes as its limit allows. Records before the
     /// oldest checkpoint therefore exceed the limits and are no longer needed.
     checkpoints: [LogOffset; 3],
-    checkpoint_seq: u64,
+    checkpoint_seq: Seq,
     bytes_since_checkpoint: usize,
     /// Records copied out of the log, because it is dropping them or they are waiting to be saved.
     spilled: Option<Arc<RecordBuffer>>,
     /// Messages up to this sequence number are spilled or saved.
-    spilled_seq: u64,
+    spilled_seq: Seq,
     /// Messages up to this sequence number are saved, or were dropped before they could be.
-    saved_seq: u64,
+    saved_seq: Seq,
     /// Reads omit the messages up to this sequence number, because the database has a newer form of
     /// at least one of them.
-    stale_seq: u64,
+    stale_seq: Seq,
     /// Whether the log lists this channel as having records that are not spilled yet.
     pub is_registered: bool,
     /// Whether the last spill was for a save ahead of the channel's turn.
@@ -45,14 +47,14 @@ enum StopReason {
     Complete,
     /// The channel's limits were reached. Holds the hybrid logical clock (HLC) value of the next
     /// older message, if that message is still available.
-    Limit(Option<u64>),
+    Limit(Option<Hlc>),
     /// There are no more records.
     Exhausted,
 }
 
 impl HistoryIndex {
     /// Creates an empty index. Messages up to `last_seq` may be in the database.
-    pub(crate) fn starting_after(last_seq: u64) -> HistoryIndex {
+    pub(crate) fn starting_after(last_seq: Seq) -> HistoryIndex {
         HistoryIndex {
             spilled_seq: last_seq,
             saved_seq: last_seq,
@@ -67,7 +69,7 @@ impl HistoryIndex {
         log: &mut Log,
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
-        (first_seq, first_hlc, at_ms): (u64, u64, i64),
+        (first_seq, first_hlc, at_ms): (Seq, Hlc, i64),
         limits: HistoryLimits,
     ) -> LogOffset {
         let mut first = LogOffset::default();
@@ -108,13 +110,13 @@ impl HistoryIndex {
     }
 
     /// Returns the number of messages that exist only in the log.
-    pub(crate) fn unspilled_count(&self, last_seq: u64) -> u64 {
+    pub(crate) fn unspilled_count(&self, last_seq: Seq) -> u64 {
         last_seq - self.spilled_seq
     }
 
     /// Copies the messages that exist only in the log to the spill buffer. Returns the number of
     /// bytes copied.
-    pub(crate) fn spill(&mut self, log: &Log, last_seq: u64, limits: HistoryLimits) -> usize {
+    pub(crate) fn spill(&mut self, log: &Log, last_seq: Seq, limits: HistoryLimits) -> usize {
         let count = self.unspilled_count(last_seq);
         let max_records = (count as usize).min(limits.messages);
         let (records, _) = take_newest(
@@ -148,7 +150,7 @@ impl HistoryIndex {
         log: &Log,
         since: ReadStart,
         limit: usize,
-        last_seq: u64,
+        last_seq: Seq,
         limits: HistoryLimits,
     ) -> RecordBuffer {
         let (mut records, mut reason) =
@@ -196,7 +198,7 @@ impl HistoryIndex {
     }
 
     /// Stops serving the messages up to `seq`, which must be in the database.
-    pub(crate) fn invalidate(&mut self, seq: u64) {
+    pub(crate) fn invalidate(&mut self, seq: Seq) {
         self.stale_seq = self.stale_seq.max(seq);
     }
 
@@ -207,19 +209,19 @@ impl HistoryIndex {
 
     /// If messages were dropped before they could be saved, returns the HLC value of the last of
     /// them.
-    pub(crate) fn dropped_until(&self) -> Option<u64> {
+    pub(crate) fn dropped_until(&self) -> Option<Hlc> {
         self.lost_before(self.spilled.as_ref()?)
     }
 
     /// If there is a gap between the last saved message and the first record of `buffer`, returns
     /// the HLC value just before that record.
-    fn lost_before(&self, buffer: &RecordBuffer) -> Option<u64> {
+    fn lost_before(&self, buffer: &RecordBuffer) -> Option<Hlc> {
         let first = buffer.raw_records().next()?;
         (buffer.first_seq() > self.saved_seq + 1).then_some(first.hlc() - 1)
     }
 
     /// Records that messages up to `seq` are in the database, and drops them from the spill buffer.
-    pub(crate) fn mark_saved(&mut self, seq: u64) {
+    pub(crate) fn mark_saved(&mut self, seq: Seq) {
         self.saved_seq = self.saved_seq.max(seq);
         match &mut self.spilled {
             Some(buffer) if buffer.last_seq() > seq => Arc::make_mut(buffer).drop_until(seq),
@@ -227,7 +229,7 @@ impl HistoryIndex {
         }
     }
 
-    pub(crate) fn clear(&mut self, last_seq: u64) {
+    pub(crate) fn clear(&mut self, last_seq: Seq) {
         // The channel may still be registered with the log.
         *self = HistoryIndex {
             is_registered: self.is_registered,
@@ -252,7 +254,7 @@ fn take_newest<'a>(
     since: ReadStart,
     limit: usize,
     limits: HistoryLimits,
-    last_seq: u64,
+    last_seq: Seq,
 ) -> (Vec<RawRecord<'a>>, StopReason) {
     let mut selected = Vec::new();
     let mut content_len = 0;
@@ -269,7 +271,7 @@ fn take_newest<'a>(
             return (selected, StopReason::Limit(Some(record.hlc())));
         }
         selected.push(record);
-        seq -= 1;
+        seq = seq - 1;
         if selected.len() == limit {
             return (selected, StopReason::Complete);
         }

@@ -29,7 +29,8 @@ use crate::channel::{Channel, Retention};
 use crate::history::clock_monitor::ClockMonitor;
 use crate::quota::memory;
 use crate::time::Now;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{Pattern, is_dead_letter_channel, is_inbox};
 use hubbub_shared::protocol::limits::{
@@ -62,7 +63,7 @@ pub enum ReadStart {
     /// At the oldest message.
     Start,
     /// After the message with this sequence number.
-    AfterSeq(u64),
+    AfterSeq(Seq),
     /// At this time, in milliseconds since the Unix epoch.
     Time(i64),
     /// After the message with this id.
@@ -71,7 +72,7 @@ pub enum ReadStart {
 
 impl ReadStart {
     /// Returns `true` if a message lies at or after this starting point.
-    pub fn includes(self, seq: u64, hlc: u64, at_ms: i64) -> bool {
+    pub fn includes(self, seq: Seq, hlc: Hlc, at_ms: i64) -> bool {
         match self {
             Self::Start => true,
             Self::AfterSeq(after) => seq > after,
@@ -116,7 +117,7 @@ pub struct History {
     changed: Mutex<VecDeque<Arc<Channel>>>,
     /// Channels that were evicted with unsaved messages. Maps each name to the sequence number and
     /// HLC value of the channel's last message.
-    evicted: Mutex<BTreeMap<Arc<str>, (u64, u64)>>,
+    evicted: Mutex<BTreeMap<Arc<str>, (Seq, Hlc)>>,
 }
 
 impl History {
@@ -152,10 +153,10 @@ impl History {
 
     /// Restores the server's number and the HLC after a restart, and enables change tracking for
     /// the history writer.
-    pub fn resume(&self, server: u16, last_hlc: u64) {
+    pub fn resume(&self, server: u16, last_hlc: Hlc) {
         self.server_number
             .store(u32::from(server), Ordering::Relaxed);
-        self.last_hlc.fetch_max(last_hlc, Ordering::Relaxed);
+        self.last_hlc.fetch_max(last_hlc.get(), Ordering::Relaxed);
         self.is_persistent.store(true, Ordering::Relaxed);
     }
 
@@ -190,14 +191,14 @@ impl History {
     /// Allocates `messages` consecutive IDs and returns the first.
     #[inline]
     pub fn next_id(&self, at_ms: i64, messages: usize) -> MessageId {
-        let earliest = MessageId::hlc_at(at_ms);
+        let earliest = Hlc::at(at_ms);
         let mut last = self.last_hlc.load(Ordering::Relaxed);
         loop {
-            let hlc = earliest.max(last + 1);
+            let hlc = earliest.max(Hlc::new(last) + 1);
             let newest = hlc + messages as u64 - 1;
             match self.last_hlc.compare_exchange_weak(
                 last,
-                newest,
+                newest.get(),
                 Ordering::Relaxed,
                 Ordering::Relaxed,
             ) {
@@ -210,21 +211,26 @@ impl History {
     /// Advances the HLC to at least `hlc`, a value that another server or the database has used.
     /// Returns the previous value.
     #[inline]
-    pub fn observe(&self, hlc: u64) -> u64 {
-        self.last_hlc.fetch_max(hlc, Ordering::Relaxed)
+    pub fn observe(&self, hlc: Hlc) -> Hlc {
+        Hlc::new(self.last_hlc.fetch_max(hlc.get(), Ordering::Relaxed))
     }
 
     /// Returns the HLC's time in milliseconds since the Unix epoch, or `now_ms` if that is later.
     /// This server has seen no message ID with a later time.
     pub fn clock_ms(&self, now_ms: i64) -> i64 {
-        now_ms.max(self.id(self.last_hlc.load(Ordering::Relaxed)).unix_ms())
+        now_ms.max(Hlc::new(self.last_hlc.load(Ordering::Relaxed)).unix_ms())
+    }
+
+    /// Returns this server's number in message IDs.
+    pub fn server(&self) -> u16 {
+        self.server_number.load(Ordering::Relaxed) as u16
     }
 
     /// Returns this server's message ID for an HLC value.
-    pub fn id(&self, hlc: u64) -> MessageId {
+    pub fn id(&self, hlc: Hlc) -> MessageId {
         MessageId {
             hlc,
-            server: self.server_number.load(Ordering::Relaxed) as u16,
+            server: self.server(),
         }
     }
 
@@ -328,7 +334,7 @@ impl History {
 
     /// Stops tracking an evicted channel's lost messages once the database has recorded the loss up
     /// to `last_seq`.
-    pub fn mark_eviction_saved(&self, name: &str, last_seq: u64) {
+    pub fn mark_eviction_saved(&self, name: &str, last_seq: Seq) {
         let mut evicted = self.evicted.lock();
         if evicted.get(name).is_some_and(|(seq, _)| *seq == last_seq) {
             evicted.remove(name);
@@ -340,7 +346,7 @@ impl History {
     ///
     /// `prefix` is the pattern up to its first wildcard. If too many evicted channels have that
     /// prefix, the result is only an upper bound.
-    pub fn newest_unsaved_loss(&self, pattern: &Pattern, prefix: &str) -> Option<u64> {
+    pub fn newest_unsaved_loss(&self, pattern: &Pattern, prefix: &str) -> Option<Hlc> {
         let evicted = self.evicted.lock();
         let end = if pattern.has_wildcards() {
             Bound::Unbounded
@@ -356,7 +362,7 @@ impl History {
         let hlc = matching.map(|(_, (_, hlc))| *hlc).max();
         candidates
             .next()
-            .map(|_| self.last_hlc.load(Ordering::Relaxed))
+            .map(|_| Hlc::new(self.last_hlc.load(Ordering::Relaxed)))
             .or(hlc)
     }
 
@@ -418,7 +424,7 @@ impl History {
     }
 
     /// Records that a channel's messages up to `seq` are in the database.
-    pub fn mark_saved(&self, channel: &Arc<Channel>, seq: u64) {
+    pub fn mark_saved(&self, channel: &Arc<Channel>, seq: Seq) {
         let delta = channel.mark_saved(seq);
         self.record_spill(channel, delta);
     }

@@ -7,13 +7,14 @@
 use crate::message::Item;
 use crate::outbox::buffers::SharedSlice;
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::id::Hlc;
 
 /// A decoded history record. The channel and sequence number are not stored, because they follow
 /// from the record's location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CachedRecord<'a> {
     /// The hybrid logical clock value of the message's ID (see [`hubbub_shared::message::id`]).
-    pub hlc: u64,
+    pub hlc: Hlc,
     /// When the message was accepted, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     /// The publisher's name.
@@ -64,7 +65,7 @@ impl<'a> RecordParts<'a> {
     /// reference.
     #[inline]
     pub fn new(
-        hlc: u64,
+        hlc: Hlc,
         at_ms: i64,
         from: &'a str,
         item: &'a Item<'_>,
@@ -87,7 +88,7 @@ impl<'a> RecordParts<'a> {
             .rev()
             .fold(0u128, |packed, part| packed << 32 | part.len() as u128);
         let mut header = [0; HEADER_LEN];
-        header[HLC_OFFSET..TIMESTAMP_OFFSET].copy_from_slice(&hlc.to_le_bytes());
+        header[HLC_OFFSET..TIMESTAMP_OFFSET].copy_from_slice(&hlc.get().to_le_bytes());
         header[TIMESTAMP_OFFSET..LENGTHS_OFFSET].copy_from_slice(&at_ms.to_le_bytes());
         header[LENGTHS_OFFSET..FLAGS_OFFSET].copy_from_slice(&lengths.to_le_bytes());
         header[FLAGS_OFFSET] = kind | if is_shared { IS_SHARED } else { 0 };
@@ -95,7 +96,7 @@ impl<'a> RecordParts<'a> {
     }
 
     /// Prepares a placeholder for a message that is too large to cache.
-    pub fn placeholder(hlc: u64, at_ms: i64) -> RecordParts<'static> {
+    pub fn placeholder(hlc: Hlc, at_ms: i64) -> RecordParts<'static> {
         let item = Item::new(Payload::Text(""));
         let mut record = RecordParts::new(hlc, at_ms, "", &item, false);
         record.header[FLAGS_OFFSET] = IS_PLACEHOLDER;
@@ -154,12 +155,11 @@ fn lengths(bytes: &[u8]) -> [u32; 4] {
 
 impl<'a> RawRecord<'a> {
     #[inline]
-    pub fn hlc(self) -> u64 {
-        u64::from_le_bytes(
-            *self.bytes[HLC_OFFSET..]
-                .first_chunk()
-                .expect("a record starts with a header"),
-        )
+    pub fn hlc(self) -> Hlc {
+        let bytes = self.bytes[HLC_OFFSET..]
+            .first_chunk()
+            .expect("a record starts with a header");
+        Hlc::new(u64::from_le_bytes(*bytes))
     }
 
     /// Returns when the message was accepted, in milliseconds since the Unix epoch.

@@ -4,14 +4,15 @@
 use super::record::{self, CachedRecord, RawRecord, RecordParts};
 use crate::message::Item;
 use crate::outbox::buffers::SharedSlice;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId};
 
 /// Consecutive messages of one channel.
 #[derive(Debug, Clone, Default)]
 pub struct RecordBuffer {
     bytes: Vec<u8>,
     count: usize,
-    last_seq: u64,
+    last_seq: Seq,
     /// Payloads stored by reference, oldest first.
     shared: Vec<SharedSlice>,
     /// Total content length of the records, in bytes.
@@ -19,7 +20,7 @@ pub struct RecordBuffer {
     /// Set if some of the requested messages are missing, because they exceeded the channel's
     /// limits or were dropped before being saved. Holds an upper bound on their IDs, as a hybrid
     /// logical clock (HLC) value.
-    pub evicted_hlc: Option<u64>,
+    pub evicted_hlc: Option<Hlc>,
 }
 
 impl RecordBuffer {
@@ -27,7 +28,7 @@ impl RecordBuffer {
     pub fn pack(from: &str, items: &[Item<'_>], first: MessageId, at_ms: i64) -> RecordBuffer {
         let mut buffer = RecordBuffer {
             count: items.len(),
-            last_seq: items.len() as u64,
+            last_seq: Seq::new(items.len() as u64),
             ..RecordBuffer::default()
         };
         for (n, item) in items.iter().enumerate() {
@@ -40,7 +41,7 @@ impl RecordBuffer {
     }
 
     /// Copies records into a new buffer. `last_seq` is the sequence number of the newest.
-    pub(super) fn new(newest_first: &[RawRecord<'_>], last_seq: u64) -> RecordBuffer {
+    pub(super) fn new(newest_first: &[RawRecord<'_>], last_seq: Seq) -> RecordBuffer {
         let length = newest_first.iter().map(|record| record.bytes.len()).sum();
         let mut buffer = RecordBuffer {
             bytes: Vec::with_capacity(length),
@@ -51,7 +52,7 @@ impl RecordBuffer {
     }
 
     /// Appends records that directly follow the existing ones.
-    pub(super) fn append(&mut self, newest_first: &[RawRecord<'_>], last_seq: u64) {
+    pub(super) fn append(&mut self, newest_first: &[RawRecord<'_>], last_seq: Seq) {
         for record in newest_first.iter().rev() {
             self.bytes.extend_from_slice(record.bytes);
             self.content_len += record.content_len();
@@ -82,8 +83,8 @@ impl RecordBuffer {
     }
 
     /// Drops the messages up to and including `seq`.
-    pub(super) fn drop_until(&mut self, seq: u64) {
-        self.trim(self.last_seq.saturating_sub(seq) as usize, usize::MAX);
+    pub(super) fn drop_until(&mut self, seq: Seq) {
+        self.trim(self.last_seq.distance_from(seq) as usize, usize::MAX);
     }
 
     pub fn len(&self) -> usize {
@@ -94,12 +95,12 @@ impl RecordBuffer {
         self.count == 0
     }
 
-    pub fn last_seq(&self) -> u64 {
+    pub fn last_seq(&self) -> Seq {
         self.last_seq
     }
 
     /// Returns the sequence number of the first message, or `last_seq + 1` if the buffer is empty.
-    pub fn first_seq(&self) -> u64 {
+    pub fn first_seq(&self) -> Seq {
         self.last_seq + 1 - self.count as u64
     }
 
@@ -131,8 +132,10 @@ impl RecordBuffer {
 
     /// Returns the messages with their sequence numbers, oldest first. Skips the placeholders of
     /// messages that were too large to cache.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, CachedRecord<'_>)> {
-        let numbered = (self.first_seq()..).zip(self.raw_records());
+    pub fn iter(&self) -> impl Iterator<Item = (Seq, CachedRecord<'_>)> {
+        let numbered = (self.first_seq().get()..)
+            .map(Seq::new)
+            .zip(self.raw_records());
         numbered
             .filter(|(_, record)| !record.is_placeholder())
             .map(|(seq, record)| (seq, record.decode()))

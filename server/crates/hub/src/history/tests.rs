@@ -3,6 +3,8 @@
 use super::*;
 use crate::{ChannelManager, DeliveryScope, Item, Now, Publisher, TurnContext};
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::Hlc;
 use proptest::prelude::*;
 use std::collections::HashMap;
 
@@ -42,7 +44,7 @@ fn read(
             .read_history(since, limit, &channels.history);
     buffer
         .iter()
-        .map(|(seq, record)| (seq, record.item.payload.to_str().into_owned()))
+        .map(|(seq, record)| (seq.get(), record.item.payload.to_str().into_owned()))
         .collect()
 }
 
@@ -63,7 +65,7 @@ fn read_returns_newest_messages_with_sequence_numbers() {
         ["b", "c", "d"]
     );
     assert_eq!(
-        texts(&read(&channels, "ops", ReadStart::AfterSeq(3), 9)),
+        texts(&read(&channels, "ops", ReadStart::AfterSeq(Seq::new(3)), 9)),
         ["d"]
     );
     assert_eq!(
@@ -193,13 +195,13 @@ fn log_reaches_its_maximum_size_after_few_spills() {
 #[test]
 fn saved_messages_are_not_saved_again() {
     let channels = channel_manager(100, 256 << 10, 1 << 20);
-    channels.history.resume(7, 0);
+    channels.history.resume(7, Hlc::ZERO);
     publish(&channels, "a", &["one".into()]);
     publish(&channels, "b", &["two".into()]);
     let mut seen = HashMap::new();
     while let Some(channel) = channels.history.next_changed() {
         let unsaved = channel.unsaved().records.expect("new messages");
-        seen.insert(channel.name.to_string(), unsaved.last_seq());
+        seen.insert(channel.name.to_string(), unsaved.last_seq().get());
         channels.history.mark_saved(&channel, unsaved.last_seq());
     }
     assert_eq!(
@@ -212,7 +214,10 @@ fn saved_messages_are_not_saved_again() {
         .next_changed()
         .expect("channel has changed");
     let unsaved = channel.unsaved().records.expect("a new message");
-    assert_eq!((unsaved.first_seq(), unsaved.last_seq()), (2, 2));
+    assert_eq!(
+        (unsaved.first_seq().get(), unsaved.last_seq().get()),
+        (2, 2)
+    );
     // Saved messages remain readable while they are in the log.
     assert_eq!(
         texts(&read(&channels, "a", ReadStart::Start, 9)),

@@ -140,7 +140,7 @@ pub(crate) fn forward<'a>(
             let rotation = if batch.first_seq == TRANSIENT_SEQ {
                 fastrand::u64(..)
             } else {
-                batch.first_seq
+                batch.first_seq.get()
             };
             if let Some(peer) = select_peer(interests.clone(), group, rotation) {
                 targets.get_or_insert(peer).groups.push(group);
@@ -161,7 +161,7 @@ pub(crate) fn forward_to_group<'a>(
     group: &'a str,
     turn: &mut TurnContext,
 ) -> bool {
-    let Some(peer) = select_peer(interests, group, batch.first_id.hlc) else {
+    let Some(peer) = select_peer(interests, group, batch.first_id.hlc.get()) else {
         return false;
     };
     enqueue(

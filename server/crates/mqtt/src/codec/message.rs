@@ -14,7 +14,7 @@ use hubbub_hub::{Format, Item};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::headers::MQTT_ATTEMPTS;
-use hubbub_shared::message::{Headers, ItemBuf, TRANSIENT_SEQ, unpack};
+use hubbub_shared::message::{Headers, ItemBuf, Seq, TRANSIENT_SEQ, unpack};
 use hubbub_shared::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -175,7 +175,7 @@ impl MessageAttributes {
     /// Transient messages and redeliveries both have the placeholder `TRANSIENT_SEQ`, but only
     /// redeliveries have `attempts`.
     #[inline]
-    pub fn is_transient(&self, seq: u64) -> bool {
+    pub fn is_transient(&self, seq: Seq) -> bool {
         seq == TRANSIENT_SEQ && self.attempts.is_none()
     }
 }

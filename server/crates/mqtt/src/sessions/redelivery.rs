@@ -17,6 +17,8 @@ use hubbub_engine::Hint;
 use hubbub_hub::{AcceptedBatch, Item, MessageBatch, Now, Principal, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::Position;
 use hubbub_shared::names::RELAY_SENDER;
 use hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS;
 use hubbub_store::repository::mqtt::redeliveries;
@@ -241,11 +243,11 @@ impl Mqtt {
             at: &at,
             // A redelivery is not part of any history, so it has no sequence number. Transient
             // messages have none either, but lack the attempts header.
-            first_seq: 0,
+            first_seq: Seq::ZERO,
             first_id,
             items,
             idempotency_keys: &[],
-            previous_position: 0,
+            previous_position: Position::ZERO,
         };
         match hub.channels.redeliver(&batch, group, turn) {
             Ok(true) => Some(RedeliveryOutcome::Done),

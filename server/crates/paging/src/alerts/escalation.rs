@@ -9,9 +9,9 @@ use crate::delivery::{Path, RouteTable, Wakeups};
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
-use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState};
 use hubbub_shared::protocol::limits::{MAX_HOPS, RESOLVED_ALERT_TTL};
 use hubbub_store::repository::alerts::{self, Alert, NewDelivery, TIMER_QUEUE};
@@ -247,7 +247,7 @@ impl Pager<'_> {
             message: Envelope {
                 id,
                 origin: String::new(),
-                seq: 0,
+                seq: Seq::ZERO,
                 at_ms: alert
                     .resolved_ms
                     .or(alert.acked_ms)

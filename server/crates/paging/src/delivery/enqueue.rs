@@ -12,7 +12,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Item};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
-use hubbub_shared::message::{Headers, alert, mentions};
+use hubbub_shared::message::{Headers, Seq, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
@@ -178,7 +178,7 @@ pub fn enqueue_direct(
             message: Envelope {
                 id: stored.map(|stored| stored.id).unwrap_or_default(),
                 origin: String::new(),
-                seq: 0,
+                seq: Seq::ZERO,
                 at_ms: message.at_ms,
                 from: message.from.clone(),
                 failure: None,

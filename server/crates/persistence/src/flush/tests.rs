@@ -6,13 +6,14 @@ use super::*;
 use hubbub_hub::{DeliveryScope, Hub, Item, Now, Publisher, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_store::Sqlite;
 
 #[test]
 fn concurrent_requests_share_one_transaction() {
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
-    hub.channels.history.resume(7, 0);
+    hub.channels.history.resume(7, Hlc::ZERO);
     let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
     let mut writer = HistoryWriter::new(database, &hub, async_channel::unbounded().0);
     let channels = ["a", "b", "c"].map(|name| hub.channels.open(name, Now::read()).unwrap());

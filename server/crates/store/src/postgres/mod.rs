@@ -26,6 +26,7 @@ use crate::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch, WriteIntent,
 };
 use connection::PgConnection;
+use hubbub_shared::message::id::Hlc;
 use reader::PostgresReader;
 use std::collections::HashMap;
 use transaction::PostgresTransaction;
@@ -45,7 +46,7 @@ pub struct Postgres {
     /// The pid of the PostgreSQL backend process that served the latest session.
     backend_pid: i32,
     /// The greatest hybrid logical clock (HLC) value that was stored when the database was opened.
-    last_hlc: u64,
+    last_hlc: Hlc,
     /// The name that identifies this database as the source of sequence numbers.
     origin: String,
     cleaner: Cleaner,
@@ -95,7 +96,7 @@ impl Postgres {
         let row = connection.fetch_one(select, &[&name])?;
         let server = row.get(0);
         let origin = row.get(1);
-        let last_hlc = row.get::<_, i64>(2) as u64;
+        let last_hlc = Hlc::new(row.get::<_, i64>(2) as u64);
         let Some(backend_pid) = try_lock_server(&mut connection, server)? else {
             let message = format!(
                 "a server called {name} is already using this database; stop it or choose a \
@@ -192,7 +193,7 @@ impl Database for Postgres {
         self.server as u16
     }
 
-    fn last_hlc(&self) -> u64 {
+    fn last_hlc(&self) -> Hlc {
         self.last_hlc
     }
 

@@ -5,6 +5,7 @@ use super::url::PostgresUrl;
 use crate::sql::SqlDialect;
 use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Row, Sql, ToParam};
 use hubbub_shared::clock;
+use hubbub_shared::message::Seq;
 use std::time::{Duration, Instant};
 
 /// How long reads fail fast after a failed connect. Otherwise, each queued read would block for
@@ -127,7 +128,7 @@ fn decode_channel(row: &tokio_postgres::Row) -> ChannelRow<'_> {
     ChannelRow {
         name: row.get(0),
         created_ms: row.get(1),
-        last_seq: number(2).unwrap_or_default(),
+        last_seq: number(2).map_or(Seq::ZERO, Seq::new),
         published: number(3).unwrap_or_default(),
         is_permanent: row.get(4),
         retention: row.get::<_, bool>(5).then(|| RetentionLimits {

@@ -16,7 +16,8 @@ use crate::{
     ChannelState, DedupRecord, Durability, Error, ErrorKind, Param, Payload, Record, Sql, ToParam,
     Transaction, WriteIntent,
 };
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use tokio_postgres::Row;
@@ -41,7 +42,7 @@ pub(super) struct PostgresTransaction<'a> {
     sessions_version: i64,
     /// The position of the last durable message in the global order, and whether this transaction
     /// has advanced it. `None` until the `durable_position` row is locked.
-    position: Option<(u64, bool)>,
+    position: Option<(Position, bool)>,
     is_committed: bool,
 }
 
@@ -187,7 +188,7 @@ impl<'a> PostgresTransaction<'a> {
             .unwrap_or_default()
             .first()
             .and_then(|row| row.get::<_, Option<i64>>(0));
-        self.position = position.map(|position| (position as u64, false));
+        self.position = position.map(|position| (Position::new(position as u64), false));
         self.cache_channels(&results.next().unwrap_or_default());
         let versions = results.next().unwrap_or_default();
         (self.groups_version, self.sessions_version) = versions
@@ -199,8 +200,8 @@ impl<'a> PostgresTransaction<'a> {
             let record = DedupRecord {
                 number: number(2),
                 count: number(3),
-                seq: number(4),
-                hlc: number(5),
+                seq: Seq::new(number(4)),
+                hlc: Hlc::new(number(5)),
                 server: Some(row.get::<_, i32>(6) as u16),
             };
             self.dedup_records
@@ -357,18 +358,18 @@ impl Sql for PostgresTransaction<'_> {
 impl Transaction for PostgresTransaction<'_> {
     /// `floor` is the last sequence number in the server's memory. It exceeds the stored one if a
     /// database failover lost messages that had already been delivered.
-    fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
+    fn append(&mut self, channel: &str, floor: Seq, record: &Record<'_>) -> Result<Seq, Error> {
         let locked = self.channel(channel)?;
-        locked.last_seq = locked.last_seq.max(floor as i64) + 1;
-        let seq = locked.last_seq as u64;
+        locked.last_seq = locked.last_seq.max(floor.get() as i64) + 1;
+        let seq = Seq::new(locked.last_seq as u64);
         self.save(channel, &Record { seq, ..*record }).map(|()| seq)
     }
 
-    fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error> {
+    fn init_durable_seq(&mut self, channel: &str, seq: Seq) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         let update = "UPDATE hubbub.channel SET last_seq = $2 WHERE id = $1 AND last_seq = 0";
         self.deferred
-            .push((update, vec![Box::new(id), Box::new(seq as i64)]));
+            .push((update, vec![Box::new(id), Box::new(seq.get() as i64)]));
         Ok(())
     }
 
@@ -402,21 +403,23 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn last_position(&mut self) -> Result<u64, Error> {
+    fn last_position(&mut self) -> Result<Position, Error> {
         if self.position.is_none() {
             let row = self.connection.fetch_one(LOCK_POSITION, &[])?;
-            self.position = Some((row.get::<_, i64>(0) as u64, false));
+            self.position = Some((Position::new(row.get::<_, i64>(0) as u64), false));
         }
-        Ok(self.position.map_or(0, |(position, _)| position))
+        Ok(self
+            .position
+            .map_or(Position::ZERO, |(position, _)| position))
     }
 
-    fn channel_last_hlc(&mut self, channel: &str) -> Result<u64, Error> {
-        Ok(self.channel(channel)?.last_hlc as u64)
+    fn channel_last_hlc(&mut self, channel: &str) -> Result<Hlc, Error> {
+        Ok(Hlc::new(self.channel(channel)?.last_hlc as u64))
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
-        if record.server == Some(MessageId::DURABLE) && record.hlc > self.last_position()? {
-            self.position = Some((record.hlc, true));
+        if record.server == Some(MessageId::DURABLE) && record.hlc > self.last_position()?.hlc() {
+            self.position = Some((Position::from_hlc(record.hlc), true));
         } else {
             self.rows.may_conflict = true;
         }
@@ -424,7 +427,7 @@ impl Transaction for PostgresTransaction<'_> {
         let origin = self.origin_id(record.origin)?;
         let server = record.server.map_or(self.server, i32::from);
         let (is_json, payload, payload_bytes) = to_owned_columns(record.payload);
-        let hlc = record.hlc as i64;
+        let hlc = record.hlc.get() as i64;
         let bytes = i32::try_from(record.bytes()).unwrap_or(i32::MAX);
 
         let locked = self.channel(channel)?;
@@ -433,7 +436,7 @@ impl Transaction for PostgresTransaction<'_> {
         locked.bytes += i64::from(bytes);
 
         let id = locked.id;
-        let seq = record.seq as i64;
+        let seq = record.seq.get() as i64;
         let at_ms = record.at_ms;
         let from = record.from.to_owned();
         let headers = record.headers.map(str::to_owned);
@@ -459,14 +462,14 @@ impl Transaction for PostgresTransaction<'_> {
     fn update_counters(
         &mut self,
         channel: &str,
-        last_seq: u64,
+        last_seq: Seq,
         published: u64,
         _: i64,
     ) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         self.rows
             .counters
-            .push(id, self.server, last_seq as i64, published as i64);
+            .push(id, self.server, last_seq.get() as i64, published as i64);
         Ok(())
     }
 
@@ -508,7 +511,7 @@ impl Transaction for PostgresTransaction<'_> {
         self.execute(insert, &[&name, &id]).map(drop)
     }
 
-    fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
+    fn evict_channel(&mut self, name: &str) -> Result<Hlc, Error> {
         let update = "WITH own AS (DELETE FROM hubbub.channel_counter WHERE channel = $1
             AND server = $2)
             UPDATE hubbub.channel
@@ -549,15 +552,14 @@ impl Transaction for PostgresTransaction<'_> {
     ) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         let server = record.server.map_or(self.server, i32::from);
-        let [number, count, seq, hlc] =
-            [record.number, record.count, record.seq, record.hlc].map(|n| n as i64);
+
         self.rows.keys.push(
             id,
             prefix.to_owned(),
-            number,
-            count,
-            seq,
-            hlc,
+            record.number as i64,
+            record.count as i64,
+            record.seq.get() as i64,
+            record.hlc.get() as i64,
             server,
             now_ms,
         );
@@ -625,7 +627,7 @@ impl Transaction for PostgresTransaction<'_> {
         if let Some((position, true)) = self.position {
             self.deferred.push((
                 "UPDATE hubbub.durable_position SET position = $1",
-                vec![Box::new(position as i64)],
+                vec![Box::new(position.get() as i64)],
             ));
         }
 

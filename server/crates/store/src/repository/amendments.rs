@@ -7,7 +7,7 @@
 use super::{FeedCursor, feed, search};
 use crate::page::{is_live, select_messages, to_columns};
 use crate::{Error, Expiry, Page, Reader, Record, Sql, Transaction};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use std::collections::BTreeMap;
 
 const FEED: &str = "amendments";
@@ -48,7 +48,7 @@ pub fn find_by_header(
     channel: Option<&str>,
     name: &str,
     value: &str,
-    after: u64,
+    after: Hlc,
 ) -> Result<Vec<(String, MessageId)>, Error> {
     macro_rules! select_from {
         ($table:literal) => {

@@ -10,6 +10,7 @@ use super::{FeedCursor, alerts, attachment, feed, monitors, queue};
 use crate::sql::SqlDialect;
 use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transaction};
 use hubbub_shared::Topic;
+use hubbub_shared::message::Seq;
 
 const FEED: &str = "channels";
 /// The maximum number of rows per page in [`for_each`] and [`with_messages`]. Rows are small,
@@ -328,13 +329,13 @@ pub(super) fn release_abandoned(
 /// Returns the number that the sequence of a channel's durable messages must start after, in case
 /// the name was used before: the highest of any abandoned channel. Returns 0 if imported messages
 /// have started the sequence already.
-pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<u64, Error> {
+pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
     // `+ 0` keeps the planner from scanning the durable messages of all channels.
     let select = "SELECT seq FROM eviction_watermark WHERE id = 1 AND seq > 0 AND NOT EXISTS (
         SELECT 1 FROM message
         WHERE channel = (SELECT id FROM channel WHERE name = $1) AND server + 0 = 0)";
     sql.query_opt(select, &[&name])?
-        .map_or(Ok(0), |row| row.get(0))
+        .map_or(Ok(Seq::ZERO), |row| row.get(0))
 }
 
 /// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
@@ -360,7 +361,7 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
 
 /// Returns the last sequence number that the database has assigned to a durable message of a
 /// channel, or 0. Excludes messages that are still in SQLite's staging table.
-pub(crate) fn durable_seq(sql: &mut dyn Sql, name: &str) -> Result<u64, Error> {
+pub(crate) fn durable_seq(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
     let select = match sql.dialect() {
         SqlDialect::Sqlite => "SELECT durable_seq FROM channel WHERE name = $1",
         SqlDialect::Postgres => "SELECT last_seq FROM channel WHERE name = $1",

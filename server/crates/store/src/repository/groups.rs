@@ -9,6 +9,7 @@
 use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Row, Sql};
+use hubbub_shared::message::id::Hlc;
 use std::time::Duration;
 
 const FEED: &str = "groups";
@@ -37,9 +38,9 @@ pub struct Backfill {
     /// The group's channel or pattern.
     pub pattern: String,
     /// The HLC value after which copying resumes.
-    pub after: u64,
+    pub after: Hlc,
     /// The last HLC value to copy.
-    pub until: u64,
+    pub until: Hlc,
 }
 
 /// A summary of all groups, which every server polls.
@@ -109,7 +110,7 @@ pub fn create(
     name: &str,
     pattern: &str,
     owner: Option<&str>,
-    hlc: u64,
+    hlc: Hlc,
 ) -> Result<GroupRow, Error> {
     feed::advance(sql, FEED)?;
     let queue = queue::open(sql, &format!("group/{name}/{pattern}"))?;
@@ -329,7 +330,7 @@ pub fn charge_dead_letter(
 
 /// Returns the HLC value up to which a group's dead letters have been retried, or `None` if the
 /// group was deleted.
-pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Error> {
+pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<Hlc>, Error> {
     let select = "SELECT retried_hlc FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
     sql.query_opt(select, &[&group])?
         .map(|row| row.get(0))
@@ -340,8 +341,8 @@ pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Err
 pub fn advance_retried_hlc(
     sql: &mut dyn Sql,
     group: QueueId,
-    from: u64,
-    to: u64,
+    from: Hlc,
+    to: Hlc,
 ) -> Result<bool, Error> {
     let update = "UPDATE consumer_group SET retried_hlc = $3 WHERE queue = $1 AND retried_hlc = $2";
     Ok(sql.execute(update, &[&group, &from, &to])? > 0)
@@ -351,8 +352,8 @@ pub fn advance_retried_hlc(
 pub fn add_backfill(
     sql: &mut dyn Sql,
     group: &GroupRow,
-    after: u64,
-    until: u64,
+    after: Hlc,
+    until: Hlc,
 ) -> Result<Backfill, Error> {
     let insert = "INSERT INTO group_backfill (queue, after_hlc, until_hlc)
         VALUES ($1, $2, $3) RETURNING id";
@@ -369,7 +370,7 @@ pub fn add_backfill(
 }
 
 /// Returns the unfinished backfills whose range ends before `hlc`.
-pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
+pub fn backfills(sql: &mut dyn Sql, hlc: Hlc) -> Result<Vec<Backfill>, Error> {
     let select = "SELECT id, queue, pattern, after_hlc, until_hlc
         FROM group_backfill JOIN consumer_group USING (queue) WHERE until_hlc < $1 ORDER BY id";
     let decode = |row: &Row| {
@@ -389,7 +390,7 @@ pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
 pub fn advance_backfill(
     sql: &mut dyn Sql,
     backfill: &Backfill,
-    after: Option<u64>,
+    after: Option<Hlc>,
 ) -> Result<bool, Error> {
     let changed = match after {
         Some(after) => sql.execute(

@@ -14,7 +14,7 @@ use super::matching_channels::MatchingChannels;
 use crate::page::{is_live, select_messages};
 use crate::sql::SqlDialect;
 use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, ToParam, Transaction};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::HashSet;
 
 /// A scan across all channels reads at most this many pages of rows in order to fill one page.
@@ -30,9 +30,9 @@ const MAX_NEWEST: usize = 50_000;
 /// The parameters of a forward [`read`].
 pub struct HistoryQuery<'a> {
     /// The HLC value after which non-durable messages are read, or `None` to omit them.
-    pub after: Option<u64>,
+    pub after: Option<Hlc>,
     /// The position after which durable messages are read.
-    pub position: u64,
+    pub position: Position,
     /// The exact channel names, if known. Must be consistent with `accept`.
     pub names: Option<&'a [&'a str]>,
     /// Every accepted name starts with one of these. Empty if nothing is known about the names.
@@ -48,9 +48,9 @@ pub struct HistoryQuery<'a> {
 
 /// Returns the position of the last committed durable message. Later commits have greater
 /// positions.
-pub fn last_position(sql: &mut dyn Sql) -> Result<u64, Error> {
+pub fn last_position(sql: &mut dyn Sql) -> Result<Position, Error> {
     sql.query_opt("SELECT position FROM durable_position", &[])?
-        .map_or(Ok(0), |row| row.get(0))
+        .map_or(Ok(Position::ZERO), |row| row.get(0))
 }
 
 /// Imports a historical message and returns `true` if it was stored. If a different message has the
@@ -105,7 +105,7 @@ pub fn import(
 }
 
 /// Records that a channel's messages up to `hlc` were dropped before they could be saved.
-pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: u64) -> Result<(), Error> {
+pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: Hlc) -> Result<(), Error> {
     sql.execute(
         "UPDATE channel SET evicted_hlc = $2 WHERE name = $1 AND evicted_hlc < $2",
         &[&channel, &hlc],
@@ -123,7 +123,7 @@ pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: u64) -> Result<(),
 /// later.
 pub fn record_evicted_channels(
     sql: &mut dyn Sql,
-    channels: &[(&str, u64, u64)],
+    channels: &[(&str, Hlc, Hlc)],
 ) -> Result<(), Error> {
     if channels.is_empty() {
         return Ok(());
@@ -138,12 +138,12 @@ pub fn record_evicted_channels(
         .map(|row| row.get(0))
         .collect::<Result<_, _>>()?;
 
-    let mut watermark = 0;
+    let mut watermark = Hlc::ZERO;
     for &(name, unsaved, stored) in channels {
         watermark = watermark.max(unsaved);
         if !names_with_row.contains(name) {
             watermark = watermark.max(stored);
-        } else if unsaved > 0 {
+        } else if unsaved > Hlc::ZERO {
             record_eviction(sql, name, unsaved)?;
         }
     }
@@ -154,8 +154,8 @@ pub fn record_evicted_channels(
 /// have lost messages. All channels share one watermark.
 ///
 /// Locking a channel afterward in the same transaction could deadlock.
-pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> {
-    if hlc == 0 {
+pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: Hlc) -> Result<(), Error> {
+    if hlc == Hlc::ZERO {
         return Ok(());
     }
     let upsert = "INSERT INTO eviction_watermark (id, hlc)
@@ -174,7 +174,7 @@ pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> 
 pub fn possible_evictions<'a>(
     sql: &mut dyn Sql,
     patterns: impl Iterator<Item = &'a str>,
-    after: u64,
+    after: Hlc,
 ) -> Result<Vec<(String, MessageId)>, Error> {
     let Some(row) = sql.query_opt(
         "SELECT hlc FROM eviction_watermark WHERE hlc > $1",
@@ -194,14 +194,7 @@ pub fn possible_evictions<'a>(
             AND created_ms < $3
         OR (SELECT min(hlc) FROM message WHERE message.channel = channel.id) <= $2)";
     // Add one, because `after` may lie just before the message at which the client resumes.
-    let rows = sql.query(
-        select,
-        &[
-            &patterns,
-            &(after + 1),
-            &MessageId { hlc: after, ..id }.unix_ms(),
-        ],
-    )?;
+    let rows = sql.query(select, &[&patterns, &(after + 1), &after.unix_ms()])?;
     let intact: HashSet<&str> = rows
         .iter()
         .map(|row| row.get(0))
@@ -211,17 +204,17 @@ pub fn possible_evictions<'a>(
 }
 
 /// Returns the HLC value up to which a channel has lost messages, or 0.
-pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
+pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<Hlc, Error> {
     sql.query_opt(
         "SELECT evicted_hlc FROM channel WHERE name = $1",
         &[&channel],
     )?
-    .map_or(Ok(0), |row| row.get(0))
+    .map_or(Ok(Hlc::ZERO), |row| row.get(0))
 }
 
 /// Returns `true` if a channel has had messages before the HLC value `before`, whether or not they
 /// are still stored.
-pub fn had_messages_before(sql: &mut dyn Sql, channel: &str, before: u64) -> Result<bool, Error> {
+pub fn had_messages_before(sql: &mut dyn Sql, channel: &str, before: Hlc) -> Result<bool, Error> {
     let select = "SELECT 1 FROM channel WHERE name = $1 AND (evicted_hlc > 0
         OR (SELECT min(hlc) FROM message WHERE message.channel = channel.id) < $2)";
     Ok(sql.query_opt(select, &[&channel, &before])?.is_some())
@@ -236,7 +229,7 @@ pub fn evictions(
     sql: &mut dyn Sql,
     query: &HistoryQuery<'_>,
 ) -> Result<Vec<(String, MessageId)>, Error> {
-    let after = query.after.unwrap_or(u64::MAX);
+    let after = query.after.unwrap_or(Hlc::MAX);
     let rows = match query.names {
         Some(names) => {
             let select = "SELECT name, evicted_hlc, is_durable FROM channel WHERE name = ANY($1)";
@@ -256,7 +249,7 @@ pub fn evictions(
                     AND name IS NOT NULL";
             sql.query(
                 select,
-                &[&after.min(query.position), &query.position, &after],
+                &[&after.min(query.position.hlc()), &query.position, &after],
             )?
         }
     };
@@ -267,7 +260,7 @@ pub fn evictions(
         let hlc = row.get(1)?;
         let is_durable = row.get(2)?;
         let (start, server) = if is_durable {
-            (query.position, MessageId::DURABLE)
+            (query.position.hlc(), MessageId::DURABLE)
         } else {
             (after, u16::MAX)
         };
@@ -328,7 +321,7 @@ pub fn newest(
             &(max_messages + 1),
         ],
     )?;
-    let mut keys: Vec<(u64, usize)> = rows
+    let mut keys: Vec<(Hlc, usize)> = rows
         .iter()
         .map(|row| Ok((row.get(0)?, row.get(1)?)))
         .collect::<Result<_, Error>>()?;
@@ -453,9 +446,9 @@ struct PageSearch<'a> {
     query: &'a HistoryQuery<'a>,
     channels: MatchingChannels<'a>,
     /// The HLC value, size and source of each message found so far.
-    found: Vec<(u64, usize, HlcIndex)>,
+    found: Vec<(Hlc, usize, HlcIndex)>,
     /// The HLC value up to which every scan so far is complete, or `None` if no scan stopped early.
-    end: Option<u64>,
+    end: Option<Hlc>,
 }
 
 impl PageSearch<'_> {
@@ -470,9 +463,9 @@ impl PageSearch<'_> {
 
         let select = select_keys!("message WHERE server = 0");
         if names.is_some_and(|names| names.len() <= MAX_INDEXED_CHANNELS)
-            || !self.scan_all_channels(HlcIndex::Durable, select, position)?
+            || !self.scan_all_channels(HlcIndex::Durable, select, position.hlc())?
         {
-            self.scan_matching_channels(HlcIndex::Durable, position, last_position)?;
+            self.scan_matching_channels(HlcIndex::Durable, position.hlc(), last_position.hlc())?;
         }
         Ok(())
     }
@@ -494,12 +487,12 @@ impl PageSearch<'_> {
             .map(|&name| name.to_owned())
             .collect();
         let params: [&dyn ToParam; 2] = [&names.is_none(), &list];
-        let end = self.scan_repeatedly(HlcIndex::StagedDurable, select, position, &params)?;
+        let end = self.scan_repeatedly(HlcIndex::StagedDurable, select, position.hlc(), &params)?;
         self.stop_at(end);
         Ok(())
     }
 
-    fn find_write_behind(&mut self, after: u64) -> Result<(), Error> {
+    fn find_write_behind(&mut self, after: Hlc) -> Result<(), Error> {
         let names = self.query.names.map(|names| {
             names
                 .iter()
@@ -508,7 +501,7 @@ impl PageSearch<'_> {
         });
         let select = select_keys!("message WHERE server <> 0");
         if names.is_some() || !self.scan_all_channels(HlcIndex::WriteBehind, select, after)? {
-            self.scan_matching_channels(HlcIndex::WriteBehind, after, u64::MAX)?;
+            self.scan_matching_channels(HlcIndex::WriteBehind, after, Hlc::MAX)?;
         }
 
         let select = select_keys!(
@@ -531,7 +524,7 @@ impl PageSearch<'_> {
         &mut self,
         source: HlcIndex,
         select: &'static str,
-        after: u64,
+        after: Hlc,
     ) -> Result<bool, Error> {
         let previous_len = self.found.len();
         let max_messages = self.query.max_messages;
@@ -548,7 +541,7 @@ impl PageSearch<'_> {
                 self.found.truncate(previous_len);
                 return Ok(false);
             }
-            end = self.scan(source, select, after, u64::MAX, &[])?;
+            end = self.scan(source, select, after, Hlc::MAX, &[])?;
         }
         self.stop_at(end);
         Ok(true)
@@ -558,8 +551,8 @@ impl PageSearch<'_> {
     fn scan_matching_channels(
         &mut self,
         source: HlcIndex,
-        after: u64,
-        until: u64,
+        after: Hlc,
+        until: Hlc,
     ) -> Result<(), Error> {
         while !self.channels.list_more(self.sql, MAX_CHANNELS)? {}
         // `server + 0` stops the planner from choosing the HLC index.
@@ -590,14 +583,14 @@ impl PageSearch<'_> {
         let mut busiest = ids.clone();
         let mut n = limit.div_ceil(ids.len().max(1));
         while !busiest.is_empty() && n < limit * SCAN_FACTOR {
-            let mut hlcs: Vec<(u64, i64)> = Vec::new();
+            let mut hlcs: Vec<(Hlc, i64)> = Vec::new();
             let until = self.end.map_or(until, |end| end.min(until));
             for chunk in busiest.chunks(MAX_CHANNELS) {
                 for row in self
                     .sql
                     .query(select_nth, &[&chunk, &after, &(n - 1), &until])?
                 {
-                    hlcs.extend(row.get::<Option<u64>>(1)?.zip(Some(row.get(0)?)));
+                    hlcs.extend(row.get::<Option<Hlc>>(1)?.zip(Some(row.get(0)?)));
                 }
             }
             hlcs.sort_unstable();
@@ -620,12 +613,12 @@ impl PageSearch<'_> {
         &mut self,
         source: HlcIndex,
         select: &'static str,
-        mut after: u64,
+        mut after: Hlc,
         params: &[&dyn ToParam],
-    ) -> Result<Option<u64>, Error> {
+    ) -> Result<Option<Hlc>, Error> {
         let target_len = self.found.len() + self.query.max_messages;
         for _ in 0..SCAN_FACTOR {
-            let Some(last) = self.scan(source, select, after, u64::MAX, params)? else {
+            let Some(last) = self.scan(source, select, after, Hlc::MAX, params)? else {
                 return Ok(None);
             };
             after = last;
@@ -642,10 +635,10 @@ impl PageSearch<'_> {
         &mut self,
         source: HlcIndex,
         select: &'static str,
-        after: u64,
-        until: u64,
+        after: Hlc,
+        until: Hlc,
         params: &[&dyn ToParam],
-    ) -> Result<Option<u64>, Error> {
+    ) -> Result<Option<Hlc>, Error> {
         let until = self.end.map_or(until, |end| end.min(until));
         let limit = self.query.max_messages + 1;
         let rows = self.sql.query(
@@ -665,7 +658,7 @@ impl PageSearch<'_> {
     }
 
     /// Lowers the end of the page to `end`, unless it is already lower.
-    fn stop_at(&mut self, end: Option<u64>) {
+    fn stop_at(&mut self, end: Option<Hlc>) {
         self.end = self.end.into_iter().chain(end).min();
     }
 
@@ -722,7 +715,7 @@ impl PageSearch<'_> {
                 .found
                 .iter()
                 .filter(|key| key.2 == source && self.end.is_none_or(|end| key.0 <= end));
-            let hlcs: Vec<i64> = keys.map(|key| key.0 as i64).collect();
+            let hlcs: Vec<i64> = keys.map(|key| key.0.get() as i64).collect();
             if hlcs.is_empty() {
                 continue;
             }

@@ -2,6 +2,7 @@
 
 use super::history::HistoryQuery;
 use crate::{Error, Row, Sql};
+use hubbub_shared::message::id::Hlc;
 
 /// The channels that a query accepts, as far as they have been listed.
 pub(super) struct MatchingChannels<'a> {
@@ -16,8 +17,8 @@ pub(super) struct MatchingChannels<'a> {
 /// A channel's id, and the hybrid logical clock (HLC) values of its newest messages.
 struct ListedChannel {
     id: i64,
-    last_hlc: u64,
-    write_behind_hlc: u64,
+    last_hlc: Hlc,
+    write_behind_hlc: Hlc,
 }
 
 impl<'a> MatchingChannels<'a> {
@@ -70,12 +71,12 @@ impl<'a> MatchingChannels<'a> {
     }
 
     /// Returns the ids of the listed channels that have had any message later than `hlc`.
-    pub(super) fn with_messages_after(&self, hlc: u64) -> Vec<i64> {
+    pub(super) fn with_messages_after(&self, hlc: Hlc) -> Vec<i64> {
         self.ids(|channel| channel.last_hlc > hlc)
     }
 
     /// Returns the ids of the listed channels that have had a non-durable message later than `hlc`.
-    pub(super) fn with_write_behind_after(&self, hlc: u64) -> Vec<i64> {
+    pub(super) fn with_write_behind_after(&self, hlc: Hlc) -> Vec<i64> {
         self.ids(|channel| channel.write_behind_hlc > hlc)
     }
 

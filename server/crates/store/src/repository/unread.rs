@@ -5,7 +5,8 @@
 //! leaves non-durable channels with several origins, whose size retention keeps small.
 
 use crate::{Error, Row, Sql};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::HashMap;
 
 /// The state of a conversation relative to a read marker.
@@ -55,7 +56,7 @@ macro_rules! select_ends {
 }
 
 /// The sequence number and the id of the origin of a message.
-type Numbered = (u64, i64);
+type Numbered = (Seq, i64);
 
 /// Returns the total of `channels` for one marker. SQLite's staging table is not included; see
 /// [`Staged`].
@@ -78,7 +79,7 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
         unread.revision += row.get::<u64>(11)?;
         unread.last = unread.last.max(decode_id(&row, 0)?);
         let numbered = |index| -> Result<Option<Numbered>, Error> {
-            Ok(row.get::<Option<u64>>(index)?.zip(row.get(index + 1)?))
+            Ok(row.get::<Option<Seq>>(index)?.zip(row.get(index + 1)?))
         };
         let (Some(newest), Some(oldest), Some(next)) = (numbered(2)?, numbered(4)?, numbered(6)?)
         else {
@@ -86,7 +87,7 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
         };
 
         let stored: u64 = row.get(9)?;
-        let last_write_behind: u64 = row.get(10)?;
+        let last_write_behind: Hlc = row.get(10)?;
         let is_consecutive =
             last_write_behind <= marker.hlc || distance(oldest, newest) == Some(stored);
         match distance(next, newest) {
@@ -139,7 +140,7 @@ pub fn count_from(
 /// Returns the id of a channel's newest message, staged or not.
 pub(super) fn last_id(sql: &mut dyn Sql, channel: &str) -> Result<Option<MessageId>, Error> {
     let channels = [channel.to_owned()];
-    let end = MessageId::durable(u64::MAX);
+    let end = MessageId::durable(Position::MAX);
     let mut unread = count(sql, &channels, end)?;
     Staged::load(sql, &channels)?.add_to(&mut unread, &channels, end);
     Ok(unread.last)
@@ -201,10 +202,10 @@ impl Staged {
 
 /// Returns how many sequence numbers the range from `first` to `last` has, if they share an origin.
 fn distance(first: Numbered, last: Numbered) -> Option<u64> {
-    (first.1 == last.1).then(|| (last.0 + 1).checked_sub(first.0))?
+    (first.1 == last.1).then(|| (last.0 + 1).get().checked_sub(first.0.get()))?
 }
 
 fn decode_id(row: &Row, index: usize) -> Result<Option<MessageId>, Error> {
-    let columns = row.get::<Option<u64>>(index)?.zip(row.get(index + 1)?);
+    let columns = row.get::<Option<Hlc>>(index)?.zip(row.get(index + 1)?);
     Ok(columns.map(|(hlc, server)| MessageId { hlc, server }))
 }

@@ -2,6 +2,8 @@
 //! are written once, at commit.
 
 use crate::ChannelState;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::Hlc;
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 use std::collections::HashMap;
 
@@ -13,9 +15,9 @@ const MAX_CHANNELS: usize = 12_000;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CachedChannel {
     pub id: i64,
-    pub last_seq: u64,
+    pub last_seq: Seq,
     /// The last sequence number assigned to a durable message, or 0.
-    pub durable_seq: u64,
+    pub durable_seq: Seq,
     /// Whether the channel is stored as durable.
     pub is_durable: bool,
     /// Whether the channel has a heartbeat monitor.
@@ -28,10 +30,10 @@ pub(crate) struct CachedChannel {
     /// The number of stored messages. `bytes` is their total size.
     pub messages: u64,
     pub bytes: u64,
-    pub last_hlc: u64,
+    pub last_hlc: Hlc,
     /// The HLC value of the last non-durable message. Such messages are stored after their delivery
     /// (write-behind).
-    pub write_behind_hlc: u64,
+    pub write_behind_hlc: Hlc,
     /// A lower bound on the message timestamps, or `None` if there are no messages. Unlike the
     /// counters, it is written to the database as soon as it changes.
     pub oldest_ms: Option<i64>,
@@ -52,7 +54,7 @@ impl CachedChannel {
             ..
         } = *self;
         ChannelState {
-            has_durable_seq: self.durable_seq > 0,
+            has_durable_seq: self.durable_seq > Seq::ZERO,
             is_durable,
             is_monitored,
             deleted_version,
@@ -73,13 +75,13 @@ impl CachedChannel {
 
     fn counters(&self) -> [u64; 7] {
         [
-            self.last_seq,
+            self.last_seq.get(),
             self.published,
             self.messages,
             self.bytes,
-            self.last_hlc,
-            self.durable_seq,
-            self.write_behind_hlc,
+            self.last_hlc.get(),
+            self.durable_seq.get(),
+            self.write_behind_hlc.get(),
         ]
     }
 }
@@ -211,13 +213,13 @@ fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
         let number = |column| row.get::<_, i64>(column).map(|number| number as u64);
         let mut channel = CachedChannel {
             id: row.get(0)?,
-            last_seq: number(1)?,
+            last_seq: Seq::new(number(1)?),
             published: number(2)?,
             messages: number(3)?,
             bytes: number(4)?,
-            last_hlc: number(5)?,
-            write_behind_hlc: number(6)?,
-            durable_seq: number(7)?,
+            last_hlc: Hlc::new(number(5)?),
+            write_behind_hlc: Hlc::new(number(6)?),
+            durable_seq: Seq::new(number(7)?),
             is_durable: row.get(8)?,
             deleted_version: row.get(9)?,
             oldest_ms: row.get(10)?,

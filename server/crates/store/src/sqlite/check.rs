@@ -6,7 +6,7 @@ use super::database::check_consistency;
 use super::files::Files;
 use super::transaction::MESSAGE_BYTES_SQL;
 use crate::{Error, ErrorKind};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::Hlc;
 use rusqlite::Connection;
 use std::path::Path;
 
@@ -78,13 +78,7 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     connection.query_row(select, [], |row| {
         let time = |column| {
             let hlc = row.get::<_, Option<i64>>(column)?;
-            Ok::<_, rusqlite::Error>(hlc.map(|hlc| {
-                MessageId {
-                    hlc: hlc as u64,
-                    server: 0,
-                }
-                .unix_ms()
-            }))
+            Ok::<_, rusqlite::Error>(hlc.map(|hlc| Hlc::new(hlc as u64).unix_ms()))
         };
         report.channels = row.get::<_, i64>(0)? as u64;
         report.messages = row.get::<_, i64>(1)? as u64;

@@ -12,6 +12,7 @@ use crate::repository::retention::Cleaner;
 use crate::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch, WriteIntent,
 };
+use hubbub_shared::message::id::Hlc;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::path::Path;
@@ -163,7 +164,8 @@ impl Sqlite {
         // numbers until an unused one is found.
         loop {
             let decode = |row: &rusqlite::Row<'_>| {
-                Ok((row.get(0)?, row.get(1)?, row.get::<_, i64>(2)? as u64))
+                let last_hlc = Hlc::new(row.get::<_, i64>(2)? as u64);
+                Ok((row.get(0)?, row.get(1)?, last_hlc))
             };
             let row = connection
                 .query_row(select, [slot], decode)
@@ -274,7 +276,7 @@ impl Database for Sqlite {
         self.writer.server
     }
 
-    fn last_hlc(&self) -> u64 {
+    fn last_hlc(&self) -> Hlc {
         self.writer.last_hlc
     }
 

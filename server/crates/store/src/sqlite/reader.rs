@@ -5,6 +5,7 @@ use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use crate::sql::SqlDialect;
 use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Sql, ToParam};
+use hubbub_shared::message::Seq;
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -163,7 +164,7 @@ impl Reader for SqliteReader {
                 visit(ChannelRow {
                     name: row.get_ref(0)?.as_str()?,
                     created_ms: row.get(1)?,
-                    last_seq: number(2)?.unwrap_or_default(),
+                    last_seq: number(2)?.map_or(Seq::ZERO, Seq::new),
                     published: number(3)?.unwrap_or_default(),
                     is_permanent: row.get(4)?,
                     retention: row.get::<_, bool>(5)?.then_some(retention),

@@ -12,7 +12,8 @@ use crate::sql::SqlDialect;
 use crate::{
     ChannelState, DedupRecord, Error, ErrorKind, Param, Record, Row, Sql, ToParam, Transaction,
 };
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use rusqlite::{CachedStatement, Connection, OptionalExtension, Result as SqliteResult, params};
 use std::ops::Range;
 
@@ -39,7 +40,7 @@ pub(crate) struct WriterState {
     /// The most recently used row of the `origin` table, which assigns an id to each
     /// [`Record::origin`] (the name of a source of sequence numbers).
     last_origin: Option<(Box<str>, i64)>,
-    pub last_hlc: u64,
+    pub last_hlc: Hlc,
     /// Whether an I/O error requires the write-ahead log to be restarted before the next
     /// transaction.
     pub needs_wal_reset: bool,
@@ -51,7 +52,7 @@ pub(crate) struct WriterState {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
     /// The position of the last durable message in the global order.
-    position: u64,
+    position: Position,
     /// The version of the consumer groups.
     groups: i64,
     /// The version of the MQTT sessions.
@@ -64,7 +65,7 @@ impl WriterState {
         space: SpaceLimit,
         server: u16,
         stores_publish_counts: bool,
-        last_hlc: u64,
+        last_hlc: Hlc,
     ) -> WriterState {
         WriterState {
             files,
@@ -116,7 +117,7 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(crate) writer: &'a mut WriterState,
     insert: CachedStatement<'a>,
     pub(super) insert_staged: CachedStatement<'a>,
-    pub(super) last_hlc: u64,
+    pub(super) last_hlc: Hlc,
     pub(super) shape: CommitShape,
     /// The number of rows in the staging table, once they have been counted.
     pub(super) staged_rows: Option<i64>,
@@ -203,8 +204,8 @@ impl<'a> SqliteTransaction<'a> {
         channel: &str,
         record: &Record<'_>,
         is_new: bool,
-        assign_seq: impl FnOnce(&mut CachedChannel) -> u64,
-    ) -> Result<u64, Error> {
+        assign_seq: impl FnOnce(&mut CachedChannel) -> Seq,
+    ) -> Result<Seq, Error> {
         let is_staged = record.server == Some(MessageId::DURABLE)
             && self.prepare_durable(channel, record, is_new)?;
         self.writer.traffic.record_other();
@@ -215,7 +216,7 @@ impl<'a> SqliteTransaction<'a> {
             if let Some(versions) = &mut this.writer.versions
                 && server == MessageId::DURABLE
             {
-                versions.position = versions.position.max(record.hlc);
+                versions.position = versions.position.max(Position::from_hlc(record.hlc));
             }
 
             let cached =
@@ -244,8 +245,8 @@ impl<'a> SqliteTransaction<'a> {
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
             this.insert.execute(params![
                 cached.id,
-                record.hlc as i64,
-                seq as i64,
+                record.hlc.get() as i64,
+                seq.get() as i64,
                 origin,
                 record.at_ms,
                 record.from,
@@ -260,7 +261,7 @@ impl<'a> SqliteTransaction<'a> {
             if is_late {
                 let enqueue = "INSERT OR IGNORE INTO search_queue VALUES (?1, ?2, ?3)";
                 this.connection.prepare_cached(enqueue)?.execute((
-                    record.hlc as i64,
+                    record.hlc.get() as i64,
                     server,
                     cached.id,
                 ))?;
@@ -308,9 +309,9 @@ impl<'a> SqliteTransaction<'a> {
     /// Removes the name from a channel's row, which hides its messages until `clean` deletes them.
     /// Deletes the row if it has no messages. Returns the last sequence number and the last durable
     /// sequence number.
-    fn unlink_channel(&mut self, name: &str) -> SqliteResult<(u64, u64)> {
+    fn unlink_channel(&mut self, name: &str) -> SqliteResult<(Seq, Seq)> {
         let Some(cached) = self.writer.channels.find(self.connection, name)? else {
-            return Ok((0, 0));
+            return Ok((Seq::ZERO, Seq::ZERO));
         };
         let CachedChannel {
             id,
@@ -331,7 +332,7 @@ impl<'a> SqliteTransaction<'a> {
         let update = "UPDATE server SET last_hlc = max(last_hlc, ?1)";
         self.connection
             .prepare_cached(update)?
-            .execute([last_hlc as i64])?;
+            .execute([last_hlc.get() as i64])?;
         Ok((last_seq, durable_seq))
     }
 
@@ -384,12 +385,12 @@ impl Sql for SqliteTransaction<'_> {
 
 impl Transaction for SqliteTransaction<'_> {
     /// The new sequence number is greater than `floor`, the last one in the server's memory.
-    fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
+    fn append(&mut self, channel: &str, floor: Seq, record: &Record<'_>) -> Result<Seq, Error> {
         let stores_publish_counts = self.writer.stores_publish_counts;
         self.insert_message(channel, record, true, |cached| {
             cached.published += u64::from(stores_publish_counts);
             // A channel that becomes durable continues its sequence numbers.
-            let last = if cached.durable_seq == 0 {
+            let last = if cached.durable_seq == Seq::ZERO {
                 cached.last_seq
             } else {
                 cached.durable_seq
@@ -399,10 +400,10 @@ impl Transaction for SqliteTransaction<'_> {
         })
     }
 
-    fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error> {
+    fn init_durable_seq(&mut self, channel: &str, seq: Seq) -> Result<(), Error> {
         self.run(|this| {
             let cached = this.writer.channels.find(this.connection, channel)?;
-            if let Some(cached) = cached.filter(|cached| cached.durable_seq == 0) {
+            if let Some(cached) = cached.filter(|cached| cached.durable_seq == Seq::ZERO) {
                 cached.durable_seq = seq;
                 cached.last_seq = cached.last_seq.max(seq);
             }
@@ -410,7 +411,7 @@ impl Transaction for SqliteTransaction<'_> {
         })
     }
 
-    fn last_position(&mut self) -> Result<u64, Error> {
+    fn last_position(&mut self) -> Result<Position, Error> {
         Ok(self.versions()?.position)
     }
 
@@ -422,13 +423,13 @@ impl Transaction for SqliteTransaction<'_> {
         Ok(self.versions()?.sessions)
     }
 
-    fn channel_last_hlc(&mut self, channel: &str) -> Result<u64, Error> {
+    fn channel_last_hlc(&mut self, channel: &str) -> Result<Hlc, Error> {
         self.run(|this| {
             Ok(this
                 .writer
                 .channels
                 .find(this.connection, channel)?
-                .map_or(0, |cached| cached.last_hlc))
+                .map_or(Hlc::ZERO, |cached| cached.last_hlc))
         })
     }
 
@@ -450,7 +451,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn update_counters(
         &mut self,
         channel: &str,
-        last_seq: u64,
+        last_seq: Seq,
         published: u64,
         now_ms: i64,
     ) -> Result<(), Error> {
@@ -503,7 +504,7 @@ impl Transaction for SqliteTransaction<'_> {
             .map(drop)
     }
 
-    fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
+    fn evict_channel(&mut self, name: &str) -> Result<Hlc, Error> {
         // Merge the staged messages of all channels at once, because channels are usually evicted
         // thousands at a time.
         self.run(|this| this.merge_staged(MergeScope::All))?;
@@ -512,7 +513,7 @@ impl Transaction for SqliteTransaction<'_> {
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
         let server = self.writer.server;
         if self.query_opt(select_is_used, &[&name, &server])?.is_some() {
-            return Ok(0);
+            return Ok(Hlc::ZERO);
         }
         let last_hlc = self.channel_last_hlc(name)?;
         self.run(|this| this.unlink_channel(name).map(|_| last_hlc))
@@ -540,8 +541,8 @@ impl Transaction for SqliteTransaction<'_> {
                 let record = DedupRecord {
                     number: number? as u64,
                     count: count? as u64,
-                    seq: seq? as u64,
-                    hlc: hlc? as u64,
+                    seq: Seq::new(seq? as u64),
+                    hlc: Hlc::new(hlc? as u64),
                     server: Some(row.get(4)?),
                 };
                 if record.number + record.count <= numbers.start {
@@ -573,7 +574,7 @@ impl Transaction for SqliteTransaction<'_> {
                 .find_or_create(this.connection, channel, now_ms)?
                 .id;
             let server = record.server.unwrap_or(this.writer.server);
-            let [number, count, seq, hlc] = [number, count, seq, hlc].map(|n| n as i64);
+            let [number, count, seq, hlc] = [number, count, seq.get(), hlc.get()].map(|n| n as i64);
             let mut insert = this.connection.prepare_cached(
                 "INSERT OR REPLACE INTO idempotency_key
                     (channel, prefix, number, count, seq, hlc, at_ms, server)
@@ -625,17 +626,19 @@ impl Drop for SqliteTransaction<'_> {
 fn find_seq(
     connection: &Connection,
     cached: &CachedChannel,
-    hlc: u64,
+    hlc: Hlc,
     server: u16,
-) -> SqliteResult<Option<u64>> {
+) -> SqliteResult<Option<Seq>> {
     if hlc > cached.last_hlc {
         return Ok(None);
     }
     let select = "SELECT seq FROM message WHERE channel = ?1 AND hlc = ?2 AND server = ?3";
     let seq = connection
         .prepare_cached(select)?
-        .query_row((cached.id, hlc as i64, server), |row| row.get::<_, i64>(0));
-    Ok(seq.optional()?.map(|seq| seq as u64))
+        .query_row((cached.id, hlc.get() as i64, server), |row| {
+            row.get::<_, i64>(0)
+        });
+    Ok(seq.optional()?.map(|seq| Seq::new(seq as u64)))
 }
 
 /// An SQL expression for [`Record::bytes`]. `octet_length` avoids loading the values.

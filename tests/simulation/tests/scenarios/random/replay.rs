@@ -5,6 +5,7 @@ use super::{Check, Run, up_to};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::message::id::Position;
 use hubbub_simulation::{SECOND, World};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -27,7 +28,7 @@ pub(super) fn start(world: &World, run: &Rc<Run>) -> Check {
     for name in SUBSCRIBERS {
         let mut cursor = Cursor {
             id: Default::default(),
-            position: Some(0),
+            position: Some(Position::ZERO),
         };
         run.consume(world, async move |run| {
             subscribe(run, name, &mut cursor).await

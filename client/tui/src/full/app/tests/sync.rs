@@ -6,10 +6,11 @@ use crate::full::app::PageRequest;
 use crate::full::model::paging::{PageBounds, PageSpec};
 use hubbub_client::conversation::ConversationChange;
 use hubbub_client::{Message, MessageId};
+use hubbub_shared::message::id::Position;
 use serde_json::{Value, from_value};
 
 pub(super) fn id(seq: u64) -> MessageId {
-    MessageId::durable(10 * seq)
+    MessageId::durable(Position::new(10 * seq))
 }
 
 pub(super) fn message(seq: u64, text: &str) -> Message {

@@ -18,7 +18,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::CONSUMER_GROUP_TTL;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
@@ -239,8 +239,7 @@ impl TaskContext {
     async fn maintain_once(&self) -> Result<bool> {
         let store = &self.server.store;
         let tenant = Tenant::default().id;
-        let now_hlc =
-            MessageId::hlc_at(self.server.hub.channels.history.clock_ms(clock::unix_ms()));
+        let now_hlc = Hlc::at(self.server.hub.channels.history.clock_ms(clock::unix_ms()));
         let backfills = store
             .query(tenant, move |sql| groups::backfills(sql, now_hlc))
             .await?;

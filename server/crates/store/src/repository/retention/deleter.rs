@@ -6,7 +6,7 @@
 use super::MESSAGE_OVERHEAD_BYTES;
 use crate::repository::{amendments, search};
 use crate::{Error, Param, Row, Sql};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::Hlc;
 use std::collections::BTreeMap;
 
 /// Must match the constant in the definition of `message_skewed`.
@@ -264,7 +264,7 @@ impl<'a> Deleter<'a> {
             FROM message
             WHERE channel = ANY($1) AND hlc < $2 AND at_ms < $3
             ORDER BY channel, hlc LIMIT $4";
-        let before = MessageId::hlc_at(cutoff_ms.saturating_add(MAX_SKEW_MS));
+        let before = Hlc::at(cutoff_ms.saturating_add(MAX_SKEW_MS));
         decode(
             &self
                 .sql
@@ -324,7 +324,7 @@ impl<'a> Deleter<'a> {
                     WHERE message.channel = channel.id AND abs(at_ms - (hlc >> 13)) > 2000)
             FROM channel
             WHERE id = ANY($1)";
-        let start = MessageId::hlc_at(cutoff_ms - MAX_SKEW_MS);
+        let start = Hlc::at(cutoff_ms - MAX_SKEW_MS);
         for row in self.sql.query(select, &[&ids, &start])? {
             let by_hlc = row
                 .get::<Option<i64>>(1)?

@@ -13,6 +13,7 @@ use super::channels::release_abandoned;
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
 use crate::{ChannelState, Error, Row, Sql, Transaction, WriteIntent};
+use hubbub_shared::message::id::Hlc;
 use std::collections::{HashSet, VecDeque};
 
 /// The measured disk usage of a message beyond its size, for the other columns and the index
@@ -224,7 +225,7 @@ impl Cleaner {
             self.select_oversized(sql, budget)?;
             let has_released = purged < excess
                 && release_abandoned(sql, expiry.now_ms, TOMBSTONE_TTL_MS, MAX_SWEEP_CHANNELS)?;
-            if evicted_hlc > 0 || has_released {
+            if evicted_hlc > Hlc::ZERO || has_released {
                 // Locking channels after the hub or the watermark could deadlock, so leave the
                 // remaining work to the next transaction.
                 return raise_watermark(sql, evicted_hlc).map(|()| true);
@@ -406,9 +407,9 @@ fn level_largest(rows: &[Row], excess: i64) -> Result<(usize, i64), Error> {
 ///
 /// Returns the number of deleted rows, and the greatest HLC value up to which those channels had lost
 /// messages, or 0.
-fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usize, u64), Error> {
+fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usize, Hlc), Error> {
     let mut purged = 0;
-    let mut evicted_hlc = 0;
+    let mut evicted_hlc = Hlc::ZERO;
     if excess > 0 {
         let delete = "DELETE FROM channel WHERE id IN (
                 SELECT id FROM channel
@@ -425,7 +426,7 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
             ],
         )? {
             purged += 1;
-            evicted_hlc = row.get::<u64>(0)?.max(evicted_hlc);
+            evicted_hlc = row.get::<Hlc>(0)?.max(evicted_hlc);
         }
     }
 

@@ -1,13 +1,13 @@
 //! The watermarks, which separate the indexed messages from the newer ones.
 
 use crate::{Error, Sql};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 
 /// The HLC values up to which messages are either indexed or queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Watermarks {
-    pub(super) durable: u64,
-    pub(super) write_behind: u64,
+    pub(super) durable: Position,
+    pub(super) write_behind: Hlc,
 }
 
 impl Watermarks {
@@ -24,7 +24,7 @@ impl Watermarks {
     /// queued.
     pub(crate) fn have_passed(self, id: MessageId) -> bool {
         if id.server == MessageId::DURABLE {
-            id.hlc <= self.durable
+            id.hlc <= self.durable.hlc()
         } else {
             id.hlc <= self.write_behind
         }
@@ -32,7 +32,7 @@ impl Watermarks {
 
     pub(super) fn advance(&mut self, id: MessageId) {
         if id.server == MessageId::DURABLE {
-            self.durable = self.durable.max(id.hlc);
+            self.durable = self.durable.max(Position::from_hlc(id.hlc));
         } else {
             self.write_behind = self.write_behind.max(id.hlc);
         }
@@ -40,7 +40,7 @@ impl Watermarks {
 }
 
 /// Returns the HLC value of the oldest message that is ahead of its watermark, if there is one.
-pub(super) fn tail_start(sql: &mut dyn Sql) -> Result<Option<u64>, Error> {
+pub(super) fn tail_start(sql: &mut dyn Sql) -> Result<Option<Hlc>, Error> {
     let select = "SELECT
             (SELECT hlc FROM message WHERE server = 0 AND hlc > durable_hlc
                 ORDER BY hlc LIMIT 1),
@@ -48,6 +48,6 @@ pub(super) fn tail_start(sql: &mut dyn Sql) -> Result<Option<u64>, Error> {
                 ORDER BY hlc LIMIT 1)
         FROM search_progress";
     let row = sql.query_one(select, &[])?;
-    let starts: [Option<u64>; 2] = [row.get(0)?, row.get(1)?];
+    let starts: [Option<Hlc>; 2] = [row.get(0)?, row.get(1)?];
     Ok(starts.into_iter().flatten().min())
 }

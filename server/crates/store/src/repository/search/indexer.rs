@@ -8,7 +8,7 @@ use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, decode_key};
 use super::inverted_index;
 use super::terms::Term;
 use crate::{Database, Durability, Error, Param, Row, Sql, Transaction};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::collections::{BTreeMap, HashSet};
 
@@ -62,7 +62,7 @@ pub(crate) fn reindex(sql: &mut dyn Transaction, id: MessageId) -> Result<(), Er
         ON CONFLICT DO NOTHING";
     sql.execute(enqueue, &[&id.hlc])?;
     sql.execute("DELETE FROM search_mention WHERE hlc = $1", &[&id.hlc])?;
-    inverted_index::remove(sql, &[id.hlc as i64])
+    inverted_index::remove(sql, &[id.hlc.get() as i64])
 }
 
 /// Removes what the index holds about messages that this transaction has deleted. Messages that
@@ -86,7 +86,7 @@ pub(crate) fn forget(sql: &mut dyn Sql, mut hlcs: Vec<i64>) -> Result<(), Error>
 
     // Under heavy load, most messages are trimmed before they are indexed.
     let watermarks = Watermarks::read(sql)?;
-    let newest_indexed = watermarks.durable.max(watermarks.write_behind) as i64;
+    let newest_indexed = watermarks.durable.hlc().max(watermarks.write_behind).get() as i64;
     hlcs.retain(|hlc| *hlc <= newest_indexed);
     if hlcs.is_empty() {
         return Ok(());
@@ -164,7 +164,7 @@ fn index_batch(
         return Ok(false);
     }
 
-    let hlcs: Vec<i64> = batch.iter().map(|(id, _)| id.hlc as i64).collect();
+    let hlcs: Vec<i64> = batch.iter().map(|(id, _)| id.hlc.get() as i64).collect();
     let mut known = lock_messages(sql, &hlcs)?;
     let rows = document::load(sql, &hlcs, WHOLE_PAYLOAD)?;
     if !are_known(&rows, &known)? {
@@ -211,7 +211,7 @@ fn are_known(rows: &[Row], known: &HashSet<DocumentKey>) -> Result<bool, Error> 
 }
 
 fn write_entries(sql: &mut dyn Sql, rows: &[Row]) -> Result<(), Error> {
-    let mut entries: BTreeMap<u64, Vec<Term>> = BTreeMap::new();
+    let mut entries: BTreeMap<Hlc, Vec<Term>> = BTreeMap::new();
     let mut mentions = Vec::new();
     for row in rows {
         let document = Document::decode(row)?;
@@ -232,7 +232,7 @@ fn write_entries(sql: &mut dyn Sql, rows: &[Row]) -> Result<(), Error> {
         .iter()
         .map(|(id, channel, name)| {
             let [hlc, server, channel] =
-                [id.hlc as i64, id.server.into(), *channel].map(Param::Int);
+                [id.hlc.get() as i64, id.server.into(), *channel].map(Param::Int);
             vec![hlc, server, channel, Param::Text(name)]
         })
         .collect();

@@ -9,6 +9,7 @@ use super::terms::{Term, join};
 use crate::sql::SqlDialect;
 use crate::{Error, HlcRange, Row, Sql};
 use hubbub_shared::clock;
+use hubbub_shared::message::id::Hlc;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ const WINDOWS_BUDGET: Duration = Duration::from_millis(50);
 const MAX_TERMS: usize = 100_000;
 
 /// Adds or replaces the entries for these HLC values.
-pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<u64, Vec<Term>>) -> Result<(), Error> {
+pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<Hlc, Vec<Term>>) -> Result<(), Error> {
     let dialect = sql.dialect();
     let mut hlcs = Vec::new();
     let mut texts = Vec::new();
@@ -40,9 +41,9 @@ pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<u64, Vec<Term>>) -> Re
         terms.dedup();
         terms.truncate(MAX_TERMS);
         if dialect == SqlDialect::Postgres {
-            terms.extend(PERIOD_SHIFTS.map(|shift| Term::period(shift, hlc >> shift)));
+            terms.extend(PERIOD_SHIFTS.map(|shift| Term::period(shift, hlc.get() >> shift)));
         }
-        hlcs.push(hlc as i64);
+        hlcs.push(hlc.get() as i64);
         texts.push(join(terms, " "));
     }
 
@@ -76,7 +77,7 @@ pub(super) struct Candidates {
     /// The HLC values that may belong to matching messages, newest first.
     pub hlcs: Vec<i64>,
     /// The HLC value before which the scan continues, or `None` if it is complete.
-    pub resume_before: Option<u64>,
+    pub resume_before: Option<Hlc>,
     /// Whether the scan must be left for the next page.
     pub is_over_budget: bool,
 }
@@ -140,7 +141,7 @@ impl Scan {
         };
         if candidates.hlcs.len() > limit {
             candidates.hlcs.truncate(limit);
-            candidates.resume_before = candidates.hlcs.last().map(|hlc| *hlc as u64);
+            candidates.resume_before = candidates.hlcs.last().map(|hlc| Hlc::new(*hlc as u64));
             // The matches are dense, so a narrower window finds the next ones.
             self.window = self.window.map(|width| width / WINDOW_GROWTH.pow(2));
         }
@@ -171,7 +172,7 @@ impl Scan {
         )?;
         let mut candidates = Candidates::from_rows(&rows, PROBED_ENTRIES)?;
         if let (Some(newest), Some(oldest)) = (candidates.hlcs.first(), candidates.resume_before) {
-            self.window = Some((*newest as u64 - oldest) * WINDOW_GROWTH.pow(2));
+            self.window = Some((Hlc::new(*newest as u64) - oldest) * WINDOW_GROWTH.pow(2));
         }
 
         candidates.hlcs.clear();
@@ -234,7 +235,7 @@ impl Scan {
 }
 
 /// Samples the entries at 64 points of `window`. Returns its start, moved up to the newest match.
-fn narrow(sql: &mut dyn Sql, query: &str, mut window: HlcRange) -> Result<u64, Error> {
+fn narrow(sql: &mut dyn Sql, query: &str, mut window: HlcRange) -> Result<Hlc, Error> {
     let select = "SELECT max(hlc) - 1
         FROM generate_series(0, 63) AS point, LATERAL (
             SELECT hlc, terms FROM search_index
@@ -251,7 +252,9 @@ fn narrow(sql: &mut dyn Sql, query: &str, mut window: HlcRange) -> Result<u64, E
 
 /// Returns the terms of the periods that cover `window`, and its start. That is moved up to the
 /// start of a period, so that the index does not collect the matches just before the window.
-fn cover(HlcRange { mut after, before }: HlcRange) -> (u64, impl Iterator<Item = Term>) {
+fn cover(window: HlcRange) -> (Hlc, impl Iterator<Item = Term>) {
+    let mut after = window.after.get();
+    let before = window.before.get();
     let [shortest, .., longest] = PERIOD_SHIFTS;
     let shift = PERIOD_SHIFTS
         .into_iter()
@@ -262,7 +265,7 @@ fn cover(HlcRange { mut after, before }: HlcRange) -> (u64, impl Iterator<Item =
     }
     let numbers = (after + 1) >> shift..=before >> shift;
     (
-        after,
+        Hlc::new(after),
         numbers.map(move |number| Term::period(shift, number)),
     )
 }

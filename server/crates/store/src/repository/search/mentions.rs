@@ -3,7 +3,7 @@
 use super::backlog::tail_start;
 use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, decode_key, select_documents};
 use crate::{Error, Row, Sql, ToParam};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::fold_case;
 use std::collections::{HashMap, HashSet};
 
@@ -70,10 +70,10 @@ pub fn count_mentions(
     );
     let mut backlog = HashSet::new();
     let mut add = |(id, _): DocumentKey| {
-        backlog.insert(id.hlc as i64);
+        backlog.insert(id.hlc.get() as i64);
     };
     let start = tail_start(sql)?;
-    let end = start.unwrap_or(u64::MAX);
+    let end = start.unwrap_or(Hlc::MAX);
     let params: [&dyn ToParam; 5] = [&ids, &tag, &address, &escape, &end];
     if let Some(start) = start {
         for_each_key(sql, select_tail, start.max(oldest), &params[..4], &mut add)?;
@@ -88,7 +88,7 @@ pub fn count_mentions(
         WHERE hlc >= $1 AND channel + 0 = ANY($3) AND name = $4
         ORDER BY hlc LIMIT $2";
     for_each_key(sql, select_indexed, oldest, &[&ids, &&*name], &mut |key| {
-        if !backlog.contains(&(key.0.hlc as i64)) {
+        if !backlog.contains(&(key.0.hlc.get() as i64)) {
             tally.add(key);
         }
     })?;
@@ -99,7 +99,7 @@ pub fn count_mentions(
 fn for_each_key(
     sql: &mut dyn Sql,
     select: &'static str,
-    mut from: u64,
+    mut from: Hlc,
     params: &[&dyn ToParam],
     visit: &mut dyn FnMut(DocumentKey),
 ) -> Result<(), Error> {
@@ -107,7 +107,7 @@ fn for_each_key(
         let params = [&[&from as &dyn ToParam, &PAGE_KEYS], params].concat();
         let rows = sql.query(select, &params)?;
         // The limit may have split the keys with the last HLC value, so the next page repeats them.
-        let next: Option<u64> = rows.get(PAGE_KEYS - 1).map(|row| row.get(0)).transpose()?;
+        let next: Option<Hlc> = rows.get(PAGE_KEYS - 1).map(|row| row.get(0)).transpose()?;
         let next = next.map(|hlc| hlc.max(from + 1));
         for row in &rows {
             let key = decode_key(row)?;
@@ -129,7 +129,7 @@ struct MentionCounts {
     /// The ids of the channels that may have unread rows in `message`.
     unread_channels: Vec<i64>,
     /// The HLC value of the oldest marker of these channels.
-    oldest_unread: Option<u64>,
+    oldest_unread: Option<Hlc>,
 }
 
 impl MentionCounts {
@@ -137,7 +137,7 @@ impl MentionCounts {
         let names: Vec<String> = markers.iter().map(|(name, _)| (*name).to_owned()).collect();
         let select = "SELECT name, id, last_hlc FROM channel WHERE name = ANY($1)";
         let rows = sql.query(select, &[&names])?;
-        let mut stored: HashMap<&str, (i64, u64)> = HashMap::new();
+        let mut stored: HashMap<&str, (i64, Hlc)> = HashMap::new();
         for row in &rows {
             stored.insert(row.get(0)?, (row.get(1)?, row.get(2)?));
         }

@@ -11,7 +11,7 @@ use super::terms::Term;
 use super::words::Words;
 use crate::page::{is_live, select_messages};
 use crate::{Error, Expiry, HlcRange, Page, Reader, Row, Sql};
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::collections::{BTreeMap, HashMap};
 
@@ -168,7 +168,7 @@ impl IndexSearch<'_> {
             WHERE hlc > $1 AND hlc < $2
             ORDER BY hlc DESC LIMIT $3";
         self.scan(|this, HlcRange { after, before }| {
-            let before = before.min(start.unwrap_or(u64::MAX));
+            let before = before.min(start.unwrap_or(Hlc::MAX));
             let limit = STEP_MESSAGES;
             let rows = this.sql.query(select_queued, &[&after, &before, &limit])?;
             Candidates::from_rows(&rows, limit)
@@ -354,7 +354,7 @@ impl IndexSearch<'_> {
             select_messages!("channel"),
             "staged_message AS message WHERE id >= $4 AND hlc = ANY($1)"
         );
-        let hlcs: Vec<i64> = keys.iter().map(|(id, _)| id.hlc as i64).collect();
+        let hlcs: Vec<i64> = keys.iter().map(|(id, _)| id.hlc.get() as i64).collect();
         let Expiry { now_ms, max_age_ms } = self.expiry;
         let oldest = hlcs.last().copied();
         for row in self

@@ -15,6 +15,7 @@ use super::{MAX_BYTES, MergeScope};
 use crate::sqlite::SqliteTransaction;
 use crate::sqlite::space::Purpose;
 use crate::{Error, Record, Transaction};
+use hubbub_shared::message::id::{Hlc, Position};
 use rusqlite::{Connection, Result};
 
 /// The number of staged durable messages that triggers a merge, which takes about 12 ms.
@@ -62,16 +63,16 @@ impl DurableStaging {
 /// Counts the durable messages of one transaction, and their distinct channels.
 #[derive(Debug, Default)]
 pub(crate) struct CommitShape {
-    first_position: Option<u64>,
+    first_position: Option<Position>,
     messages: usize,
     channels: usize,
 }
 
 impl CommitShape {
-    fn add(&mut self, position: u64, channel_last_hlc: u64) {
+    fn add(&mut self, position: Position, channel_last_hlc: Hlc) {
         let first_position = *self.first_position.get_or_insert(position);
         self.messages += 1;
-        self.channels += usize::from(channel_last_hlc < first_position);
+        self.channels += usize::from(channel_last_hlc < first_position.hlc());
     }
 
     fn is_scattered(&self) -> bool {
@@ -99,12 +100,12 @@ impl SqliteTransaction<'_> {
                 _ => rows < MAX_ROWS && writer.channels.has_staged_counters,
             };
             let cached = writer.channels.find(this.connection, channel)?;
-            let last_hlc = cached.as_ref().map_or(0, |cached| cached.last_hlc);
-            this.shape.add(record.hlc, last_hlc);
+            let last_hlc = cached.as_ref().map_or(Hlc::ZERO, |cached| cached.last_hlc);
+            this.shape.add(Position::from_hlc(record.hlc), last_hlc);
 
             // The channel's row must show that the channel has messages.
             let is_eligible = cached.is_some_and(|cached| cached.is_durable && cached.messages > 0)
-                && record.hlc > last_position.max(last_hlc)
+                && record.hlc > last_position.hlc().max(last_hlc)
                 && record.bytes() <= MAX_BYTES;
             if is_new && is_eligible && may_stage {
                 writer.durable_staging.rows = Some(rows + 1);

@@ -120,14 +120,14 @@ impl SqliteTransaction<'_> {
         // has messages. So stage only if the row counts a message that is recent enough to outlive
         // the next merge. `>> 13` converts an HLC difference to milliseconds.
         let has_recent_message = cached.messages > 0
-            && last.hlc.saturating_sub(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
+            && last.hlc.distance_from(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
         if cached.is_durable || !has_recent_message || needs_trim(cached.state(), limits) {
             return Ok(false);
         }
 
         // Staged messages are not trimmed, so cap them at a quarter of the limits.
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
-        let is_channel_full = last.seq.saturating_sub(cached.last_seq) > capacity;
+        let is_channel_full = last.seq.distance_from(cached.last_seq) > capacity;
         if is_channel_full || self.count_staged()? >= MAX_ROWS {
             self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
@@ -214,8 +214,8 @@ impl SqliteTransaction<'_> {
             let origin = self.writer.origin_id(self.connection, record.origin)?;
             let server = record.server.unwrap_or(self.writer.server);
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
-            let hlc = hlc as i64;
-            let seq = seq as i64;
+            let hlc = hlc.get() as i64;
+            let seq = seq.get() as i64;
             id = hlc.max(id + 1);
             self.insert_staged.execute(params![
                 id,
