@@ -556,7 +556,8 @@ mod tests {
                 reply: extra,
             };
             for encoding in Encoding::ALL {
-                let mut whole = Vec::new(); let mut spliced = Vec::new();
+                let mut whole = Vec::new();
+                let mut spliced = Vec::new();
                 encoding.push_message(&message, &mut whole);
                 if let Some(payload) = encoding.verbatim_payload(payload) {
                     let at = encoding.push_without_payload(&message, payload.len(), &mut spliced);

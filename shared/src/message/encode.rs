@@ -63,7 +63,8 @@ mod tests {
             };
             let items: Vec<_> = texts.iter().map(String::as_str).enumerate().map(item).collect();
             for encoding in Encoding::ALL {
-                let mut batched = b"earlier".to_vec(); let mut individual = b"earlier".to_vec();
+                let mut batched = b"earlier".to_vec();
+                let mut individual = b"earlier".to_vec();
                 push_batch(encoding, &first, &items, &mut batched);
                 for (n, item) in items.iter().enumerate() {
                     encoding.push_message(&item.in_batch(&first, n), &mut individual);

@@ -594,7 +594,8 @@ mod tests {
                 let pattern = Pattern::parse(pattern).expect("a pattern");
                 channels.iter().filter(|channel| pattern.matches(channel)).collect()
             };
-            let in_a = covered(&a); let in_b = covered(&b);
+            let in_a = covered(&a);
+            let in_b = covered(&b);
             let expected = if in_b.is_subset(&in_a) {
                 Some(true)
             } else {

@@ -451,7 +451,8 @@ mod tests {
             let boundary = |at: usize| {
                 (at.min(line.len())..=line.len()).find(|at| line.is_char_boundary(*at)).unwrap()
             };
-            let head = &line[..boundary(at)]; let tail = &line[boundary(at + deleted)..];
+            let head = &line[..boundary(at)];
+            let tail = &line[boundary(at + deleted)..];
             let mutated = format!("{head}{inserted}{tail}");
             if let Some(message) = Message::parse_canonical(&mutated) {
                 let general = serde_json::from_str::<Message>(&mutated);

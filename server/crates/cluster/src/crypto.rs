@@ -521,7 +521,8 @@ mod tests {
     proptest! {
         #[test]
         fn window_matches_set_model(steps in prop::collection::vec(0u64..3000, 1..400)) {
-            let mut filter = ReplayFilter::default(); let mut seen = BTreeSet::new();
+            let mut filter = ReplayFilter::default();
+            let mut seen = BTreeSet::new();
             for sequence in steps {
                 let highest = seen.last().copied().unwrap_or(0);
                 let is_in_window = seen.is_empty() || sequence + WINDOW_SIZE > highest;

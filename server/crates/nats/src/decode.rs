@@ -340,7 +340,8 @@ mod tests {
             text in "(PUB|HPUB|sub|UNSUB|PING|CONNECT|INFO|-ERR|PU|ü|)\
                      ( (a|[0-4]|-1|99999999999999999999)){0,4}\r?\n[x\r\n]{0,6}"
         ) {
-            let bytes = text.as_bytes(); let whole = decode(text.as_bytes(), 3);
+            let bytes = text.as_bytes();
+            let whole = decode(text.as_bytes(), 3);
             for len in 0..bytes.len() {
                 let partial = decode(&bytes[..len], 3);
                 prop_assert!(partial == Ok(None) || partial == whole);

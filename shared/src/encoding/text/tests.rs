@@ -206,7 +206,9 @@ proptest! {
         let json = json!(text).to_string();
         let error = ProtocolError::new(Code::Internal, text.clone());
         for payload in [Payload::Text(&text), Payload::Json(&json)] {
-            let origin = "alpha-1"; let at = "2026"; let from = &*name;
+            let origin = "alpha-1";
+            let at = "2026";
+            let from = &*name;
             let headers = json!({ "title": text }).to_string();
             let message = MessageRef {
                 channel: &channel,

@@ -528,7 +528,8 @@ proptest! {
     ) {
         let peers = peers_with(&client_counts);
         let mut balancer = Balancer::new(OWN_ID);
-        let mut toggles = 0; let mut previous = None;
+        let mut toggles = 0;
+        let mut previous = None;
         for n in 0..50u32 {
             balancer.redirects.clear();
             balancer.place(&load(own + n % 2), &peers);

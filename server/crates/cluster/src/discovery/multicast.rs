@@ -150,7 +150,8 @@ pub(crate) mod beacon {
                 port in 1..=u16::MAX,
             ) {
                 prop_assume!(!ip.is_multicast());
-                let id = Uuid::from_u128(id); let peer_addr = SocketAddr::new(ip, port);
+                let id = Uuid::from_u128(id);
+                let peer_addr = SocketAddr::new(ip, port);
                 let bytes = encode(&cluster, id, peer_addr);
                 prop_assert!(bytes.len() <= MAX_BEACON);
                 prop_assert_eq!(parse(&bytes), Some(Beacon { cluster, id, peer_addr }));

@@ -568,7 +568,8 @@ mod tests {
         /// outcome.
         #[test]
         fn agrees_with_hash_map_model(texts in prop::collection::vec("[ab]?[0-2]{0,3}", 1..200)) {
-            let mut cache = DedupCache::default(); let now = clock::now();
+            let mut cache = DedupCache::default();
+            let now = clock::now();
             let mut model = HashMap::new();
             for (seq, text) in (1..).zip(texts.iter().filter(|text| !text.is_empty())) {
                 let first = *model.entry(text).or_insert(seq);

@@ -417,7 +417,8 @@ mod tests {
             patterns in prop::collection::vec((pattern(), any::<bool>()), 0..20),
             channels in prop::collection::vec("(a|b|\\$s)(\\.(a|b|c)){0,3}", 1..8),
         ) {
-            let matcher = Matcher::default(); let client = client();
+            let matcher = Matcher::default();
+            let client = client();
             let mut subscribed = std::collections::BTreeSet::new();
             for (pattern, keep) in patterns {
                 let Some(pattern) = pattern else { continue };

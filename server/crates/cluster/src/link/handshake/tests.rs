@@ -368,8 +368,11 @@ proptest! {
         for message in &messages { encryptor.encrypt(&[message], &mut wire); }
 
         // The records follow the last handshake message directly.
-        let mut pending_responder = Some(responder); let mut decryptor = None;
-        let mut received = Vec::new(); let mut plaintext = Vec::new(); let mut rest = &wire[..];
+        let mut pending_responder = Some(responder);
+        let mut decryptor = None;
+        let mut received = Vec::new();
+        let mut plaintext = Vec::new();
+        let mut rest = &wire[..];
         for size in chunk_sizes.iter().cycle() {
             let (chunk, remainder) = rest.split_at((*size).min(rest.len()));
             received.extend_from_slice(chunk);
@@ -437,7 +440,8 @@ proptest! {
         bit in 0u8..8,
     ) {
         let (records, mut decryptor) = encrypt_each(&messages);
-        let mut wire = records.concat(); let mut plaintext = Vec::new();
+        let mut wire = records.concat();
+        let mut plaintext = Vec::new();
         let at = at.index(wire.len());
         wire[at] ^= 1 << bit;
         // Either decryption fails, or a corrupted length prefix leaves the record incomplete.

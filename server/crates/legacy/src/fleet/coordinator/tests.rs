@@ -335,7 +335,8 @@ proptest! {
     #[test]
     fn every_run_ends(steps in proptest::collection::vec((0..9_u64, 0..9_usize), 0..200)) {
         let mut fleet = Fleet::new();
-        let mut reports = Vec::new(); let mut ids = Vec::new();
+        let mut reports = Vec::new();
+        let mut ids = Vec::new();
         let disconnect_all = (0..9_u64).map(|key| (key, LINES.len()));
         for (key, line) in steps.into_iter().chain(disconnect_all) {
             match LINES.get(line) {
