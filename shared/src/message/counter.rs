@@ -19,26 +19,31 @@ macro_rules! counter {
             pub const MAX: Self = Self(u64::MAX);
 
             /// Wraps a decoded or stored number.
+            #[inline]
             pub const fn new(number: u64) -> Self {
                 Self(number)
             }
 
             /// Returns the number, for encoding or storing it.
+            #[inline]
             pub const fn get(self) -> u64 {
                 self.0
             }
 
             /// Returns the value `count` steps later, or [`Self::MAX`] if there is none.
+            #[inline]
             pub const fn saturating_add(self, count: u64) -> Self {
                 Self(self.0.saturating_add(count))
             }
 
             /// Returns the value `count` steps earlier, or [`Self::ZERO`] if there is none.
+            #[inline]
             pub const fn saturating_sub(self, count: u64) -> Self {
                 Self(self.0.saturating_sub(count))
             }
 
             /// Returns the number of steps since `earlier`, or 0 if `earlier` is greater.
+            #[inline]
             pub const fn distance_from(self, earlier: Self) -> u64 {
                 self.0.saturating_sub(earlier.0)
             }

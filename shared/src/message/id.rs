@@ -31,12 +31,14 @@ counter! {
 impl Hlc {
     /// Returns the first clock value of the given Unix millisecond, clamped to the representable
     /// range.
+    #[inline]
     pub const fn at(unix_ms: i64) -> Hlc {
         let ms = if unix_ms < 0 { 0 } else { unix_ms as u64 };
         Hlc((if ms < MAX_MS { ms } else { MAX_MS - 1 }) << COUNTER_BITS)
     }
 
     /// Returns the value's Unix time in milliseconds.
+    #[inline]
     pub const fn unix_ms(self) -> i64 {
         (self.0 >> COUNTER_BITS) as i64
     }
@@ -50,11 +52,13 @@ counter! {
 
 impl Position {
     /// Returns the position that a durable message with this clock value has.
+    #[inline]
     pub const fn from_hlc(hlc: Hlc) -> Position {
         Position(hlc.0)
     }
 
     /// Returns the clock value that a durable message at this position has.
+    #[inline]
     pub const fn hlc(self) -> Hlc {
         Hlc(self.0)
     }
@@ -112,6 +116,7 @@ impl MessageId {
 
     /// Returns the id's Unix time in milliseconds. Under heavy load, it may be slightly later than
     /// the message's timestamp.
+    #[inline]
     pub const fn unix_ms(self) -> i64 {
         self.hlc.unix_ms()
     }
