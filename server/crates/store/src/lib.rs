@@ -7,22 +7,23 @@
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let dir = tempfile::tempdir()?;
+//! use hubbub_shared::message::{Seq, id::Hlc};
 //! use hubbub_store::repository::history;
 //! use hubbub_store::{Database, Durability, Payload, HlcRange, Record, Sqlite};
 //!
 //! let now_ms = 1_797_532_800_000;
 //! let mut database = Sqlite::open(dir.path())?;
 //! let mut transaction = database.begin(Durability::Sync, &[])?;
-//! let hlc = hubbub_shared::message::id::Hlc::at(now_ms);
+//! let hlc = Hlc::at(now_ms);
 //! let payload = Payload::Text("hello");
 //! let record = Record { hlc, at_ms: now_ms, from: "ann", payload, ..Record::default() };
-//! let seq = transaction.append("ops", 0, &record)?;
+//! let seq = transaction.append("ops", Seq::ZERO, &record)?;
 //! transaction.commit()?;
 //!
 //! let page = history::newest(&mut *database.reader()?, "ops", HlcRange::ALL, 10, 1 << 20)?;
 //! let texts: Vec<_> = page.iter().map(|(_, record)| record.payload.to_str()).collect();
 //! assert_eq!(texts, ["hello"]);
-//! # assert_eq!(seq, 1);
+//! # assert_eq!(seq.get(), 1);
 //! # Ok(())
 //! # }
 //! ```
