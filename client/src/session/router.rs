@@ -107,12 +107,12 @@ impl SubscriptionState {
 /// The cached subscriptions that match one channel.
 #[derive(Debug, Default)]
 struct ChannelRoute {
-    targets: Vec<RouteEntry>,
+    targets: Vec<SubscriptionEntry>,
 }
 
 /// A subscription's entry in a [`ChannelRoute`].
 #[derive(Debug)]
-struct RouteEntry {
+struct SubscriptionEntry {
     id: SubscriptionId,
     queue: Arc<QueueSender<Delivery>>,
     /// `None` for consumer group members, which receive only some of the messages.
@@ -386,7 +386,7 @@ impl Router {
             }
             // Deliver to the previous recipient and defer this one. The last recipient can then
             // take the message without a clone.
-            let target: &RouteEntry = target;
+            let target: &SubscriptionEntry = target;
             if let Some(previous) = last.replace(target) {
                 push_message(previous, message.clone(), &mut self.full_queues);
             }
@@ -522,7 +522,7 @@ impl ChannelRoute {
         let is_replaying = matches!(sub.stage, SubscriptionStage::Replaying(_));
         match self.targets.iter_mut().find(|target| target.id == id) {
             Some(target) => target.is_replaying = is_replaying,
-            None => self.targets.push(RouteEntry {
+            None => self.targets.push(SubscriptionEntry {
                 id,
                 queue: sub.queue.clone(),
                 tracker: sub.membership.is_none().then(SeqTracker::default),
@@ -534,7 +534,7 @@ impl ChannelRoute {
     }
 }
 
-impl RouteEntry {
+impl SubscriptionEntry {
     /// Returns `true` if the subscription is live, and `message` is the next one that it should
     /// receive from the message's origin.
     fn is_waiting_for(&self, message: &Message) -> bool {
@@ -614,7 +614,7 @@ fn gap_before(message: &Message, missed: u64) -> Gap {
 }
 
 fn push_message(
-    target: &RouteEntry,
+    target: &SubscriptionEntry,
     message: Message,
     full_queues: &mut Vec<Arc<QueueSender<Delivery>>>,
 ) {

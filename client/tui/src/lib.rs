@@ -1,7 +1,7 @@
 //! The terminal client, started by `hubbub` without a subcommand.
 //!
-//! Three front ends share one command parser and `Session`: a full-screen interface (`full`), a
-//! line editor (`plain`) and a non-interactive mode for scripts (`piped`).
+//! Three front ends share one command parser and `ChatSession`: a full-screen interface (`full`),
+//! a line editor (`plain`) and a non-interactive mode for scripts (`piped`).
 
 mod account;
 mod alerts;

@@ -45,7 +45,7 @@ struct PersistentConnection {
     server: Arc<Server>,
     client: Arc<Client>,
     dialect: Dialect,
-    state: PersistentState,
+    state: PersistentPhase,
     decoder: Decoder,
     /// When the last data arrived, or the last response was sent.
     last_activity: Instant,
@@ -55,7 +55,7 @@ struct PersistentConnection {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PersistentState {
+enum PersistentPhase {
     AwaitingOpen,
     Open,
     /// Waiting for a service's reply.
@@ -86,7 +86,7 @@ pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detec
         server: server.clone(),
         client: client.clone(),
         dialect,
-        state: PersistentState::AwaitingOpen,
+        state: PersistentPhase::AwaitingOpen,
         decoder: Decoder::default(),
         last_activity: clock::now(),
         last_frame_was_large: false,
@@ -106,7 +106,7 @@ impl PersistentConnection {
         };
         match parsed {
             Ok(message) => self.handle_message(&message, turn),
-            Err(error) if self.state == PersistentState::AwaitingOpen => {
+            Err(error) if self.state == PersistentPhase::AwaitingOpen => {
                 // An unparsable first frame has no name to echo, so report the parse error instead.
                 self.reject(&error, turn);
                 self.close(CloseReason::Silent("invalid open request"), turn);
@@ -120,7 +120,7 @@ impl PersistentConnection {
         let response_type = message.response_type_name();
         let request_name = request_name.as_deref().unwrap_or_default();
         let response_type = response_type.as_deref().unwrap_or_default();
-        if self.state == PersistentState::AwaitingOpen && request_name != OPEN {
+        if self.state == PersistentPhase::AwaitingOpen && request_name != OPEN {
             let description = match (self.dialect, request_name) {
                 (Dialect::Plain, _) | (Dialect::Pickle, "") => truncate_name(&message.type_name),
                 (Dialect::Pickle, name) => truncate_name(&format!("{name}-req")),
@@ -153,7 +153,7 @@ impl PersistentConnection {
                     idempotency_key: None,
                 };
                 match self.server.request(&self.client, &request, turn) {
-                    Ok(()) => self.state = PersistentState::AwaitingReply,
+                    Ok(()) => self.state = PersistentPhase::AwaitingReply,
                     Err(error) => self.reject(&error, turn),
                 }
             }
@@ -172,7 +172,7 @@ impl PersistentConnection {
             return self.close(CloseReason::Silent("open request during shutdown"), turn);
         }
 
-        self.state = PersistentState::Open;
+        self.state = PersistentPhase::Open;
         self.client.set_close_frame(self.close_frame(message));
         let process_id = std::process::id();
         self.send_response(
@@ -265,8 +265,8 @@ impl PersistentConnection {
     }
 
     fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
-        if self.state != PersistentState::Closed {
-            self.state = PersistentState::Closed;
+        if self.state != PersistentPhase::Closed {
+            self.state = PersistentPhase::Closed;
             self.server.hub.close(&self.client, reason, turn);
         }
     }
@@ -278,12 +278,12 @@ impl Protocol for PersistentConnection {
         let server = self.server.clone();
         self.last_activity = turn.now.instant;
         let mut used = 0;
-        while self.state != PersistentState::Closed && !turn.should_yield() {
-            if self.state == PersistentState::AwaitingReply {
+        while self.state != PersistentPhase::Closed && !turn.should_yield() {
+            if self.state == PersistentPhase::AwaitingReply {
                 if !self.has_reply() {
                     break;
                 }
-                self.state = PersistentState::Open;
+                self.state = PersistentPhase::Open;
             }
             // Stop if the hub has closed the client, for example because it is not reading its
             // responses.
@@ -308,21 +308,21 @@ impl Protocol for PersistentConnection {
     }
 
     fn is_finished(&self) -> bool {
-        self.state == PersistentState::Closed
+        self.state == PersistentPhase::Closed
     }
 
     /// Reading continues while a request is pending, so that a disconnect is detected and cancels
     /// the request. It pauses only once more input has arrived.
     fn is_blocked(&self) -> bool {
-        self.state == PersistentState::AwaitingReply && self.has_buffered_input && !self.has_reply()
+        self.state == PersistentPhase::AwaitingReply && self.has_buffered_input && !self.has_reply()
     }
 
     fn has_work(&self) -> bool {
-        self.state == PersistentState::AwaitingReply && self.has_reply()
+        self.state == PersistentPhase::AwaitingReply && self.has_reply()
     }
 
     fn needs_quick_ack(&self) -> bool {
-        self.state != PersistentState::AwaitingReply
+        self.state != PersistentPhase::AwaitingReply
     }
 
     fn half_close_timeout(&self) -> Duration {
@@ -334,7 +334,7 @@ impl Protocol for PersistentConnection {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        (self.state != PersistentState::AwaitingReply).then(|| self.last_activity + self.timeout())
+        (self.state != PersistentPhase::AwaitingReply).then(|| self.last_activity + self.timeout())
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
@@ -346,7 +346,7 @@ impl Protocol for PersistentConnection {
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
-        if !unread.is_empty() && self.state != PersistentState::Closed {
+        if !unread.is_empty() && self.state != PersistentPhase::Closed {
             let message = "the last frame is incomplete and was not executed";
             self.reject(&ProtocolError::new(Code::BadCommand, message), turn);
         }

@@ -9,7 +9,7 @@ use crate::quota::TenantBytes;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, Login, PatternTree};
 use hubbub_shared::names::Pattern;
-use hubbub_store::repository::mqtt::sessions::{self, Fence, SessionClient, SessionId};
+use hubbub_store::repository::mqtt::sessions::{self, Fence, MqttIdentity, SessionId};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -89,7 +89,7 @@ impl StoredSession {
 
     /// Returns `true` if `row` differs from this session only in its subscriptions.
     pub(crate) fn has_same_state(&self, row: &sessions::SessionRow) -> bool {
-        let SessionClient {
+        let MqttIdentity {
             connected_server,
             expiry_s,
             extra_bytes,
@@ -112,7 +112,7 @@ impl StoredSession {
 
     /// Converts the session to a row, filling in only the fields that an index needs.
     pub(crate) fn to_row(&self) -> sessions::SessionRow {
-        let identity = SessionClient {
+        let identity = MqttIdentity {
             key: self.key.to_string(),
             client_id: String::new(),
             name: self.name.to_string(),

@@ -43,7 +43,7 @@ use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::session_queue;
 use hubbub_store::repository::mqtt::sessions::{
-    self, AttachOutcome, AttachRequest, Fence, Mutation, SessionClient, SessionId,
+    self, AttachOutcome, AttachRequest, Fence, MqttIdentity, Mutation, SessionId,
 };
 use hubbub_store::{Error, Sql};
 use parking_lot::{Mutex, RwLock};
@@ -387,7 +387,7 @@ impl Mqtt {
     /// Claims a stored session by acquiring its next fencing token.
     async fn attach(&self, request: &SessionRequest) -> Result<AttachOutcome, ProtocolError> {
         let SessionRequest { client, key, .. } = request;
-        let identity = SessionClient {
+        let identity = MqttIdentity {
             key: key.to_string(),
             client_id: request.client_id.clone(),
             name: client.name().to_string(),

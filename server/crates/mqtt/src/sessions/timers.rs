@@ -142,7 +142,7 @@ mod tests {
     use hubbub_net::writer::Writer;
     use hubbub_persistence::Store;
     use hubbub_store::Sqlite;
-    use hubbub_store::repository::mqtt::sessions::{AttachRequest, Mutation, SessionClient};
+    use hubbub_store::repository::mqtt::sessions::{AttachRequest, MqttIdentity, Mutation};
 
     #[test]
     fn clock_jump_pauses_session_expiry_but_not_wills() {
@@ -158,10 +158,10 @@ mod tests {
             store: store.clone(),
             hints: Arc::default(),
         };
-        let identity = SessionClient {
+        let identity = MqttIdentity {
             key: "app".into(),
             expiry_s: 60,
-            ..SessionClient::default()
+            ..MqttIdentity::default()
         };
         let first = AttachRequest {
             identity,

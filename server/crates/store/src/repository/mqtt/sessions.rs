@@ -35,7 +35,7 @@ pub struct Fence {
 
 /// The client that a session belongs to, and its connection parameters.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct SessionClient {
+pub struct MqttIdentity {
     /// Identifies the session: a hash of the account and the client id.
     pub key: String,
     pub client_id: String,
@@ -62,7 +62,7 @@ pub struct SessionRow {
     pub fence: Fence,
     /// The feed version of the latest change.
     pub version: i64,
-    pub identity: SessionClient,
+    pub identity: MqttIdentity,
     /// The time of the last disconnect, in milliseconds since the Unix epoch.
     pub disconnected_ms: Option<i64>,
     /// The number of undelivered messages.
@@ -116,7 +116,7 @@ pub enum Mutation {
         will: Option<(u32, String)>,
     },
     /// Reverts a [`Mutation::Detach`] made by a peer that wrongly considered this server dead.
-    /// Contains the value to restore in [`SessionClient::connected_server`].
+    /// Contains the value to restore in [`MqttIdentity::connected_server`].
     Reattach(String),
     /// Deletes the session.
     Delete,
@@ -151,7 +151,7 @@ impl Mutation {
 #[derive(Debug, Clone)]
 pub struct AttachRequest {
     /// The identity of the new connection.
-    pub identity: SessionClient,
+    pub identity: MqttIdentity,
     /// The stored session that the caller last saw, for optimistic concurrency control.
     pub expected: Option<Fence>,
     /// Whether to discard the stored session.
@@ -241,7 +241,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
         ON CONFLICT (id) DO UPDATE
         SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7,
             extra_bytes = $8, connected_server = $9, expiry_s = $10, disconnected_ms = NULL";
-    let SessionClient {
+    let MqttIdentity {
         key,
         client_id,
         name,
@@ -622,7 +622,7 @@ fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Sess
         Ok(SessionRow {
             fence: decode_fence(row)?,
             version: row.get(2)?,
-            identity: SessionClient {
+            identity: MqttIdentity {
                 key: row.get(3)?,
                 client_id: row.get(4)?,
                 name: row.get(5)?,
