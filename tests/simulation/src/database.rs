@@ -140,9 +140,18 @@ impl Database for Faulty<dyn Database> {
         ))
     }
 
+    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool> {
+        let mut injector = self.injector.lock();
+        injector.before_statement()?;
+        // A cleanup commits a transaction of its own.
+        if injector.fault == Some(DatabaseFault::RejectsCommits) {
+            return Err(injected(ErrorKind::Unavailable));
+        }
+        self.inner.clean(expiry, budget, limit)
+    }
+
     delegate! {
         fn sync() -> ();
-        fn clean(expiry: Expiry, budget: Option<Budget>, limit: usize) -> bool;
         fn checkpoint() -> ();
         fn scrub() -> ();
         fn finish() -> ();

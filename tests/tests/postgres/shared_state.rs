@@ -2,7 +2,7 @@
 
 use crate::postgres::{publish_with_retry, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
-use hubbub_tests::{Encoding, Hub, hub, wait};
+use hubbub_tests::{Encoding, Hub, hub};
 
 /// Starts a server with an empty data directory.
 fn fresh_server(url: &str, name: &str) -> Hub {
@@ -39,32 +39,6 @@ fn new_server_loads_accounts_acls_and_revocations() {
     assert_eq!(
         second.client(Encoding::Json).call(&revoked).code(),
         "not-allowed"
-    );
-}
-
-#[test]
-fn schedule_outlives_its_server() {
-    let pg = postgres::shared();
-    let url = pg.create_database();
-    let first = fresh_server(&url, "alpha");
-    first
-        .named(Encoding::Json, "bob")
-        .call("schedule ops 1h standup")
-        .ok();
-    first.kill();
-    // Simulate the passing of two hours.
-    pg.sql(&url, "UPDATE hubbub.job SET due_ms = due_ms - 7200000");
-    let second = fresh_server(&url, "beta");
-    let mut eve = subscriber(&second, "ops since=1h");
-    eve.set_timeout(2 * wait::DEFAULT_TIMEOUT);
-    assert_eq!(eve.message().line, "[ops] bob: standup");
-    assert_eq!(
-        fresh_server(&url, "alpha")
-            .client(Encoding::Json)
-            .call("schedules")
-            .rows()
-            .len(),
-        0
     );
 }
 

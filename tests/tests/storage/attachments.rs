@@ -10,7 +10,6 @@ const BODY_TOO_LARGE: u64 = 41301;
 
 on_every_store!(
     attachment_survives_crash_but_not_channel_deletion,
-    expired_and_incomplete_attachments_are_hidden_and_removed,
     upload_is_streamed_and_cleaned_up_on_failure,
     upload_fails_if_database_loses_chunk,
 );
@@ -184,35 +183,6 @@ fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
     assert_eq!(
         storage.sql("SELECT DISTINCT bytes FROM attachment_usage"),
         ["900000"]
-    );
-}
-
-fn expired_and_incomplete_attachments_are_hidden_and_removed(storage: &Storage) {
-    let hub = storage.hub().start();
-    let names = [(); 3].map(|()| upload(&hub, "ops", b"x"));
-    let [expired, incomplete, _] = &names;
-    storage.sql(&format!(
-        "UPDATE attachment SET created_ms = created_ms - 604800000 WHERE name = '{expired}'"
-    ));
-    // State 0 means that the attachment is still being written.
-    storage.sql(&format!(
-        "UPDATE attachment SET created_ms = created_ms - 3600000, state = 0
-         WHERE name = '{incomplete}'"
-    ));
-    assert_eq!(
-        names.each_ref().map(|name| download(&hub, name).is_some()),
-        [false, false, true]
-    );
-    hub.kill();
-
-    let _hub = storage.hub().start();
-    let rows = "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
-    wait::until("the cleanup", || {
-        (storage.sql(rows) == ["1|1"]).then_some(())
-    });
-    assert_eq!(
-        storage.sql("SELECT DISTINCT bytes FROM attachment_usage"),
-        ["4096"]
     );
 }
 

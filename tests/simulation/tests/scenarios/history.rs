@@ -1,9 +1,9 @@
 //! Retention, and the outcome of failed commits.
 
-use crate::fixture::{Fixture, NOTHING, history_texts};
-use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, SECOND, World, simulate, wait};
+use crate::fixture::{Fixture, NOTHING, history_texts, text};
+use hubbub_simulation::{DAY, DatabaseFault, HOUR, MINUTE, SECOND, World, simulate, wait};
 use hubbub_tests::Encoding;
-use serde_json::json;
+use serde_json::{Value, json};
 
 simulate!(
     channel_that_is_queued_twice_is_saved_once,
@@ -14,6 +14,8 @@ simulate!(
     queue_group_receives_a_message_whose_commit_was_not_confirmed,
     ordered_publish_does_not_overtake_a_failed_one,
     late_flush_does_not_bring_back_a_deleted_channel,
+    omitted_history_limit_keeps_stored_value,
+    gap_is_reported_before_expired_messages_are_deleted,
 );
 
 fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
@@ -206,4 +208,80 @@ fn late_flush_does_not_bring_back_a_deleted_channel(world: &World) {
         world.sql("SELECT message FROM history WHERE channel = 'ops'"),
         NOTHING
     );
+}
+
+fn omitted_history_limit_keeps_stored_value(world: &World) {
+    let publish_and_stop = |args: &[&str], text: &str, count| {
+        let mut f = Fixture::start(world.hub().args(args.iter().copied()));
+        for _ in 0..count {
+            f.run(&format!("publish ops {text}"));
+        }
+        let limits = f.run("hello")["limits"].clone();
+        f.hub.stop();
+        limits
+    };
+    let stored = || world.sql("SELECT count(*) FROM history WHERE channel = 'ops'");
+    let args = [
+        "--history-messages=20000",
+        "--history-bytes=8MiB",
+        "--history-age=90d",
+        "--history-disk-bytes=2GiB",
+    ];
+    publish_and_stop(&args, &"x".repeat(20_000), 300);
+
+    world.advance(60 * DAY);
+    let hub = world.hub().start();
+    // A server that has just started may distrust its clock, and postpone expiry.
+    world.fast_forward(2 * HOUR);
+    hub.stop();
+    let limits = publish_and_stop(&[], "y", 1);
+    assert_eq!(stored(), ["301"]);
+    assert_eq!(limits["history_messages"], 20_000);
+    assert_eq!(limits["history_disk_bytes"], 2_u64 << 30);
+
+    publish_and_stop(&["--history-messages=10"], "y", 1);
+    assert_eq!(stored(), ["10"]);
+}
+
+fn gap_is_reported_before_expired_messages_are_deleted(world: &World) {
+    let start = || {
+        Fixture::start(
+            world
+                .hub()
+                .args(["--keep=durable.a=1d", "--history-age=1d"]),
+        )
+    };
+    let mut f = start();
+    let mut publish = |data: &str| {
+        ["durable", "live"].map(|kind| text(&f.run(&format!("publish {kind}.a {data}"))["id"]))
+    };
+    let seen = publish("seen");
+    let old = publish("old");
+    world.advance(3 * SECOND);
+    world.fast_forward(12 * HOUR);
+    publish("new");
+    f.hub.stop();
+
+    let f = start();
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    world.fast_forward(13 * HOUR);
+    let replayed = |pattern: &str, since: &str| -> Vec<String> {
+        let mut subscriber = f.subscriber(&format!("{pattern} since={since}"));
+        let events = subscriber.drain_events();
+        let summary = |json: &Value| text(json.get("data").unwrap_or(&json["code"]));
+        events.iter().map(|event| summary(&event.json)).collect()
+    };
+    for (index, kind) in ["durable", "live"].into_iter().enumerate() {
+        for pattern in [format!("{kind}.a"), format!("{kind}.*")] {
+            assert_eq!(
+                replayed(&pattern, &seen[index]),
+                ["gap", "new"],
+                "{pattern}"
+            );
+            assert_eq!(replayed(&pattern, &old[index]), ["new"], "{pattern}");
+        }
+    }
+    let stored = "SELECT count(*) FROM message JOIN channel ON channel.id = message.channel
+        WHERE name IN ('durable.a', 'live.a')";
+    assert_eq!(world.sql(stored), ["6"]);
 }

@@ -1,6 +1,7 @@
 //! Scheduled messages.
 
 use crate::fixture::{Fixture, history_texts};
+use hubbub_shared::clock;
 use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, SECOND, World, simulate, wait};
 use hubbub_tests::{Client, Encoding};
 use serde_json::{Value, json};
@@ -11,6 +12,7 @@ simulate!(
     schedule_keys_are_scoped_to_account_and_channel,
     ban_deletes_schedules_permanently,
     schedule_follows_the_wall_clock,
+    large_schedules_due_simultaneously_are_paced,
 );
 
 fn overdue_schedules_are_published_in_order_after_crash(world: &World) {
@@ -167,4 +169,27 @@ fn schedule_follows_the_wall_clock(world: &World) {
     subscriber.assert_no_events();
     world.advance(2 * SECOND);
     assert_eq!(subscriber.drain_events().len(), 1);
+}
+
+fn large_schedules_due_simultaneously_are_paced(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    // After escaping, this message is 1.2 MB, which is more than an eighth of the outbox limit.
+    let schedule =
+        json!({"op": "schedule", "channel": "ops", "at": "1h", "data": "\u{7f}".repeat(200_000)});
+    for _ in 0..3 {
+        f.operator.call_json(schedule.clone()).ok();
+    }
+    f.hub.kill();
+    world.advance(2 * HOUR);
+
+    let f = Fixture::start(world.hub());
+    let mut subscriber = f.subscriber("ops");
+    let times = [(); 3].map(|()| {
+        subscriber.message();
+        clock::unix_ms()
+    });
+    assert!(
+        times.windows(2).all(|pair| pair[1] - pair[0] >= 100),
+        "{times:?}"
+    );
 }

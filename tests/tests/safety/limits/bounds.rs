@@ -1,11 +1,9 @@
 //! Requests are authorized before they are processed, and their CPU time, memory use and output are
 //! bounded.
 
-use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::limits::{MAX_ACCOUNT_RULES, MAX_REPLAYED_PATTERNS, MAX_TOKEN_RULES};
 use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
 use hubbub_tests::client::http;
-use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::{Encoding, Hub, wait};
 use serde_json::json;
 use std::time::Duration;
@@ -356,41 +354,4 @@ fn number_of_patterns_per_replay_is_limited() {
         .map(|event| event.get("channel").clone())
         .collect();
     assert_eq!(replayed, ["a0.x", "a0.y"]);
-}
-
-#[test]
-fn large_schedules_due_simultaneously_are_paced() {
-    let storage = Backend::Sqlite.storage();
-    let hub = storage.hub().start();
-    // After escaping, this message is 1.2 MB, which is more than an eighth of the outbox limit.
-    let schedule =
-        json!({"op": "schedule", "channel": "ops", "at": "1h", "data": "\u{7f}".repeat(200_000)});
-    for _ in 0..3 {
-        hub.operator().call_json(schedule.clone()).ok();
-    }
-    hub.kill();
-    storage.sql("UPDATE job SET due_ms = 1");
-
-    // After startup, the server delays overdue schedules by five seconds so that subscribers can
-    // connect. Subscribe with `since`, in case this test takes longer than that.
-    let hub = storage.hub().args(["--history-bytes", "8MiB"]).start();
-    let mut subscriber = hub.client(Encoding::Json);
-    subscriber
-        .call_json(json!({"op": "hello", "ids": true}))
-        .ok();
-    subscriber.call("subscribe ops since=1h").ok();
-    let times = [(); 3].map(|()| {
-        subscriber
-            .event()
-            .get("id")
-            .as_str()
-            .unwrap()
-            .parse::<MessageId>()
-            .unwrap()
-            .unix_ms()
-    });
-    assert!(
-        times.windows(2).all(|pair| pair[1] - pair[0] >= 100),
-        "{times:?}"
-    );
 }

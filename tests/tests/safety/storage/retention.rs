@@ -9,7 +9,6 @@ on_every_store!(
     retention_is_committed_with_first_message,
     broader_rule_does_not_shorten_stored_retention,
     explicit_change_replaces_stored_retention,
-    omitted_history_limit_keeps_stored_value,
     channel_stays_durable_when_max_channels_is_exceeded,
     stored_keep_rule_applies_when_channels_exceed_cache,
     dead_letters_survive_sigkill,
@@ -97,32 +96,6 @@ fn explicit_change_replaces_stored_retention(storage: &Storage) {
         ],
     );
     assert_eq!(durable_channels(storage), ["a|1"]);
-}
-
-fn omitted_history_limit_keeps_stored_value(storage: &Storage) {
-    let publish = format!("publish ops {}", "x".repeat(20_000));
-    let limits = [
-        "--history-messages=20000",
-        "--history-bytes=8MiB",
-        "--history-age=90d",
-        "--history-disk-bytes=2GiB",
-    ];
-    run_and_stop(storage, &limits, &[publish.as_str(); 300]);
-    storage.sql(&format!(
-        "UPDATE message SET at_ms = at_ms - {}",
-        60 * 86_400_000_u64
-    ));
-    storage.sql("UPDATE channel SET oldest_ms = 0");
-    run_and_stop(storage, &[], &["publish ops y"]);
-    assert_eq!(stored_messages(storage, "ops"), 301);
-
-    let limits = storage.hub().start().operator().call("hello").json()["limits"].clone();
-    assert_eq!(
-        (&limits["history_messages"], &limits["history_disk_bytes"]),
-        (&20_000.into(), &(2_u64 << 30).into())
-    );
-    run_and_stop(storage, &["--history-messages", "10"], &["publish ops y"]);
-    assert_eq!(stored_messages(storage, "ops"), 10);
 }
 
 fn channel_stays_durable_when_max_channels_is_exceeded(storage: &Storage) {

@@ -13,7 +13,6 @@ on_every_store!(
     ids_follow_fastest_clock_but_time_filters_use_timestamps,
     replay_finds_match_after_many_unrelated_messages,
     cursor_older_than_retention_reports_gap,
-    gap_is_reported_before_expired_messages_are_deleted,
     evicted_channel_reports_gap,
     gap_is_reported_before_eviction_watermark_is_stored,
 );
@@ -229,36 +228,6 @@ fn replayed(hub: &Hub, pattern: &str, since: MessageId) -> Vec<Value> {
                 .clone()
         })
         .collect()
-}
-
-fn gap_is_reported_before_expired_messages_are_deleted(storage: &Storage) {
-    let start = || storage.hub().args(["--keep", "durable.a=1d"]).start();
-    let mut hub = start();
-    let cursors = ["durable", "live"].map(|kind| {
-        let mut bob = hub.client(Encoding::Json);
-        (
-            kind,
-            ["seen", "old", "new"]
-                .map(|text| parse_id(&bob.call(&format!("publish {kind}.a {text}")).json()["id"])),
-        )
-    });
-    hub.terminate();
-    hub.wait_exit();
-    // Make the message `old` expire. The retention sweep will not delete it, because the channel's
-    // `oldest_ms` column is unchanged.
-    storage.sql("UPDATE message SET at_ms = 1 WHERE payload LIKE '%old%'");
-
-    let hub = start();
-    for (kind, [seen_id, old_id, _]) in cursors {
-        for pattern in [format!("{kind}.a"), format!("{kind}.*")] {
-            assert_eq!(
-                replayed(&hub, &pattern, seen_id),
-                ["gap", "new"],
-                "{pattern}"
-            );
-            assert_eq!(replayed(&hub, &pattern, old_id), ["new"], "{pattern}");
-        }
-    }
 }
 
 /// Publishes to enough new channels that a hub with `--max-channels 20` evicts all of its idle
