@@ -23,6 +23,8 @@ pub enum DatabaseFault {
     Down,
     /// Commits fail and are rolled back. Reads work.
     RejectsCommits,
+    /// Commits fail because the disk is full. Reads work.
+    Full,
     /// Commits are applied, but the server does not learn their outcome.
     LosesConfirmations,
     /// Commits are rolled back, but the server does not learn their outcome.
@@ -199,6 +201,7 @@ impl Transaction for Faulty<dyn Transaction + '_> {
             Some(DatabaseFault::Down | DatabaseFault::RejectsCommits) => {
                 Err(injected(ErrorKind::Unavailable))
             }
+            Some(DatabaseFault::Full) => Err(injected(ErrorKind::Full)),
             Some(DatabaseFault::LosesConfirmations) => {
                 self.inner.commit().and(Err(injected(ErrorKind::InDoubt)))
             }

@@ -103,6 +103,7 @@ fn retry_after_a_failed_commit_stores_the_message_once(world: &World) {
     let faults = [
         DatabaseFault::Down,
         DatabaseFault::RejectsCommits,
+        DatabaseFault::Full,
         DatabaseFault::LosesConfirmations,
         DatabaseFault::LosesCommits,
     ];

@@ -17,7 +17,7 @@ enum Fault {
     CrashInDoubt,
 }
 
-const FAULTS: [Fault; 12] = [
+const FAULTS: [Fault; 13] = [
     Fault::Crash,
     Fault::CrashAll,
     Fault::Restart,
@@ -27,6 +27,7 @@ const FAULTS: [Fault; 12] = [
     Fault::ClockJump,
     Fault::Database(DatabaseFault::Down),
     Fault::Database(DatabaseFault::RejectsCommits),
+    Fault::Database(DatabaseFault::Full),
     Fault::Database(DatabaseFault::LosesConfirmations),
     Fault::Database(DatabaseFault::LosesCommits),
     Fault::CrashInDoubt,
