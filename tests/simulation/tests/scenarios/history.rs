@@ -14,6 +14,7 @@ simulate!(
     queue_group_receives_a_message_whose_commit_was_not_confirmed,
     ordered_publish_does_not_overtake_a_failed_one,
     late_flush_does_not_bring_back_a_deleted_channel,
+    idempotency_keys_last_two_minutes_across_a_crash,
     omitted_history_limit_keeps_stored_value,
     gap_is_reported_before_expired_messages_are_deleted,
 );
@@ -209,6 +210,25 @@ fn late_flush_does_not_bring_back_a_deleted_channel(world: &World) {
         world.sql("SELECT message FROM history WHERE channel = 'ops'"),
         NOTHING
     );
+}
+
+fn idempotency_keys_last_two_minutes_across_a_crash(world: &World) {
+    let publish = |seq: u64| json!({"op": "publish", "channel": "log", "data": seq, "once": format!("k{seq}")});
+    let mut f = Fixture::start(world.hub());
+    f.run("create log keep=1d");
+    for seq in 1..=24 {
+        f.operator.call_json(publish(seq)).ok();
+        world.fast_forward(10 * SECOND);
+    }
+    f.hub.kill();
+
+    // Message 14 is 110 seconds old.
+    let mut f = Fixture::start(world.hub_named("beta"));
+    for seq in 14..=24 {
+        let mut retry = publish(seq);
+        retry["repeat"] = true.into();
+        assert_eq!(f.operator.call_json(retry).json()["seq"], seq);
+    }
 }
 
 fn omitted_history_limit_keeps_stored_value(world: &World) {

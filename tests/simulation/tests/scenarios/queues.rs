@@ -1,6 +1,6 @@
 //! Work queues: leases, crashes and quotas.
 
-use hubbub_simulation::{Hub, World, simulate, wait};
+use hubbub_simulation::{DAY, Hub, World, simulate, wait};
 use hubbub_tests::{Client, Encoding, Event};
 use serde_json::{Value, json};
 
@@ -12,6 +12,7 @@ simulate!(
     group_created_with_since_receives_history_first,
     oldest_jobs_over_quota_become_dead_letters,
     killing_server_expires_only_its_own_leases,
+    group_expires_30_days_after_its_last_member_leaves,
 );
 
 const JOIN: &str = "subscribe jobs group=workers ack=on";
@@ -237,4 +238,20 @@ fn killing_server_expires_only_its_own_leases(world: &World) {
         ("stranded", Some(2))
     );
     ack(&mut survivor, &slow_job);
+}
+
+fn group_expires_30_days_after_its_last_member_leaves(world: &World) {
+    // Expiry runs on a timer in memory, which fires once per call.
+    let pass_days = |days| (0..days).for_each(|_| world.fast_forward(DAY));
+    let hub = world.hub().start();
+    let mut operator = hub.operator();
+    let mut worker = connect_subscriber(&hub, JOIN);
+    pass_days(40);
+    worker.call("unsubscribe jobs").ok();
+    operator.call("publish jobs resize").ok();
+
+    pass_days(29);
+    assert_eq!(job_count(&mut operator), 1);
+    pass_days(3);
+    assert_eq!(list_groups(&mut operator), json!([]));
 }

@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, history_texts};
 use hubbub_shared::clock;
-use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, SECOND, World, simulate, wait};
+use hubbub_simulation::{DAY, DatabaseFault, HOUR, Hub, MINUTE, SECOND, World, simulate, wait};
 use hubbub_tests::{Client, Encoding};
 use serde_json::{Value, json};
 
@@ -12,6 +12,7 @@ simulate!(
     schedule_keys_are_scoped_to_account_and_channel,
     ban_deletes_schedules_permanently,
     schedule_follows_the_wall_clock,
+    schedule_is_published_once_whichever_commit_fails,
     large_schedules_due_simultaneously_are_paced,
 );
 
@@ -169,6 +170,33 @@ fn schedule_follows_the_wall_clock(world: &World) {
     subscriber.assert_no_events();
     world.advance(2 * SECOND);
     assert_eq!(subscriber.drain_events().len(), 1);
+}
+
+fn schedule_is_published_once_whichever_commit_fails(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("create ops keep=1d");
+    let mut subscriber = f.subscriber("ops");
+    for fault in [
+        DatabaseFault::RejectsCommits,
+        DatabaseFault::LosesConfirmations,
+        DatabaseFault::LosesCommits,
+    ] {
+        // The first commit claims the schedule, and the second publishes it.
+        for successes in 0..3 {
+            f.run("schedule ops 5s hello");
+            world.advance(5 * SECOND - SECOND / 10);
+            for _ in 0..successes {
+                world.advance_to_commit();
+            }
+            world.set_database_fault(Some(fault));
+            world.advance_to_commit();
+            world.set_database_fault(None);
+
+            world.advance(15 * SECOND);
+            let count = subscriber.drain_events().len();
+            assert_eq!(count, 1, "{fault:?} after {successes} commits");
+        }
+    }
 }
 
 fn large_schedules_due_simultaneously_are_paced(world: &World) {

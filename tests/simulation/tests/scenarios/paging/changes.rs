@@ -1,7 +1,7 @@
 //! Routes, silences and monitors that change while an alert is open.
 
 use crate::fixture::{Fixture, NOTHING, summary};
-use hubbub_simulation::{MINUTE, Receiver, World, simulate, wait};
+use hubbub_simulation::{MINUTE, Receiver, SECOND, World, simulate, wait};
 use hubbub_tests::environment::receiver::Response;
 use serde_json::json;
 
@@ -10,6 +10,7 @@ simulate!(
     silence_and_routing_loop_do_not_end_paging,
     old_resolution_never_follows_a_new_occurrence,
     new_monitor_takes_over_an_open_alert,
+    paging_resumes_when_whoever_holds_it_back_loses_access,
 );
 
 /// Waits until the latest notification about the alert `a` in `ops` is in `state`.
@@ -100,4 +101,26 @@ fn new_monitor_takes_over_an_open_alert(world: &World) {
     assert_eq!(f.monitor("backup")["state"], "down");
     f.run("publish backup done");
     assert_eq!(f.next(&hook).json()["type"], "alert.resolved");
+}
+
+fn paging_resumes_when_whoever_holds_it_back_loses_access(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let revocations = ["ban NAME", "deny NAME NAME", "account delete NAME"];
+    let holds = ["silence NAME 1h", "alert ack NAME"];
+    for (row, revocation) in revocations.iter().enumerate() {
+        for (column, hold) in holds.iter().enumerate() {
+            // Each case has an account, a channel and a target of this name.
+            let name = format!("case{row}{column}");
+            let mut account = f.account(&name, "role=member");
+            let hook = f.webhook(&name, &name, "");
+            f.run(&format!("alert open {name} fire"));
+            account.call(&hold.replace("NAME", &name)).ok();
+            world.advance(3 * SECOND);
+            f.sent(&hook);
+
+            f.run(&revocation.replace("NAME", &name));
+            world.advance(3 * SECOND);
+            assert_eq!(f.sent(&hook), ["alert.opened fire"], "{hold}, {revocation}");
+        }
+    }
 }

@@ -9,6 +9,7 @@ mod nemesis;
 mod paging;
 mod queues;
 mod replay;
+mod retained;
 mod revocation;
 mod schedules;
 
@@ -50,6 +51,7 @@ workloads! {
     schedules_are_published_once_unless_canceled => schedules,
     deleted_tokens_stop_working => revocation,
     persistent_sessions_lose_no_message => mqtt,
+    servers_agree_on_retained_messages => retained,
     alerts_and_monitors_reach_their_targets => paging,
 }
 

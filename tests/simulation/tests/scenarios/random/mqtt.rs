@@ -15,37 +15,47 @@ const DISCONNECT: u8 = 0xe0;
 const FAILURE: u8 = 0x80;
 
 pub(super) fn start(world: &World, run: &Rc<Run>) -> Check {
-    let mut device = Mqtt {
-        socket: Socket::new(run.connect().unwrap()),
-        session_present: false,
-        code: 0,
-    };
-    device.socket.send(connect_packet(run, "device"));
-    device.expect(CONNACK);
+    let mut device = blocking_client(run, run.connect().unwrap(), "device");
     assert_eq!(device.subscribe("sensors/#", 1), 1);
     device.disconnect();
 
     run.operator()
         .call("create sensors.durable keep=forever")
         .ok();
-    run.produce(world, publish);
+    run.produce(world, publish_reading);
     run.consume(world, receive);
     |run| run.assert_implies("acknowledged by the broker", "received by the session")
 }
 
-async fn publish(run: &Run, number: u32) -> Option<()> {
+/// Connects a client that runs the simulation while it waits.
+pub(super) fn blocking_client(run: &Run, pipe: Pipe, id: &str) -> Mqtt {
+    let mut client = Mqtt {
+        socket: Socket::new(pipe),
+        session_present: false,
+        code: 0,
+    };
+    client.socket.send(connect_packet(run, id));
+    client.expect(CONNACK);
+    client
+}
+
+async fn publish_reading(run: &Run, number: u32) -> Option<()> {
     let topic = fastrand::choice(["sensors/durable", "sensors/plain"])?;
+    publish(run, topic, &number.to_string(), /* retain */ false).await?;
+    run.record("acknowledged by the broker", format!("{topic} {number}"));
+    Some(())
+}
+
+/// Publishes with QoS 1 on a random server. Returns `None` unless it is known to have succeeded.
+pub(super) async fn publish(run: &Run, topic: &str, payload: &str, retain: bool) -> Option<()> {
     let mut connection = MqttConnection::open(run, "").await?;
     connection.send(
-        PUBLISH_QOS_1,
-        &[&text(topic), &[0, 1, 0], number.to_string().as_bytes()],
+        PUBLISH_QOS_1 | u8::from(retain),
+        &[&text(topic), &[0, 1, 0], payload.as_bytes()],
     )?;
     let (kind, body) = connection.packet().await?;
     assert_eq!(kind, PUBACK);
-    if body.get(2).is_none_or(|code| *code < FAILURE) {
-        run.record("acknowledged by the broker", format!("{topic} {number}"));
-    }
-    Some(())
+    body.get(2).is_none_or(|code| *code < FAILURE).then_some(())
 }
 
 async fn receive(run: &Run) -> Option<()> {

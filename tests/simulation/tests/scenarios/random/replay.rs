@@ -1,4 +1,5 @@
-//! Publishers retry with idempotency keys, and subscribers resume from their cursors.
+//! Publishers retry with idempotency keys, and subscribers resume from their cursors. Messages of
+//! a non-durable channel overtake the durable ones, and must not move a cursor past them.
 
 use super::client::{Connection, text};
 use super::{Check, Run, up_to};
@@ -12,6 +13,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 const CHANNELS: [&str; 2] = ["log.a", "log.b"];
+const NON_DURABLE_CHANNEL: &str = "log.live";
 const SUBSCRIBERS: [&str; 2] = ["received by ann", "received by bob"];
 /// Half the time for which the hub remembers an idempotency key.
 const RETRY_WINDOW_MS: u64 = 60_000;
@@ -25,6 +27,7 @@ pub(super) fn start(world: &World, run: &Rc<Run>) -> Check {
             publish(run, channel, number).await
         });
     }
+    run.produce(world, chatter);
     for name in SUBSCRIBERS {
         let mut cursor = Cursor {
             id: Default::default(),
@@ -55,6 +58,11 @@ async fn publish(run: &Run, channel: &str, number: u32) -> Option<()> {
     None
 }
 
+async fn chatter(run: &Run, number: u32) -> Option<()> {
+    let command = format!("publish {NON_DURABLE_CHANNEL} {number}");
+    Connection::open(run).await?.call(&command).await.map(drop)
+}
+
 async fn subscribe(run: &Run, name: &'static str, cursor: &mut Cursor) -> Option<()> {
     let mut connection = Connection::open(run).await?;
     connection
@@ -66,7 +74,9 @@ async fn subscribe(run: &Run, name: &'static str, cursor: &mut Cursor) -> Option
     while !run.should_disconnect() {
         let message = connection.message().await?;
         *cursor = Cursor::advance(Some(*cursor), text(&message["id"]).parse().unwrap());
-        run.record(name, text(&message["data"]));
+        if message["channel"] != NON_DURABLE_CHANNEL {
+            run.record(name, text(&message["data"]));
+        }
     }
     Some(())
 }
