@@ -5,7 +5,7 @@ pub mod program;
 pub mod third_party;
 
 use crate::wait;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit, setrlimit};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,7 @@ pub struct Process(pub u32);
 impl Process {
     /// Sends a signal. Panics on failure.
     pub fn signal(self, signal: Signal) {
-        let pid = i32::try_from(self.0)
-            .ok()
-            .and_then(Pid::from_raw)
-            .expect("invalid process ID");
-        kill_process(pid, signal)
+        kill_process(self.pid(), signal)
             .unwrap_or_else(|e| panic!("failed to send {signal:?} to {}: {e}", self.0));
     }
 
@@ -147,6 +143,22 @@ impl Process {
         })
     }
 
+    /// Sets the size in bytes beyond which the process cannot write to any file, or with `None`,
+    /// lifts the limit. Such a write kills the process unless it ignores `SIGXFSZ`.
+    pub fn limit_file_size(self, bytes: Option<u64>) {
+        let maximum = getrlimit(Resource::Fsize).maximum;
+        let limit = Rlimit {
+            current: bytes.or(maximum),
+            maximum,
+        };
+        prlimit(Some(self.pid()), Resource::Fsize, limit).expect("failed to set the limit");
+    }
+
+    fn pid(self) -> Pid {
+        let pid = i32::try_from(self.0).ok().and_then(Pid::from_raw);
+        pid.expect("invalid process ID")
+    }
+
     fn proc_path(self, entry: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/{entry}", self.0))
     }
@@ -168,7 +180,6 @@ impl Process {
 
 /// Raises the soft limit on open files, up to 65,536. Child processes inherit it.
 pub fn raise_descriptor_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let target = limit.maximum.unwrap_or(1 << 16).min(1 << 16);
     if limit.current.is_some_and(|current| current < target) {

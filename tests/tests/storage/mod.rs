@@ -12,5 +12,6 @@ mod mqtt;
 mod queues;
 mod schema;
 mod shared_database;
+mod size_limits;
 mod sqlite_failures;
 mod staging;
