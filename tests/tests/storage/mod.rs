@@ -8,6 +8,7 @@ mod conformance;
 #[cfg(feature = "system")]
 mod full_disk;
 mod history;
+mod migration;
 mod mqtt;
 mod queues;
 mod schema;

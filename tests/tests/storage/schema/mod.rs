@@ -26,7 +26,8 @@ const POSTGRES_ONLY: &[&str] = &[
     "UPDATE durable_position",
 ];
 
-/// Covers the statements that are complete at compile time, which is all but a few.
+/// Covers the statements that are complete at compile time. The few others belong to startup, the
+/// staging table, `hubbubd check` and `hubbubd migrate`, whose own tests run them.
 fn every_statement_can_be_prepared(storage: &Storage) {
     let is_postgres = storage.postgres_url().is_some();
     let excluded = if is_postgres {
