@@ -542,7 +542,8 @@ impl Clients {
                 let request = json!({
                     "op": "request",
                     "service": service,
-                    "data": steps,
+                    // Identifies the request to the checker.
+                    "data": self.rng.u64(..),
                     "timeout_ms": REQUEST_TIMEOUT_MS,
                 });
                 self.send(index, request);

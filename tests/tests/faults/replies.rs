@@ -9,7 +9,7 @@ use crate::faults::guarantees::{
 };
 use crate::faults::history::{Conn, Entry, Fault, History, Time};
 use serde_json::Value;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 /// Generous margin added to every time limit for slow machines.
@@ -45,6 +45,8 @@ pub(crate) struct ReplyChecker {
     providers: HashMap<usize, Provider>,
     /// The highest `id` that has been answered on each connection, and the time of that reply.
     latest_replies: HashMap<usize, (u64, Time)>,
+    /// The `data` of each request that has reached a provider.
+    forwarded_requests: HashSet<Value>,
 }
 
 impl ReplyChecker {
@@ -90,6 +92,8 @@ impl ReplyChecker {
                     );
                 } else if object["event"] == "closing" {
                     check_closing(history, client, at, object, violations);
+                } else if object["event"] == "request" {
+                    self.forwarded_requests.insert(object["data"].clone());
                 } else if object.get("re").is_some() {
                     self.on_reply(history, at, *conn, object, violations);
                 }
@@ -254,10 +258,13 @@ impl ReplyChecker {
         for (id, sent_at, command) in outstanding {
             let was_paused =
                 history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
+            let was_forwarded =
+                command["op"] == "request" && self.forwarded_requests.contains(&command["data"]);
             // A slow server that was still answering earlier commands may not have read this one.
-            let was_queued = latest_reply.is_some_and(|(answered, answered_at)| {
-                answered < id && answered_at + DRAIN_RACE_WINDOW >= drain_started
-            });
+            let was_queued = !was_forwarded
+                && latest_reply.is_some_and(|(answered, answered_at)| {
+                    answered < id && answered_at + DRAIN_RACE_WINDOW >= drain_started
+                });
             if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_paused && !was_queued {
                 let details = format!(
                     "client {conn} sent {command} at {sent_at:.3?}, but was disconnected \

@@ -128,6 +128,17 @@ const INVALID: &[(Guarantee, &str)] = &[
            end 1"#,
     ),
     (
+        guarantees::DRAIN_COMPLETES_REQUESTS,
+        r#"1 > {"op":"ping","id":8}
+           1 > {"op":"request","service":"s","data":5,"id":9}
+           2 < {"event":"request","request_id":"r","data":5}
+           wait 3
+           fault Drain 0
+           1 < {"re":8,"ok":{}}
+           1 < {"event":"closing","code":"draining","retry_ms":9,"alternate_servers":["b"]}
+           end 1"#,
+    ),
+    (
         guarantees::REQUEST_FAILOVER,
         r#"2 > {"op":"serve","service":"s","id":7}
            2 < {"re":7,"ok":{}}
