@@ -115,7 +115,9 @@ fn requests(hub: &Hub, measure: Measure<'_>) {
             .collect::<String>(),
     );
     flush(&mut client);
-    let requests = format!("PUB nobody a.{}y 0\r\n\r\n", "x.".repeat(14)).repeat(scaled(2_800));
+    // Fewer requests would finish within the limit even in one turn.
+    let count = scaled(2_800).max(1_000);
+    let requests = format!("PUB nobody a.{}y 0\r\n\r\n", "x.".repeat(14)).repeat(count);
     measure(&mut || {
         client.socket.send(&requests);
         flush(&mut client);

@@ -7,17 +7,28 @@
 use hubbub_tests::workloads::{Clock, Protocol, Workload};
 
 /// The factor by which a debug build may exceed the limits, which are set for a release build.
-const DEBUG_FACTOR: u32 = 30;
+///
+/// On a busy machine, pings stall for up to 1.7 times the limit. If turns never yield, the heaviest
+/// workloads stall them for 9 to 16 times the limit, so a larger factor would detect little.
+const DEBUG_FACTOR: u32 = 6;
+/// The workload whose stall is the parsing of one command, which cannot yield, and its factor.
+const UNINTERRUPTIBLE: (&str, u32) = ("commands of 1 MB", 30);
 
 fn assert_no_stall(workloads: &[Workload]) {
     for workload in workloads {
-        println!("{}", workload.name);
-        let stalls = workload.measure(Clock::HubCpu);
-        println!("{stalls:?}");
-        let limit = workload.limit * DEBUG_FACTOR;
+        let factor = match UNINTERRUPTIBLE {
+            (name, factor) if name == workload.name => factor,
+            _ => DEBUG_FACTOR,
+        };
+        let is_within_limit = |_| {
+            let stalls = workload.measure(Clock::HubCpu);
+            println!("{}: {stalls:?}", workload.name);
+            stalls.iter().all(|stall| *stall < workload.limit * factor)
+        };
+        // A bystander that is descheduled also measures a stall, but not in every attempt.
         assert!(
-            stalls.iter().all(|stall| *stall < limit),
-            "{}: pings stalled for {stalls:?}",
+            (0..2).any(is_within_limit),
+            "{} stalls pings",
             workload.name
         );
     }
