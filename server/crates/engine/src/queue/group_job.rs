@@ -186,7 +186,6 @@ impl GroupJob {
             owner: None,
             channel: Some(&self.channel),
             due_ms: self.due_ms,
-            attempts: 0,
             metadata: &self.metadata,
             payload: &self.payload,
         }

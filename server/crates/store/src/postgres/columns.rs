@@ -120,15 +120,15 @@ columns! {
     /// array literal, so that a payload is sent only once for all of its queues.
     JobRows {
         queues: String, key: Option<String>, owner: Option<String>, channel: Option<String>,
-        due_ms: Option<i64>, attempts: i64, bytes: i64, metadata: String, payload: Vec<u8>
+        due_ms: Option<i64>, bytes: i64, metadata: String, payload: Vec<u8>
     }
-    "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes,
+    "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms, due_ms, bytes,
         metadata, payload)
-    SELECT target.id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()), attempts, bytes,
+    SELECT target.id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()), bytes,
         metadata, payload
     FROM unnest((SELECT $1::text[]), $2::text[], $3::text[], $4::text[], $5::bigint[],
-        $6::bigint[], $7::bigint[], $8::text[], $9::bytea[]) WITH ORDINALITY AS new
-        (queues, key, owner, channel, due_ms, attempts, bytes, metadata, payload, n),
+        $6::bigint[], $7::text[], $8::bytea[]) WITH ORDINALITY AS new
+        (queues, key, owner, channel, due_ms, bytes, metadata, payload, n),
         unnest(queues::bigint[]) AS target (id)
     WHERE (SELECT true FROM hubbub.queue WHERE queue.id = target.id)
     ORDER BY n, target.id

@@ -394,7 +394,6 @@ impl Transaction for PostgresTransaction<'_> {
                 job.owner.map(str::to_owned),
                 job.channel.map(str::to_owned),
                 job.due_ms,
-                job.attempts.into(),
                 job.bytes() as i64,
                 job.metadata.to_owned(),
                 job.payload.to_vec(),

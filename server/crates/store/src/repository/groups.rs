@@ -269,8 +269,8 @@ pub(crate) fn enqueue(
     jobs: &[NewJob<'_>],
 ) -> Result<(), Error> {
     let insert = "INSERT INTO job
-            (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
-        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9
+            (queue, key, owner, channel, created_ms, due_ms, bytes, metadata, payload)
+        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8
         FROM queue
         WHERE id = $1
         ON CONFLICT DO NOTHING";

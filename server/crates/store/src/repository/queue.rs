@@ -28,8 +28,6 @@ pub struct NewJob<'a> {
     pub channel: Option<&'a str>,
     /// The due time in milliseconds since the Unix epoch, or `None` for now.
     pub due_ms: Option<i64>,
-    /// The number of attempts made so far.
-    pub attempts: u32,
     /// Consumer-defined text, usually JSON.
     pub metadata: &'a str,
     pub payload: &'a [u8],
@@ -49,7 +47,6 @@ impl NewJob<'_> {
             self.owner.to_param(),
             self.channel.to_param(),
             self.due_ms.to_param(),
-            self.attempts.to_param(),
             Param::Int(self.bytes() as i64),
             Param::Text(self.metadata),
             Param::Bytes(self.payload),
@@ -137,13 +134,13 @@ pub fn delete(sql: &mut dyn Sql, queue: QueueId) -> Result<bool, Error> {
 /// Adds jobs to a queue. Does nothing if the queue was deleted.
 pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result<(), Error> {
     let insert = "INSERT INTO job
-            (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
-        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9
+            (queue, key, owner, channel, created_ms, due_ms, bytes, metadata, payload)
+        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8
         FROM queue WHERE id = $1
         ON CONFLICT (queue, key) WHERE key IS NOT NULL DO UPDATE
         SET owner = excluded.owner, channel = excluded.channel,
             created_ms = excluded.created_ms, due_ms = excluded.due_ms, is_leased = false,
-            fence = job.fence + 1, attempts = excluded.attempts, bytes = excluded.bytes,
+            fence = job.fence + 1, attempts = 0, bytes = excluded.bytes,
             metadata = excluded.metadata, payload = excluded.payload";
     let rows = jobs.iter().map(|job| job.params(queue));
     sql.execute_many(insert, &rows.collect::<Vec<_>>())
