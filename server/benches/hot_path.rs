@@ -167,7 +167,7 @@ impl Fixture {
     fn new() -> Self {
         let limits = limits();
         Fixture {
-            channels: ChannelManager::new(&limits),
+            channels: ChannelManager::new(&limits, Default::default()),
             clients: ClientManager::new(limits.max_queue),
             now: Now::read(),
         }

@@ -23,7 +23,9 @@ mod sys_event;
 pub mod time;
 mod turn;
 
-pub use channel::manager::{ChannelManager, RestoredChannel, SubscriberSet, is_server_local};
+pub use channel::manager::{
+    ChannelManager, ChannelPolicy, RestoredChannel, SubscriberSet, is_server_local,
+};
 pub use channel::metadata::{Metadata, MetadataCache};
 pub use channel::{Channel, Retention, UnsavedState};
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
@@ -136,6 +138,7 @@ pub struct Hub {
     pub dedup: Mutex<DedupCache>,
     /// Consumer groups: work queues whose members acknowledge each message.
     pub groups: Groups,
+    /// Set after construction, because the hook itself uses the hub.
     pub publish_hook: OnceLock<Arc<dyn PublishHook>>,
     pub counters: Counters,
     pub limits: Limits,
@@ -152,6 +155,7 @@ impl Hub {
         name: &str,
         origin: &str,
         limits: Limits,
+        policy: ChannelPolicy,
         observers: Vec<Arc<dyn Observer>>,
     ) -> Self {
         Hub {
@@ -159,7 +163,7 @@ impl Hub {
             origin: origin.to_owned(),
             clients: ClientManager::new(limits.max_queue),
             provisional: quota::ProvisionalConnections::default(),
-            channels: ChannelManager::new(&limits),
+            channels: ChannelManager::new(&limits, policy),
             dedup: Mutex::default(),
             groups: Groups::default(),
             publish_hook: OnceLock::new(),
@@ -668,7 +672,7 @@ mod tests {
     #[test]
     fn direct_message_fails_only_if_no_connection_accepts_it() {
         static REPLIES_ONLY: Format = Format::replies_only("old", |_, _| {});
-        let hub = Hub::new("alpha", "a", Limits::default(), vec![]);
+        let hub = Hub::new("alpha", "a", Limits::default(), Default::default(), vec![]);
         let mut turn = TurnContext::new(Now::read());
         let turn = &mut turn;
         let [legacy, native] = [&REPLIES_ONLY, &outbox::format::TEXT].map(|format| {

@@ -700,7 +700,13 @@ mod tests {
 
     #[test]
     fn pause_ends_early_when_the_load_drops() {
-        let hub = Hub::new("alpha", "alpha-1", Limits::default(), Vec::new());
+        let hub = Hub::new(
+            "alpha",
+            "alpha-1",
+            Limits::default(),
+            Default::default(),
+            Vec::new(),
+        );
         let mut pacer = Pacer::new(&PAUSE_FACTORS);
         hub.counters.messages_in.add(1_000_000_000);
         let pause = pacer.pause(clock::now() - TIME_SLICE, &hub);
@@ -722,6 +728,7 @@ mod tests {
                 max_channels: 4,
                 ..Limits::default()
             },
+            Default::default(),
             Vec::new(),
         ));
         hub.channels.history.resume(7, Hlc::ZERO);

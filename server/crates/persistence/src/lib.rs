@@ -121,7 +121,6 @@ pub fn restore(
     let mut reader = database.reader()?;
     let last_hlc = database.last_hlc();
     let server = database.server();
-    hub.channels.history.set_rules(policy.rules.clone());
     hub.channels.history.resume(server, last_hlc);
 
     let mut skipped = 0;

@@ -17,7 +17,8 @@ const BATCH_SIZE: usize = 1_000;
 /// The configured retention options, combined with those stored by earlier starts.
 #[derive(Default)]
 pub struct RetentionPolicy {
-    pub(crate) rules: Vec<(Pattern, Retention)>,
+    /// The currently configured `--keep` rules.
+    pub rules: Vec<(Pattern, Retention)>,
     /// The options stored by earlier starts: the last explicit value of each limit, and one key for
     /// every `--keep` rule ever configured.
     stored: HashMap<String, String>,

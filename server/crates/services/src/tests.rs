@@ -53,6 +53,7 @@ impl Fixture {
             "alpha",
             "alpha-1",
             Limits::default(),
+            Default::default(),
             vec![services.clone()],
         );
         Fixture { services, hub, now }

@@ -26,8 +26,8 @@ use hubbub_engine::{AclSync, Engine, Inboxes, run_store_callbacks};
 use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota, memory};
 use hubbub_hub::{
-    Client, CloseReason, CommitReceipt, Hub, Login, Now, PendingCommand, Principal, TurnContext,
-    random_name,
+    ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, PendingCommand, Principal,
+    TurnContext, random_name,
 };
 use hubbub_net::writer::Writer;
 use hubbub_paging::delivery::Routes;
@@ -177,13 +177,17 @@ impl Server {
             services.clone(),
             access.clone(),
         ));
+        let policy = ChannelPolicy {
+            private: access.private.clone(),
+            retention_rules: config.retention.rules.clone(),
+        };
         let hub = Arc::new(Hub::new(
             &cluster.name,
             &cluster.origin,
             config.limits,
+            policy,
             vec![services.clone(), cluster.clone()],
         ));
-        hub.channels.matcher.exclude(access.private.clone());
         if config.has_shared_database {
             hubbub_persistence::restore(&mut *database, &config.retention, &hub)?;
             hubbub_persistence::acl::restore(&mut *database.reader()?, &access)?;

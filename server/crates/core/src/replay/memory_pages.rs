@@ -98,7 +98,13 @@ mod tests {
     use hubbub_shared::protocol::limits::Limits;
 
     fn hub() -> Hub {
-        Hub::new("alpha", "alpha-1", Limits::default(), Vec::new())
+        Hub::new(
+            "alpha",
+            "alpha-1",
+            Limits::default(),
+            Default::default(),
+            Vec::new(),
+        )
     }
 
     /// Publishes `count` messages of `size` bytes to `channels` channels in turn. Returns their ids.

@@ -14,6 +14,7 @@ use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome
 use crate::quota::{Tenant, memory};
 use crate::routing::interest::InterestLog;
 use crate::routing::matcher::{Matcher, PatternNode};
+use crate::routing::private::PrivateChannels;
 use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
 use crate::time::Now;
 use crate::turn::TurnContext;
@@ -136,14 +137,23 @@ pub struct ChannelManager {
     max_channels: usize,
 }
 
+/// The channels that are treated specially because of their names.
+#[derive(Default)]
+pub struct ChannelPolicy {
+    /// The channels that wildcards never match.
+    pub private: Arc<PrivateChannels>,
+    /// The `--keep` rules. On a server with a database, they make matching channels durable.
+    pub retention_rules: Vec<(Pattern, Retention)>,
+}
+
 impl ChannelManager {
-    pub fn new(limits: &Limits) -> Self {
+    pub fn new(limits: &Limits, policy: ChannelPolicy) -> Self {
         ChannelManager {
             by_name: DashMap::default(),
-            matcher: Matcher::default(),
+            matcher: Matcher::new(policy.private),
             sorted: Mutex::default(),
             idle: Mutex::default(),
-            history: History::new(limits),
+            history: History::new(limits, policy.retention_rules),
             tail: Tail::default(),
             channel_watermark: AtomicU64::new(0),
             inbox_watermark: AtomicU64::new(0),

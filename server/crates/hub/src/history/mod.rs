@@ -106,7 +106,7 @@ pub struct History {
     /// This server's number, as embedded in message IDs.
     server_number: AtomicU32,
     /// The `--keep` rules, which make channels durable based on their names.
-    rules: OnceLock<Vec<(Pattern, Retention)>>,
+    rules: Vec<(Pattern, Retention)>,
     /// Whether a history writer saves changes to a database.
     is_persistent: AtomicBool,
     /// Whether the history writer is waiting for `change_callback` to signal the next change.
@@ -121,7 +121,7 @@ pub struct History {
 }
 
 impl History {
-    pub fn new(limits: &Limits) -> History {
+    pub fn new(limits: &Limits, rules: Vec<(Pattern, Retention)>) -> History {
         // A quarter of the budget is for spilled records.
         let spill_budget = limits.history_total_bytes / 4;
         History {
@@ -137,18 +137,13 @@ impl History {
             spilled_bytes: AtomicIsize::new(0),
             last_hlc: AtomicU64::new(0),
             server_number: AtomicU32::new(fastrand::u32(1..=u32::from(u16::MAX))),
-            rules: OnceLock::new(),
+            rules,
             is_persistent: AtomicBool::new(false),
             is_writer_waiting: AtomicBool::new(false),
             change_callback: OnceLock::new(),
             changed: Mutex::default(),
             evicted: Mutex::default(),
         }
-    }
-
-    /// Sets the rules that make channels durable. Must be called before any client connects.
-    pub fn set_rules(&self, rules: Vec<(Pattern, Retention)>) {
-        let _ = self.rules.set(rules);
     }
 
     /// Restores the server's number and the HLC after a restart, and enables change tracking for
@@ -163,11 +158,11 @@ impl History {
     /// Returns the retention from the first rule that matches the channel, or else the default
     /// retention. A retention stored in the database overrides the result.
     pub fn configured_retention(&self, channel: &str) -> Option<Retention> {
-        let rules = self.rules.get()?;
-        if is_inbox(channel) {
+        if is_inbox(channel) || !self.is_persistent() {
             return None;
         }
-        let rule = rules
+        let rule = self
+            .rules
             .iter()
             .find(|(pattern, _)| pattern.matches(channel))
             .map(|(_, retention)| *retention);

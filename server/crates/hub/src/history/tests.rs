@@ -15,7 +15,7 @@ fn channel_manager(messages: usize, bytes: usize, total: usize) -> ChannelManage
         history_total_bytes: total,
         ..Limits::default()
     };
-    ChannelManager::new(&limits)
+    ChannelManager::new(&limits, Default::default())
 }
 
 fn publish(channels: &ChannelManager, name: &str, texts: &[String]) {

@@ -12,8 +12,8 @@ use crate::routing::subscribers::Subscribers;
 use hubbub_shared::names::Pattern;
 use parking_lot::RwLock;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 /// A wildcard pattern and its subscribers.
 pub struct PatternNode {
@@ -58,28 +58,28 @@ pub struct Matcher {
     /// Incremented by changes that may add per-message work, such as a new group or handler.
     group_version: AtomicU64,
     pattern_count: AtomicU64,
-    private: OnceLock<Arc<PrivateChannels>>,
+    private: Arc<PrivateChannels>,
 }
 
 impl Matcher {
-    /// Sets the channels that no pattern matches. Only the first call has an effect.
-    pub fn exclude(&self, private: Arc<PrivateChannels>) {
-        self.private.get_or_init(|| private);
-        self.version.fetch_add(1, Ordering::Release);
+    /// Creates a matcher whose patterns never match the channels in `private`.
+    pub fn new(private: Arc<PrivateChannels>) -> Matcher {
+        Matcher {
+            private,
+            ..Matcher::default()
+        }
     }
 
     /// Returns `true` if wildcards do not match the channel.
     pub fn is_private(&self, channel: &str) -> bool {
-        let private = self.private.get();
-        private.is_some_and(|private| private.contains(channel))
+        self.private.contains(channel)
     }
 
     /// Returns a counter that changes whenever a pattern or a private channel is added or removed.
     /// Cached matches are valid until it changes.
     #[inline]
     pub fn version(&self) -> u64 {
-        let private = self.private.get().map_or(0, |private| private.version());
-        self.version.load(Ordering::Acquire) + private
+        self.version.load(Ordering::Acquire) + self.private.version()
     }
 
     /// Like [`Matcher::version`], but also changes when a group or handler is added to a pattern.

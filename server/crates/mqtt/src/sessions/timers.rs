@@ -146,7 +146,13 @@ mod tests {
 
     #[test]
     fn clock_jump_pauses_session_expiry_but_not_wills() {
-        let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
+        let hub = Arc::new(Hub::new(
+            "alpha",
+            "alpha-1",
+            Default::default(),
+            Default::default(),
+            Vec::new(),
+        ));
         let store = Arc::new(
             Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap(),
         );

@@ -12,7 +12,13 @@ use hubbub_store::Sqlite;
 
 #[test]
 fn concurrent_requests_share_one_transaction() {
-    let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
+    let hub = Arc::new(Hub::new(
+        "alpha",
+        "alpha-1",
+        Limits::default(),
+        Default::default(),
+        Vec::new(),
+    ));
     hub.channels.history.resume(7, Hlc::ZERO);
     let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
     let mut writer = HistoryWriter::new(database, &hub, async_channel::unbounded().0);
