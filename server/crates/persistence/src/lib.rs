@@ -200,8 +200,6 @@ struct WriteQueue {
     ops: Vec<Box<dyn WriteOp>>,
     /// Total size of `ops` in memory.
     bytes: usize,
-    /// Whether a channel has changed since the writer last found nothing to flush.
-    has_changes: bool,
     /// Set by [`Store::request_cleanup`].
     cleanup_requested: bool,
     /// The pending calls of [`Store::flush`].
@@ -224,12 +222,6 @@ impl Store {
         let (read_signal, pending_reads) = async_channel::unbounded();
         let mut reader = database.reader()?;
         let server = database.server();
-
-        let notifier = shared.clone();
-        hub.channels.history.on_change(Box::new(move || {
-            notifier.queue.lock().has_changes = true;
-            notifier.wakeup.wake();
-        }));
 
         let writer = WriterThread {
             history_writer: HistoryWriter::new(database, hub, callbacks.clone()),
@@ -465,13 +457,13 @@ impl WriterThread {
         context: &mut Context<'_>,
     ) -> Poll<(Vec<Box<dyn WriteOp>>, bool)> {
         self.shared.wakeup.register(context.waker());
-        let mut queue = self.shared.queue.lock();
-        if let Some(at) = next
-            .on_change
-            .take_if(|_| std::mem::take(&mut queue.has_changes))
+        let history = &self.history_writer.hub.channels.history;
+        if let Some(at) = next.on_change
+            && history.poll_changed(context.waker())
         {
             next.at = next.at.min(at);
         }
+        let mut queue = self.shared.queue.lock();
         if std::mem::take(&mut queue.cleanup_requested) {
             next.at = clock::now();
             self.history_writer.next_cleanup = next.at;

@@ -29,6 +29,7 @@ use crate::channel::{Channel, Retention};
 use crate::history::clock_monitor::ClockMonitor;
 use crate::quota::memory;
 use crate::time::Now;
+use futures::task::AtomicWaker;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::direct::is_direct_channel;
@@ -40,8 +41,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 /// Number of channels spilled per publish while the log is full. Each publish can register one more
 /// channel with the log, so this must exceed 1 for the backlog to shrink.
@@ -109,9 +111,9 @@ pub struct History {
     rules: Vec<(Pattern, Retention)>,
     /// Whether a history writer saves changes to a database.
     is_persistent: AtomicBool,
-    /// Whether the history writer is waiting for `change_callback` to signal the next change.
+    /// Whether the history writer is waiting for the next change.
     is_writer_waiting: AtomicBool,
-    change_callback: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    writer_waker: AtomicWaker,
     /// Channels that need saving. Channels registered with the log need saving too, but are not
     /// listed here.
     changed: Mutex<VecDeque<Arc<Channel>>>,
@@ -140,7 +142,7 @@ impl History {
             rules,
             is_persistent: AtomicBool::new(false),
             is_writer_waiting: AtomicBool::new(false),
-            change_callback: OnceLock::new(),
+            writer_waker: AtomicWaker::new(),
             changed: Mutex::default(),
             evicted: Mutex::default(),
         }
@@ -361,12 +363,14 @@ impl History {
             .or(hlc)
     }
 
-    /// Sets the callback to run on the first change after [`History::request_notification`].
-    pub fn on_change(&self, callback: Box<dyn Fn() + Send + Sync>) {
-        let _ = self.change_callback.set(callback);
+    /// Returns `true` if a channel has changed since [`History::request_notification`]. Otherwise,
+    /// the next change wakes `waker`.
+    pub fn poll_changed(&self, waker: &Waker) -> bool {
+        self.writer_waker.register(waker);
+        !self.is_writer_waiting.load(Ordering::Acquire)
     }
 
-    /// Requests a callback on the next change. Returns `true` if changes are already pending.
+    /// Starts waiting for the next change. Returns `true` if changes are already pending.
     pub fn request_notification(&self) -> bool {
         self.is_writer_waiting.store(true, Ordering::SeqCst);
         self.changed_count() > 0
@@ -377,9 +381,8 @@ impl History {
     pub fn notify_writer(&self) {
         if self.is_writer_waiting.load(Ordering::Relaxed)
             && self.is_writer_waiting.swap(false, Ordering::AcqRel)
-            && let Some(callback) = self.change_callback.get()
         {
-            callback();
+            self.writer_waker.wake();
         }
     }
 
