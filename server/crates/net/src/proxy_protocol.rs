@@ -22,6 +22,8 @@ const READ_SIZE: usize = 256;
 /// specification).
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 const V2_LOCAL: u8 = 0x20;
+/// The maximum length of a version 1 header, including its CRLF (section 2.1).
+const V1_MAX_LEN: usize = 107;
 
 /// The proxies that send the PROXY protocol.
 #[derive(Default)]
@@ -119,6 +121,9 @@ fn parse(bytes: &[u8]) -> Result<Option<Header>, proxy_header::Error> {
         let len = V2_SIGNATURE.len() + 4 + usize::from(u16::from_be_bytes([high, low]));
         return Ok((bytes.len() >= len).then_some(Header { len, source: None }));
     }
+    if bytes.starts_with(b"PROXY TCP") {
+        return parse_v1_tcp(&bytes[..bytes.len().min(V1_MAX_LEN)]);
+    }
     match ProxyHeader::parse(bytes, ParseConfig::default()) {
         Ok((header, len)) => {
             let source = header.proxied_address().map(|addrs| addrs.source);
@@ -127,6 +132,28 @@ fn parse(bytes: &[u8]) -> Result<Option<Header>, proxy_header::Error> {
         Err(proxy_header::Error::BufferTooShort) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Parses a line such as `PROXY TCP4 192.0.2.1 10.0.0.1 56324 443`.
+///
+/// Unlike the library, this ignores the destination. After its `realip` module has replaced the
+/// source, nginx may send addresses of different families (nginx issue 1609).
+fn parse_v1_tcp(bytes: &[u8]) -> Result<Option<Header>, proxy_header::Error> {
+    use proxy_header::Error::Invalid;
+
+    let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
+        return (bytes.len() < V1_MAX_LEN).then_some(None).ok_or(Invalid);
+    };
+    let line = String::from_utf8_lossy(&bytes[..end]);
+    let [_, "TCP4" | "TCP6", ip, _, port, _] = line.split(' ').collect::<Vec<_>>()[..] else {
+        return Err(Invalid);
+    };
+    let ip = ip.parse().map_err(|_| Invalid)?;
+    let port = port.parse().map_err(|_| Invalid)?;
+    Ok(Some(Header {
+        len: end + 2,
+        source: Some(SocketAddr::new(ip, port)),
+    }))
 }
 
 #[cfg(test)]
@@ -158,6 +185,11 @@ mod tests {
         for (header, source) in [
             ("PROXY TCP4 192.0.2.1 10.0.0.1 258 443\r\n".into(), from_v4),
             ("PROXY TCP6 2001:db8::1 ::1 258 443\r\n".into(), from_v6),
+            ("PROXY TCP4 192.0.2.1 ::1 258 443\r\n".into(), from_v4),
+            (
+                "PROXY TCP6 2001:db8::1 10.0.0.1 258 443\r\n".into(),
+                from_v6,
+            ),
             ("PROXY UNKNOWN\r\n".into(), None),
             ("PROXY UNKNOWN ::1 ::1 1 2\r\n".into(), None),
             (v2(V2_PROXY, V2_TCP4, &tcp4), from_v4),
@@ -203,6 +235,7 @@ mod tests {
         fn result_does_not_depend_on_later_bytes(
             start in prop::sample::select(vec![
                 "PROXY ",
+                "PROXY TCP4 ",
                 "PROXY UNKNOWN",
                 "\r\n\r\n\0\r\nQUIT\n\x21\x11\0",
                 "\r\n\r\n\0\r\nQUIT\n\x21\x21\0",
