@@ -17,7 +17,7 @@ use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_store::Database;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
@@ -37,7 +37,6 @@ pub struct Resources {
     pub database: Box<dyn Database>,
     /// The database's marker file, or `None` for an in-memory database.
     pub marker: Option<Marker>,
-    pub data_dir: PathBuf,
     /// The bound address of the main client port.
     pub client_addr: SocketAddr,
     /// The bound address of the NATS port, if there is one.
@@ -55,7 +54,6 @@ impl Resources {
             access: AccessControl::allow_all(),
             database,
             marker: None,
-            data_dir: PathBuf::new(),
             client_addr,
             nats_addr: None,
             tls: None,
@@ -72,8 +70,9 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Loads the stored state and spawns the background tasks. Fails if the database cannot be read.
-    pub async fn start(config: &Config, mut resources: Resources) -> anyhow::Result<Instance> {
+    /// Restores a server from its database, without starting any deliveries. Fails if the database
+    /// cannot be read.
+    pub fn restore(config: &Config, mut resources: Resources) -> anyhow::Result<Arc<Server>> {
         let mut config = config.clone();
         let retention = startup::load_retention(&mut *resources.database, &mut config)?;
 
@@ -114,11 +113,20 @@ impl Instance {
             },
         };
 
-        let server = Arc::new(Server::new(server_config, resources.database)?);
+        Ok(Arc::new(Server::new(server_config, resources.database)?))
+    }
+
+    /// Loads the caches of a restored server and spawns its background tasks. Protocols that store
+    /// files put them in `data_dir`. Fails if the database cannot be read.
+    pub async fn start(
+        server: Arc<Server>,
+        config: &Config,
+        data_dir: &Path,
+    ) -> anyhow::Result<Instance> {
         let tasks = Tasks::start(&server)
             .await
             .context("cannot load the stored state")?;
-        let protocols = Protocols::start(&server, &config.web, &resources.data_dir)
+        let protocols = Protocols::start(&server, &config.web, data_dir)
             .await
             .context("cannot load the MQTT state")?;
         Ok(Instance {

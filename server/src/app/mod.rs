@@ -14,7 +14,8 @@ use crate::app::startup::BoundServer;
 use crate::config::{Config, StoreConfig};
 use crate::control::{self, ReadyInfo};
 use anyhow::Context;
-use futures::future::{Either, join_all, select};
+use futures::channel::oneshot;
+use futures::future::{Either, OptionFuture, join_all, select};
 use hubbub_cluster::peer_port::on_loopback;
 use hubbub_cluster::server_manager::{Discovery, ServerManager};
 use hubbub_core::Server;
@@ -58,27 +59,26 @@ async fn serve(
         .then(|| resources.database.watch())
         .transpose()
         .context("cannot watch the database")?;
-    let data_dir = resources.data_dir.clone();
-    // From here on, deliveries may be in flight, so a signal must not kill the process.
-    let signals = signals::register().context("cannot register signal handlers")?;
-    let mut instance =
-        Instance::start(&config, resources)
-            .await
-            .map_err(|error| match error.downcast() {
-                Ok(error) => {
-                    startup::with_recovery_hint(error, &bound.database_dir, config.store.postgres())
-                }
-                Err(error) => error,
-            })?;
-    let server = instance.server.clone();
+    let server = Instance::restore(&config, resources).map_err(|error| match error.downcast() {
+        Ok(error) => {
+            startup::with_recovery_hint(error, &bound.database_dir, config.store.postgres())
+        }
+        Err(error) => error,
+    })?;
 
+    // Until here, a signal kills the process. From here on, deliveries may be in flight.
+    let (lame_duck_sender, lame_duck) = oneshot::channel();
     rt::spawn(signals::watch(
-        signals,
+        signals::register().context("cannot register signal handlers")?,
         server.clone(),
         config.drain_deadline,
         reloader,
-        instance.protocols.lame_duck(),
+        async {
+            OptionFuture::from(lame_duck.await.ok()).await;
+        },
     ));
+    let mut instance = Instance::start(server.clone(), &config, &bound.data_dir).await?;
+    let _ = lame_duck_sender.send(instance.protocols.lame_duck());
     if config.until_stdin_ends {
         signals::watch_stdin(server.clone(), config.drain_deadline)
             .context("cannot watch standard input")?;
@@ -120,7 +120,7 @@ async fn serve(
             &bound.ready_info,
             server.cluster.fingerprint(),
             server.access.has_accounts(),
-            &data_dir,
+            &bound.data_dir,
         )?;
         systemd::notify(&[NotifyState::Ready]);
         rt::spawn(systemd::report_status(server.hub.clone()));

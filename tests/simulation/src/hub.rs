@@ -17,6 +17,7 @@ use hubbub_store::Replication;
 use hubbub_tests::client::http::{self, Response};
 use hubbub_tests::{Client, Socket};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +82,10 @@ impl Builder<'_> {
         };
         let config = self.config();
         let instance = process
-            .block_on(async move { Instance::start(&config, resources).await })
+            .block_on(async move {
+                let server = Instance::restore(&config, resources)?;
+                Instance::start(server, &config, Path::new("")).await
+            })
             .expect("failed to start the server");
         instance
             .server

@@ -42,6 +42,7 @@ pub(crate) struct BoundServer {
     pub extra_listeners: Vec<(&'static str, Listener)>,
     pub peer_port: PeerPort,
     pub runtime_dir: RuntimeDir,
+    pub data_dir: PathBuf,
     /// The directory of the database's marker file, which error messages refer to.
     pub database_dir: PathBuf,
     pub ready_info: ReadyInfo,
@@ -193,7 +194,6 @@ pub(crate) fn start(
         access: AccessControl::new(token, anonymous),
         database: database.database,
         marker: database.marker_dir.as_deref().map(Marker::new),
-        data_dir: data_dir.clone(),
         client_addr,
         nats_addr: ports.get("nats").copied(),
         tls: listener.tls.clone(),
@@ -233,7 +233,8 @@ pub(crate) fn start(
         extra_listeners,
         peer_port,
         runtime_dir,
-        database_dir: database.marker_dir.unwrap_or(data_dir),
+        database_dir: database.marker_dir.unwrap_or_else(|| data_dir.clone()),
+        data_dir,
         ready_info,
         guards,
     };
