@@ -1,87 +1,152 @@
-//! Verifies that a command fails if its caller loses access while it waits for the database.
+//! Verifies what happens to a command whose caller changes while it waits.
 
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
 use hubbub_auth::records::{AclChanges, EVERYONE};
-use hubbub_core::{Call, Caller, Outcome, RequestContext, Server};
+use hubbub_core::{Call, Caller, Outcome, RequestContext, Result, Server};
 use hubbub_hub::outbox::format;
-use hubbub_hub::{Now, TurnContext};
+use hubbub_hub::{Client, Now, TurnContext};
 use hubbub_shared::Code;
 use hubbub_shared::protocol::access::Access;
 use hubbub_shared::protocol::command::{Command, CommandSpec, Value};
+use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Sqlite;
-use parking_lot::RwLock;
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::task::Poll;
+
+/// A server with a database and one client.
+struct Fixture {
+    server: Arc<Server>,
+    client: Arc<Client>,
+}
+
+/// Returns a guard, and a function that blocks until the guard is dropped.
+fn gate() -> (mpsc::Sender<()>, impl Fn() + Send) {
+    let (guard, dropped) = mpsc::channel();
+    (guard, move || dropped.recv().unwrap_or_default())
+}
+
+fn turn() -> TurnContext {
+    TurnContext::new(Now::read())
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let mut config = hubbub_test_core::config("alpha");
+        config.has_shared_database = true;
+        let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
+        let server = Arc::new(Server::new(config, database).unwrap());
+        let addr = ([127, 0, 0, 1], 9).into();
+        let client = server
+            .hub
+            .clients
+            .open(addr, None, &format::TEXT, Now::read());
+        Fixture { server, client }
+    }
+
+    /// Blocks the database's reader thread until the result is dropped.
+    fn block_reader(&self) -> impl Sized + use<> {
+        let (guard, wait) = gate();
+        let read = self.server.store.query(0, move |_| {
+            wait();
+            Ok(())
+        });
+        (guard, read)
+    }
+
+    /// Blocks the database's writer thread until the result is dropped.
+    fn block_writer(&self) -> impl Sized + use<> {
+        let (guard, wait) = gate();
+        let write = self.server.store.transact(move |_| {
+            wait();
+            Ok(())
+        });
+        (guard, write)
+    }
+
+    /// Starts a command. Each argument is a name and a value.
+    fn start(&self, name: &str, arguments: &[(&str, &str)]) -> Result<Outcome> {
+        let spec = CommandSpec::find(name).unwrap();
+        let mut command = Command {
+            spec,
+            id: None,
+            values: Default::default(),
+        };
+        for (name, value) in arguments {
+            let index = spec.args.iter().position(|arg| arg.name == *name).unwrap();
+            command.values[index] = Some(Value::Text(value));
+        }
+        hubbub_core::run(Call {
+            server: &self.server,
+            caller: &mut Caller::new(self.client.clone()),
+            command: &command,
+            turn: &mut turn(),
+        })
+    }
+
+    /// Waits for the reply to a command that is not deferred.
+    fn finish(&self, outcome: Outcome) -> Result<Reply> {
+        let mut resume = match outcome {
+            Outcome::Reply(reply) => return Ok(reply),
+            Outcome::Suspended(resume) => resume,
+            Outcome::Deferred => panic!("the reply is deferred"),
+        };
+        let outcome = self.wait_for(|| {
+            resume(RequestContext {
+                server: &self.server,
+                caller: &Caller::new(self.client.clone()),
+                id: None,
+                turn: &mut turn(),
+            })
+        });
+        self.finish(outcome?)
+    }
+
+    /// Calls `poll` whenever the client is woken, until it returns a value.
+    fn wait_for<T>(&self, mut poll: impl FnMut() -> Option<T>) -> T {
+        block_on(poll_fn(|context| {
+            self.client.waker.register(context.waker());
+            poll().map_or(Poll::Pending, Poll::Ready)
+        }))
+    }
+
+    /// Denies everyone the channel `ops`.
+    fn revoke(&self) {
+        let mut changes = AclChanges::default();
+        let rule = (EVERYONE.to_owned(), "ops".parse().unwrap());
+        changes.rules.insert(rule, Some(Access::None));
+        self.server.access.apply(1, changes);
+    }
+}
 
 /// Starts a command while the database is busy, denies everyone the channel `ops`, and returns the
 /// command's error.
-fn revoke_during(name: &str, arguments: &[&str]) -> Option<Code> {
-    let mut config = hubbub_test_core::config("alpha");
-    config.has_shared_database = true;
-    let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
-    let server = &Arc::new(Server::new(config, database).unwrap());
-    let turn = &mut TurnContext::new(Now::read());
-    let addr = ([127, 0, 0, 1], 9).into();
-    let client = server.hub.clients.open(addr, None, &format::TEXT, turn.now);
-    let caller = &mut Caller::new(client.clone());
-
-    let gate = Arc::new(RwLock::new(()));
-    let busy = gate.write();
-    let [reader, writer] = [gate.clone(), gate.clone()].map(|gate| {
-        move || {
-            drop(gate.read());
-            Ok(())
-        }
-    });
-    let _read = server.store.query(0, move |_| reader());
-    let _write = server.store.transact(move |_| writer());
-
-    let command = &Command {
-        spec: CommandSpec::find(name).unwrap(),
-        id: None,
-        values: std::array::from_fn(|n| arguments.get(n).copied().map(Value::Text)),
-    };
-    let call = Call {
-        server,
-        caller,
-        command,
-        turn,
-    };
-    let Outcome::Suspended(mut resume) = hubbub_core::run(call).unwrap() else {
-        panic!("{name} did not wait");
-    };
-
-    let mut changes = AclChanges::default();
-    let rule = (EVERYONE.to_owned(), "ops".parse().unwrap());
-    changes.rules.insert(rule, Some(Access::None));
-    server.access.apply(1, changes);
+fn revoke_during(name: &str, arguments: &[(&str, &str)]) -> Option<Code> {
+    let fixture = Fixture::new();
+    let busy = (fixture.block_reader(), fixture.block_writer());
+    let outcome = fixture.start(name, arguments).unwrap();
+    assert!(
+        matches!(outcome, Outcome::Suspended(_)),
+        "{name} did not wait"
+    );
+    fixture.revoke();
     drop(busy);
-
-    let result = block_on(poll_fn(|context| {
-        client.waker.register(context.waker());
-        let ctx = RequestContext {
-            server,
-            caller,
-            id: None,
-            turn,
-        };
-        resume(ctx).map_or(Poll::Pending, Poll::Ready)
-    }));
-    result.err().map(|error| error.code)
+    fixture.finish(outcome).err().map(|error| error.code)
 }
 
 #[test]
 fn read_is_authorized_again() {
-    assert_eq!(revoke_during("members", &["other"]), None);
-    assert_eq!(revoke_during("members", &["ops"]), Some(Code::NotAllowed));
+    let members = |channel| revoke_during("members", &[("channel", channel)]);
+    assert_eq!(members("other"), None);
+    assert_eq!(members("ops"), Some(Code::NotAllowed));
 }
 
 #[test]
 fn transaction_is_authorized_again() {
-    let add_monitor = |channel| revoke_during("heartbeat", &["add", channel]);
+    let add_monitor =
+        |channel| revoke_during("heartbeat", &[("action", "add"), ("channel", channel)]);
     assert_eq!(add_monitor("other"), None);
     assert_eq!(add_monitor("ops"), Some(Code::NotAllowed));
 }
