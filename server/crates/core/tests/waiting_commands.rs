@@ -6,6 +6,7 @@ use futures::executor::block_on;
 use hubbub_auth::records::{AclChanges, EVERYONE};
 use hubbub_core::{Call, Caller, Outcome, RequestContext, Result, Server};
 use hubbub_hub::outbox::format;
+use hubbub_hub::quota::{Tenant, Tier};
 use hubbub_hub::{Client, Now, TurnContext};
 use hubbub_shared::Code;
 use hubbub_shared::protocol::access::Access;
@@ -149,4 +150,25 @@ fn transaction_is_authorized_again() {
         |channel| revoke_during("heartbeat", &[("action", "add"), ("channel", channel)]);
     assert_eq!(add_monitor("other"), None);
     assert_eq!(add_monitor("ops"), Some(Code::NotAllowed));
+}
+
+#[test]
+fn alert_opens_without_memory_quota() {
+    let fixture = Fixture::new();
+    let tenant = Tenant {
+        id: 1,
+        tier: Tier::Account,
+    };
+    let quota = fixture
+        .server
+        .quotas
+        .for_tenant(tenant, Now::read().instant);
+    fixture.client.admission.lock().quota = Some(quota);
+    let leases = std::iter::from_fn(|| fixture.client.lease_memory(8 << 10).ok());
+    let _leases: Vec<_> = leases.collect();
+
+    let text = "x".repeat(16 << 10);
+    let arguments = [("action", "open"), ("channel", "ops"), ("text", &text)];
+    let outcome = fixture.start("alert", &arguments).unwrap();
+    fixture.finish(outcome).unwrap();
 }

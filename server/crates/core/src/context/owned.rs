@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_hub::quota::{QuotaLease, Tenant};
 use hubbub_hub::{Login, Now, TurnContext};
+use hubbub_net::connection_handler::lease_input;
 use hubbub_runtime::supervisor;
 use hubbub_services::{GatherRequest, ReplyTo};
 use hubbub_shared::clock;
@@ -21,10 +22,6 @@ use hubbub_store::{Error, Reader, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Arguments up to this total size, in bytes, need no memory quota. A tenant that has exhausted its
-/// quota can thus still delete what it holds.
-const UNCHARGED_BYTES: usize = 4 << 10;
-
 /// The result of a database operation.
 pub(crate) type SqlResult<T> = std::result::Result<T, Error>;
 
@@ -35,7 +32,7 @@ pub(crate) struct OwnedCall {
     spec: &'static CommandSpec,
     /// Each argument, with whether it is JSON.
     arguments: [Option<(String, bool)>; MAX_ARGS],
-    _memory: Option<QuotaLease>,
+    _memory: QuotaLease,
 }
 
 impl Call<'_> {
@@ -89,7 +86,7 @@ pub(crate) fn run_async<T: Send + 'static>(
 }
 
 impl OwnedCall {
-    /// Fails with `too-many` if the arguments exceed the caller's memory quota.
+    /// Fails like [`lease_input`], because the arguments are charged like any other input.
     pub(crate) fn new(call: &Call<'_>) -> Result<Arc<OwnedCall>> {
         let client = call.caller.client()?;
         let arguments = call.command.values.map(|value| match value? {
@@ -97,7 +94,6 @@ impl OwnedCall {
             Value::Json(raw) => Some((raw.to_owned(), true)),
         });
         let bytes: usize = arguments.iter().flatten().map(|(raw, _)| raw.len()).sum();
-        let memory = (bytes > UNCHARGED_BYTES).then(|| client.lease_memory(bytes));
         Ok(Arc::new(OwnedCall {
             server: call.server.clone(),
             caller: Caller {
@@ -106,7 +102,7 @@ impl OwnedCall {
             },
             spec: call.command.spec,
             arguments,
-            _memory: memory.transpose()?,
+            _memory: lease_input(client, bytes)?,
         }))
     }
 
