@@ -172,3 +172,27 @@ fn alert_opens_without_memory_quota() {
     let outcome = fixture.start("alert", &arguments).unwrap();
     fixture.finish(outcome).unwrap();
 }
+
+#[test]
+fn committed_change_succeeds_without_revealing_its_content() {
+    let fixture = Fixture::new();
+    let busy = fixture.block_reader();
+    let arguments = [
+        ("action", "open"),
+        ("channel", "ops"),
+        ("text", "disk full"),
+    ];
+    let outcome = fixture.start("alert", &arguments).unwrap();
+    block_on(fixture.server.store.transact(|_| Ok(()))).unwrap();
+
+    let mut changes = Changes::default();
+    let rule = (EVERYONE.to_owned(), ">".parse().unwrap());
+    changes.rules.insert(rule, Some(Access::None));
+    fixture.server.access.apply(1, changes);
+    drop(busy);
+
+    let Reply::Alert(reply) = fixture.finish(outcome).unwrap() else {
+        panic!("expected an alert");
+    };
+    assert_eq!((reply.alert.count, reply.alert.text.as_str()), (1, ""));
+}

@@ -50,7 +50,8 @@ impl OwnedCall {
             renew_login(client, &server.access, changes);
         };
 
-        let consequences = server.acl.commit(validate, write, on_commit).await?;
+        let commit = server.acl.commit(validate, write, on_commit);
+        let consequences = self.commit(commit).await?;
         if !consequences.audit_entries.is_empty() {
             server.routes.propagate().await;
         }

@@ -3,6 +3,9 @@
 //! A caller can lose its permissions while its command waits. The methods of [`OwnedCall`] therefore
 //! authorize it again after each read and within each transaction. They check the login and the
 //! permissions in the command table. A command that requires more must check that itself.
+//!
+//! A command that has committed its change has succeeded. Its later queries are therefore not
+//! authorized again, and must themselves omit what the caller may no longer see.
 
 use super::{Call, Caller, Outcome, RequestContext, Result, Server, run_bulk_read, spawn_then};
 use futures::FutureExt;
@@ -20,6 +23,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::{Error, Reader, Transaction};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The result of a database operation.
@@ -32,6 +36,7 @@ pub(crate) struct OwnedCall {
     spec: &'static CommandSpec,
     /// Each argument, with whether it is JSON.
     arguments: [Option<(String, bool)>; MAX_ARGS],
+    has_committed: AtomicBool,
     _memory: QuotaLease,
 }
 
@@ -102,6 +107,7 @@ impl OwnedCall {
             },
             spec: call.command.spec,
             arguments,
+            has_committed: AtomicBool::new(false),
             _memory: lease_input(client, bytes)?,
         }))
     }
@@ -177,7 +183,14 @@ impl OwnedCall {
         self.reauthorize().map(|()| output)
     }
 
-    /// Reads from the database. Fails with `storage` or `not-allowed`.
+    /// Awaits the commit of the command's change.
+    pub(crate) async fn commit<T>(&self, commit: impl Future<Output = Result<T>>) -> Result<T> {
+        let output = commit.await?;
+        self.has_committed.store(true, Ordering::Relaxed);
+        Ok(output)
+    }
+
+    /// Reads from the database. Fails with `storage` or, before a commit, with `not-allowed`.
     pub(crate) async fn query<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&mut dyn Reader, &OwnedCall) -> SqlResult<T> + Send + 'static,
@@ -185,6 +198,9 @@ impl OwnedCall {
         let call = self.clone();
         let store = &self.server.store;
         let read = store.query(self.tenant().id, move |sql| work(sql, &call));
+        if self.has_committed.load(Ordering::Relaxed) {
+            return read.await;
+        }
         self.wait(read).await?
     }
 
@@ -208,7 +224,7 @@ impl OwnedCall {
             Ok(()) => work(sql, &call).map(Ok),
             Err(error) => Ok(Err(error)),
         });
-        write.await?
+        self.commit(write.map(|result| result?)).await
     }
 
     /// Returns the responses of all peers to `request`, as JSON, or `None` if any peer is

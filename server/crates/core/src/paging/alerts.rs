@@ -323,7 +323,8 @@ async fn reply_after(
     published: PublishFuture,
     selector: AlertRef,
 ) -> Result<Reply> {
-    let receivers = published.await?.map_or(0, |published| published.receivers);
+    let published = call.commit(published).await?;
+    let receivers = published.map_or(0, |published| published.receivers);
     let read = call.query(move |sql, call| {
         let Some(alert) = selector.find(sql)? else {
             return Ok(None);

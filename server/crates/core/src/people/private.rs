@@ -466,7 +466,17 @@ async fn list_members(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
         None => {
             let name = channel.clone();
             let followers = call.query(move |sql, _| conversations::followers(sql, &name));
-            (None, BTreeSet::from_iter(followers.await?))
+            let followers = followers.await?;
+            // The caller of `private off` need not be able to read the channel afterward.
+            let is_readable = call.may(Permission::Read, &channel);
+            (
+                None,
+                if is_readable {
+                    BTreeSet::from_iter(followers)
+                } else {
+                    BTreeSet::new()
+                },
+            )
         }
     };
 
