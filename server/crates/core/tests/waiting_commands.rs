@@ -4,10 +4,10 @@
 
 use futures::executor::block_on;
 use hubbub_auth::records::{AclChanges, EVERYONE};
-use hubbub_core::{Call, Caller, Outcome, RequestContext, Result, Server};
+use hubbub_core::{BlockingTask, Call, Caller, Outcome, RequestContext, Result, Server};
 use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Tenant, Tier};
-use hubbub_hub::{Client, Now, TurnContext};
+use hubbub_hub::{Client, CloseReason, Now, Principal, TurnContext};
 use hubbub_shared::Code;
 use hubbub_shared::protocol::access::Access;
 use hubbub_shared::protocol::command::{Command, CommandSpec, Value};
@@ -113,6 +113,13 @@ impl Fixture {
         }))
     }
 
+    /// Closes the client, and waits until at most `remaining` of its commands are pending.
+    fn close(&self, remaining: u32) {
+        let reason = CloseReason::Silent("test");
+        self.server.hub.close(&self.client, reason, &mut turn());
+        self.wait_for(|| (self.client.pending_commands() <= remaining).then_some(()));
+    }
+
     /// Denies everyone the channel `ops`.
     fn revoke(&self) {
         let mut changes = AclChanges::default();
@@ -185,7 +192,7 @@ fn committed_change_succeeds_without_revealing_its_content() {
     let outcome = fixture.start("alert", &arguments).unwrap();
     block_on(fixture.server.store.transact(|_| Ok(()))).unwrap();
 
-    let mut changes = Changes::default();
+    let mut changes = AclChanges::default();
     let rule = (EVERYONE.to_owned(), ">".parse().unwrap());
     changes.rules.insert(rule, Some(Access::None));
     fixture.server.access.apply(1, changes);
@@ -195,4 +202,22 @@ fn committed_change_succeeds_without_revealing_its_content() {
         panic!("expected an alert");
     };
     assert_eq!((reply.alert.count, reply.alert.text.as_str()), (1, ""));
+}
+
+#[test]
+fn closed_client_leaves_the_hashing_queue() {
+    let fixture = Fixture::new();
+    let operator = fixture.server.access.login(Principal::Operator);
+    fixture.client.set_login(Arc::new(operator));
+    let (_busy, wait) = gate();
+    let _task = BlockingTask::start(&fixture.server.services.pool, &fixture.client, wait).unwrap();
+    let arguments = [
+        ("action", "add"),
+        ("name", "ann"),
+        ("role", "admin"),
+        ("password", "horse battery"),
+    ];
+    let _outcome = fixture.start("account", &arguments).unwrap();
+    assert!(fixture.client.pending_commands() > 1);
+    fixture.close(1);
 }

@@ -247,16 +247,18 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<A
 pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Result<String> {
     check_password(password)?;
     let client = call.caller.client()?;
-    let caller = client.clone();
     let password = password.to_owned();
     let (sender, hash) = oneshot::channel();
     let _task = BlockingTask::start(&call.server.services.pool, client, move || {
-        if !caller.is_closed() {
-            let _ = sender.send(hash_password(&password));
-        }
+        let _ = sender.send(hash_password(&password));
     })?;
-    let canceled = |_| ProtocolError::new(Code::Internal, "the password was not hashed");
-    hash.await.map_err(canceled)?
+    match client.until_closed(hash).await {
+        Some(Ok(hash)) => hash,
+        _ => Err(ProtocolError::new(
+            Code::Internal,
+            "the password was not hashed",
+        )),
+    }
 }
 
 /// Sets an account's password.

@@ -13,6 +13,8 @@ use crate::quota::{Admission, Quota, QuotaLease, RateLimiter, Resource, Tenant};
 use crate::time::{Now, Timestamp, seconds};
 use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;
+use event_listener::Event;
+use futures::future::{Either, select};
 use futures::task::AtomicWaker;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::{ClientName, Pattern};
@@ -22,6 +24,7 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -72,6 +75,7 @@ pub struct Client {
     direct_disabled: AtomicBool,
     /// Whether the principal is authorized to receive direct messages.
     direct_allowed: AtomicBool,
+    closed: Event,
     state: Mutex<ClientInner>,
 }
 
@@ -355,6 +359,7 @@ impl Client {
             wants_ids: AtomicBool::new(false),
             direct_disabled: AtomicBool::new(false),
             direct_allowed: AtomicBool::new(true),
+            closed: Event::new(),
             state: Mutex::new(ClientInner {
                 name,
                 login: None,
@@ -613,6 +618,18 @@ impl Client {
         self.state.lock().is_closed
     }
 
+    /// Awaits `future`, or drops it and returns `None` as soon as the client is closed.
+    pub async fn until_closed<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let closed = self.closed.listen();
+        if self.is_closed() {
+            return None;
+        }
+        match select(closed, pin!(future)).await {
+            Either::Left(_) => None,
+            Either::Right((output, _)) => Some(output),
+        }
+    }
+
     /// Marks the client as closed, after which no subscription or service can be added. Returns
     /// `None` if it was already closed.
     pub fn mark_closed(&self) -> Option<ClosedClient> {
@@ -620,6 +637,7 @@ impl Client {
         if std::mem::replace(&mut state.is_closed, true) {
             return None;
         }
+        self.closed.notify(usize::MAX);
         Some(ClosedClient {
             name: state.name.clone(),
             subscriptions: std::mem::take(&mut state.subscriptions),
