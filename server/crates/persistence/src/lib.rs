@@ -177,7 +177,6 @@ pub struct Store {
     read_signal: async_channel::Sender<()>,
     next_read_id: AtomicU64,
     callbacks: async_channel::Receiver<Vec<Callback>>,
-    callback_sender: async_channel::WeakSender<Vec<Callback>>,
     threads: Mutex<Vec<oneshot::Receiver<Result<(), Error>>>>,
 }
 
@@ -218,7 +217,6 @@ impl Store {
         let shared = Arc::new(StoreShared::default());
         let is_in_memory = marker.is_none();
         let (callbacks, callback_receiver) = async_channel::unbounded();
-        let callback_sender = callbacks.downgrade();
         let (read_signal, pending_reads) = async_channel::unbounded();
         let mut reader = database.reader()?;
         let server = database.server();
@@ -259,7 +257,6 @@ impl Store {
             read_signal,
             next_read_id: AtomicU64::new(0),
             callbacks: callback_receiver,
-            callback_sender,
             threads: Mutex::new(threads.into()),
         })
     }
@@ -326,13 +323,6 @@ impl Store {
                 "{}",
                 info.description
             );
-        }
-    }
-
-    /// Queues `callback` behind those of the completed operations, unless the store is closed.
-    pub fn defer(&self, callback: Callback) {
-        if let Some(sender) = self.callback_sender.upgrade() {
-            let _ = sender.try_send(vec![callback]);
         }
     }
 

@@ -1,6 +1,8 @@
 //! Retention, and the outcome of failed commits.
 
 use crate::fixture::{Fixture, NOTHING, history_texts, text};
+use hubbub_shared::clock;
+use hubbub_shared::protocol::limits::MAX_BULK_READS;
 use hubbub_simulation::{DAY, DatabaseFault, HOUR, MINUTE, SECOND, World, simulate, wait};
 use hubbub_tests::Encoding;
 use serde_json::{Value, json};
@@ -17,6 +19,8 @@ simulate!(
     idempotency_keys_last_two_minutes_across_a_crash,
     omitted_history_limit_keeps_stored_value,
     gap_is_reported_before_expired_messages_are_deleted,
+    forced_close_fails_a_pending_read,
+    closed_client_releases_its_read_slots,
 );
 
 fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
@@ -305,4 +309,35 @@ fn gap_is_reported_before_expired_messages_are_deleted(world: &World) {
     let stored = "SELECT count(*) FROM message JOIN channel ON channel.id = message.channel
         WHERE name IN ('durable.a', 'live.a')";
     assert_eq!(world.sql(stored), ["6"]);
+}
+
+fn forced_close_fails_a_pending_read(world: &World) {
+    let hub = world.hub().start();
+    let mut client = hub.operator();
+    hub.stall_database(11 * SECOND);
+    client.send("history ops");
+    world.advance(SECOND / 10);
+
+    hub.stop();
+    assert_eq!(client.reply("history").code(), "draining");
+}
+
+fn closed_client_releases_its_read_slots(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut first = f.account("bob", "role=member");
+    let first_id = first.whoami("client_id");
+    let token = f.token("bob");
+    let mut second = f.login(&token);
+    f.hub.stall_database(5 * SECOND);
+    for _ in 0..MAX_BULK_READS {
+        first.send("history ops");
+    }
+    world.advance(SECOND / 10);
+
+    // This command needs a slot, but not the database.
+    let started = clock::now();
+    second.send("history ops since=invalid");
+    f.run(&format!("kick {first_id}"));
+    assert_eq!(second.reply("history").code(), "bad-argument");
+    assert!(clock::since(started) < SECOND);
 }

@@ -3,13 +3,16 @@
 //! Such a command can spread its work over several turns, wait for a task, or send a request to
 //! peers and gather their responses.
 
+mod deferred;
 mod owned;
 mod read_queue;
 pub(crate) mod suspended;
 pub(crate) mod task;
 
+pub(crate) use self::deferred::DeferredReply;
 pub(crate) use self::owned::{OwnedCall, SqlResult, run_async};
 
+use self::deferred::PendingReads;
 use self::task::ClientTask;
 use super::auth::passwords::PasswordVerifier;
 use super::publish::effects::EffectContext;
@@ -26,8 +29,8 @@ use hubbub_engine::{AclSync, Engine, Inboxes, run_store_callbacks};
 use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota, memory};
 use hubbub_hub::{
-    ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, PendingCommand, Principal,
-    TurnContext, random_name,
+    ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, TurnContext,
+    random_name,
 };
 use hubbub_net::writer::Writer;
 use hubbub_paging::delivery::Routes;
@@ -117,6 +120,7 @@ pub struct Server {
     /// The resources that each tenant holds.
     pub quotas: Arc<Quotas>,
     read_queue: Arc<ReadQueue>,
+    pub(super) pending_reads: Arc<PendingReads>,
     /// Whether the last read of stored history has failed. Consecutive failures are logged once.
     pub(super) is_history_failing: Arc<AtomicBool>,
     /// Limits the number of tokens that each account creates per day.
@@ -234,6 +238,7 @@ impl Server {
             channel_sync,
             quotas,
             read_queue: ReadQueue::new(hub.limits.max_memory).into(),
+            pending_reads: Arc::default(),
             is_history_failing: Arc::default(),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
@@ -318,7 +323,7 @@ impl Server {
     ///
     /// If `skip_busy` is set, a client stays connected while it is waiting for a service response,
     /// or still owes a response or a job acknowledgment. Call this method again as those complete.
-    /// If `skip_busy` is not set, all pending requests fail.
+    /// If `skip_busy` is not set, all pending requests and reads fail.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
         let Server {
             hub,
@@ -329,6 +334,7 @@ impl Server {
         hub.begin_drain(turn);
         if !skip_busy {
             services.fail_all(&hub.draining_error(), hub, turn);
+            self.pending_reads.fail_all(hub, turn);
         }
 
         for client in hub.clients.all() {
@@ -639,35 +645,6 @@ pub fn spawn_then<T: Send + 'static>(
 ) -> Result<Outcome> {
     let task = ClientTask::detached(ctx.caller.client()?, future);
     Ok(suspend_until(move || task.take(), finish))
-}
-
-/// The reply to a command that has returned [`Outcome::Deferred`]. Until it is sent or dropped, the
-/// command counts as pending, and a bulk read keeps its place.
-pub(super) struct DeferredReply {
-    pending: PendingCommand,
-    id: Option<String>,
-    _read_ticket: Option<Arc<ReadTicket>>,
-}
-
-impl DeferredReply {
-    /// Fails with `not-allowed` if the caller has no connection.
-    pub(super) fn new(ctx: &RequestContext<'_>) -> Result<DeferredReply> {
-        Ok(DeferredReply {
-            pending: PendingCommand::new(ctx.caller.client()?),
-            id: ctx.id.map(str::to_owned),
-            _read_ticket: ctx.caller.read_ticket.clone(),
-        })
-    }
-
-    pub(super) fn send(self, result: Result<Reply>, hub: &Hub, turn: &mut TurnContext) {
-        let client = self.pending.client();
-        let id = self.id.as_deref();
-        match result {
-            Ok(reply) => hub.send(client, &Outgoing::Ok(id, &reply), 0, turn),
-            Err(error) => hub.send_error(client, id, &error, turn),
-        };
-        hub.counters.deferred_replies.add(1);
-    }
 }
 
 /// Suspends a command until `poll` returns a value, and then completes it with `finish`.

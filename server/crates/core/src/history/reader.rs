@@ -59,11 +59,7 @@ where
     let stored = stored.map(|query| {
         let number = server.store.server;
         let is_failing = server.is_history_failing.clone();
-        let client = client.clone();
         let page = server.store.query(client.tenant().id, move |reader| {
-            if client.is_closed() {
-                return Ok(HistoryPage::default());
-            }
             let result = query(reader, number);
             if !is_failing.swap(result.is_err(), Ordering::Relaxed)
                 && let Err(error) = &result
@@ -72,8 +68,7 @@ where
             }
             result
         });
-        let page = with_deadline(clock::now() + READ_TIMEOUT, page);
-        (page, server.store.clone())
+        with_deadline(clock::now() + READ_TIMEOUT, page)
     });
 
     let needs_no_peers = |pattern: &Pattern| {
@@ -86,20 +81,19 @@ where
     } else {
         server.cluster.all_targets()
     };
+    let pending_reads = server.pending_reads.clone();
+    let writer = server.writer.clone();
     ask_peers(ctx, request, targets, move |gathered| {
         let responses = gathered.responses;
         let missing = gathered.missing;
         let complete = move |stored| finish(merge(cached, stored, responses, missing), &client);
-        let Some((page, store)) = stored else {
+        let Some(page) = stored else {
             return complete(Ok(HistoryPage::default()));
         };
-        rt::spawn(async move {
+        pending_reads.spawn(writer, reply, async move {
             let page = page.await;
-            store.defer(Box::new(move |hub, turn| {
-                if let Some(result) = complete(page).transpose() {
-                    reply.send(result, hub, turn);
-                }
-            }));
+            rt::acquire_time_slice().await;
+            complete(page).transpose()
         });
         Ok(None)
     })
