@@ -118,7 +118,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Ack => groups::ack(call),
         Op::Nack => groups::nack(call),
         Op::Working => groups::working(call),
-        Op::Groups => groups::groups(call),
+        Op::Groups => call.spawn(groups::groups),
         Op::Group => call.spawn(groups::group),
         Op::Who => channels::who(call),
         Op::History => call.queue(history::history),

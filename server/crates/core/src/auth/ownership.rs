@@ -108,10 +108,10 @@ pub(crate) async fn is_unused(call: &OwnedCall, channel: &str) -> Result<bool> {
         limit: 1,
         since: ReadStart::Start,
     };
-    let responses = call.gather(&request, READ_TIMEOUT).await?;
+    let (responses, missing) = call.gather(&request, READ_TIMEOUT).await?;
     let (local, _) = call.turn(|turn| latest_cached(hub, channel, 1, ReadStart::Start, turn));
     let is_empty = |response: &String| serde_json::from_str(response).is_ok_and(has_no_messages);
-    Ok(has_no_messages(local) && responses.is_some_and(|all| all.iter().all(is_empty)))
+    Ok(has_no_messages(local) && missing.is_empty() && responses.iter().all(is_empty))
 }
 
 fn has_no_messages(page: HistoryPage) -> bool {

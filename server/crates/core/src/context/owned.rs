@@ -227,16 +227,16 @@ impl OwnedCall {
         self.commit(write.map(|result| result?)).await
     }
 
-    /// Returns the responses of all peers to `request`, as JSON, or `None` if any peer is
-    /// unreachable, fails or times out. Fails like [`OwnedCall::reauthorize`].
+    /// Returns the responses of the peers to `request`, as JSON, and the names of those that are
+    /// unreachable, fail or time out. Fails like [`OwnedCall::reauthorize`].
     pub(crate) async fn gather(
         &self,
         request: &PeerRequest,
         timeout: Duration,
-    ) -> Result<Option<Vec<String>>> {
+    ) -> Result<(Vec<String>, Vec<String>)> {
         let targets = self.server.cluster.all_targets();
-        if !targets.missing.is_empty() || targets.servers.is_empty() {
-            return Ok(targets.missing.is_empty().then(Vec::new));
+        if targets.servers.is_empty() {
+            return Ok((Vec::new(), targets.missing));
         }
 
         let (sender, responses) = oneshot::channel();
@@ -246,13 +246,13 @@ impl OwnedCall {
             timeout,
             reply_to: ReplyTo::Nobody,
             on_complete: Box::new(|gathered| {
-                if gathered.missing.is_empty() {
-                    let _ = sender.send(gathered.responses.into_iter().flatten().collect());
-                }
+                let responses = gathered.responses.into_iter().flatten().collect();
+                let _ = sender.send((responses, gathered.missing));
                 Ok(None)
             }),
         };
         self.turn(|turn| self.server.services.scatter_gather(request, turn));
-        Ok(self.wait(responses).await?.ok())
+        let canceled = |_| ProtocolError::new(Code::Internal, "the peer request was canceled");
+        self.wait(responses).await?.map_err(canceled)
     }
 }

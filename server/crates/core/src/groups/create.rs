@@ -137,7 +137,8 @@ async fn propagate(call: &OwnedCall, keys: &[GroupKey]) -> Result<()> {
     };
 
     let request = PeerRequest::AddGroups(recent.iter().map(|group| group.definition()).collect());
-    if call.gather(&request, PROPAGATION_DELAY).await?.is_none() {
+    let (_, missing) = call.gather(&request, PROPAGATION_DELAY).await?;
+    if !missing.is_empty() {
         rt::sleep(PROPAGATION_DELAY.saturating_sub(clock::since(added_at))).await;
     }
     Ok(())

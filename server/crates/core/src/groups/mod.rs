@@ -6,7 +6,7 @@ pub(crate) mod tasks;
 
 use super::context::{
     Call, DeferredReply, Outcome, OwnedCall, RequestContext, Result, reply_done, run_async,
-    scatter_gather, spawn_then, text_reply,
+    text_reply,
 };
 use hubbub_auth::Visibility;
 use hubbub_cluster::peers::hints::Hint;
@@ -180,17 +180,13 @@ pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
 
 /// Lists the groups and their job counts from the database. Member counts are gathered from all
 /// servers.
-pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
-    let server = call.server;
-    let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-    let read = server
-        .store
-        .query(server.tenant_of(call.caller).id, move |sql| {
-            let mut rows = Vec::new();
-            for group in repository::all(sql)?
-                .into_iter()
-                .filter(|group| visibility.includes(SubjectKind::Channel, &group.pattern))
-            {
+pub(super) async fn groups(call: Arc<OwnedCall>) -> Result<Reply> {
+    let server = &call.server;
+    let visibility = Visibility::new(&server.access, call.caller.login.clone());
+    let read = call.query(move |sql, _| {
+        let mut rows = HashMap::new();
+        for group in repository::all(sql)? {
+            if visibility.includes(SubjectKind::Channel, &group.pattern) {
                 let (waiting, in_flight) = repository::count_jobs(sql, group.queue)?;
                 let info = GroupInfo {
                     group: group.name,
@@ -199,32 +195,26 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
                     waiting,
                     in_flight,
                 };
-                rows.push((group.queue, info));
+                rows.insert(group.queue, info);
             }
-            Ok(rows)
-        });
+        }
+        Ok(rows)
+    });
+    let mut rows = read.await?;
 
-    spawn_then(call.into_context(), read, |ctx, rows| {
-        let mut rows: HashMap<GroupId, GroupInfo> = rows?.into_iter().collect();
-        let targets = ctx.server.cluster.all_targets();
-        scatter_gather(ctx, &PeerRequest::GroupMembers, targets, move |gathered| {
-            let responses = gathered.responses.iter().flatten();
-            let remote = responses.filter_map(|response| {
-                serde_json::from_str::<Vec<(GroupId, usize)>>(response).ok()
-            });
-            for (id, members) in remote.flatten().chain(gathered.hub.groups.member_counts()) {
-                if let Some(row) = rows.get_mut(&id) {
-                    row.members += members as u64;
-                }
-            }
-            let mut groups: Vec<_> = rows.into_values().collect();
-            groups.sort_by(|a, b| (&a.group, &a.channel).cmp(&(&b.group, &b.channel)));
-            Ok(Reply::Groups(GroupsReply {
-                groups,
-                missing: gathered.missing,
-            }))
-        })
-    })
+    let timeout = server.cluster.peer_timeout;
+    let (responses, missing) = call.gather(&PeerRequest::GroupMembers, timeout).await?;
+    let remote = responses
+        .iter()
+        .filter_map(|response| serde_json::from_str::<Vec<(GroupId, usize)>>(response).ok());
+    for (id, members) in remote.flatten().chain(server.hub.groups.member_counts()) {
+        if let Some(row) = rows.get_mut(&id) {
+            row.members += members as u64;
+        }
+    }
+    let mut groups: Vec<_> = rows.into_values().collect();
+    groups.sort_by(|a, b| (&a.group, &a.channel).cmp(&(&b.group, &b.channel)));
+    Ok(Reply::Groups(GroupsReply { groups, missing }))
 }
 
 /// Deletes a group with its jobs, or retries its dead letters.

@@ -5,7 +5,7 @@ pub(crate) mod reader;
 use self::reader::MergedPage;
 use crate::channels::parse_since;
 use crate::context::{
-    Call, Outcome, RequestContext, Result, no_such_channel, run_incrementally, spawn_then,
+    Call, Outcome, OwnedCall, RequestContext, Result, no_such_channel, run_incrementally,
 };
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::cache_scan::CacheScan;
@@ -14,15 +14,17 @@ use hubbub_cluster::rpc::lists::truncate_rows;
 use hubbub_engine::history::{ForwardRead, read_before, read_latest};
 use hubbub_hub::{Client, ReadStart, Timestamp};
 use hubbub_persistence::read_error;
+use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::{Pattern, is_inbox, validate_channel_name};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{HistoryReply, Reply};
 use hubbub_store::Reader;
+use std::sync::Arc;
 
 /// An id that follows those of all messages.
 const END: MessageId = MessageId::durable(Position::MAX);
@@ -42,7 +44,7 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
     }
     let channel = validate_channel_name(&name)?.to_owned();
     if call.command.has("before") {
-        page_before(call, channel, limit)
+        call.spawn(|call| page_before(call, channel, limit))
     } else if call.command.value("after").is_some() {
         page_after(call, channel, limit)
     } else {
@@ -142,48 +144,34 @@ fn page_after(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> 
 ///
 /// The channel is flushed instead of merged, because whether an old message is within its retention
 /// depends on all newer ones.
-fn page_before(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
-    let server = call.server;
-    let before = parse_before(&call)?;
+async fn page_before(call: Arc<OwnedCall>, channel: String, limit: usize) -> Result<Reply> {
+    let server = &call.server;
+    let before = parse_before(&call.command(), clock::unix_ms())?;
     server.require_shared_database()?;
-    let engine = server.engine.clone();
-    let sync = server.conversations.clone();
-    let tenant = server.tenant_of(call.caller).id;
-    let name = channel.clone();
-    let page = async move {
-        let flushed = sync.flush_channels(vec![name.clone()]).await;
-        // Older pages remain readable while the database cannot be written.
-        if before == END {
-            flushed?;
-        }
+    let flushed = server
+        .conversations
+        .flush_channels(vec![channel.clone()])
+        .await;
+    // Older pages remain readable while the database cannot be written.
+    if before == END {
+        flushed?;
+    }
 
-        let limit = limit.clamp(1, MAX_LIST_ROWS);
-        let server = engine.store.server;
-        let read = engine.store.query(tenant, move |sql| {
-            read_before(sql, &name, before, limit, server)
-        });
-        read.await
-    };
-
-    spawn_then(call.into_context(), page, move |ctx, page| {
-        let mut page: HistoryReply = page?;
-        let access = &ctx.server.access;
-        (ctx.caller).authorize(Permission::Read, SubjectKind::Channel, &channel, access)?;
-
-        let newest = page.messages.last().map_or(0, message_bytes);
-        let max_bytes = ctx.caller.client()?.outbox.reply_capacity().max(newest);
-        if keep_last(&mut page.messages, limit.max(1), max_bytes) {
-            page.older = page.messages[0].id;
-            page.expired = false;
-        }
-        let bytes = page.messages.iter().map(message_bytes).sum();
-        ctx.turn.consume_budget(bytes);
-        Ok(Outcome::Reply(Reply::History(page)))
-    })
+    let limit = limit.clamp(1, MAX_LIST_ROWS);
+    let read = call.query(move |sql, call| {
+        read_before(sql, &channel, before, limit, call.server.store.server)
+    });
+    let mut page = read.await?;
+    let newest = page.messages.last().map_or(0, message_bytes);
+    let max_bytes = call.caller.client()?.outbox.reply_capacity().max(newest);
+    if keep_last(&mut page.messages, limit, max_bytes) {
+        page.older = page.messages[0].id;
+        page.expired = false;
+    }
+    Ok(Reply::History(page))
 }
 
-fn parse_before(call: &Call<'_>) -> Result<MessageId> {
-    let command = call.command;
+fn parse_before(command: &Command<'_>, now_ms: i64) -> Result<MessageId> {
     if command.has("after") || command.has("since") {
         let message = "before cannot be combined with after or since";
         return Err(ProtocolError::bad_argument(message));
@@ -191,7 +179,7 @@ fn parse_before(call: &Call<'_>) -> Result<MessageId> {
     if command.text("before").ok().flatten().as_deref() == Some("now") {
         return Ok(END);
     }
-    match parse_since(command, "before", call.turn.now.unix_ms)? {
+    match parse_since(command, "before", now_ms)? {
         ReadStart::Start => Ok(END),
         ReadStart::AfterId(id) => Ok(id),
         ReadStart::Time(at_ms) => Ok(MessageId::first_at(at_ms)),
