@@ -643,7 +643,7 @@ pub fn spawn_then<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,
     finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let task = ClientTask::detached(ctx.caller.client()?, future);
+    let task = ClientTask::spawn(ctx.caller.client()?, future);
     Ok(suspend_until(move || task.take(), finish))
 }
 

@@ -1,7 +1,6 @@
 //! Background work that a client's next command waits for: blocking tasks on a worker pool, and
 //! futures.
 
-use futures::future::{AbortHandle, BoxFuture, abortable};
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_runtime::{rt, supervisor};
 use hubbub_services::fair_queue::Flow;
@@ -69,31 +68,23 @@ impl<T: Send + 'static> BlockingTask<T> {
 /// when the future completes.
 pub struct ClientTask<T> {
     output: Arc<Mutex<Option<T>>>,
-    abort: Option<AbortHandle>,
 }
 
 impl<T: Send + 'static> ClientTask<T> {
-    /// Spawns a task that is canceled when the handle is dropped.
+    /// Spawns a task that runs to completion even if the handle is dropped.
     pub fn spawn(
         client: &Arc<Client>,
         future: impl Future<Output = T> + Send + 'static,
     ) -> ClientTask<T> {
-        let (output, task) = store_output(Box::pin(future));
-        let abort = Some(spawn_pending(client, task));
-        ClientTask { output, abort }
-    }
-
-    /// Spawns a task that runs to completion even if the handle is dropped.
-    pub fn detached(
-        client: &Arc<Client>,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> ClientTask<T> {
-        let (output, task) = store_output(Box::pin(future));
-        spawn_pending(client, task);
-        ClientTask {
-            output,
-            abort: None,
-        }
+        let output = Arc::new(Mutex::new(None));
+        let slot = output.clone();
+        let pending = PendingCommand::new(client);
+        rt::spawn(async move {
+            let value = future.await;
+            *slot.lock() = Some(value);
+            drop(pending);
+        });
+        ClientTask { output }
     }
 
     /// Returns `true` if the output is available.
@@ -104,37 +95,5 @@ impl<T: Send + 'static> ClientTask<T> {
     /// Takes the output, or returns `None` if the task has not finished.
     pub fn take(&self) -> Option<T> {
         self.output.lock().take()
-    }
-}
-
-/// Returns a slot, and a task that stores the output of `future` in it.
-fn store_output<T: Send + 'static>(
-    future: BoxFuture<'static, T>,
-) -> (Arc<Mutex<Option<T>>>, BoxFuture<'static, ()>) {
-    let output = Arc::new(Mutex::new(None));
-    let slot = output.clone();
-    let task = async move {
-        let value = future.await;
-        *slot.lock() = Some(value);
-    };
-    (output, Box::pin(task))
-}
-
-/// Spawns `task` as a pending command of `client`.
-fn spawn_pending(client: &Arc<Client>, task: BoxFuture<'static, ()>) -> AbortHandle {
-    let (task, abort) = abortable(task);
-    let pending = PendingCommand::new(client);
-    rt::spawn(async move {
-        let _ = task.await;
-        drop(pending);
-    });
-    abort
-}
-
-impl<T> Drop for ClientTask<T> {
-    fn drop(&mut self) {
-        if let Some(abort) = &self.abort {
-            abort.abort();
-        }
     }
 }

@@ -188,7 +188,7 @@ impl Handshake {
         }
 
         let mqtt = self.mqtt.clone();
-        let task = ClientTask::detached(&client, async move { mqtt.open_stored(request).await });
+        let task = ClientTask::spawn(&client, async move { mqtt.open_stored(request).await });
         self.opening = Some(PendingOpen { key, task });
         Ok(None)
     }
