@@ -1,8 +1,5 @@
 //! Runs database transactions and queries on the store's threads, and returns their results as
 //! futures.
-//!
-//! These methods have well over a hundred callers. They erase the types of the work and its output, so
-//! that the queueing and the channel are compiled only once.
 
 use super::{Store, WriteOp};
 use futures::FutureExt;
@@ -10,17 +7,9 @@ use futures::channel::oneshot;
 use hubbub_hub::{Hub, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::{Durability, Error, Reader, Transaction, WriteIntent};
-use std::any::Any;
 use std::future::Future;
-use std::marker::PhantomData;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-type AnyOutput = Box<dyn Any + Send>;
-type ResultReceiver = oneshot::Receiver<Result<AnyOutput, ProtocolError>>;
-type ReadWork = Box<dyn FnOnce(&mut dyn Reader) -> Result<AnyOutput, Error> + Send>;
-/// Returns the output, and whether access control has changed.
-type WriteWork = Box<dyn FnMut(&mut dyn Transaction) -> Result<(AnyOutput, bool), Error> + Send>;
+type WriteWork<T> = Box<dyn FnMut(&mut dyn Transaction) -> Result<T, Error> + Send>;
 
 impl Store {
     /// Runs `work` in a transaction on the writer thread and returns its result once the commit is
@@ -42,7 +31,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Sync, Vec::new(), work, |_| false)
+        self.submit(Durability::Sync, Vec::new(), Box::new(work), |_| false)
     }
 
     /// Like [`Store::transact`], but locks `channels` at the start of the transaction.
@@ -55,7 +44,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Sync, channels, work, |_| false)
+        self.submit(Durability::Sync, channels, Box::new(work), |_| false)
     }
 
     /// Like [`Store::transact`], but for a change to access control. `writes_acl` receives the
@@ -69,7 +58,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Sync, Vec::new(), work, writes_acl)
+        self.submit(Durability::Sync, Vec::new(), Box::new(work), writes_acl)
     }
 
     /// Like [`Store::transact`], but without an fsync. The commit survives a crash of the server,
@@ -82,7 +71,7 @@ impl Store {
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
-        self.submit(Durability::Relaxed, Vec::new(), work, |_| false)
+        self.submit(Durability::Relaxed, Vec::new(), Box::new(work), |_| false)
     }
 
     /// Runs `work` on the reader thread, which serves tenants round-robin. All completed
@@ -102,11 +91,6 @@ impl Store {
         T: Send + 'static,
         W: FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
     {
-        let work: ReadWork = Box::new(|reader| Ok(Box::new(work(reader)?)));
-        PendingResult(self.queue_read(tenant, work), PhantomData)
-    }
-
-    fn queue_read(&self, tenant: u64, work: ReadWork) -> ResultReceiver {
         let (sender, receiver) = oneshot::channel();
         self.read_for(tenant, move |reader| {
             if !sender.is_canceled() {
@@ -117,75 +101,52 @@ impl Store {
                 let _ = sender.send(result);
             }
         });
-        receiver
+        receive(receiver)
     }
 
     fn submit<T: Send + 'static>(
         &self,
         durability: Durability,
         channels: Vec<String>,
-        mut work: impl FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+        work: WriteWork<T>,
         writes_acl: fn(&T) -> bool,
-    ) -> PendingResult<T> {
-        let work: WriteWork = Box::new(move |transaction| {
-            let output = work(transaction)?;
-            let writes_acl = writes_acl(&output);
-            Ok((Box::new(output), writes_acl))
-        });
-        PendingResult(self.queue_write(durability, channels, work), PhantomData)
-    }
-
-    fn queue_write(
-        &self,
-        durability: Durability,
-        channels: Vec<String>,
-        work: WriteWork,
-    ) -> ResultReceiver {
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T> {
         let (sender, receiver) = oneshot::channel();
         self.write(Box::new(TransactionOp {
             work,
             durability,
             channels,
-            writes_acl: false,
+            writes_acl,
             output: None,
             sender,
         }));
-        receiver
+        receive(receiver)
     }
 }
 
-/// The future result of queued work whose output has type `T`.
-struct PendingResult<T>(ResultReceiver, PhantomData<fn() -> T>);
-
-impl<T: 'static> Future for PendingResult<T> {
-    type Output = Result<T, ProtocolError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        poll_output(&mut self.0, cx)
-            .map_ok(|output| *output.downcast().expect("the work returns a `T`"))
-    }
+/// Returns the result of queued work. Fails with `storage` if the store has discarded the work.
+fn receive<T>(
+    receiver: oneshot::Receiver<Result<T, ProtocolError>>,
+) -> impl Future<Output = Result<T, ProtocolError>> {
+    let stopping = |_| {
+        Err(ProtocolError::new(
+            Code::Storage,
+            "this server is stopping; try another one",
+        ))
+    };
+    receiver.map(move |result| result.unwrap_or_else(stopping))
 }
 
-fn poll_output(
-    receiver: &mut ResultReceiver,
-    cx: &mut Context<'_>,
-) -> Poll<Result<AnyOutput, ProtocolError>> {
-    let stopping = || ProtocolError::new(Code::Storage, "this server is stopping; try another one");
-    receiver
-        .poll_unpin(cx)
-        .map(|result| result.unwrap_or_else(|_| Err(stopping())))
-}
-
-struct TransactionOp {
-    work: WriteWork,
+struct TransactionOp<T> {
+    work: WriteWork<T>,
     durability: Durability,
     channels: Vec<String>,
-    writes_acl: bool,
-    output: Option<AnyOutput>,
-    sender: oneshot::Sender<Result<AnyOutput, ProtocolError>>,
+    writes_acl: fn(&T) -> bool,
+    output: Option<T>,
+    sender: oneshot::Sender<Result<T, ProtocolError>>,
 }
 
-impl WriteOp for TransactionOp {
+impl<T: Send + 'static> WriteOp for TransactionOp<T> {
     fn bytes(&self) -> usize {
         0
     }
@@ -205,12 +166,11 @@ impl WriteOp for TransactionOp {
     }
 
     fn writes_acl(&self) -> bool {
-        self.writes_acl
+        self.output.as_ref().is_some_and(self.writes_acl)
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
-        let (output, writes_acl) = (self.work)(transaction)?;
-        (self.output, self.writes_acl) = (Some(output), writes_acl);
+        self.output = Some((self.work)(transaction)?);
         Ok(())
     }
 
