@@ -281,7 +281,6 @@ fn send_to_connections(
     if !is_account {
         return scatter_gather(ctx, &request, remote, collect);
     }
-    let timeout = request.timeout(ctx.server.cluster.peer_timeout);
     let finish = move |ctx: RequestContext<'_>, result: Result<Reply>| match result {
         // The account's connections on peers have closed, or none of them accepts direct messages.
         Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
@@ -290,7 +289,7 @@ fn send_to_connections(
         Err(_) if direct.stored.is_some() => Ok(Outcome::Reply(direct.undelivered_reply())),
         result => result.map(Outcome::Reply),
     };
-    scatter_gather_then(ctx, &request, remote, timeout, collect, finish)
+    scatter_gather_then(ctx, &request, remote, collect, finish)
 }
 
 /// Builds the reply from the receipts of all servers. Fails unless at least one connection received

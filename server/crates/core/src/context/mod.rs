@@ -690,26 +690,24 @@ pub(super) fn ask_peers(
         return Ok(finish(responses)?.map_or(Outcome::Deferred, Outcome::Reply));
     }
 
-    let timeout = request.timeout(ctx.server.cluster.peer_timeout);
-    send_peer_request(ctx, request, targets, timeout, finish)?;
+    send_peer_request(ctx, request, targets, finish)?;
     Ok(Outcome::Deferred)
 }
 
 /// Like [`scatter_gather`], for a command that has more work to do after the responses arrive.
 ///
-/// `collect` combines the responses that arrive within `timeout`, and `finish` receives its result.
+/// `collect` combines the responses that arrive in time, and `finish` receives its result.
 /// The caller's next command waits until then.
 pub(super) fn scatter_gather_then<T: Send + 'static>(
     ctx: RequestContext<'_>,
     request: &PeerRequest,
     targets: GatherTargets,
-    timeout: Duration,
     collect: impl FnOnce(GatheredResponses<'_>) -> T + Send + 'static,
     finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     let output = Arc::new(Mutex::new(None));
     let slot = output.clone();
-    send_peer_request(ctx, request, targets, timeout, move |responses| {
+    send_peer_request(ctx, request, targets, move |responses| {
         let value = collect(responses);
         *slot.lock() = Some(value);
         Ok(None)
@@ -721,26 +719,16 @@ fn send_peer_request(
     ctx: RequestContext<'_>,
     request: &PeerRequest,
     targets: GatherTargets,
-    timeout: Duration,
     finish: impl FnOnce(GatheredResponses<'_>) -> Result<Option<Reply>> + Send + 'static,
 ) -> Result<()> {
-    let RequestContext {
-        server,
-        caller,
-        id,
-        turn,
-    } = ctx;
-    let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
-    server.services.scatter_gather(
-        GatherRequest {
-            query: &request.to_json(),
-            targets,
-            timeout,
-            reply_to,
-            on_complete: Box::new(finish),
-        },
-        turn,
-    );
+    let request = GatherRequest {
+        query: &request.to_json(),
+        targets,
+        timeout: request.timeout(ctx.server.cluster.peer_timeout),
+        reply_to: ReplyTo::Client(ctx.caller.client()?.clone(), ctx.id.map(Into::into)),
+        on_complete: Box::new(finish),
+    };
+    ctx.server.services.scatter_gather(request, ctx.turn);
     Ok(())
 }
 
