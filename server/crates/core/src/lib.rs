@@ -209,12 +209,7 @@ fn redact(outcome: Outcome, server: &Server, caller: &Caller) -> Outcome {
 ///
 /// Publishes and requests are charged later, in the code path that all protocols share.
 fn check_quotas(call: &Call<'_>) -> Result<()> {
-    let Call {
-        server,
-        caller,
-        command,
-        turn,
-    } = call;
+    let command = call.command;
     let has_content = match command.spec.op {
         Op::Login => return Ok(()),
         Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
@@ -227,7 +222,7 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
         _ => false,
     };
 
-    server.require_admitted(caller.client.as_ref())?;
+    call.server.require_admitted(call.caller.client.as_ref())?;
     if !has_content {
         return Ok(());
     }
@@ -239,5 +234,5 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
             .map(|(Value::Text(raw) | Value::Json(raw))| raw.len())
             .sum()
     };
-    caller.charge_rate_limit(1, bytes, turn.now)
+    call.caller.charge_rate_limit(1, bytes, call.turn.now)
 }

@@ -275,13 +275,8 @@ pub(crate) fn enqueue(
         WHERE id = $1
         ON CONFLICT DO NOTHING";
     for group in groups {
-        sql.execute_many(
-            insert,
-            &jobs
-                .iter()
-                .map(|job| job.params(*group))
-                .collect::<Vec<_>>(),
-        )?;
+        let rows = jobs.iter().map(|job| job.params(*group));
+        sql.execute_many(insert, &rows.collect::<Vec<_>>())?;
     }
     Ok(())
 }
