@@ -59,7 +59,10 @@ where
     let stored = stored.map(|query| {
         let number = server.store.server;
         let is_failing = server.is_history_failing.clone();
+        let requester = client.clone();
         let page = server.store.query(client.tenant().id, move |reader| {
+            // A canceled read stays queued. The socket lease of its client bounds their number.
+            let _requester = requester;
             let result = query(reader, number);
             if !is_failing.swap(result.is_err(), Ordering::Relaxed)
                 && let Err(error) = &result
