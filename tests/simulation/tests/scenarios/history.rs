@@ -314,12 +314,17 @@ fn gap_is_reported_before_expired_messages_are_deleted(world: &World) {
 fn forced_close_fails_a_pending_read(world: &World) {
     let hub = world.hub().start();
     let mut client = hub.operator();
+    let mut subscriber = hub.operator();
     hub.stall_database(11 * SECOND);
     client.send("history ops");
+    subscriber.send("subscribe ops since=1h");
     world.advance(SECOND / 10);
 
     hub.stop();
     assert_eq!(client.reply("history").code(), "draining");
+    let reply = subscriber.reply("subscribe");
+    assert_eq!(reply.code(), "draining");
+    assert!(!reply.raw_json()["re"].is_null());
 }
 
 fn closed_client_releases_its_read_slots(world: &World) {

@@ -323,7 +323,8 @@ impl Server {
     ///
     /// If `skip_busy` is set, a client stays connected while it is waiting for a service response,
     /// or still owes a response or a job acknowledgment. Call this method again as those complete.
-    /// If `skip_busy` is not set, all pending requests and reads fail.
+    /// If `skip_busy` is not set, pending requests and deferred reads fail with `draining`. A
+    /// suspended command gets no reply, because it may yet commit.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
         let Server {
             hub,

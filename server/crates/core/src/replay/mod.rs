@@ -330,7 +330,6 @@ impl Replay {
                 return Ok(None);
             }
             self.request_page(RequestContext {
-                id: None,
                 turn: ctx.turn,
                 ..*ctx
             })?;
