@@ -202,6 +202,7 @@ fn committed_change_succeeds_without_revealing_its_content() {
         panic!("expected an alert");
     };
     assert_eq!((reply.alert.count, reply.alert.text.as_str()), (1, ""));
+    assert_eq!(reply.alert.opened_by, "(hidden)");
 }
 
 #[test]
