@@ -8,14 +8,16 @@ use hubbub_core::{BlockingTask, Call, Caller, Outcome, RequestContext, Result, S
 use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Tenant, Tier};
 use hubbub_hub::{Client, CloseReason, Now, Principal, TurnContext};
-use hubbub_shared::Code;
+use hubbub_runtime::rt;
 use hubbub_shared::protocol::access::Access;
 use hubbub_shared::protocol::command::{Command, CommandSpec, Value};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::{Code, clock};
 use hubbub_store::Sqlite;
 use std::future::poll_fn;
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
+use std::time::Duration;
 
 /// A server with a database and one client.
 struct Fixture {
@@ -107,10 +109,12 @@ impl Fixture {
 
     /// Calls `poll` whenever the client is woken, until it returns a value.
     fn wait_for<T>(&self, mut poll: impl FnMut() -> Option<T>) -> T {
-        block_on(poll_fn(|context| {
+        let woken = poll_fn(|context| {
             self.client.waker.register(context.waker());
             poll().map_or(Poll::Pending, Poll::Ready)
-        }))
+        });
+        let deadline = clock::now() + Duration::from_secs(45);
+        block_on(rt::timeout_at(deadline, woken)).expect("the command is still waiting")
     }
 
     /// Closes the client, and waits until at most `remaining` of its commands are pending.
