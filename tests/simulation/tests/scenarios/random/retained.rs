@@ -24,6 +24,9 @@ async fn update(run: &Run, number: u32) -> Option<()> {
 }
 
 fn check(run: &Run) {
+    for kind in ["replaced", "cleared"] {
+        assert!(!run.values(kind).is_empty(), "never happened: {kind}");
+    }
     for hub in run.hubs.borrow().values() {
         let mut client = blocking_client(run, hub.connect(), "");
         for topic in run.values("replaced") {
