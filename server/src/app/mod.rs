@@ -77,7 +77,10 @@ async fn serve(
             OptionFuture::from(lame_duck.await.ok()).await;
         },
     ));
-    let mut instance = Instance::start(server.clone(), &config, &bound.data_dir).await?;
+    let starting = Instance::start(server.clone(), &config, &bound.data_dir);
+    let mut instance = until_drain_deadline(starting, &server)
+        .await
+        .context("stopped while waiting for the database")??;
     let _ = lame_duck_sender.send(instance.protocols.lame_duck());
     if config.until_stdin_ends {
         signals::watch_stdin(server.clone(), config.drain_deadline)
@@ -171,6 +174,16 @@ async fn accept(instance: &Instance, main: Listener, extra: Vec<(&'static str, L
         );
     }
     join_all(listeners).await;
+}
+
+/// Awaits `work`, or returns `None` if a drain is requested and its deadline passes first.
+async fn until_drain_deadline<T>(work: impl Future<Output = T>, server: &Server) -> Option<T> {
+    match select(pin!(work), pin!(server.drain_requested())).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right((_, work)) => {
+            rt::timeout_at(clock::now() + server.drain_timeout()?, work).await
+        }
+    }
 }
 
 /// Runs `work` until a drain is requested. Fails if another server turns out to have the same name.

@@ -4,7 +4,8 @@ use crate::postgres::{
     history, keyed_publish, publish_with_retry, subscriber, wait_for_durability, with_postgres,
 };
 use hubbub_tests::environment::postgres::{self, Postgres};
-use hubbub_tests::{Encoding, hub};
+use hubbub_tests::{Encoding, Program, hub};
+use rustix::process::Signal;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -194,7 +195,7 @@ fn channel_lock_is_released_if_server_hangs_in_transaction() {
     let mut bob = hanging.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
 
-    let mut lock_holder = hubbub_tests::Program::start(pg.psql(&url));
+    let mut lock_holder = Program::start(pg.psql(&url));
     let mut input = lock_holder.stdin();
     writeln!(
         input,
@@ -237,4 +238,31 @@ fn shutdown_exits_with_error_if_flush_fails() {
     hub.terminate();
     assert_eq!(hub.wait_exit().code(), Some(1));
     assert!(hub.log().contains("cannot save all data"));
+}
+
+#[test]
+fn stop_signal_ends_a_start_that_waits_for_the_database() {
+    let pg = postgres::shared();
+    let url = pg.create_database();
+    with_postgres(&url, hub::builder()).start().kill();
+    let mut lock_holder = Program::start(pg.psql(&url));
+    let mut input = lock_holder.stdin();
+    writeln!(input, "BEGIN; LOCK TABLE hubbub.mqtt_session; SELECT 1;").unwrap();
+    while lock_holder.expect_line() != "1" {}
+
+    let builder = hub::builder();
+    let mut command = builder.command();
+    command.args(["--store", &url, "--drain-deadline", "100ms"]);
+    command.args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]);
+    command.args(["--data-dir", "data", "--run-dir", "run"]);
+    let server = Program::start(command);
+    pg.wait_for(
+        &url,
+        "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = \
+         current_database()",
+    );
+    server.process().signal(Signal::TERM);
+    let finished = server.finish();
+    let output = format!("{}{}", finished.stdout, finished.stderr);
+    assert!(output.contains("stopped while waiting"), "{output}");
 }
