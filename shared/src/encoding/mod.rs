@@ -13,8 +13,7 @@ pub mod scan;
 pub mod text;
 mod utf8;
 
-use crate::message::Seq;
-use crate::message::id::MessageId;
+use crate::message::id::{MessageId, Seq};
 use crate::protocol::command::Command;
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::event::{Message, StoredDirect};

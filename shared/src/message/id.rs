@@ -24,6 +24,12 @@ const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
 const COUNTER_BITS: u32 = 13;
 
 counter! {
+    /// A message's sequence number. Each origin numbers each channel's messages consecutively,
+    /// starting at 1.
+    Seq
+}
+
+counter! {
     /// A hybrid logical clock (HLC) value: a Unix time in milliseconds, then a 13-bit counter.
     Hlc
 }

@@ -15,17 +15,12 @@ pub mod notification;
 
 pub use encode::push_batch;
 pub use headers::{BASE64, Headers, ONLY_BASE64};
+pub use id::Seq;
 
 use crate::encoding::{MessageRef, Payload, PayloadBuf, PayloadKind};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-
-counter::counter! {
-    /// A message's sequence number. Each origin numbers each channel's messages consecutively,
-    /// starting at 1.
-    Seq
-}
 
 /// The `seq` of a transient message, which is delivered only to live subscribers and never stored.
 /// It does not consume a sequence number, so it leaves no gap in its channel.

@@ -3,10 +3,10 @@
 //! The server encodes the same objects directly through [`crate::encoding`], without these types.
 
 use crate::encoding::{MessageRef, Payload};
+use crate::message::amendment;
 use crate::message::headers::Headers;
-use crate::message::id::MessageId;
+use crate::message::id::{MessageId, Seq};
 use crate::message::notification::Notification;
-use crate::message::{Seq, amendment};
 use crate::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

@@ -4,9 +4,8 @@
 //! [`crate::encoding::text`] renders their text form.
 
 use crate::fingerprint::Fingerprint;
-use crate::message::Seq;
 use crate::message::headers::Headers;
-use crate::message::id::MessageId;
+use crate::message::id::{MessageId, Seq};
 use crate::protocol::access::{Access, Rule};
 use crate::protocol::conversation::ConversationsReply;
 use crate::protocol::delivery::{
