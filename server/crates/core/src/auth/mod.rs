@@ -14,7 +14,7 @@ mod rule_warning;
 
 use self::commit::done;
 use super::context::task::BlockingTask;
-use super::context::{Caller, OwnedCall, Result, parse_time, validate_short_text};
+use super::context::{Caller, OwnedCall, Result, parse_time, until_closed, validate_short_text};
 use futures::channel::oneshot;
 use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
@@ -252,7 +252,7 @@ pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Resul
     let _task = BlockingTask::start(&call.server.services.pool, client, move || {
         let _ = sender.send(hash_password(&password));
     })?;
-    match client.until_closed(hash).await {
+    match until_closed(client, hash).await {
         Some(Ok(hash)) => hash,
         _ => Err(ProtocolError::new(
             Code::Internal,

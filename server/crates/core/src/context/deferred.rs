@@ -2,13 +2,15 @@
 
 use super::read_queue::ReadTicket;
 use super::{RequestContext, Result};
-use hubbub_hub::{Hub, Now, PendingCommand, TurnContext};
+use futures::future::{Either, select};
+use hubbub_hub::{Client, Hub, Now, PendingCommand, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::reply::Reply;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -61,7 +63,7 @@ impl PendingReads {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         self.replies.lock().insert(key, reply);
         rt::spawn(async move {
-            let result = client.until_closed(read).await.flatten();
+            let result = until_closed(&client, read).await.flatten();
             let reply = self.replies.lock().remove(&key);
             if let Some((reply, result)) = reply.zip(result) {
                 let mut turn = TurnContext::new(Now::read());
@@ -77,5 +79,13 @@ impl PendingReads {
         for reply in replies.into_values() {
             reply.send(Err(hub.draining_error()), hub, turn);
         }
+    }
+}
+
+/// Awaits `future`, or drops it and returns `None` as soon as `client` is closed.
+pub(crate) async fn until_closed<T>(client: &Client, future: impl Future<Output = T>) -> Option<T> {
+    match select(client.on_close()?, pin!(future)).await {
+        Either::Left(_) => None,
+        Either::Right((output, _)) => Some(output),
     }
 }

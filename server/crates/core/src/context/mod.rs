@@ -9,7 +9,7 @@ mod read_queue;
 pub(crate) mod suspended;
 pub(crate) mod task;
 
-pub(crate) use self::deferred::DeferredReply;
+pub(crate) use self::deferred::{DeferredReply, until_closed};
 pub(crate) use self::owned::{OwnedCall, SqlResult, run_async};
 
 use self::deferred::PendingReads;

@@ -13,8 +13,7 @@ use crate::quota::{Admission, Quota, QuotaLease, RateLimiter, Resource, Tenant};
 use crate::time::{Now, Timestamp, seconds};
 use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;
-use event_listener::Event;
-use futures::future::{Either, select};
+use event_listener::{Event, EventListener};
 use futures::task::AtomicWaker;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::{ClientName, Pattern};
@@ -24,7 +23,6 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -618,16 +616,10 @@ impl Client {
         self.state.lock().is_closed
     }
 
-    /// Awaits `future`, or drops it and returns `None` as soon as the client is closed.
-    pub async fn until_closed<T>(&self, future: impl Future<Output = T>) -> Option<T> {
-        let closed = self.closed.listen();
-        if self.is_closed() {
-            return None;
-        }
-        match select(closed, pin!(future)).await {
-            Either::Left(_) => None,
-            Either::Right((output, _)) => Some(output),
-        }
+    /// Returns a future that completes when the client is closed, or `None` if it already is.
+    pub fn on_close(&self) -> Option<EventListener> {
+        let listener = self.closed.listen();
+        (!self.is_closed()).then_some(listener)
     }
 
     /// Marks the client as closed, after which no subscription or service can be added. Returns
