@@ -70,11 +70,10 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Restores a server from its database, without starting any deliveries. Fails if the database
-    /// cannot be read.
-    pub fn restore(config: &Config, mut resources: Resources) -> anyhow::Result<Arc<Server>> {
-        let mut config = config.clone();
-        let retention = startup::load_retention(&mut *resources.database, &mut config)?;
+    /// Restores a server from its database, without starting any deliveries. Stored limits replace
+    /// the defaults in `config`. Fails if the database cannot be read.
+    pub fn restore(config: &mut Config, mut resources: Resources) -> anyhow::Result<Arc<Server>> {
+        let retention = startup::load_retention(&mut *resources.database, config)?;
 
         let mut access = resources.access;
         access.allow_shutdown = config.allow_shutdown;
@@ -96,7 +95,7 @@ impl Instance {
                 peer_timeout: config.peer_timeout,
             },
             access,
-            limits: config.limits,
+            limits: config.limits.clone(),
             retention,
             has_shared_database: !matches!(config.store, StoreConfig::MemoryCluster),
             marker: resources.marker,
@@ -108,7 +107,7 @@ impl Instance {
             delivery: hubbub_notify::SenderConfig {
                 base_url: config.web.base_url.clone(),
                 local_url: format!("{scheme}://{}", advertised(resources.client_addr)),
-                mail: config.mail,
+                mail: config.mail.clone(),
                 http_override: resources.http_override,
             },
         };

@@ -46,7 +46,7 @@ pub fn run(config: Config, sockets: Vec<TcpListener>, reloader: Reloader) -> any
 
 /// Runs an [`Instance`] with its listeners, signal handlers and links to other servers.
 async fn serve(
-    config: Config,
+    mut config: Config,
     resources: Resources,
     bound: BoundServer,
     reloader: Reloader,
@@ -59,12 +59,13 @@ async fn serve(
         .then(|| resources.database.watch())
         .transpose()
         .context("cannot watch the database")?;
-    let server = Instance::restore(&config, resources).map_err(|error| match error.downcast() {
-        Ok(error) => {
-            startup::with_recovery_hint(error, &bound.database_dir, config.store.postgres())
-        }
-        Err(error) => error,
-    })?;
+    let server =
+        Instance::restore(&mut config, resources).map_err(|error| match error.downcast() {
+            Ok(error) => {
+                startup::with_recovery_hint(error, &bound.database_dir, config.store.postgres())
+            }
+            Err(error) => error,
+        })?;
 
     // Until here, a signal kills the process. From here on, deliveries may be in flight.
     let (lame_duck_sender, lame_duck) = oneshot::channel();

@@ -80,10 +80,10 @@ impl Builder<'_> {
             http_override: Some(receiver::serve),
             ..Resources::new(name, id, ADDR, database)
         };
-        let config = self.config();
+        let mut config = self.config();
         let instance = process
             .block_on(async move {
-                let server = Instance::restore(&config, resources)?;
+                let server = Instance::restore(&mut config, resources)?;
                 Instance::start(server, &config, Path::new("")).await
             })
             .expect("failed to start the server");
