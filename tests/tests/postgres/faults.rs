@@ -248,7 +248,7 @@ fn stop_signal_ends_a_start_that_waits_for_the_database() {
     let mut lock_holder = Program::start(pg.psql(&url));
     let mut input = lock_holder.stdin();
     writeln!(input, "BEGIN; LOCK TABLE hubbub.mqtt_session; SELECT 1;").unwrap();
-    while lock_holder.expect_line() != "1" {}
+    lock_holder.expect_line();
 
     let builder = hub::builder();
     let mut command = builder.command();

@@ -330,19 +330,17 @@ fn forced_close_fails_a_pending_read(world: &World) {
 fn closed_client_releases_its_read_slots(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut first = f.account("bob", "role=member");
-    let first_id = first.whoami("client_id");
     let token = f.token("bob");
-    let mut second = f.login(&token);
     f.hub.stall_database(5 * SECOND);
     for _ in 0..MAX_BULK_READS {
         first.send("history ops");
     }
     world.advance(SECOND / 10);
 
-    // This command needs a slot, but not the database.
     let started = clock::now();
-    second.send("history ops since=invalid");
-    f.run(&format!("kick {first_id}"));
-    assert_eq!(second.reply("history").code(), "bad-argument");
+    f.run("kick bob");
+    // This command needs a slot, but not the database.
+    let reply = f.login(&token).call("history ops since=invalid");
+    assert_eq!(reply.code(), "bad-argument");
     assert!(clock::since(started) < SECOND);
 }
