@@ -4,7 +4,7 @@
 use hubbub_shared::protocol::limits::{MAX_ACCOUNT_RULES, MAX_REPLAYED_PATTERNS, MAX_TOKEN_RULES};
 use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
 use hubbub_tests::client::http;
-use hubbub_tests::{Encoding, Hub, wait};
+use hubbub_tests::{Encoding, Hub, load, wait};
 use serde_json::json;
 use std::time::Duration;
 
@@ -237,7 +237,8 @@ fn parsing_time_is_linear_in_request_size() {
     let mut socket = hub.socket();
     socket.send("PUT /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n");
     let chunk = format!("40\r\n{}\r\n", "x".repeat(64));
-    socket.send(chunk.repeat(200_000));
+    let bulk_chunks = load::scaled(200_000);
+    socket.send(chunk.repeat(bulk_chunks));
     for _ in 0..3_000 {
         socket.send(&chunk);
         // The round trip forces the server to read each chunk separately.
@@ -246,7 +247,7 @@ fn parsing_time_is_linear_in_request_size() {
     socket.send("0\r\n\r\n");
     assert_eq!(
         http::read(&mut socket).ok()["attachment"]["size"],
-        203_000 * 64
+        (bulk_chunks + 3_000) * 64
     );
 
     let actions = format!("Actions: view,{}{}", " ".repeat(8_000), "''".repeat(4_000));
