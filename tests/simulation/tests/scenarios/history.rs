@@ -21,6 +21,7 @@ simulate!(
     gap_is_reported_before_expired_messages_are_deleted,
     forced_close_fails_a_pending_read,
     closed_client_releases_its_read_slots,
+    history_is_authorized_again_after_its_wait,
 );
 
 fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
@@ -343,4 +344,20 @@ fn closed_client_releases_its_read_slots(world: &World) {
     let reply = f.login(&token).call("history ops since=invalid");
     assert_eq!(reply.code(), "bad-argument");
     assert!(clock::since(started) < SECOND);
+}
+
+fn history_is_authorized_again_after_its_wait(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "role=member");
+    let peer = world.hub_named("beta").start();
+    f.run("publish ops hello");
+
+    peer.freeze(10 * SECOND);
+    bob.send("history ops");
+    bob.send("history ops after=1h");
+    world.advance(SECOND / 10);
+    f.run("deny bob ops");
+    for _ in 0..2 {
+        assert_eq!(bob.reply("history").code(), "not-allowed");
+    }
 }

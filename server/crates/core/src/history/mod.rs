@@ -18,6 +18,7 @@ use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::{Pattern, is_inbox, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
@@ -70,8 +71,9 @@ fn latest(
     let stored =
         move |sql: &mut dyn Reader, server| read_latest(sql, &name, since, limit, window, server);
 
+    let check = checker(&ctx, channel);
     let finish = move |merged: MergedPage, client: &Client| {
-        check(&merged, &channel)?;
+        check(&merged)?;
         let mut messages = merged.page.messages;
         let expected = messages.len().min(limit);
         let newest = messages.last().map_or(0, message_bytes);
@@ -117,9 +119,9 @@ fn page_after(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> 
             position: Position::from_hlc(after.hlc),
             ..ForwardRead::new(patterns[0].clone(), hlc)
         };
-        let channel = channel.clone();
+        let check = checker(&ctx, channel.clone());
         let finish = move |merged: MergedPage, client: &Client| {
-            check(&merged, &channel)?;
+            check(&merged)?;
             let mut page = merged.page;
             // The database may return the message with id `after` itself, if a peer stored it.
             page.messages
@@ -189,18 +191,28 @@ fn parse_before(command: &Command<'_>, now_ms: i64) -> Result<MessageId> {
     }
 }
 
-/// Fails with `storage` if stored messages may be missing from the page, and with `no-such-channel` if
-/// no source knows the channel.
-fn check(merged: &MergedPage, channel: &str) -> Result<()> {
-    if merged.has_failed {
-        return Err(read_error());
+/// Returns the check of a page that the caller has waited for.
+///
+/// It fails with `not-allowed` if the caller has lost access meanwhile, with `storage` if stored
+/// messages may be missing, and with `no-such-channel` if no source knows the channel.
+fn checker(
+    ctx: &RequestContext<'_>,
+    channel: String,
+) -> impl Fn(&MergedPage) -> Result<()> + use<> {
+    let caller = ctx.caller.clone();
+    let access = ctx.server.access.clone();
+    move |merged| {
+        caller.authorize(Permission::Read, SubjectKind::Channel, &channel, &access)?;
+        if merged.has_failed {
+            return Err(read_error());
+        }
+        let page = &merged.page;
+        let has_messages = !page.messages.is_empty() || page.until.is_some() || page.truncated;
+        if !page.is_known && !has_messages && merged.missing.is_empty() {
+            return Err(no_such_channel(&channel));
+        }
+        Ok(())
     }
-    let page = &merged.page;
-    let has_messages = !page.messages.is_empty() || page.until.is_some() || page.truncated;
-    if !page.is_known && !has_messages && merged.missing.is_empty() {
-        return Err(no_such_channel(channel));
-    }
-    Ok(())
 }
 
 /// Removes the oldest messages until the rest are within both limits. Returns `true` if it removed any.
