@@ -22,6 +22,7 @@ simulate!(
     forced_close_fails_a_pending_read,
     closed_client_releases_its_read_slots,
     history_is_authorized_again_after_its_wait,
+    failed_replay_keeps_earlier_subscriptions,
 );
 
 fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
@@ -360,4 +361,15 @@ fn history_is_authorized_again_after_its_wait(world: &World) {
     for _ in 0..2 {
         assert_eq!(bob.reply("history").code(), "not-allowed");
     }
+}
+
+fn failed_replay_keeps_earlier_subscriptions(world: &World) {
+    let mut f = Fixture::start(world.hub().args(["--max-subscriptions", "2"]));
+    let mut client = f.subscriber("a b");
+    assert_eq!(client.call("subscribe a c since=1s").code(), "too-many");
+    assert_eq!(client.event().get("code"), "gap");
+
+    f.run("publish c unwanted");
+    f.run("publish a hello");
+    assert_eq!(client.event().get("data"), "hello");
 }

@@ -168,11 +168,6 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
                 "since requires ack=on in a group, because other groups receive only new messages",
             ));
         }
-        let client = call.caller.client()?;
-        for pattern in &patterns {
-            // Drop any existing subscription, which the replay replaces.
-            call.server.hub.channels.unsubscribe(client, pattern);
-        }
         let subscriptions = patterns.into_iter().map(ClientSubscription::new).collect();
         return call.server.subscribe_and_reply(
             call.caller,

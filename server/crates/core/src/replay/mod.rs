@@ -87,8 +87,8 @@ pub enum ReplayMode {
     Poll,
 }
 
-/// Sends the caller the messages since `start` that match `subscriptions`, which must not be active
-/// yet.
+/// Sends the caller the messages since `start` that match `subscriptions`. Existing subscriptions to
+/// the same patterns are replaced, unless the replay fails.
 ///
 /// # Errors
 /// `too-many` if more than [`MAX_REPLAYED_PATTERNS`] patterns have wildcards, `not-allowed` if the
@@ -111,13 +111,25 @@ pub fn replay(
         );
         return Err(ProtocolError::new(Code::TooMany, message));
     }
+
     let mut replay = Replay::new(subscriptions, start, mode, ctx.server);
+    let client = ctx.caller.client()?;
+    let channels = &ctx.server.hub.channels;
+    for subscription in &replay.subscriptions {
+        if let Some(mut old) = client.replaced_by(subscription) {
+            old.leases = Default::default();
+            replay.replaced.push(old);
+        }
+        channels.unsubscribe(client, &subscription.pattern);
+    }
     run_incrementally(ctx, move |ctx| replay.resume(ctx))
 }
 
 /// A subscription that is catching up.
 struct Replay {
     subscriptions: Vec<ClientSubscription>,
+    /// The client's earlier subscriptions to the same patterns.
+    replaced: Vec<ClientSubscription>,
     mode: ReplayMode,
     start: ReplayStart,
     /// The last message that the client has received. It is used to detect that retention has
@@ -199,6 +211,7 @@ impl Replay {
         };
         Replay {
             subscriptions,
+            replaced: Vec::new(),
             mode,
             start,
             gap_cursor: if let ReplayStart::AfterClientCursor(cursor) = start {
@@ -234,14 +247,37 @@ impl Replay {
             .authorize_subscribe(&client, &self.subscriptions)
             .and_then(|()| self.step(&client, &mut ctx));
         if result.is_err() {
-            for subscription in &self.subscriptions {
-                ctx.server
-                    .hub
-                    .channels
-                    .unsubscribe(&client, &subscription.pattern);
-            }
+            self.roll_back(&client, ctx.server, ctx.turn);
         }
         result.transpose()
+    }
+
+    /// Removes the new subscriptions, and restores those that they replaced if the client may still
+    /// read them.
+    fn roll_back(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) {
+        let hub = &server.hub;
+        for subscription in &self.subscriptions {
+            hub.channels.unsubscribe(client, &subscription.pattern);
+        }
+
+        if !self.replaced.is_empty() {
+            let notice = "live messages were interrupted by the failed replay";
+            hub.send(client, &Outgoing::Notice("gap", notice), 0, turn);
+        }
+        for mut old in self.replaced.drain(..) {
+            // A queue group's internal name depends on the client's current permissions.
+            old.group = old.group_name.take().or(old.group);
+            let pattern = old.pattern.clone();
+            let is_group_deleted = match (&old.group, old.consumer_config) {
+                (Some(name), Some(_)) => {
+                    hub.groups.find(&(pattern.clone(), name.clone())).is_none()
+                }
+                _ => false,
+            };
+            if is_group_deleted || server.subscribe(client, &[old], turn).is_err() {
+                server.revoke_subscription(client, &pattern, turn);
+            }
+        }
     }
 
     fn step(
