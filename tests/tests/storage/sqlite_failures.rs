@@ -399,7 +399,7 @@ fn file_from_other_version_or_other_program_is_rejected() {
         let before = fs::read(&path).unwrap();
         let error = Sqlite::open(dir.path()).unwrap_err();
         assert!(
-            error.kind == ErrorKind::Other && error.message.contains(reason),
+            error.kind == ErrorKind::Incompatible && error.message.contains(reason),
             "{error}"
         );
         assert_eq!(fs::read(&path).unwrap(), before);

@@ -27,7 +27,9 @@ pub enum ErrorKind {
     Unavailable,
     /// A commit was not confirmed, so it may or may not have been applied.
     InDoubt,
-    /// Any other error, such as a schema from a newer version.
+    /// The database belongs to another program, or to a version that this one cannot migrate.
+    Incompatible,
+    /// Any other error.
     Other,
 }
 

@@ -82,8 +82,8 @@ pub(crate) fn pending(
         .filter(move |(next, _)| *next > version)
 }
 
-/// Fails with [`ErrorKind::Other`] and instructions if a database at `version` cannot be migrated.
-/// `name` stands for the database in the message.
+/// Fails with [`ErrorKind::Incompatible`] and instructions if a database at `version` cannot be
+/// migrated. `name` stands for the database in the message.
 pub(crate) fn check_version(name: &str, version: u32) -> Result<(), Error> {
     let message = match version {
         0 | BASELINE_VERSION..=LATEST_VERSION => return Ok(()),
@@ -99,5 +99,5 @@ pub(crate) fn check_version(name: &str, version: u32) -> Result<(), Error> {
              server supports up to {LATEST_VERSION}); upgrade the server"
         ),
     };
-    Err(Error::new(ErrorKind::Other, message))
+    Err(Error::new(ErrorKind::Incompatible, message))
 }

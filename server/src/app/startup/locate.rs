@@ -101,7 +101,9 @@ fn check_no_other_database(data_dir: &Path, db_dir: &Path) -> anyhow::Result<()>
         return Ok(());
     }
     match SqliteReader::open(data_dir) {
-        Err(error) if error.kind == ErrorKind::Other => Err(error.into()),
+        Err(error) if matches!(error.kind, ErrorKind::Incompatible | ErrorKind::Other) => {
+            Err(error.into())
+        }
         // The first unnamed server of any cluster runs in the default cluster's directory.
         _ if db_dir.parent() == Some(data_dir) => Ok(()),
         _ => bail!(

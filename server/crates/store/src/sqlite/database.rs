@@ -512,7 +512,7 @@ pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Res
         let message = format!(
             "{path} belongs to another program; move it or choose a different data directory"
         );
-        return Err(Error::new(ErrorKind::Other, message));
+        return Err(Error::new(ErrorKind::Incompatible, message));
     }
     check_version(&path.to_string(), version)?;
     Ok(version)
