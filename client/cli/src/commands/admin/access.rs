@@ -108,7 +108,7 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
         .left("ACCESS", |row| &row[1])
         .left("SUBJECT", |row| &row[2])
         .left("BY", |row| &row[3])
-        .left("", |row| &row[4]);
+        .left("NOTE", |row| &row[4]);
     let bans = Table::new(&reply.bans)
         .left("BANNED", |ban| &ban.target)
         .left("UNTIL", |ban| time_or(&ban.until, "permanent"))
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(
             render_access(&list, Style::PLAIN),
             "\
-ACCOUNT   ACCESS            SUBJECT   BY
+ACCOUNT   ACCESS            SUBJECT   BY  NOTE
 Ann       all                             admin
 bob       same as everyone
 deploy    write             builds.>      tokens only
