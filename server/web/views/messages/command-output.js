@@ -15,6 +15,7 @@ const MAX_CELL_LENGTH = 500;
 const HIDDEN_COLUMNS = ["port", "duration_s"];
 /** The columns of lists whose records have too many fields for one table. */
 const COLUMNS_BY_LIST = new Map([
+  ["commands", ["name", "usage", "description"]],
   ["alerts", ["id", "state", "channel", "key", "title", "text", "count", "opened_at", "acked_by"]],
   ["heartbeats", ["channel", "state", "every", "cron", "grace", "last_success_at", "deadline"]],
   ["routes", ["id", "state", "source", "target", "waiting", "last_success_at", "last_error"]],
@@ -117,7 +118,9 @@ export function renderCommandOutput({ result, error }) {
     }
     // The reply to `alert` is a confirmation. `alerts` shows the deliveries.
     if (key === "deliveries") continue;
-    tables.push(renderTable(value, COLUMNS_BY_LIST.get(key)));
+    const table = renderTable(value, COLUMNS_BY_LIST.get(key));
+    table.classList.toggle("wrapped", key === "commands");
+    tables.push(table);
     const deliveries = key === "alerts" && value[0]?.deliveries;
     if (isRecordList(deliveries)) tables.push(renderTable(deliveries));
   }
