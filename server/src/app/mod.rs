@@ -79,9 +79,7 @@ async fn serve(
         },
     ));
     let starting = Instance::start(server.clone(), &config, &bound.data_dir);
-    let mut instance = until_drain_deadline(starting, &server)
-        .await
-        .context("stopped while waiting for the database")??;
+    let mut instance = until_drain_deadline(starting, &server).await?;
     let _ = lame_duck_sender.send(instance.protocols.lame_duck());
     if config.until_stdin_ends {
         signals::watch_stdin(server.clone(), config.drain_deadline)
@@ -99,14 +97,14 @@ async fn serve(
     } else {
         Discovery::RuntimeDir(bound.runtime_dir)
     };
-    let server_manager = ServerManager::start(
+    let joining = ServerManager::start(
         &server.cluster,
         &config.cluster,
         bound.peer_port,
         discovery,
         &server.writer,
-    )
-    .await?;
+    );
+    let server_manager = until_drain_deadline(joining, &server).await?;
 
     let accepting = async {
         server_manager.wait_for_links().await;
@@ -177,12 +175,17 @@ async fn accept(instance: &Instance, main: Listener, extra: Vec<(&'static str, L
     join_all(listeners).await;
 }
 
-/// Awaits `work`, or returns `None` if a drain is requested and its deadline passes first.
-async fn until_drain_deadline<T>(work: impl Future<Output = T>, server: &Server) -> Option<T> {
-    match select(pin!(work), pin!(server.drain_requested())).await {
-        Either::Left((output, _)) => Some(output),
-        Either::Right((_, work)) => {
-            rt::timeout_at(clock::now() + server.drain_timeout()?, work).await
+/// Awaits a step of the startup. Fails if a drain is requested and its deadline passes first.
+async fn until_drain_deadline<T>(
+    step: impl Future<Output = anyhow::Result<T>>,
+    server: &Server,
+) -> anyhow::Result<T> {
+    match select(pin!(step), pin!(server.drain_requested())).await {
+        Either::Left((result, _)) => result,
+        Either::Right((_, step)) => {
+            let deadline = clock::now() + server.drain_timeout().unwrap_or_default();
+            let result = rt::timeout_at(deadline, step).await;
+            result.context("stopped while waiting for the database")?
         }
     }
 }
