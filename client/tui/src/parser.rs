@@ -1,4 +1,4 @@
-//! Parses an input line into an [`ParsedLine`].
+//! Parses an input line into a [`ParsedLine`].
 //!
 //! Commands and their arguments are defined by the hub's command table and by [`LOCAL_COMMANDS`].
 

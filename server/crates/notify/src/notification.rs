@@ -45,7 +45,7 @@ pub struct OutboundMessage {
     pub hops: u8,
 }
 
-/// What a [`OutboundMessage`] is about.
+/// The kind of an [`OutboundMessage`].
 #[derive(Debug, Clone)]
 pub enum OutboundKind {
     /// A message in a channel.
@@ -60,7 +60,7 @@ pub enum OutboundKind {
     Alert(AlertDetails),
 }
 
-/// The alert that a [`OutboundMessage`] is about.
+/// The alert that an [`OutboundMessage`] is about.
 #[derive(Debug, Clone)]
 pub struct AlertDetails {
     /// The id of the occurrence.
