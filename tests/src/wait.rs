@@ -14,12 +14,12 @@ thread_local! {
     static THREAD_TIMEOUT: Cell<Duration> = const { Cell::new(DEFAULT_TIMEOUT) };
 }
 
-/// Returns this thread's timeout for [`until`] and for new sockets.
+/// Returns this thread's timeout for [`until`], for the output of programs and for new sockets.
 pub fn current_timeout() -> Duration {
     THREAD_TIMEOUT.get()
 }
 
-/// Raises [`current_timeout`] on this thread, for a test that needs many seconds of the hub's CPU
+/// Raises [`current_timeout`] on this thread, for a test that needs many seconds of CPU
 /// time, and [reserves a core](crate::load::reserve_core).
 pub fn allow_long_operations() {
     crate::load::reserve_core();

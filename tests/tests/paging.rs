@@ -6,7 +6,7 @@
 
 use hubbub_tests::client::http;
 use hubbub_tests::process::third_party::{install_dir, program, python};
-use hubbub_tests::{Hub, Program, Socket, hub, load, port, wait};
+use hubbub_tests::{Hub, Program, Socket, hub, port, wait};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 #[test]
 fn alert_pages_firefox_escalates_by_mail_and_resolves() {
-    load::reserve_core();
+    wait::allow_long_operations();
     let mut relay = MailRelay::start();
     let addr = port::reserve();
     let base_url = format!("http://{addr}");

@@ -25,7 +25,7 @@ from websockets.sync.server import serve
 FIREFOX, PROFILE, HUB, NAME, PASSWORD = sys.argv[1:]
 PR_SET_PDEATHSIG = 1
 # In seconds. It is shorter than the test's timeout, so that a failure is reported with its cause.
-TIMEOUT = 40
+TIMEOUT = 120
 
 PREFERENCES = {
     "marionette.port": 0,

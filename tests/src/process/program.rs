@@ -82,7 +82,7 @@ impl Program {
     /// Reads a line of standard output, without the line feed. Returns `None` at the end of the
     /// output.
     pub fn line(&mut self) -> Option<String> {
-        match self.stdout_lines.recv_timeout(wait::DEFAULT_TIMEOUT) {
+        match self.stdout_lines.recv_timeout(wait::current_timeout()) {
             Ok(line) => Some(line.trim_end_matches('\n').to_owned()),
             Err(RecvTimeoutError::Disconnected) => None,
             Err(RecvTimeoutError::Timeout) => {
@@ -107,7 +107,7 @@ impl Program {
 
     /// Waits for a line of standard error that contains `needle`, and returns it.
     pub fn wait_for_stderr(&mut self, needle: &str) -> String {
-        let deadline = Instant::now() + wait::DEFAULT_TIMEOUT;
+        let deadline = Instant::now() + wait::current_timeout();
         loop {
             match self
                 .stderr_lines
@@ -134,7 +134,7 @@ impl Program {
         let mut stdout = String::new();
         let status = self.wait_exit(&mut stdout);
         let mut stderr = std::mem::take(&mut self.stderr_seen);
-        while let Ok(line) = self.stderr_lines.recv_timeout(wait::DEFAULT_TIMEOUT) {
+        while let Ok(line) = self.stderr_lines.recv_timeout(wait::current_timeout()) {
             stderr.push_str(&line);
         }
         Finished {
@@ -147,7 +147,7 @@ impl Program {
     fn wait_exit(&mut self, stdout: &mut String) -> ExitStatus {
         // The program does not pass its stdout on to child processes, so the pipe closes when it
         // exits.
-        let deadline = Instant::now() + wait::DEFAULT_TIMEOUT * 3;
+        let deadline = Instant::now() + wait::current_timeout() * 3;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             match self.stdout_lines.recv_timeout(remaining) {

@@ -2,7 +2,7 @@
 
 use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_tests::process::third_party::{PYTHON_ARGS, program, script};
-use hubbub_tests::{Backend, Hub, Program, Terminal, load, wait};
+use hubbub_tests::{Backend, Hub, Program, Terminal, wait};
 use serde_json::json;
 use std::io::Write;
 use std::process::ChildStdin;
@@ -11,7 +11,7 @@ const COMMAND: &str = "rm -rf /var/*/tmp/*.log";
 
 #[test]
 fn two_browsers_and_a_terminal_show_the_same_conversations() {
-    load::reserve_core();
+    wait::allow_long_operations();
     let storage = Backend::Sqlite.storage();
     let mut team = Team::start(&storage, 2);
     let mut ann = team.add("ann");

@@ -2,7 +2,7 @@
 //! machine.
 
 use super::{PYTHON_ARGS, hub_with_accounts, program, script, url};
-use hubbub_tests::{Encoding, Hub, Program, load, wait};
+use hubbub_tests::{Encoding, Hub, Program, wait};
 use std::path::Path;
 use std::process::Command;
 
@@ -56,7 +56,7 @@ fn run_attack_page<const N: usize>(args: [&str; N]) -> (Vec<String>, Vec<String>
 
 #[test]
 fn cross_origin_page_can_neither_read_nor_write() {
-    load::reserve_core();
+    wait::allow_long_operations();
     let (output, published) = run_attack_page([]);
     assert_eq!(
         (output, published),
@@ -82,7 +82,7 @@ fn cross_origin_page_can_neither_read_nor_write() {
 
 #[test]
 fn web_client_works_in_browser() {
-    load::reserve_core();
+    wait::allow_long_operations();
     let hub = Hub::start();
     let mut chromium = browser_script(&script("../web/browser.py"));
     chromium.arg(url(&hub, ""));
@@ -92,7 +92,7 @@ fn web_client_works_in_browser() {
 
 #[test]
 fn hostile_message_cannot_break_or_control_web_client() {
-    load::reserve_core();
+    wait::allow_long_operations();
     let hub = Hub::start();
     let mut chromium = browser_script(&script("../web/hostile.py"));
     chromium.arg(url(&hub, ""));
@@ -102,7 +102,7 @@ fn hostile_message_cannot_break_or_control_web_client() {
 
 #[test]
 fn web_client_handles_login_and_revocation() {
-    load::reserve_core();
+    wait::allow_long_operations();
     let hub = Hub::start();
     let mut chromium = browser_script(&script("../web/sessions.py"));
     chromium.args([url(&hub, ""), hub.token()]);
@@ -111,7 +111,7 @@ fn web_client_handles_login_and_revocation() {
 
 #[test]
 fn web_client_manages_alerts_monitors_routes_and_devices() {
-    load::reserve_core();
+    wait::allow_long_operations();
     let hub = Hub::start();
     let mut chromium = browser_script(&script("../web/alerts.py"));
     chromium.args([url(&hub, ""), hub.token()]);
@@ -120,7 +120,7 @@ fn web_client_manages_alerts_monitors_routes_and_devices() {
 
 #[test]
 fn new_user_selects_channel_and_changes_password() {
-    load::reserve_core();
+    wait::allow_long_operations();
     let (hub, _) = hub_with_accounts();
     hub.operator().call("create ops Release day").ok();
     let mut chromium = browser_script(&script("../web/member.py"));
