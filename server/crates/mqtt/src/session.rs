@@ -88,6 +88,10 @@ pub(super) struct SessionState {
     /// The `(subscription number, channel)` pairs whose latest retained message is among the
     /// deferred messages. Scans skip these channels, so that the message is not sent twice.
     pub superseded: HashSet<(u64, Box<str>)>,
+    /// The numbers of the new subscriptions whose scans wait for the peers to confirm them. These
+    /// have not started, and so receive no live messages. Otherwise, one could supersede a newer
+    /// retained message that a peer accepts without forwarding it.
+    pub unconfirmed: BTreeSet<u64>,
 }
 
 impl SessionState {
@@ -95,21 +99,6 @@ impl SessionState {
     /// live message.
     pub(super) fn is_superseded(&self, number: u64, channel: &str) -> bool {
         !self.superseded.is_empty() && self.superseded.contains(&(number, channel.into()))
-    }
-
-    /// Holds back a live message until the retained messages have been sent.
-    fn defer(&mut self, entry: QueueEntry) {
-        let Some(outbound) = &mut self.outbound else {
-            return;
-        };
-        if let Some((channel, message)) = entry.message.as_deref()
-            && self.is_scanning
-            && MessageAttributes::from_headers(message.headers.as_json()).retain
-        {
-            self.superseded
-                .insert((entry.id.1, channel.as_str().into()));
-        }
-        outbound.queue.defer(entry);
     }
 
     /// Returns whether a subscription from the database still exists in this session.
@@ -201,6 +190,8 @@ impl LiveSession {
         turn: &mut TurnContext,
     ) -> Result<TopicFilter, ProtocolError> {
         let hub = &self.server.hub;
+        let peers_share_retained =
+            self.server.has_shared_database() && self.server.cluster.peers.has_links();
         let mut state = self.state.lock();
         let filters = &state.filters;
         let existing = filters
@@ -220,6 +211,11 @@ impl LiveSession {
         state
             .superseded
             .retain(|(number, _)| *number != filter.number);
+        if existing.is_none() && filter.retained_pending && peers_share_retained {
+            state.unconfirmed.insert(filter.number);
+        } else if existing.is_none() {
+            state.unconfirmed.remove(&filter.number);
+        }
         drop(state);
 
         if existing.is_none() {
@@ -321,6 +317,12 @@ impl LiveSession {
             .channels
             .unsubscribe_number(&self.client, number);
         Some(number)
+    }
+
+    /// Records that the peers have confirmed the subscriptions whose numbers are below `end`.
+    pub(super) fn confirm_subscriptions(&self, end: u64) {
+        let unconfirmed = &mut self.state.lock().unconfirmed;
+        *unconfirmed = unconfirmed.range(end..).copied().collect();
     }
 
     fn begin_scans(&self) {
@@ -443,7 +445,7 @@ impl LiveSession {
         let Some(entry) = self.copy_for_queue(outbound, entry, channel, item, turn) else {
             return;
         };
-        state.defer(entry);
+        self.defer(state, entry, turn);
 
         // Send two deferred messages for each new one, so that the backlog drains at any publish
         // rate.
@@ -452,6 +454,24 @@ impl LiveSession {
                 self.send_deferred(state, turn);
             }
         }
+    }
+
+    /// Holds back a live message until the retained messages have been sent.
+    fn defer(&self, state: &mut SessionState, entry: QueueEntry, turn: &TurnContext) {
+        let Some(outbound) = &mut state.outbound else {
+            return;
+        };
+        let number = entry.id.1;
+        if state.unconfirmed.contains(&number) {
+            return self.complete_entry(outbound, &entry, turn);
+        }
+        if let Some((channel, message)) = entry.message.as_deref()
+            && state.is_scanning
+            && MessageAttributes::from_headers(message.headers.as_json()).retain
+        {
+            state.superseded.insert((number, channel.as_str().into()));
+        }
+        outbound.queue.defer(entry);
     }
 
     /// Like [`Self::send_or_defer`], but never defers the message, so it overtakes deferred ones.
@@ -555,7 +575,7 @@ impl LiveSession {
             outbound.queue.prepend(entries);
         } else if self.is_deferring.load(Ordering::Relaxed) {
             for entry in entries {
-                state.defer(entry);
+                self.defer(&mut state, entry, turn);
             }
             return;
         } else {

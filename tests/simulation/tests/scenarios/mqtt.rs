@@ -8,6 +8,8 @@ simulate!(
     expired_retained_messages_free_quota,
     queued_messages_survive_crash_of_server_holding_session,
     new_subscription_receives_retained_message_buffered_on_peer,
+    live_message_before_suback_does_not_hide_newer_retained_message,
+    repeated_subscription_keeps_live_messages_before_suback,
     shared_subscription_queues_only_when_all_members_are_offline,
     peer_publishes_delayed_will_and_expires_session,
     connected_sessions_receive_messages_during_database_outage,
@@ -39,6 +41,8 @@ const PUBACK: u8 = 0x40;
 const PUBREC: u8 = 0x50;
 const PUBREL: u8 = 0x62;
 const PUBCOMP: u8 = 0x70;
+const SUBSCRIBE: u8 = 0x82;
+const SUBACK: u8 = 0x90;
 const UNSUBSCRIBE: u8 = 0xA2;
 const UNSUBACK: u8 = 0xB0;
 
@@ -134,6 +138,46 @@ fn new_subscription_receives_retained_message_buffered_on_peer(world: &World) {
         app.subscribe("state", 0);
         assert_eq!(app.receive_and_ack(), format!("state {state}"));
     }
+}
+
+fn live_message_before_suback_does_not_hide_newer_retained_message(world: &World) {
+    let [alpha, beta] = ["alpha", "beta"].map(|name| world.hub_named(name).start());
+    let mut remote = client(&alpha);
+    let mut local = client(&beta);
+    // When alpha resumes, the seed decides whether it reads the message or the subscription first.
+    for round in 0..10 {
+        let topic = format!("state/{round}");
+        let mut app = client(&beta);
+        alpha.freeze(SECOND / 10);
+        remote.start_publish(&topic, "new", true);
+        app.socket
+            .send(packet(SUBSCRIBE, &[&[0, 1, 0], &text(&topic), &[0]]));
+        world.advance(SECOND / 100);
+        local.publish(&topic, "old", true);
+        remote.puback();
+
+        app.expect(SUBACK);
+        while app.receive_and_ack() != format!("{topic} new") {}
+        app.assert_no_packets();
+    }
+}
+
+fn repeated_subscription_keeps_live_messages_before_suback(world: &World) {
+    let [alpha, beta] = ["alpha", "beta"].map(|name| world.hub_named(name).start());
+    let mut app = client(&beta);
+    app.subscribe("state", 0);
+    alpha.freeze(SECOND / 10);
+    let filters = [&[0, 1, 0][..], &text("other"), &[0], &text("state"), &[0]];
+    app.socket.send(packet(SUBSCRIBE, &filters));
+    world.advance(SECOND / 100);
+    let mut local = client(&beta);
+    local.publish("state", "on", true);
+    local.publish("state", "off", true);
+
+    app.expect(SUBACK);
+    assert_eq!(app.receive_and_ack(), "state on");
+    assert_eq!(app.receive_and_ack(), "state off");
+    app.assert_no_packets();
 }
 
 fn shared_subscription_queues_only_when_all_members_are_offline(world: &World) {

@@ -71,9 +71,8 @@ pub(super) struct ActiveConnection {
     filter_request: Option<Box<FilterRequest>>,
     /// Whether there are new subscriptions that the peers have yet to confirm.
     needs_subscription_sync: bool,
-    /// Whether to refresh the retained message cache once the peers have confirmed the new
-    /// subscriptions.
-    needs_retained_refresh: bool,
+    /// While the peers are confirming new subscriptions, the number that follows theirs.
+    confirming_until: Option<u64>,
     /// Whether the next packet has already waited for the server to refresh its index of persistent
     /// sessions. A packet waits at most once.
     has_awaited_index: bool,
@@ -179,7 +178,7 @@ impl ActiveConnection {
             pending_filter_bytes: 0,
             filter_request: None,
             needs_subscription_sync: false,
-            needs_retained_refresh: false,
+            confirming_until: None,
             has_awaited_index: false,
             last_frame_was_large: false,
             is_closing: false,
@@ -440,17 +439,20 @@ impl ActiveConnection {
     fn send_responses(&mut self, turn: &mut TurnContext) -> Result<(), MqttError> {
         if std::mem::take(&mut self.needs_subscription_sync) {
             self.mqtt.server.sync_subscriptions(&self.caller, turn);
-            self.needs_retained_refresh = !self.scans.is_empty();
+            let last = self.session.state.lock().unconfirmed.last().copied();
+            self.confirming_until = Some(last.map_or(0, |last| last + 1));
         }
         // Refresh the retained messages only after the peers have confirmed the subscriptions.
         // Otherwise, an update that a peer accepts between the two steps would arrive neither live
         // nor as a retained message.
-        if self.needs_retained_refresh && !self.client.is_waiting() {
-            self.needs_retained_refresh = false;
-            self.mqtt.catch_up_retained(&self.client);
+        if let Some(end) = self.confirming_until.take_if(|_| !self.client.is_waiting()) {
+            self.session.confirm_subscriptions(end);
+            if !self.scans.is_empty() {
+                self.mqtt.catch_up_retained(&self.client);
+            }
         }
 
-        let is_waiting = self.needs_retained_refresh || self.client.is_waiting();
+        let is_waiting = self.confirming_until.is_some() || self.client.is_waiting();
         self.reads_left = is_waiting.then(|| self.reads_left.unwrap_or(MAX_READ_AHEAD));
         if self.reads_left.is_some() {
             return Ok(());
