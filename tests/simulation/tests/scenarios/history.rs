@@ -23,6 +23,7 @@ simulate!(
     closed_client_releases_its_read_slots,
     history_is_authorized_again_after_its_wait,
     failed_replay_keeps_earlier_subscriptions,
+    failed_subscribe_keeps_earlier_group_memberships,
 );
 
 fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
@@ -372,4 +373,22 @@ fn failed_replay_keeps_earlier_subscriptions(world: &World) {
     f.run("publish c unwanted");
     f.run("publish a hello");
     assert_eq!(client.event().get("data"), "hello");
+}
+
+fn failed_subscribe_keeps_earlier_group_memberships(world: &World) {
+    let mut f = Fixture::start(world.hub().args(["--max-subscriptions", "3"]));
+    let mut client = f.subscriber("queue other group=g");
+    client.call("subscribe jobs group=g ack=on").ok();
+    for command in ["subscribe queue jobs c", "subscribe queue jobs c since=1s"] {
+        assert_eq!(client.call(command).code(), "too-many");
+    }
+    assert_eq!(client.event().get("code"), "gap");
+
+    f.run("publish jobs hello");
+    assert!(client.event().get("delivery").is_string());
+    // The members of a queue group take turns.
+    let mut second = f.subscriber("queue group=g");
+    f.run("publish queue one");
+    f.run("publish queue two");
+    assert_ne!(client.event().get("data"), second.event().get("data"));
 }

@@ -122,22 +122,37 @@ impl super::Server {
         Ok(())
     }
 
-    /// Removes the `added` subscriptions, and restores any `previous` ones that they replaced.
-    fn roll_back(
+    /// Removes the `added` subscriptions, and restores the `previous` ones that they replaced. One
+    /// that the client may no longer read, or whose consumer group is deleted, is revoked instead.
+    pub(crate) fn roll_back(
         &self,
         client: &Arc<Client>,
         added: &[ClientSubscription],
         previous: &[ClientSubscription],
-        turn: &TurnContext,
+        turn: &mut TurnContext,
     ) {
-        let channels = &self.hub.channels;
-        let max = self.hub.limits.max_subscriptions;
-        for subscription in added {
-            match previous.iter().find(|old| old.replaces(subscription)) {
-                Some(old) => drop(channels.subscribe(client, old.clone(), max, turn.now)),
-                None => drop(
-                    channels.unsubscribe_first(client, |existing| existing.replaces(subscription)),
-                ),
+        let hub = &self.hub;
+        // Remove first, so that the restored subscriptions are within the client's limits.
+        for new in added {
+            if !previous.iter().any(|old| old.replaces(new)) {
+                hub.channels
+                    .unsubscribe_first(client, |existing| existing.replaces(new));
+            }
+        }
+
+        let is_replaced = |old: &&ClientSubscription| added.iter().any(|new| old.replaces(new));
+        for mut old in previous.iter().filter(is_replaced).cloned() {
+            let pattern = old.pattern.clone();
+            // A queue group's internal name depends on the client's current permissions.
+            old.group = old.group_name.take().or(old.group);
+            let is_group_deleted = match (&old.group, old.consumer_config) {
+                (Some(name), Some(_)) => {
+                    hub.groups.find(&(pattern.clone(), name.clone())).is_none()
+                }
+                _ => false,
+            };
+            if is_group_deleted || self.subscribe(client, &[old], turn).is_err() {
+                self.revoke_subscription(client, &pattern, turn);
             }
         }
     }

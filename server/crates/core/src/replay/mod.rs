@@ -247,37 +247,15 @@ impl Replay {
             .authorize_subscribe(&client, &self.subscriptions)
             .and_then(|()| self.step(&client, &mut ctx));
         if result.is_err() {
-            self.roll_back(&client, ctx.server, ctx.turn);
+            let RequestContext { server, turn, .. } = ctx;
+            if !self.replaced.is_empty() {
+                let notice = "live messages were interrupted by the failed replay";
+                let gap = Outgoing::Notice("gap", notice);
+                server.hub.send(&client, &gap, 0, turn);
+            }
+            server.roll_back(&client, &self.subscriptions, &self.replaced, turn);
         }
         result.transpose()
-    }
-
-    /// Removes the new subscriptions, and restores those that they replaced if the client may still
-    /// read them.
-    fn roll_back(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) {
-        let hub = &server.hub;
-        for subscription in &self.subscriptions {
-            hub.channels.unsubscribe(client, &subscription.pattern);
-        }
-
-        if !self.replaced.is_empty() {
-            let notice = "live messages were interrupted by the failed replay";
-            hub.send(client, &Outgoing::Notice("gap", notice), 0, turn);
-        }
-        for mut old in self.replaced.drain(..) {
-            // A queue group's internal name depends on the client's current permissions.
-            old.group = old.group_name.take().or(old.group);
-            let pattern = old.pattern.clone();
-            let is_group_deleted = match (&old.group, old.consumer_config) {
-                (Some(name), Some(_)) => {
-                    hub.groups.find(&(pattern.clone(), name.clone())).is_none()
-                }
-                _ => false,
-            };
-            if is_group_deleted || server.subscribe(client, &[old], turn).is_err() {
-                server.revoke_subscription(client, &pattern, turn);
-            }
-        }
     }
 
     fn step(
