@@ -3,7 +3,8 @@
 //! A new subscription receives its retained messages incrementally, in a *scan*. Until all scans
 //! are complete, newly published (*live*) messages are *deferred*. The client therefore sees the
 //! same order as if the retained messages had been sent atomically. Large QoS 0 messages are also
-//! deferred while the client's outbox (its socket write buffer) is nearly full.
+//! deferred while the client's outbox (its socket write buffer) is nearly full. In a cluster, a
+//! subscription starts only when the peers confirm it; see [`SessionState::unconfirmed`].
 //!
 //! The hub acquires the session lock while it holds a channel lock. To avoid a deadlock, never
 //! publish or subscribe while holding the session lock.
@@ -99,6 +100,11 @@ impl SessionState {
     /// live message.
     pub(super) fn is_superseded(&self, number: u64, channel: &str) -> bool {
         !self.superseded.is_empty() && self.superseded.contains(&(number, channel.into()))
+    }
+
+    /// Returns the number that a new subscription would get.
+    pub(super) fn next_number(&self) -> u64 {
+        self.filters.last().map_or(0, |last| last.number + 1)
     }
 
     /// Returns whether a subscription from the database still exists in this session.
@@ -198,8 +204,7 @@ impl LiveSession {
             .iter()
             .find(|existing| existing.text == filter.text)
             .map(|existing| existing.number);
-        filter.number =
-            existing.unwrap_or_else(|| filters.last().map_or(0, |last| last.number + 1));
+        filter.number = existing.unwrap_or_else(|| state.next_number());
         filter.retained_pending = filter.wants_retained(existing.is_none());
         if existing.is_none() && filters.len() >= hub.limits.max_subscriptions {
             let message = format!(

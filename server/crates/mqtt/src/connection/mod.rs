@@ -439,8 +439,7 @@ impl ActiveConnection {
     fn send_responses(&mut self, turn: &mut TurnContext) -> Result<(), MqttError> {
         if std::mem::take(&mut self.needs_subscription_sync) {
             self.mqtt.server.sync_subscriptions(&self.caller, turn);
-            let last = self.session.state.lock().unconfirmed.last().copied();
-            self.confirming_until = Some(last.map_or(0, |last| last + 1));
+            self.confirming_until = Some(self.session.state.lock().next_number());
         }
         // Refresh the retained messages only after the peers have confirmed the subscriptions.
         // Otherwise, an update that a peer accepts between the two steps would arrive neither live
