@@ -266,6 +266,8 @@ impl Store {
         let mut queue = self.shared.queue.lock();
         queue.bytes += op.bytes();
         queue.ops.push(op);
+        // The writer may preempt this thread, and would then find the queue locked.
+        drop(queue);
         self.shared.wakeup.wake();
     }
 

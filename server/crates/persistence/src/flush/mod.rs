@@ -51,14 +51,15 @@ impl Store {
         if channels.is_empty() && !includes_backlog {
             let _ = done.send(true);
         } else {
-            let requests = &mut self.shared.queue.lock().flushes;
+            let mut queue = self.shared.queue.lock();
             // Drop the requests that have timed out, so that a stalled writer does not collect them.
-            requests.retain(|request| !request.done.is_canceled());
-            requests.push(FlushRequest {
+            queue.flushes.retain(|request| !request.done.is_canceled());
+            queue.flushes.push(FlushRequest {
                 channels,
                 includes_backlog,
                 done,
             });
+            drop(queue);
             self.shared.wakeup.wake();
         }
         receiver.map(|result| result.unwrap_or(false))
