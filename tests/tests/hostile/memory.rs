@@ -37,12 +37,15 @@ fn count_rejections(client: &mut Client, commands: impl IntoIterator<Item = Valu
     rejections
 }
 
+fn long_pattern(round: usize, client: usize, n: usize) -> String {
+    format!("*.{}a.r{round}.c{client}.n{n}.>", "a234567.".repeat(9))
+}
+
 fn hoard_patterns(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut rejections = 0;
     let attackers = (0..50).map(|c| {
         let mut client = hub.client(Encoding::Json);
-        let pattern = |n| format!("*.{}a.r{round}.c{c}.n{n}.>", "a234567.".repeat(9));
-        let patterns: Vec<String> = (0..1_000).map(pattern).collect();
+        let patterns: Vec<String> = (0..1_000).map(|n| long_pattern(round, c, n)).collect();
         let subscribe = |chunk: &[String]| json!({"op": "subscribe", "channels": chunk});
         rejections += count_rejections(&mut client, patterns.chunks(50).map(subscribe));
         client
@@ -152,6 +155,7 @@ fn memory_stays_below_limit_and_is_released_after_attacks() {
     let canary = Canary::start(&hub);
     let mut attackers = Vec::new();
     let mut rejections = 0;
+    let mut failed_subscribes = 0;
     // The second round starts with the memory already full.
     for round in 0..2 {
         for (name, attack) in attacks {
@@ -161,6 +165,13 @@ fn memory_stays_below_limit_and_is_released_after_attacks() {
             let used = hub.stat("memory_bytes") >> 20;
             let peak = hub.process().peak_rss() >> 20;
             println!("{name}: {rejected} rejected, {used} MiB used, peak RSS {peak} MiB");
+
+            // A failed `subscribe` restores the subscription that it has replaced.
+            let old = long_pattern(0, 0, 0);
+            let new = long_pattern(0, 0, 1_000 + attackers.len());
+            let subscribe = json!({"op": "subscribe", "channels": [old, new]});
+            failed_subscribes += count_rejections(&mut attackers[0], [subscribe]);
+            attackers[0].call(&format!("subscribe {old}")).ok();
         }
     }
 
@@ -170,7 +181,7 @@ fn memory_stays_below_limit_and_is_released_after_attacks() {
         peak -= hub.process().file_rss();
     }
     assert!(peak < LIMIT, "peak RSS was {} MiB", peak >> 20);
-    assert!(rejections > 0);
+    assert!(rejections > 0 && failed_subscribes > 0);
 
     // A client with modest needs is still served.
     let mut other = hub.client(Encoding::Json);

@@ -665,7 +665,11 @@ impl ChannelManager {
             return Err(limit_error());
         }
         let bytes = subscription_bytes(&pattern);
-        if !memory::may_hold(client.subscription_count() * bytes) {
+        // Replacing a subscription needs no additional memory, unless it joins another group.
+        let is_free = |old: ClientSubscription| new.group.is_none() || new.group == old.group;
+        if !memory::may_hold(client.subscription_count() * bytes)
+            && !client.replaced_by(&new).is_some_and(is_free)
+        {
             return Err(memory::exhausted_error());
         }
         if let Some(group) = &new.group {
