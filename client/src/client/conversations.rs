@@ -45,7 +45,8 @@ impl Client {
     /// To get the next older page, pass [`HistoryReply::older`] as `before`.
     ///
     /// # Errors
-    /// Returns [`Error::Rejected`] if the channel does not exist, or the client may not read it.
+    /// Returns [`Error::Rejected`] if the channel does not exist, the client may not read it, or
+    /// `limit` is 0.
     pub async fn history_before(
         &self,
         channel: &str,

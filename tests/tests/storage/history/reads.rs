@@ -47,6 +47,10 @@ fn check_recent_messages_are_returned(storage: &Storage, encoding: Encoding) {
         eve= ok 2 messages
         eve> history ops 0
         eve= ok 0 messages
+        eve> history ops 0 after=1h
+        eve= error bad-argument: limit must be at least 1 …
+        eve> history ops 0 before=now
+        eve= error bad-argument: limit must be at least 1 …
         eve> history nope
         eve= error no-such-channel: …
     ";

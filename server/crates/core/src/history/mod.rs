@@ -44,9 +44,16 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
         ));
     }
     let channel = validate_channel_name(&name)?.to_owned();
+    let is_page = call.command.has("before") || call.command.value("after").is_some();
+    if is_page && limit == 0 {
+        // An empty page has no message to continue from.
+        let message = "limit must be at least 1 with after or before";
+        return Err(ProtocolError::bad_argument(message));
+    }
+
     if call.command.has("before") {
         call.spawn(|call| page_before(call, channel, limit))
-    } else if call.command.value("after").is_some() {
+    } else if is_page {
         page_after(call, channel, limit)
     } else {
         latest(call.into_context(), channel, since, limit)
@@ -159,7 +166,7 @@ async fn page_before(call: Arc<OwnedCall>, channel: String, limit: usize) -> Res
         flushed?;
     }
 
-    let limit = limit.clamp(1, MAX_LIST_ROWS);
+    let limit = limit.min(MAX_LIST_ROWS);
     let read = call.query(move |sql, call| {
         read_before(sql, &channel, before, limit, call.server.store.server)
     });
