@@ -4,7 +4,7 @@
 //! are complete, newly published (*live*) messages are *deferred*. The client therefore sees the
 //! same order as if the retained messages had been sent atomically. Large QoS 0 messages are also
 //! deferred while the client's outbox (its socket write buffer) is nearly full. In a cluster, a
-//! subscription starts only when the peers confirm it; see [`SessionState::unconfirmed`].
+//! scan may first have to wait for the peers; see [`SessionState::unconfirmed`].
 //!
 //! The hub acquires the session lock while it holds a channel lock. To avoid a deadlock, never
 //! publish or subscribe while holding the session lock.
