@@ -241,11 +241,7 @@ impl Socket {
 
         encoded.extend_from_slice(bytes);
         let mut rest = encoded.as_slice();
-        while let Some(start) = rest
-            .iter()
-            .position(|byte| *byte == b'\n')
-            .map(|end| end + 1)
-        {
+        while let Some(start) = memchr::memchr(b'\n', rest).map(|end| end + 1) {
             let size = usize::from_str_radix(utf8(rest[..start].to_vec()).trim(), 16)
                 .expect("invalid chunk size");
             let Some(chunk) = rest.get(start..start + size + 2) else {
@@ -273,7 +269,7 @@ impl Socket {
     }
 
     fn take_line(&mut self) -> Option<Vec<u8>> {
-        let end = self.unread().iter().position(|b| *b == b'\n')?;
+        let end = memchr::memchr(b'\n', self.unread())?;
         Some(self.consume(end + 1))
     }
 
