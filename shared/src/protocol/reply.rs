@@ -32,6 +32,8 @@ macro_rules! replies {
         pub enum ReplyKind { $($kind),* }
 
         impl ReplyKind {
+            // Inlined so that only the clients compile the deserializers of all replies.
+            #[inline]
             fn parse(self, json: &str) -> serde_json::Result<Reply> {
                 match self {
                     $(ReplyKind::$kind => serde_json::from_str(json).map(Reply::$kind)),*
