@@ -33,7 +33,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The CPU time per [`IDLE_INTERVAL`] above which a server is busy: more than one clock tick.
 const BUSY_SECONDS: f64 = 0.015;
-/// How long a server may stay busy after its load has ended.
+/// How long a server may stay busy after it has started or its load has ended.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running server process. It is killed on drop.
@@ -128,7 +128,7 @@ impl Deployment {
 }
 
 impl Server {
-    /// Starts a server and waits until it is listening.
+    /// Starts a server and waits until it is listening and idle.
     fn start(
         peer: &Peer,
         program: &Path,
@@ -179,6 +179,10 @@ impl Server {
         };
         server
             .wait_until_listening()
+            .with_context(|| server.log_tail())?;
+        // A server may listen before it has finished starting.
+        server
+            .finish_deferred_work()
             .with_context(|| server.log_tail())?;
         Ok(server)
     }
