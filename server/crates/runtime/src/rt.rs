@@ -8,14 +8,14 @@ use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either};
 use hubbub_shared::clock;
 use std::cell::Cell;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::io;
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::net::UnixStream;
 use std::pin::Pin;
 use std::sync::OnceLock;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 /// A non-blocking TCP connection.
@@ -45,10 +45,6 @@ pub trait Runtime: Sync {
 
 thread_local! {
     static INJECTED: Cell<Option<&'static dyn Runtime>> = const { Cell::new(None) };
-    /// Whether this thread waits for its timers in [`block_on`].
-    static HAS_OWN_TIMERS: Cell<bool> = const { Cell::new(false) };
-    /// The earliest deadline of the timers that were pending in the current poll of [`block_on`].
-    static NEXT_DEADLINE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Makes this module use `runtime` for all later calls on the current thread.
@@ -83,8 +79,6 @@ pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
 /// Runs a future that may block on a thread of its own, optionally with a nice value (see
 /// sched(7)). Returns a receiver for its output, which is canceled if the future panics.
 ///
-/// The future must poll its timers whenever it is polled, so not through `FuturesUnordered`.
-///
 /// # Errors
 ///
 /// Fails if the system cannot create a thread.
@@ -108,36 +102,9 @@ pub fn spawn_thread<T: Send + 'static>(
         {
             log::debug!(error:%; "cannot lower the priority of a {name} thread");
         }
-        block_on(future);
+        futures::executor::block_on(future);
     })?;
     Ok(output)
-}
-
-/// Runs `future` on the current thread, which waits for its own timers.
-///
-/// An executor thread that is woken for another thread's timer hands the reactor over to async-io's
-/// fallback thread. I/O events then cost a context switch, for as long as the server stays busy.
-fn block_on(mut future: BoxFuture<'static, ()>) {
-    HAS_OWN_TIMERS.set(true);
-    let (parker, unparker) = parking::pair();
-    let waker = Waker::from(unparker);
-    let mut context = Context::from_waker(&waker);
-    while future.as_mut().poll(&mut context).is_pending() {
-        if let Some(deadline) = NEXT_DEADLINE.take() {
-            parker.park_deadline(deadline);
-        } else {
-            parker.park();
-        }
-    }
-}
-
-fn poll_own_timer(deadline: Instant) -> Poll<Instant> {
-    if deadline <= clock::now() {
-        return Poll::Ready(deadline);
-    }
-    let next = NEXT_DEADLINE.get().unwrap_or(deadline);
-    NEXT_DEADLINE.set(Some(next.min(deadline)));
-    Poll::Pending
 }
 
 /// Runs a future on the executor and blocks until it completes.
@@ -269,29 +236,7 @@ type TimerFuture = Either<async_io::Timer, BoxTimer>;
 
 fn timer(deadline: Instant) -> TimerFuture {
     match INJECTED.get() {
-        None if HAS_OWN_TIMERS.get() => {
-            Either::Right(Box::pin(poll_fn(move |_| poll_own_timer(deadline))))
-        }
         None => Either::Left(async_io::Timer::at(deadline)),
         Some(runtime) => Either::Right(runtime.timer(deadline)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn thread_waits_for_its_earliest_timer_without_the_reactor() {
-        let output = spawn_thread("test", None, async {
-            let soon = clock::now() + Duration::from_millis(5);
-            assert!(matches!(timer(soon), Either::Right(_)));
-            let slept = timeout_at(soon, sleep(Duration::from_secs(3_600))).await;
-            (slept, clock::now() >= soon)
-        });
-        assert_eq!(
-            futures::executor::block_on(output.expect("failed to spawn")),
-            Ok((None, true))
-        );
     }
 }
