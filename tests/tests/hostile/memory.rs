@@ -166,7 +166,8 @@ fn memory_stays_below_limit_and_is_released_after_attacks() {
             let peak = hub.process().peak_rss() >> 20;
             println!("{name}: {rejected} rejected, {used} MiB used, peak RSS {peak} MiB");
 
-            // A failed `subscribe` restores the subscription that it has replaced.
+            // A failed `subscribe` restores the subscription that it has replaced. Otherwise, the
+            // client would get an `access` notice, which `count_rejections` does not tolerate.
             let old = long_pattern(0, 0, 0);
             let new = long_pattern(0, 0, 1_000 + attackers.len());
             let subscribe = json!({"op": "subscribe", "channels": [old, new]});

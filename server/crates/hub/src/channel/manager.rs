@@ -661,14 +661,15 @@ impl ChannelManager {
             ProtocolError::new(Code::TooMany, message)
         };
 
-        if !client.can_subscribe(&new, max) {
+        let old = client.replaced_by(&new);
+        if old.is_none() && client.subscription_count() >= max {
             return Err(limit_error());
         }
         let bytes = subscription_bytes(&pattern);
         // Replacing a subscription needs no additional memory, unless it joins another group.
-        let is_free = |old: ClientSubscription| new.group.is_none() || new.group == old.group;
+        let is_free = |old: &ClientSubscription| new.group.is_none() || new.group == old.group;
         if !memory::may_hold(client.subscription_count() * bytes)
-            && !client.replaced_by(&new).is_some_and(is_free)
+            && !old.as_ref().is_some_and(is_free)
         {
             return Err(memory::exhausted_error());
         }
@@ -682,7 +683,7 @@ impl ChannelManager {
         }
 
         let new = ClientSubscription {
-            leases: client.lease_subscription(&new, bytes)?,
+            leases: client.lease_subscription(&new, old, bytes)?,
             ..new
         };
         // Opening a channel may evict another, so do it before locking the client.

@@ -586,6 +586,7 @@ impl Client {
     pub(crate) fn lease_subscription(
         &self,
         new: &ClientSubscription,
+        replaced: Option<ClientSubscription>,
         bytes: usize,
     ) -> Result<[QuotaLease; 3], ProtocolError> {
         let Some(quota) = self.quota().filter(|quota| quota.tenant.is_limited()) else {
@@ -598,7 +599,7 @@ impl Client {
             .map(|group| quota.acquire_group(pattern, group))
             .transpose()?
             .unwrap_or_default();
-        if let Some(old) = self.replaced_by(new) {
+        if let Some(old) = replaced {
             let [memory, channel, _] = old.leases;
             return Ok([memory, channel, group]);
         }
@@ -639,12 +640,6 @@ impl Client {
                 .and_then(|extra| extra.close_frame.take()),
             trailer: state.extra.as_mut().and_then(|extra| extra.trailer.take()),
         })
-    }
-
-    /// Returns `true` if adding `new` would keep the client within `max` subscriptions.
-    pub fn can_subscribe(&self, new: &ClientSubscription, max: usize) -> bool {
-        let state = self.state.lock();
-        state.subscriptions.len() < max || state.find(new).is_some()
     }
 
     /// Returns the existing subscription that `new` would replace.
