@@ -44,16 +44,17 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
         ));
     }
     let channel = validate_channel_name(&name)?.to_owned();
-    let is_page = call.command.has("before") || call.command.value("after").is_some();
-    if is_page && limit == 0 {
+    let has_before = call.command.has("before");
+    let has_after = call.command.value("after").is_some();
+    if (has_before || has_after) && limit == 0 {
         // An empty page has no message to continue from.
         let message = "limit must be at least 1 with after or before";
         return Err(ProtocolError::bad_argument(message));
     }
 
-    if call.command.has("before") {
+    if has_before {
         call.spawn(|call| page_before(call, channel, limit))
-    } else if is_page {
+    } else if has_after {
         page_after(call, channel, limit)
     } else {
         latest(call.into_context(), channel, since, limit)
