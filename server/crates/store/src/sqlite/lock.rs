@@ -140,6 +140,7 @@ impl LockShared {
         let mut waiter = self.waiter.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(*waiter, Waiter::Waiting) {
             *waiter = Waiter::Done(result);
+            drop(waiter);
             self.acquired.notify_one();
         } else {
             let _ = self.file.unlock();
