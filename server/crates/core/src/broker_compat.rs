@@ -47,11 +47,15 @@ impl<'b> PublishBatch<'b> {
         }
     }
 
-    /// Returns `true` if a message for `name` can be added. Otherwise, publish this batch and begin
+    /// Returns `true` if `message` can be added for `name`. Otherwise, publish this batch and begin
     /// another.
     #[inline]
-    pub fn accepts(&self, name: &str) -> bool {
-        self.messages.len() < self.max_len && self.name == name
+    pub fn accepts(&self, name: &str, message: &ItemBuf<'_>) -> bool {
+        let is_alone = |message: &ItemBuf<'_>| crate::needs_own_batch(message.headers.as_json());
+        self.messages.len() < self.max_len
+            && self.name == name
+            && !is_alone(message)
+            && !matches!(&self.messages[..], [only] if is_alone(only))
     }
 
     /// Authorizes the caller to publish to `name`, and begins a batch for it.

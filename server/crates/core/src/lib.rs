@@ -43,7 +43,7 @@ pub use paging::pings::publish_ping;
 pub use people::invitations::parse_channels;
 pub use publish::effects::EffectContext;
 pub use publish::submission::PublishAck;
-pub use publish::{Messages, PublishFuture, PublishGrant, publish_one};
+pub use publish::{Messages, PublishFuture, PublishGrant, needs_own_batch, publish_one};
 pub use replay::latest::replay_latest;
 pub use replay::{ReplayMode, ReplayStart, replay};
 pub use schedules::{

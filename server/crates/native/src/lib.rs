@@ -392,10 +392,12 @@ impl NativeSession {
         }
 
         let channel = strip_hash(&name);
-        if batch
-            .grant
-            .as_ref()
-            .is_none_or(|grant| grant.name() != channel)
+        let is_alone = hubbub_core::needs_own_batch(headers);
+        if is_alone
+            || batch
+                .grant
+                .as_ref()
+                .is_none_or(|grant| grant.name() != channel)
         {
             if !self.flush_in_order(batch, server, turn) {
                 return Ok(false);
@@ -422,6 +424,9 @@ impl NativeSession {
             batch.ids.push((batch.items.len(), id));
         }
         self.last_grant.clone_from(&batch.grant);
+        if is_alone {
+            batch.max_len = 1;
+        }
         self.push_message(
             Item {
                 payload,

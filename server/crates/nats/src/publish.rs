@@ -85,7 +85,7 @@ impl NatsSession {
         )?;
 
         let is_same_kind = |first: &ItemBuf<'_>| first.reply.is_some() == message.reply.is_some();
-        if !batch.accepts(subject) || !batch.messages.first().is_some_and(is_same_kind) {
+        if !batch.accepts(subject, &message) || !batch.messages.first().is_some_and(is_same_kind) {
             self.flush(batch, server, turn);
             if has_empty_token(subject) {
                 // No subscription matches such a subject.

@@ -29,6 +29,7 @@ use hubbub_hub::{
 };
 use hubbub_services::GatherTargets;
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, strip_hash, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -105,6 +106,16 @@ impl<'a> Messages<'a> {
             delivery_scope: DeliveryScope::Cluster,
         }
     }
+}
+
+/// Returns `true` if a message with these headers, a JSON object, must be the only one in its batch,
+/// because it changes an alert.
+///
+/// A rejected alert then takes no other message along. And since a connection may have only a few
+/// batches pending, a storm of alerts cannot queue much work ahead of another sender's.
+#[inline]
+pub fn needs_own_batch(headers: Option<&str>) -> bool {
+    AlertState::from_headers(headers).is_some()
 }
 
 /// The pending result of [`Server::publish_message`].

@@ -81,7 +81,8 @@ impl ActiveConnection {
                 .lock()
                 .unreleased_packet_ids
                 .contains(&packet_id);
-        if !pending.batch.accepts(&topic) || incoming.retain || is_duplicate || message.is_err() {
+        let fits = (message.as_ref()).is_ok_and(|message| pending.batch.accepts(&topic, message));
+        if !fits || incoming.retain || is_duplicate {
             self.flush(pending, server, turn)?;
             validate_topic(&topic)?;
             if is_duplicate {
