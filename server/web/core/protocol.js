@@ -205,6 +205,9 @@
  * @property {string} [resolved_by]
  * @property {string} [resolved_at]
  * @property {string} [silenced_until]
+ * @property {string} [silenced_by]
+ * @property {"active" | "silenced" | "quiet-hours" | "below-priority" | "nobody"} [paging]
+ * @property {string} [next_page_at]
  * @property {DeliveryInfo[]} [deliveries]
  */
 /**
@@ -213,7 +216,7 @@
  * @property {string} kind
  * @property {string} [person]
  * @property {"opened" | "escalated" | "repeated" | "acked" | "resolved"} reason
- * @property {"queued" | "retrying" | "accepted" | "failed" | "canceled"} state
+ * @property {"queued" | "retrying" | "accepted" | "bundled" | "failed" | "canceled"} state
  * @property {string} queued_at
  * @property {number} attempts
  * @property {string} [error]

@@ -71,10 +71,11 @@ pub struct RouteConditions {
     /// seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_s: Option<u64>,
-    /// The interval at which the route sends an unacknowledged alert again, in seconds.
+    /// The interval at which the route sends an unacknowledged alert again, in seconds. If absent,
+    /// it grows from 5 minutes to an hour, unless the route only forwards a channel's messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeat_s: Option<u64>,
-    /// How long the repeats continue, in seconds. Present if `repeat_s` is.
+    /// How long the repeats continue, in seconds. If absent, until an acknowledgment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_s: Option<u64>,
 }
@@ -182,10 +183,43 @@ pub struct AlertInfo {
     /// When the silence that covers the alert's channel ends (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silenced_until: Option<String>,
+    /// The author of that silence, as in `opened_by`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silenced_by: Option<String>,
+    /// Whether somebody is being paged. Present while the alert is open.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paging: Option<PagingStatus>,
+    /// When the next page is due (RFC 3339), if one is planned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_page_at: Option<String>,
     /// The most recent notifications about the alert, oldest first. Empty unless the command named
     /// a single alert.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deliveries: Vec<DeliveryInfo>,
+}
+
+/// What happens to an alert that nobody has acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum PagingStatus {
+    /// Somebody will be paged, for the first time or again.
+    Active,
+    /// A silence holds the pages back.
+    Silenced,
+    /// The quiet hours of its routes hold the next page back.
+    QuietHours,
+    /// Its priority is at most 3, and its routes page only for higher ones.
+    BelowPriority,
+    /// No route will page anybody. The hub reports that to the admins.
+    Nobody,
+}
+
+impl PagingStatus {
+    /// Returns `true` if a page is planned.
+    pub fn has_next_page(self) -> bool {
+        !matches!(self, PagingStatus::BelowPriority | PagingStatus::Nobody)
+    }
 }
 
 /// One notification about an alert, to one target.
@@ -249,6 +283,8 @@ pub enum DeliveryState {
     Retrying,
     /// The other service accepted the notification.
     Accepted,
+    /// The service accepted a page about another alert that counts this one, as in "37 more alerts".
+    Bundled,
     /// The hub has stopped retrying.
     Failed,
     /// The notification became obsolete before it was accepted.
@@ -398,4 +434,10 @@ macro_rules! display_as_json_name {
     };
 }
 
-display_as_json_name!(RouteState, DeliveryReason, DeliveryState, HeartbeatState);
+display_as_json_name!(
+    RouteState,
+    PagingStatus,
+    DeliveryReason,
+    DeliveryState,
+    HeartbeatState
+);

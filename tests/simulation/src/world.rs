@@ -153,6 +153,8 @@ impl World {
         let select = "SELECT min(at_ms) FROM (
                 SELECT CASE WHEN is_leased THEN 0 ELSE due_ms END AS at_ms FROM job WHERE due_ms > $1
                 UNION ALL SELECT paused_until_ms FROM route WHERE paused_until_ms > $1
+                UNION ALL SELECT error_ms + 60000 FROM route
+                    WHERE paused_until_ms > $1 AND error_ms + 60000 > $1
             ) AS events";
         let row = self.reader.borrow_mut().query_one(select, &[&since_ms]);
         let next_ms: Option<i64> = row

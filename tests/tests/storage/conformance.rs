@@ -310,7 +310,8 @@ fn several_queues_are_filled_and_claimed_together(storage: &Storage) {
         sql.enqueue_for_groups(&[b], &[job("4")])?;
         sql.enqueue_for_groups(&[a], &[job("5")])?;
 
-        let claims = queue::claim_many(sql, &[(b, 9), (empty, 9), (a, 3)], usize::MAX, HOUR)?;
+        let queues = [(b, 9), (empty, 9), (a, 3)];
+        let claims = queue::claim_many(sql, &queues, usize::MAX, HOUR, queue::ClaimOrder::Due)?;
         assert_eq!(summary(&claims[0]), [("3", 1), ("4", 1)]);
         assert_eq!(claims[1], []);
         assert_eq!(summary(&claims[2]), [("1", 1), ("2", 1), ("3", 1)]);

@@ -130,6 +130,7 @@ proptest! {
             channel: None,
             created_ms: 0,
             due_ms: 0,
+            is_leased: false,
             attempts: 0,
             metadata: envelope::encode(&sender, message.item()),
             payload: bytes,

@@ -40,6 +40,7 @@ fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
             channel: None,
             created_ms: 0,
             due_ms: 0,
+            is_leased: false,
             attempts: 0,
             metadata: format!("{{{fields}{suffix}}}"),
             payload: item.payload.as_bytes().into(),

@@ -39,7 +39,7 @@ pub struct OutboundMessage {
     /// The payload and headers. For an alert, these are from the message that opened it.
     pub message: ItemBuf<'static>,
     pub kind: OutboundKind,
-    /// The number of other messages that were collapsed into this notification.
+    /// The number of other messages or pages that were collapsed into this notification.
     pub more: u64,
     /// The number of routes that the message has passed through, including this one.
     pub hops: u8,
@@ -146,7 +146,12 @@ impl OutboundMessage {
                 format!("{}: {headline} ({channel})", alert.prefix())
             }
         };
-        single_line(&title)
+        let bundle = match self.alert().map(|_| self.more) {
+            None | Some(0) => String::new(),
+            Some(1) => " and 1 more alert".to_owned(),
+            Some(more) => format!(" and {more} more alerts"),
+        };
+        single_line(&title) + &bundle
     }
 
     pub(crate) fn body(&self) -> BodyText {
@@ -160,7 +165,7 @@ impl OutboundMessage {
         if let Some(alert) = self.alert().filter(|alert| alert.count > 1) {
             footer += &format!("\nReported {} times", alert.count);
         }
-        if self.more > 0 {
+        if self.more > 0 && self.alert().is_none() {
             footer += &format!("\nand {} more", self.more);
         }
 
@@ -192,6 +197,7 @@ impl OutboundMessage {
     /// Returns the URL of the web client's page for the notification. It contains no credential.
     pub(crate) fn link(&self, hub_url: &str) -> String {
         match (&self.kind, &self.channel) {
+            (OutboundKind::Alert(_), _) if self.more > 0 => format!("{hub_url}/?alerts"),
             (OutboundKind::Alert(alert), _) => format!("{hub_url}/?alerts={}", alert.id),
             (OutboundKind::Test, _) => format!("{hub_url}/?routes"),
             (OutboundKind::Direct, _) | (_, None) => {

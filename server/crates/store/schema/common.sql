@@ -80,6 +80,7 @@ CREATE TABLE job (
     channel TEXT,
     created_ms BIGINT NOT NULL,
     due_ms BIGINT NOT NULL, -- for a leased job, the lease expiry
+    priority BIGINT NOT NULL DEFAULT 0, -- from 1 to 5 if the job is about an alert
     is_leased BOOLEAN NOT NULL DEFAULT false,
     fence BIGINT NOT NULL DEFAULT 0, -- the fencing token of the latest lease
     attempts BIGINT NOT NULL DEFAULT 0,
@@ -88,6 +89,7 @@ CREATE TABLE job (
     payload BYTEA NOT NULL
 );
 CREATE INDEX job_due ON job (queue, due_ms, id);
+CREATE INDEX job_priority ON job (queue, priority DESC, due_ms, id) WHERE priority > 0;
 CREATE UNIQUE INDEX job_key ON job (queue, key) WHERE key IS NOT NULL;
 CREATE INDEX job_owner ON job (owner, queue, bytes) WHERE owner IS NOT NULL;
 CREATE INDEX job_channel ON job (channel) WHERE channel IS NOT NULL;
@@ -334,7 +336,9 @@ CREATE TABLE route (
     is_ended BOOLEAN NOT NULL DEFAULT false,
     is_failing BOOLEAN NOT NULL DEFAULT false,
     is_failure_reported BOOLEAN NOT NULL DEFAULT false,
+    failed_priority BIGINT NOT NULL DEFAULT 0, -- the highest priority of the pages that were overdue since the last success
     paused_until_ms BIGINT NOT NULL DEFAULT 0,
+    bucket_full_ms BIGINT NOT NULL DEFAULT 0, -- when the token bucket for pages is full again
     success_ms BIGINT,
     error TEXT,
     error_ms BIGINT
@@ -371,6 +375,8 @@ CREATE TABLE alert (
     open_count BIGINT NOT NULL,
     round BIGINT NOT NULL,
     paging_since_ms BIGINT,
+    paging_status TEXT, -- the PagingStatus of an open alert
+    paging_status_ms BIGINT, -- when its next page is due, or else since when it has had that status
     acked_by TEXT,
     acked_ms BIGINT,
     acked_until_ms BIGINT,
@@ -382,6 +388,8 @@ CREATE TABLE alert (
 );
 CREATE INDEX alert_key ON alert (channel, key, id);
 CREATE INDEX alert_unresolved ON alert (id, channel) WHERE resolved_ms IS NULL;
+CREATE INDEX alert_unresolved_tenant ON alert (tenant, priority) WHERE resolved_ms IS NULL;
+CREATE INDEX alert_unpaged ON alert (paging_status_ms) WHERE paging_status = 'nobody';
 CREATE INDEX alert_resolved_tenant ON alert (tenant, resolved_ms) WHERE resolved_ms IS NOT NULL;
 
 -- An alert's timeline: its pages and follow-ups.
@@ -398,12 +406,14 @@ CREATE TABLE alert_delivery (
     reason TEXT NOT NULL,
     state TEXT NOT NULL,
     attempts BIGINT NOT NULL DEFAULT 0,
+    is_unconfirmed BOOLEAN NOT NULL DEFAULT false, -- it was canceled after an attempt whose outcome is unknown
     error TEXT,
     queued_ms BIGINT NOT NULL,
     updated_ms BIGINT NOT NULL,
     assigners TEXT NOT NULL DEFAULT '', -- the principals that assigned the alert to `person`, one line of JSON each
     UNIQUE (alert, round, step, fingerprint)
 );
+CREATE INDEX alert_delivery_pending ON alert_delivery (route) WHERE state IN ('queued', 'retrying');
 
 CREATE TABLE monitor (
     channel TEXT PRIMARY KEY,

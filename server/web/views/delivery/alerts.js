@@ -16,7 +16,7 @@ import { singleLine, truncate } from "../../lib/text.js";
 import { openEditForm } from "../dashboard/edit-form.js";
 import { DeviceControl } from "../device-control.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
-import { ALERT_BADGES, timelineOf } from "./descriptions.js";
+import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
 import {
   channelLink,
   renderBadge,
@@ -61,7 +61,7 @@ function actionsFor(alert, delivery) {
 
 /** @param {Alert} alert */
 function factsOf(alert) {
-  const { state, count, acked_until, resolved_at, silenced_until } = alert;
+  const { state, count, acked_until, resolved_at } = alert;
   const until = acked_until ? ` until ${formatDateTime(acked_until)}` : "";
   return [
     channelLink(alert.channel),
@@ -69,7 +69,7 @@ function factsOf(alert) {
     count > 1 && `Reported ${pluralize(count, "time")}`,
     state === "acked" && `Acknowledged by ${alert.acked_by}${until}`,
     resolved_at && timedFact("Resolved", resolved_at, ` by ${alert.resolved_by}`),
-    !resolved_at && silenced_until && `Silenced until ${formatDateTime(silenced_until)}`,
+    describePaging(alert),
   ];
 }
 

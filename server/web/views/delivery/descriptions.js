@@ -24,6 +24,7 @@ const DELIVERY_BADGES = {
   queued: { label: "Queued", tone: "neutral" },
   retrying: { label: "Retrying", tone: "warning" },
   accepted: { label: "Accepted by the service", tone: "good" },
+  bundled: { label: "Counted in another page", tone: "good" },
   failed: { label: "Failed", tone: "bad" },
   canceled: { label: "Canceled", tone: "neutral" },
 };
@@ -63,6 +64,18 @@ function deliveryStep({ route, kind, person, reason, state, queued_at, attempts,
 }
 
 /**
+ * Says whether an alert pages somebody: "Next page at 14:05".
+ * @param {DeepReadonly<AlertInfo>} alert
+ */
+export function describePaging({ paging, next_page_at = "", silenced_until, silenced_by }) {
+  if (silenced_until) return `Silenced by ${silenced_by} until ${formatDateTime(silenced_until)}`;
+  if (paging === "nobody") return "Pages nobody";
+  if (paging === "below-priority") return "Below the priority of its routes";
+  if (paging === "quiet-hours") return `Held by quiet hours until ${formatDateTime(next_page_at)}`;
+  return paging && `Next page at ${formatDateTime(next_page_at)}`;
+}
+
+/**
  * Returns the history of an alert, oldest first.
  * @param {DeepReadonly<AlertInfo>} alert
  */
@@ -96,14 +109,15 @@ export function describeSchedule({ every_s = 0, cron, tz, grace_s }) {
  * Describes what a route sends: "Alerts unacknowledged for 15 min, repeated every 5 min for 3 h".
  * @param {Readonly<RouteInfo>} route
  */
-export function describeConditions({ priority, hours, tz, after_s, repeat_s, until_s = 0 }) {
+export function describeConditions({ priority, hours, tz, after_s, repeat_s, until_s }) {
   const alerts = after_s ? `Alerts unacknowledged for ${formatInterval(after_s)}` : "Only alerts";
   const repeated = after_s === undefined ? "alerts repeated" : "repeated";
+  const limit = until_s ? ` for ${formatInterval(until_s)}` : "";
   return [
     after_s === undefined ? "All messages" : alerts,
     priority && `priority ${priority}${priority < 5 ? " or higher" : ""}`,
     hours && `${hours}${tz ? ` (${tz})` : ""}`,
-    repeat_s && `${repeated} every ${formatInterval(repeat_s)} for ${formatInterval(until_s)}`,
+    repeat_s && `${repeated} every ${formatInterval(repeat_s)}${limit}`,
   ]
     .filter(Boolean)
     .join(", ");

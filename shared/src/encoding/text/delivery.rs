@@ -148,6 +148,9 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             field("acked_until", alert.acked_until.as_ref()),
             field("resolved_by", alert.resolved_by.as_ref()),
             field("silenced_until", alert.silenced_until.as_ref()),
+            field("silenced_by", alert.silenced_by.as_ref()),
+            field("paging", alert.paging),
+            field("next_page", alert.next_page_at.as_ref()),
         ];
         rows.row(&format!(
             "{} {} {} id={} priority={} opened={}{}{}",

@@ -6,7 +6,7 @@ use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
 use chrono::{DateTime, Local};
 use clap::{Args, Subcommand};
-use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryInfo};
+use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryInfo, PagingStatus};
 use hubbub_client::{AlertFilter, Client};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
@@ -115,9 +115,11 @@ async fn list(globals: &Globals, client: &Client, args: &AlertsArgs) -> Result<(
     let table = Table::new(&list.alerts)
         .left("CHANNEL", |alert| &alert.channel)
         .left("KEY", |alert| &alert.key)
-        .left("STATE", |alert| match alert.silenced_until {
-            Some(_) if alert.state != AlertState::Resolved => format!("{},silenced", alert.state),
-            _ => alert.state.to_string(),
+        .left("STATE", |alert| match alert.paging {
+            _ if alert.silenced_until.is_some() => format!("{},silenced", alert.state),
+            None | Some(PagingStatus::Active) => alert.state.to_string(),
+            Some(PagingStatus::Nobody) => format!("{},pages-nobody", alert.state),
+            Some(status) => format!("{},{status}", alert.state),
         })
         .left("BY", |alert| or_dash(last_change(alert).1))
         .left("PRIORITY", |alert| priority_name(alert.priority))
@@ -192,7 +194,10 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
             "resolved",
             event(alert.resolved_at.as_ref(), alert.resolved_by.as_ref()),
         ),
+        ("silenced by", alert.silenced_by.clone()),
         ("silence ends", time(&alert.silenced_until)),
+        ("paging", alert.paging.map(|status| status.to_string())),
+        ("next page", time(&alert.next_page_at)),
     ];
     details
         .into_iter()

@@ -95,9 +95,10 @@ pub(crate) struct AddRouteArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     after: Option<Duration>,
     /// Send an unacknowledged alert again at this interval, which must be at least 30s
+    /// [default: 5m, growing to 1h; never for a route that forwards a channel to a shared target]
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     repeat: Option<Duration>,
-    /// Stop repeating after this time [default: 3h]
+    /// Stop repeating after this time [default: once the alert is acknowledged]
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, requires = "repeat")]
     until: Option<Duration>,
 }

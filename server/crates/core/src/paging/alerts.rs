@@ -19,7 +19,9 @@ use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
-use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryInfo};
+use hubbub_shared::protocol::delivery::{
+    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus,
+};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Sql;
@@ -81,7 +83,16 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
 pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize) -> AlertInfo {
     let text = transition::payload(alert).to_text();
     let end = text.floor_char_boundary(max_text_bytes);
-    let silenced_until = table.silenced_until(&alert.channel, clock::unix_ms());
+    let silence = match alert.resolved_ms {
+        Some(_) => None,
+        None => table.silence(&alert.channel, clock::unix_ms()),
+    };
+    // A new silence applies before the alert's timer has noticed it.
+    let paging = alert.paging.map(|paging| match silence {
+        Some(silence) => (PagingStatus::Silenced, silence.until_ms),
+        None => paging,
+    });
+    let next_page = paging.filter(|(status, _)| status.has_next_page());
     AlertInfo {
         id: alert.id as u64,
         channel: alert.channel.clone(),
@@ -104,10 +115,10 @@ pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize)
         acked_until: alert.acked_until_ms.map(lists::time),
         resolved_by: alert.resolved_by.clone(),
         resolved_at: alert.resolved_ms.map(lists::time),
-        silenced_until: match alert.resolved_ms {
-            Some(_) => None,
-            None => silenced_until.map(lists::time),
-        },
+        silenced_until: silence.map(|silence| lists::time(silence.until_ms)),
+        silenced_by: silence.map(|silence| silence.author.clone()),
+        paging: paging.map(|(status, _)| status),
+        next_page_at: next_page.map(|(_, at_ms)| lists::time(at_ms)),
         deliveries: Vec::new(),
     }
 }

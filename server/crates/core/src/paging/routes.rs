@@ -29,11 +29,6 @@ use hubbub_store::repository::{alerts, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an alert is repeated by default, in seconds.
-const DEFAULT_UNTIL_S: u64 = 3 * 3_600;
-/// The maximum number of repeats per route, which bounds the rows of an alert's timeline.
-const MAX_REPEATS: u64 = 1_000;
-
 pub(crate) async fn route(call: Arc<OwnedCall>) -> Result<Reply> {
     require_manager(&call.server, &call.caller)?;
     match call
@@ -347,19 +342,11 @@ fn no_such_account(name: &str) -> ProtocolError {
 fn parse_conditions(command: &Command<'_>) -> Result<RouteConditions> {
     let repeat_s = arguments::seconds(command, "repeat", MIN_ALERT_REPEAT)?;
     let until_s = arguments::seconds(command, "until", MIN_ALERT_REPEAT)?;
-    let until_s = match (repeat_s, until_s) {
-        (None, None) => None,
-        (Some(repeat_s), None) => Some(DEFAULT_UNTIL_S.max(repeat_s)),
-        (Some(repeat_s), Some(until_s)) if (1..=MAX_REPEATS).contains(&(until_s / repeat_s)) => {
-            Some(until_s)
-        }
-        _ => {
-            return Err(ProtocolError::bad_argument(format!(
-                "until requires repeat, and must allow 1 to {MAX_REPEATS} repeats, as in repeat=5m \
-                 until=3h"
-            )));
-        }
-    };
+    if until_s.is_some_and(|until_s| repeat_s.is_none_or(|repeat_s| until_s < repeat_s)) {
+        return Err(ProtocolError::bad_argument(
+            "until requires repeat, and must allow at least one, as in repeat=5m until=3h",
+        ));
+    }
 
     Ok(RouteConditions {
         priority: arguments::priority(command)?,

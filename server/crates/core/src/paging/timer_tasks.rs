@@ -64,7 +64,7 @@ async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
     queue: &'static str,
     handle: impl Fn(Vec<Job>) -> F,
 ) {
-    let consumer = server.engine.queue(queue).consumer().with_hub_lock();
+    let consumer = server.engine.queue(queue).consumer().for_paging();
     while !server.hub.is_draining() {
         let messages = handle(consumer.claim(CLAIM).await)
             .await

@@ -155,9 +155,11 @@ impl BatchEffects {
 
         lock_hub(transaction)?;
         if let Some(tenant) = author.tenant {
-            let items = messages.iter().map(|(_, record)| record.item);
-            if let Err(error) = transition::check_quota(transaction, channel, items, tenant)? {
-                return Ok(EffectAdmission::Reject(error));
+            for (_, record) in messages.iter() {
+                let checked = transition::check_quota(transaction, channel, &record.item, tenant)?;
+                if let Err(error) = checked {
+                    return Ok(EffectAdmission::Reject(error));
+                }
             }
         }
         if let Some(precondition) = &author.precondition

@@ -186,6 +186,7 @@ impl GroupJob {
             owner: None,
             channel: Some(&self.channel),
             due_ms: self.due_ms,
+            priority: 0,
             metadata: &self.metadata,
             payload: &self.payload,
         }

@@ -43,13 +43,13 @@ impl Engine {
     }
 
     /// Leases the due jobs of the queue returned by `find`. Takes the write lock only if jobs are
-    /// due. See [`Consumer::with_hub_lock`] for `locks_hub`.
+    /// due. See [`Consumer::for_paging`] for `is_paging`.
     pub(super) async fn try_claim(
         &self,
         tenant: u64,
         find: impl FnOnce(&mut dyn Sql) -> Result<Option<QueueId>, Error> + Send + 'static,
         claim: ClaimLimits,
-        locks_hub: bool,
+        is_paging: bool,
     ) -> Result<ClaimOutcome, ProtocolError> {
         let next_due = self.store.query(tenant, move |sql| {
             let Some(id) = find(sql)? else {
@@ -67,10 +67,11 @@ impl Engine {
         let jobs = self
             .store
             .transact_without_fsync(move |sql| {
-                if locks_hub {
-                    lock_hub(sql)?;
+                if !is_paging {
+                    return queue::claim(sql, id, claim);
                 }
-                queue::claim(sql, id, claim)
+                lock_hub(sql)?;
+                queue::claim_weighted(sql, id, claim)
             })
             .await?;
         Ok(if jobs.is_empty() {
@@ -137,7 +138,7 @@ impl Queue {
             queue: self.clone(),
             wakeups,
             pauses_on_clock_jump: false,
-            locks_hub: false,
+            is_paging: false,
         }
     }
 
@@ -160,15 +161,15 @@ pub struct Consumer {
     queue: Queue,
     wakeups: HintSubscription,
     pauses_on_clock_jump: bool,
-    locks_hub: bool,
+    is_paging: bool,
 }
 
 impl Consumer {
-    /// Makes claims take the hub lock first. This prevents deadlocks on PostgreSQL if other
-    /// transactions change the queue's jobs while they hold that lock.
-    pub fn with_hub_lock(self) -> Consumer {
+    /// Makes claims favor the jobs with a high priority, and take the hub lock first. The lock
+    /// prevents deadlocks on PostgreSQL with the transactions that change jobs while they hold it.
+    pub fn for_paging(self) -> Consumer {
         Consumer {
-            locks_hub: true,
+            is_paging: true,
             ..self
         }
     }
@@ -199,7 +200,7 @@ impl Consumer {
                 Tenant::default().id,
                 move |sql| queue::find(sql, name),
                 claim,
-                self.locks_hub,
+                self.is_paging,
             )
             .await
     }

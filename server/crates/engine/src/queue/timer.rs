@@ -35,6 +35,7 @@ impl<T: Serialize + DeserializeOwned> Timer<T> {
             owner: self.owner.as_deref(),
             channel: self.channel.as_deref(),
             due_ms: Some(self.due_ms),
+            priority: 0,
             metadata: &envelope::encode(&self.value, self.message.item()),
             payload: self.message.payload.get().as_bytes(),
         })

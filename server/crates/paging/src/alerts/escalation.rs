@@ -1,32 +1,40 @@
 //! Creates the notifications about an alert: first pages, escalations, repeats and follow-ups.
 //!
-//! The pages that are due are a function of the time and the current routes. The database rejects a
-//! page that a destination already has, so [`Pager::advance`] can run at any time and on any server.
+//! The pages that are due are a function of the time, the current routes and the earlier pages. The
+//! database rejects a page that a destination already has, so [`Pager::advance`] can run at any time
+//! and on any server.
 
 use super::transition;
-use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_key};
-use crate::delivery::{Path, RouteTable, Wakeups};
+use crate::delivery::job::{
+    self, AlertNotice, FOLLOW_UP_JOB_PRIORITY, JobSubject, RouteJob, alert_job_key,
+};
+use crate::delivery::{Path, Route, RouteTable, Wakeups};
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Seq};
-use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState};
+use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
 use hubbub_shared::protocol::limits::{MAX_HOPS, RESOLVED_ALERT_TTL};
-use hubbub_store::repository::alerts::{self, Alert, NewDelivery, TIMER_QUEUE};
-use hubbub_store::repository::queue;
+use hubbub_store::repository::alerts::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
+use hubbub_store::repository::queue::{self, Job};
 use hubbub_store::{Error, Sql};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 /// How far ahead the timer of an alert is set if nothing is pending.
 const IDLE_MS: i64 = 86_400_000;
 /// How often an open alert checks whether a route without permission has regained it.
 const PERMISSION_RECHECK_MS: i64 = 60_000;
+/// The bounds of the interval of repeats, unless a route sets it. It doubles with each repeat.
+const MIN_REPEAT_MS: i64 = 300_000;
+const MAX_REPEAT_MS: i64 = 3_600_000;
+/// An alert with at least this priority must page somebody, whatever its routes filter out.
+const MUST_PAGE_PRIORITY: u8 = 4;
 /// The steps under which follow-ups are recorded. Pages have non-negative steps.
 const ACKED_STEP: i64 = -1;
 const RESOLVED_STEP: i64 = -2;
-/// The number of notifications from earlier rounds that an alert's timeline retains.
+/// The number of repeats and of notifications from earlier rounds that an alert's timeline retains.
 const RETAINED_DELIVERIES: usize = 200;
 /// The priority of a notification that needs no action, so that it makes no sound.
 const FOLLOW_UP_PRIORITY: &str = "2";
@@ -41,48 +49,70 @@ pub struct Pager<'a> {
     pub wakeups: &'a mut Wakeups,
 }
 
-/// The pages of one path at one moment. Times are in milliseconds after the start of the round.
-#[derive(Debug, PartialEq, Eq)]
-struct Steps {
-    /// The latest page that is due. Earlier ones that were missed are not made up for.
-    due: Option<i64>,
-    next: Option<i64>,
+/// What an open alert is waiting for.
+#[derive(Default)]
+struct Plan {
+    /// The next page on a path that does not only forward: its time, and what holds it until then.
+    page: Option<(PagingStatus, i64)>,
+    /// The time of the next event of any kind.
+    timer_ms: Option<i64>,
+    /// Whether a path would page if the priority were higher.
+    is_below_priority: bool,
 }
 
-impl Steps {
-    /// `repeat_s` holds the interval of the repeats and how long they continue.
-    fn at(elapsed_ms: i64, after_s: u64, repeat_s: Option<(u64, u64)>) -> Steps {
-        let first = after_s as i64 * 1000;
-        if elapsed_ms < first {
-            return Steps {
-                due: None,
-                next: Some(first),
-            };
-        }
+impl Plan {
+    fn wake_at(&mut self, at_ms: i64) {
+        self.timer_ms = Some(self.timer_ms.map_or(at_ms, |timer_ms| timer_ms.min(at_ms)));
+    }
 
-        let (interval, repeats) = repeat_s.map_or((1, 0), |(every_s, until_s)| {
-            (
-                every_s.max(1) as i64 * 1000,
-                (until_s / every_s.max(1)) as i64,
-            )
-        });
-        let done = ((elapsed_ms - first) / interval).min(repeats);
-        Steps {
-            due: Some(first + done * interval),
-            next: (done < repeats).then_some(first + (done + 1) * interval),
+    fn page_at(&mut self, status: PagingStatus, at_ms: i64) {
+        if self.page.is_none_or(|(_, next_ms)| at_ms < next_ms) {
+            self.page = Some((status, at_ms));
+        }
+        self.wake_at(at_ms);
+    }
+
+    /// Returns the new value of [`Alert::paging`].
+    fn status(&self, alert: &Alert, now_ms: i64) -> (PagingStatus, i64) {
+        let status = match self.page {
+            Some(page) => return page,
+            None if self.is_below_priority && alert.priority < MUST_PAGE_PRIORITY => {
+                PagingStatus::BelowPriority
+            }
+            None => PagingStatus::Nobody,
+        };
+        match alert.paging {
+            Some((previous, since_ms)) if previous == status => (status, since_ms.min(now_ms)),
+            _ => (status, now_ms),
         }
     }
 }
 
-impl Pager<'_> {
+/// The progress of one call of [`Pager::page`].
+struct Round<'a> {
+    /// The time from which escalations are measured.
+    since_ms: i64,
+    /// The pages of each destination, by its fingerprint.
+    pages: HashMap<String, PageSummary>,
+    /// The first pages that were already attempted, by step and fingerprint.
+    started: HashSet<(i64, &'a str)>,
+}
+
+impl<'a> Pager<'a> {
     /// Creates the pages that are due for an alert, if it is open, and sets its timer to the next
     /// event in any state.
     pub fn advance(&mut self, alert: &mut Alert) -> Result<(), Error> {
-        let next_ms = match alert.state() {
-            AlertState::Open => self.page(alert)?,
-            AlertState::Acked => alert.acked_until_ms,
-            AlertState::Resolved => Some(expiry_ms(alert)),
+        let (paging, next_ms) = match alert.state() {
+            AlertState::Open => {
+                let plan = self.page(alert)?;
+                (Some(plan.status(alert, self.now_ms)), plan.timer_ms)
+            }
+            AlertState::Acked => (None, alert.acked_until_ms),
+            AlertState::Resolved => (None, Some(expiry_ms(alert))),
         };
+        if std::mem::replace(&mut alert.paging, paging) != paging {
+            alerts::update_paging(self.sql, alert)?;
+        }
         if next_ms.is_some() && alert.state() != AlertState::Resolved {
             self.wakeups.add_queue(TIMER_QUEUE);
         }
@@ -92,7 +122,7 @@ impl Pager<'_> {
             None if transition::is_ack_expired(alert, self.now_ms) => self.now_ms,
             next_ms => next_ms.unwrap_or(self.now_ms + IDLE_MS),
         };
-        alerts::set_timer(self.sql, alert.id, due_ms)
+        alerts::set_timer(self.sql, alert.id, alert.priority, due_ms)
     }
 
     /// Makes an alert's pages start again from the first step. The caller must store the alert.
@@ -104,8 +134,8 @@ impl Pager<'_> {
 
     /// Notifies the recipients of an alert that the message `id` has acknowledged or resolved it.
     ///
-    /// Everyone who was paged learns of the resolution. An acknowledgment goes only to shared
-    /// targets that take all of the channel's messages, such as a team's chat.
+    /// Everyone whom a page has reached learns of the resolution. An acknowledgment goes only to
+    /// the routes that [only forward](Path::only_forwards). Pages that are still waiting are dropped.
     pub(super) fn follow_up(
         &mut self,
         alert: &Alert,
@@ -114,22 +144,14 @@ impl Pager<'_> {
         by: &str,
     ) -> Result<(), Error> {
         for paged in alerts::recipients(self.sql, alert.id)? {
-            // A page that is waiting for a retry is now either canceled or sent at once.
-            let key = alert_job_key(alert.id, DeliveryReason::Opened);
-            if queue::expedite(self.sql, paged.route, &key)? {
-                self.wakeups.add_route(paged.route, 0, true);
-            }
-
             let Some(route) = self.table.get(paged.route) else {
                 continue;
             };
-            let path = Path::direct(route);
-            let is_shared = route.person().is_none()
-                && path.takes_ordinary_messages()
-                && path.repeat_s().is_none()
-                && (route.endpoint.target())
-                    .is_some_and(|target| !target.is_private() && !target.needs_channel());
-            if route.definition.is_ended || reason == DeliveryReason::Acked && !is_shared {
+            let is_pending = self.withdraw_page(alert, route)?;
+            if route.definition.is_ended
+                || reason == DeliveryReason::Acked && !Path::direct(route).only_forwards()
+                || !is_pending && !alerts::looks_unresolved(self.sql, alert.id, route.id)?
+            {
                 continue;
             }
 
@@ -148,77 +170,158 @@ impl Pager<'_> {
         Ok(())
     }
 
-    /// Creates the pages that are due. Returns when the next one is.
-    fn page(&mut self, alert: &mut Alert) -> Result<Option<i64>, Error> {
+    /// Cancels the page that is waiting on a route, now that its alert is no longer open. Returns
+    /// `true` if there is one that stays, because it is being sent or belongs to a program's record.
+    fn withdraw_page(&mut self, alert: &Alert, route: &Route) -> Result<bool, Error> {
+        let key = alert_job_key(alert.id, DeliveryReason::Opened);
+        let Some(job) = queue::get(self.sql, route.id, &key)? else {
+            return Ok(false);
+        };
+        if job.is_leased || route.keeps_record() {
+            if queue::expedite(self.sql, route.id, &key, FOLLOW_UP_JOB_PRIORITY)? {
+                self.wakeups.add_route(route.id, 0, true);
+            }
+            return Ok(true);
+        }
+        queue::ack(self.sql, &[job.lease])?;
+        self.cancel_record(&job, None)?;
+        Ok(false)
+    }
+
+    /// Marks the notification of a job as canceled, unless its record is `reused` by a new job.
+    fn cancel_record(&mut self, job: &Job, reused: Option<i64>) -> Result<(), Error> {
+        match RouteJob::of(job).as_ref().and_then(RouteJob::alert) {
+            Some(notice) if Some(notice.record) != reused => {
+                alerts::cancel_delivery(self.sql, notice.record, job.attempts, None)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates the pages that are due, and plans the next ones.
+    fn page(&mut self, alert: &mut Alert) -> Result<Plan, Error> {
         let table = self.table;
         let now_ms = self.now_ms;
+        let mut plan = Plan::default();
         if job::hops(&Headers::trusted(alert.headers.as_deref())) >= MAX_HOPS {
-            return Ok(None);
+            return Ok(plan);
         }
         if let Some(until_ms) = table.silenced_until(&alert.channel, now_ms) {
             if alert.paging_since_ms.is_some() {
                 self.start_round(alert)?;
                 alerts::update(self.sql, alert)?;
             }
-            return Ok(Some(until_ms));
+            plan.page_at(PagingStatus::Silenced, until_ms);
+            return Ok(plan);
         }
-        // After a silence, the first recipient gets the usual time before the alert escalates.
-        if alert.paging_since_ms.is_none() {
+
+        let pages = match alert.paging_since_ms {
+            Some(_) => alerts::page_summaries(self.sql, alert)?,
+            None => HashMap::new(),
+        };
+        // After a silence, the first recipient gets the usual time before the alert escalates. A
+        // start in the future means that the clock has been set back.
+        if alert
+            .paging_since_ms
+            .is_none_or(|since_ms| since_ms > now_ms)
+        {
             alert.paging_since_ms = Some(now_ms);
             alerts::update(self.sql, alert)?;
         }
-        let since_ms = alert.paging_since_ms.unwrap_or(now_ms);
+        if pages.values().map(|pages| pages.count).sum::<usize>() > RETAINED_DELIVERIES {
+            alerts::trim_deliveries(self.sql, alert.id, alert.round, RETAINED_DELIVERIES)?;
+        }
+        let mut round = Round {
+            since_ms: alert.paging_since_ms.unwrap_or(now_ms),
+            pages,
+            started: HashSet::new(),
+        };
 
-        let mut next = Vec::new();
-        let mut paged = HashSet::new();
         for path in table.paths(&alert.channel) {
-            if alert.priority < path.min_priority() {
-                continue;
-            }
-            if path
-                .authorize(Some(&alert.channel), self.access, now_ms)
-                .is_err()
-            {
+            let channel = Some(alert.channel.as_str());
+            if path.authorize(channel, self.access, now_ms).is_err() {
                 // It is normal for a pattern to match some channels that its owner may not read.
                 if path.first.authorize_source(self.access, now_ms).is_err() {
-                    next.push(now_ms + PERMISSION_RECHECK_MS);
+                    plan.wake_at(now_ms + PERMISSION_RECHECK_MS);
                 }
-                continue;
-            }
-
-            let steps = Steps::at((now_ms - since_ms).max(0), path.after_s(), path.repeat_s());
-            next.extend(steps.next.map(|step| since_ms + step));
-            let Some(step) = steps.due else {
-                continue;
-            };
-
-            if let Some(until_ms) = path.quiet_until(alert.priority, now_ms) {
-                next.push(until_ms);
-                continue;
-            }
-            if paged.insert((step, &path.last.definition.fingerprint)) {
-                let id = alert.message_id.parse().unwrap_or_default();
-                self.enqueue(alert, &new_page(alert, &path, step), id, None)?;
-            }
-            if let Some(person) = path.first.assignee(&alert.channel, self.access) {
-                let assigner = path.first.owner.principal.to_json();
-                alerts::assign(self.sql, alert.id, person, &assigner)?;
+            } else if alert.priority < path.min_priority() {
+                plan.is_below_priority |= !path.only_forwards();
+            } else {
+                match self.page_path(alert, path, &mut round)? {
+                    Some((_, at_ms)) if path.only_forwards() => plan.wake_at(at_ms),
+                    Some((status, at_ms)) => plan.page_at(status, at_ms),
+                    None => {}
+                }
             }
         }
-        Ok(next.into_iter().min())
+        Ok(plan)
+    }
+
+    /// Creates the page that is due on a path, if any. Returns what the next one is waiting for.
+    fn page_path(
+        &mut self,
+        alert: &Alert,
+        path: Path<'a>,
+        round: &mut Round<'a>,
+    ) -> Result<Option<(PagingStatus, i64)>, Error> {
+        let now_ms = self.now_ms;
+        let step = path.after_s() as i64;
+        let first_ms = round.since_ms + step * 1000;
+        if now_ms < first_ms {
+            return Ok(Some((PagingStatus::Active, first_ms)));
+        }
+        if let Some(until_ms) = path.quiet_until(alert.priority, now_ms) {
+            return Ok(Some((PagingStatus::QuietHours, until_ms)));
+        }
+
+        let fingerprint = &path.last.definition.fingerprint;
+        let id = alert.message_id.parse().unwrap_or_default();
+        let reason = match step {
+            0 => DeliveryReason::Opened,
+            _ => DeliveryReason::Escalated,
+        };
+        let is_first = round.started.insert((step, fingerprint))
+            && self.enqueue(alert, &new_page(alert, &path, step, reason), id, None)?;
+        let pages = round
+            .pages
+            .entry(fingerprint.clone())
+            .or_insert(PageSummary {
+                count: 1,
+                first_ms: now_ms,
+                last_ms: now_ms,
+                last_step: step,
+            });
+
+        if is_first {
+            pages.last_ms = now_ms;
+        } else if next_repeat_ms(&path, pages, now_ms).is_some_and(|at_ms| at_ms <= now_ms) {
+            // A page that is still waiting needs no repeat.
+            let key = alert_job_key(alert.id, reason);
+            if queue::get(self.sql, path.last.id, &key)?.is_none() {
+                let step = ((now_ms - round.since_ms) / 1000).max(pages.last_step + 1);
+                let repeat = new_page(alert, &path, step, DeliveryReason::Repeated);
+                self.enqueue(alert, &repeat, id, None)?;
+            }
+            pages.last_ms = now_ms;
+        }
+        if let Some(person) = path.first.assignee(&alert.channel, self.access) {
+            let assigner = path.first.owner.principal.to_json();
+            alerts::assign(self.sql, alert.id, person, &assigner)?;
+        }
+        Ok(next_repeat_ms(&path, pages, now_ms).map(|at_ms| (PagingStatus::Active, at_ms)))
     }
 
     /// Records a notification about the message `id` and adds its job, unless its destination
-    /// already has it.
+    /// already has it. Returns whether it did.
     fn enqueue(
         &mut self,
         alert: &Alert,
         delivery: &NewDelivery,
         id: MessageId,
         by: Option<&str>,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let Some(record) = alerts::add_delivery(self.sql, delivery)? else {
-            return Ok(());
+            return Ok(false);
         };
         let NewDelivery {
             route,
@@ -228,11 +331,8 @@ impl Pager<'_> {
         } = *delivery;
 
         // The new job replaces one that is still being retried.
-        let replaced = queue::get(self.sql, route, &alert_job_key(alert.id, reason))?;
-        if let Some(replaced) = replaced.as_ref().and_then(RouteJob::of)
-            && let Some(notice) = replaced.alert().filter(|notice| notice.record != record)
-        {
-            alerts::update_delivery(self.sql, notice.record, DeliveryState::Canceled, None)?;
+        if let Some(replaced) = queue::get(self.sql, route, &alert_job_key(alert.id, reason))? {
+            self.cancel_record(&replaced, Some(record))?;
         }
 
         let mut headers = Headers::trusted(alert.headers.as_deref());
@@ -273,7 +373,8 @@ impl Pager<'_> {
         .encode(Some(&alert.channel), item);
 
         self.wakeups.add_route(route, job.to_row().bytes(), true);
-        queue::enqueue(self.sql, route, &[job.to_row()])
+        queue::enqueue(self.sql, route, &[job.to_row()])?;
+        Ok(true)
     }
 }
 
@@ -284,16 +385,30 @@ pub fn expiry_ms(alert: &Alert) -> i64 {
     })
 }
 
-/// Describes the page on `path` that is due `step_ms` after the start of the round.
-fn new_page(alert: &Alert, path: &Path<'_>, step_ms: i64) -> NewDelivery {
-    let step = step_ms / 1000;
-    let reason = if step == 0 {
-        DeliveryReason::Opened
-    } else if step as u64 == path.after_s() {
-        DeliveryReason::Escalated
-    } else {
-        DeliveryReason::Repeated
+/// Returns when a path repeats the `pages` of its destination, or `None` if it does not. Times are
+/// in milliseconds since the Unix epoch.
+fn next_repeat_ms(path: &Path<'_>, pages: &PageSummary, now_ms: i64) -> Option<i64> {
+    if path.only_forwards() {
+        return None;
+    }
+    // After the clock has been set back, it is unknown how long ago the last page was.
+    if pages.last_ms > now_ms {
+        return Some(now_ms);
+    }
+
+    let elapsed_ms = pages.last_ms - pages.first_ms;
+    let Some((every_s, until_s)) = path.repeat_s() else {
+        return Some(pages.last_ms + elapsed_ms.clamp(MIN_REPEAT_MS, MAX_REPEAT_MS));
     };
+    let interval_ms = every_s as i64 * 1000;
+    // Each repeat is a little late, so the limit is rounded to the nearest one.
+    let is_over =
+        until_s.is_some_and(|until_s| elapsed_ms + interval_ms / 2 > until_s as i64 * 1000);
+    (!is_over).then_some(pages.last_ms + interval_ms)
+}
+
+/// Describes a page on `path`. Its `step` is the number of seconds since the start of the round.
+fn new_page(alert: &Alert, path: &Path<'_>, step: i64, reason: DeliveryReason) -> NewDelivery {
     NewDelivery {
         alert: alert.id,
         round: alert.round,
@@ -304,28 +419,5 @@ fn new_page(alert: &Alert, path: &Path<'_>, step_ms: i64) -> NewDelivery {
         kind: path.last.endpoint.kind().to_owned(),
         person: path.last.person().map(str::to_owned),
         reason,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pages_follow_the_delay_and_repeat_until_the_limit() {
-        for (elapsed_s, after_s, repeat_s, due_s, next_s) in [
-            (0, 0, None, Some(0), None),
-            (899, 900, None, None, Some(900)),
-            (5_000, 900, None, Some(900), None),
-            (0, 0, Some((300, 900)), Some(0), Some(300)),
-            (659, 60, Some((300, 900)), Some(360), Some(660)),
-            (99_999, 60, Some((300, 900)), Some(960), None),
-        ] {
-            let expected = Steps {
-                due: due_s.map(|s: i64| s * 1000),
-                next: next_s.map(|s: i64| s * 1000),
-            };
-            assert_eq!(Steps::at(elapsed_s * 1000, after_s, repeat_s), expected);
-        }
     }
 }

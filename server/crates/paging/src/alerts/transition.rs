@@ -16,7 +16,7 @@ use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_TIME, MAX_ALERTS, MAX_ALERTS_PER_TENANT, MAX_RESOLVED_ALERTS_PER_TENANT,
-    MAX_SHORT_TEXT_BYTES,
+    MAX_SHORT_TEXT_BYTES, RESERVED_ALERTS_PER_PRIORITY,
 };
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::usage::{self, StoredResource, StoredUsage};
@@ -79,39 +79,48 @@ pub fn key_of(item: &Item<'_>) -> String {
     }
 }
 
-/// Checks that the alerts that `items` open fit the quota of `tenant`. Requires the hub lock.
-pub fn check_quota<'a>(
+/// Checks that the alert that `item` opens, if any, fits the quota of `tenant`. Requires the hub
+/// lock.
+pub fn check_quota(
     sql: &mut dyn Sql,
     channel: &str,
-    items: impl Iterator<Item = Item<'a>>,
+    item: &Item<'_>,
     tenant: Tenant,
 ) -> Result<Result<(), ProtocolError>, Error> {
-    let keys: HashSet<String> = items
-        .filter(|item| AlertState::from_headers(item.headers) == Some(AlertState::Open))
-        .map(|item| key_of(&item))
-        .collect();
-    let mut new = 0;
-    for key in &keys {
-        new += usize::from(unresolved(sql, channel, key)?.is_none());
-    }
-    if new == 0 {
+    if AlertState::from_headers(item.headers) != Some(AlertState::Open)
+        || unresolved(sql, channel, &key_of(item))?.is_some()
+    {
         return Ok(Ok(()));
     }
 
     let StoredUsage { total, own } = usage::get(sql, StoredResource::Alerts, &tenant.to_string())?;
     // The hub's own alerts are exempt.
     let total = total.saturating_sub(usage::get(sql, StoredResource::Alerts, HUB_TENANT)?.own);
-    let message = if total + new > MAX_ALERTS {
+    let message = if total >= MAX_ALERTS {
         format!(
             "the hub has reached its limit of {MAX_ALERTS} unresolved alerts; resolve some first"
         )
-    } else if tenant.is_limited() && own + new > MAX_ALERTS_PER_TENANT
-        || !tenant.may_hold(own + new, total, MAX_ALERTS)
+    } else if tenant.is_limited() && own >= MAX_ALERTS_PER_TENANT
+        || !tenant.may_hold(own + 1, total, MAX_ALERTS)
     {
         format!("you have {own} unresolved alerts, and may not open more; resolve some first")
     } else {
         return Ok(Ok(()));
     };
+
+    // Many senders together could otherwise exceed the hub's limit without bound.
+    let has_reserve = tenant.may_hold(own + 1, total, 2 * MAX_ALERTS) && total < 2 * MAX_ALERTS;
+    let priority = Headers::trusted(item.headers)
+        .get("priority")
+        .and_then(|text| parse_priority(&text));
+    let urgent = alerts::count_urgent(
+        sql,
+        &tenant.to_string(),
+        priority.unwrap_or(DEFAULT_ALERT_PRIORITY),
+    )?;
+    if has_reserve && urgent < RESERVED_ALERTS_PER_PRIORITY {
+        return Ok(Ok(()));
+    }
     Ok(Err(ProtocolError::new(Code::TooMany, message)))
 }
 

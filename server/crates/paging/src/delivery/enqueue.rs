@@ -303,12 +303,7 @@ fn can_carry(route: &Route, item: &Item<'_>) -> bool {
         headers.get("event").as_deref(),
         Some("message_delete" | "message_clear")
     );
-    is_for_program(route) || !(is_removal || needs_channel(route) && headers.is_base64())
-}
-
-/// Returns `true` if a route is a channel's webhook, which receives every message in full.
-fn is_for_program(route: &Route) -> bool {
-    route.definition.secret.is_some() && route.person().is_none()
+    route.is_for_program() || !(is_removal || needs_channel(route) && headers.is_base64())
 }
 
 fn needs_channel(route: &Route) -> bool {
@@ -318,7 +313,7 @@ fn needs_channel(route: &Route) -> bool {
 
 /// Shortens a message for a target that people read.
 fn fit<'a>(item: &Item<'a>, route: &Route) -> Item<'a> {
-    if is_for_program(route) {
+    if route.is_for_program() {
         return item.clone();
     }
     Item {

@@ -13,6 +13,11 @@ use hubbub_store::repository::queue::{Job, NewJob};
 use hubbub_store::repository::routes::RouteId;
 use serde::{Deserialize, Serialize};
 
+/// The priority of the job of an acknowledgment or a resolution. Pages are more important.
+pub(crate) const FOLLOW_UP_JOB_PRIORITY: u8 = 1;
+/// The start of the key of a page's job, by which the store also recognizes it.
+const PAGE_KEY_PREFIX: &str = "page-";
+
 /// The [`envelope`] of a delivery.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RouteJob {
@@ -75,7 +80,17 @@ impl RouteJob {
         }
     }
 
-    /// Encodes the delivery of `item`. A delivery about an alert sorts before all others.
+    /// Returns the job's priority in its queue, given the headers of its message. Ordinary messages
+    /// have none, so they stay in order.
+    pub(crate) fn priority(&self, headers: &Headers<'_>) -> u8 {
+        match self.alert() {
+            Some(notice) if notice.reason.is_page() => priority(headers),
+            Some(_) => FOLLOW_UP_JOB_PRIORITY,
+            None => 0,
+        }
+    }
+
+    /// Encodes the delivery of `item`.
     pub(crate) fn encode<'a>(
         &self,
         channel: Option<&'a str>,
@@ -87,7 +102,8 @@ impl RouteJob {
                 None => self.notification_id.clone(),
             },
             channel,
-            due_ms: self.alert().map(|_| 0),
+            due_ms: None,
+            priority: self.priority(&Headers::trusted(item.headers)),
             payload: item.payload.as_bytes(),
             metadata: envelope::encode(self, item),
         }
@@ -100,6 +116,7 @@ pub(crate) struct EncodedDelivery<'a> {
     channel: Option<&'a str>,
     /// See [`NewJob::due_ms`].
     pub due_ms: Option<i64>,
+    priority: u8,
     metadata: String,
     payload: &'a [u8],
 }
@@ -110,6 +127,7 @@ impl EncodedDelivery<'_> {
             key: Some(&self.key),
             channel: self.channel,
             due_ms: self.due_ms,
+            priority: self.priority,
             metadata: &self.metadata,
             payload: self.payload,
             ..NewJob::default()
@@ -117,14 +135,19 @@ impl EncodedDelivery<'_> {
     }
 }
 
-/// Returns the key of a job about an alert. All pages of an alert share one key, so that a repeat
-/// replaces an earlier page that is still being retried.
+/// Returns the key of a job about an alert. All pages of an alert share one key, so that a newer
+/// page replaces one that is still being retried.
 pub fn alert_job_key(alert: AlertId, reason: DeliveryReason) -> String {
     if reason.is_page() {
-        format!("alert-{alert}")
+        format!("{PAGE_KEY_PREFIX}{alert}")
     } else {
         format!("alert-{alert}-{reason}")
     }
+}
+
+/// Returns the alert whose pages have this [`alert_job_key`].
+pub(crate) fn paged_alert(key: &str) -> Option<AlertId> {
+    key.strip_prefix(PAGE_KEY_PREFIX)?.parse().ok()
 }
 
 /// Returns the priority in a message's headers, or the default priority.

@@ -47,6 +47,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 pub struct Routes {
     pub access: Arc<AccessControl>,
     hub: Arc<Hub>,
+    cluster: Arc<ClusterView>,
     table: RwLock<Arc<RouteTable>>,
     /// Changes whenever `table` is replaced. It is 0 until the hub has had a route.
     generation: AtomicU32,
@@ -98,6 +99,7 @@ impl Routes {
     ) -> Routes {
         Routes {
             hub: writer.hub.clone(),
+            cluster: cluster.clone(),
             engine,
             follower: Follower::new("routes", cluster, writer),
             access: cluster.access.clone(),

@@ -154,6 +154,17 @@ impl Route {
         self.definition.person.as_deref()
     }
 
+    /// Returns `true` if the route is a channel's webhook, which receives every message in full.
+    pub(crate) fn is_for_program(&self) -> bool {
+        self.definition.secret.is_some() && self.person().is_none()
+    }
+
+    /// Returns `true` if the route's target keeps a record of alerts, and therefore wants a first
+    /// page even if the alert is over.
+    pub(crate) fn keeps_record(&self) -> bool {
+        self.is_for_program() && Path::direct(self).only_forwards()
+    }
+
     /// Returns `true` if `principal` is the account that the source or the target names.
     pub fn is_for(&self, principal: &Principal) -> bool {
         let account = principal.account().zip(self.person());
@@ -366,11 +377,21 @@ impl<'a> Path<'a> {
             .sum()
     }
 
-    /// Returns the interval of an alert's repeats and how long they continue, in seconds. If both
-    /// routes repeat, the shorter interval applies.
-    pub(crate) fn repeat_s(&self) -> Option<(u64, u64)> {
+    /// Returns `true` if the path copies a channel to a shared target, such as a team's chat. It
+    /// reports every change of an alert once. All other paths page until an acknowledgment.
+    pub(crate) fn only_forwards(&self) -> bool {
+        let target = self.last.endpoint.target();
+        self.last.person().is_none()
+            && self.takes_ordinary_messages()
+            && self.repeat_s().is_none()
+            && target.is_some_and(|target| !target.is_private() && !target.needs_channel())
+    }
+
+    /// Returns the configured interval of an alert's repeats and how long they continue, in
+    /// seconds. If both routes have one, the shorter interval applies.
+    pub(crate) fn repeat_s(&self) -> Option<(u64, Option<u64>)> {
         self.routes()
-            .filter_map(|route| route.conditions.repeat_s.zip(route.conditions.until_s))
+            .filter_map(|route| Some((route.conditions.repeat_s?, route.conditions.until_s)))
             .min()
     }
 

@@ -302,13 +302,17 @@ impl RouteTable {
             .filter(move |(_, silence)| silence.until_ms > now_ms)
     }
 
-    /// Returns when the last silence that covers `channel` at `now_ms` ends, in milliseconds since
-    /// the Unix epoch.
-    pub fn silenced_until(&self, channel: &str, now_ms: i64) -> Option<i64> {
+    /// Returns the silence that ends last among those that cover `channel` at `now_ms`.
+    pub fn silence(&self, channel: &str, now_ms: i64) -> Option<&Silence> {
         self.silences(now_ms)
             .filter(|(pattern, _)| self.private.matches(pattern, channel))
-            .map(|(_, silence)| silence.until_ms)
-            .max()
+            .map(|(_, silence)| silence)
+            .max_by_key(|silence| silence.until_ms)
+    }
+
+    /// Returns when that [silence](Self::silence) ends, in milliseconds since the Unix epoch.
+    pub fn silenced_until(&self, channel: &str, now_ms: i64) -> Option<i64> {
+        Some(self.silence(channel, now_ms)?.until_ms)
     }
 }
 

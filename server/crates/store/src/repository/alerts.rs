@@ -3,12 +3,13 @@
 //! A row is one *occurrence* of an alert, from opening to resolution. Each has one timer in
 //! [`TIMER_QUEUE`]. Functions that write require [`super::lock_hub`].
 
-use super::queue::{self, QueueId};
+use super::queue::{self, NewJob, QueueId};
 use crate::{Error, ErrorKind, Row, Sql};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState};
+use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
 use serde::de::{DeserializeOwned, IntoDeserializer, value};
+use std::collections::HashMap;
 
 /// The name of the queue of alert timers. A timer's key is the alert's id.
 pub const TIMER_QUEUE: &str = "alert-timers";
@@ -48,6 +49,9 @@ pub struct Alert {
     /// The time from which this round's escalations and repeats are measured. `None` while a
     /// silence has covered the whole round.
     pub paging_since_ms: Option<i64>,
+    /// What happens while the alert is open. It comes with the time of the next page if one is
+    /// planned, and otherwise with the time since which it has applied.
+    pub paging: Option<(PagingStatus, i64)>,
     pub acked_by: Option<String>,
     /// The principal behind the latest acknowledgment, as JSON.
     pub acked_principal: Option<String>,
@@ -102,12 +106,32 @@ pub struct DeliveryRecord {
     pub updated_ms: i64,
 }
 
+/// A notification that is queued or being retried.
+#[derive(Debug, Clone, Copy)]
+pub struct PendingNotice {
+    /// The id of the row that records it.
+    pub record: i64,
+    pub alert: AlertId,
+    pub reason: DeliveryReason,
+}
+
+/// The pages that one destination has had in a round. Times are those of their latest progress, in
+/// milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy)]
+pub struct PageSummary {
+    pub count: usize,
+    pub first_ms: i64,
+    pub last_ms: i64,
+    pub last_step: i64,
+}
+
 macro_rules! select {
     ($condition:literal) => {
         concat!(
             "SELECT id, channel, key, tenant, opened_by, opened_ms, message_id, payload, is_json,
                 headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
-                acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal
+                acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal,
+                paging_status, paging_status_ms
             FROM alert WHERE ",
             $condition
         )
@@ -125,6 +149,22 @@ macro_rules! select_deliveries {
     };
 }
 
+/// Selects the notifications on the route `$2` about all occurrences of the alert `$1`.
+macro_rules! select_thread {
+    ($rest:literal) => {
+        concat!(
+            // Adding 0 makes the database use the index of alerts, and not scan the route's backlog.
+            "SELECT id, alert, reason FROM alert_delivery
+            WHERE route + 0 = CAST($2 AS BIGINT) AND alert IN (
+                SELECT other.id FROM alert AS own
+                JOIN alert AS other ON other.channel = own.channel AND other.key = own.key
+                WHERE own.id = $1
+            ) AND ",
+            $rest
+        )
+    };
+}
+
 /// Returns the occurrence with this id.
 pub fn get(sql: &mut dyn Sql, id: AlertId) -> Result<Option<Alert>, Error> {
     let row = sql.query_opt(select!("id = $1"), &[&id])?;
@@ -136,17 +176,6 @@ pub fn latest(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Aler
     let select = select!("channel = $1 AND key = $2 ORDER BY id DESC LIMIT 1");
     let row = sql.query_opt(select, &[&channel, &key])?;
     row.as_ref().map(decode).transpose()
-}
-
-/// Returns the id of the occurrence of an alert that precedes the occurrence `id`.
-pub fn previous(
-    sql: &mut dyn Sql,
-    channel: &str,
-    key: &str,
-    id: AlertId,
-) -> Result<Option<AlertId>, Error> {
-    let select = "SELECT max(id) FROM alert WHERE channel = $1 AND key = $2 AND id < $3";
-    sql.query_one(select, &[&channel, &key, &id])?.get(0)
 }
 
 /// Returns the occurrences with these ids, newest first.
@@ -213,6 +242,27 @@ pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
     Ok([row.get(0)?, row.get(1)?])
 }
 
+/// Returns the number of a tenant's unresolved alerts that have at least this priority.
+pub fn count_urgent(sql: &mut dyn Sql, tenant: &str, priority: u8) -> Result<usize, Error> {
+    let select =
+        "SELECT count(*) FROM alert WHERE tenant = $1 AND priority >= $2 AND resolved_ms IS NULL";
+    sql.query_one(select, &[&tenant, &u16::from(priority)])?
+        .get(0)
+}
+
+/// Returns the channels whose open alerts have paged nobody since `since_ms` or longer, each with
+/// the highest priority of those alerts. The time is in milliseconds since the Unix epoch.
+pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String, u8)>, Error> {
+    let select = r#"SELECT channel, max(priority) FROM alert
+        WHERE paging_status = 'nobody' AND paging_status_ms <= $1
+        GROUP BY channel ORDER BY channel COLLATE "C""#;
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
+    sql.query(select, &[&since_ms])?
+        .iter()
+        .map(decode)
+        .collect()
+}
+
 /// Stores a new occurrence, and sets its id.
 pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
     let insert =
@@ -266,9 +316,29 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
     .map(drop)
 }
 
+/// Stores [`Alert::paging`], which [`update`] does not.
+pub fn update_paging(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
+    let update = "UPDATE alert SET paging_status = $2, paging_status_ms = $3 WHERE id = $1";
+    let (status, at_ms) = alert.paging.unzip();
+    let status = status.map(|status| status.to_string());
+    sql.execute(update, &[&alert.id, &status, &at_ms]).map(drop)
+}
+
 /// Sets an alert's timer to `due_ms`, in milliseconds since the Unix epoch.
-pub fn set_timer(sql: &mut dyn Sql, alert: AlertId, due_ms: i64) -> Result<(), Error> {
-    queue::set_timer(sql, TIMER_QUEUE, &alert.to_string(), None, Some(due_ms))
+pub fn set_timer(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    priority: u8,
+    due_ms: i64,
+) -> Result<(), Error> {
+    let timer = NewJob {
+        key: Some(&alert.to_string()),
+        due_ms: Some(due_ms),
+        priority,
+        ..NewJob::default()
+    };
+    let queue = queue::open(sql, TIMER_QUEUE)?;
+    queue::enqueue(sql, queue, &[timer])
 }
 
 /// Makes the timers of the unresolved alerts whose channel matches one of `patterns` due now.
@@ -303,10 +373,15 @@ pub fn delete(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<(), Error> {
         .map(drop)
 }
 
-/// Deletes a tenant's resolved alerts, except for the `retained` that were resolved last.
+/// Deletes a tenant's resolved alerts, except for the `retained` that were resolved last and for
+/// those with pending notifications.
 pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result<(), Error> {
-    let select = "SELECT id FROM alert WHERE tenant = $1 AND resolved_ms IS NOT NULL
-        ORDER BY resolved_ms DESC LIMIT 100 OFFSET $2";
+    let select = "SELECT id FROM (
+            SELECT id FROM alert WHERE tenant = $1 AND resolved_ms IS NOT NULL
+            ORDER BY resolved_ms DESC LIMIT 100 OFFSET $2
+        ) AS old
+        WHERE NOT EXISTS (SELECT 1 FROM alert_delivery JOIN route ON route.queue = route + 0
+            WHERE alert = old.id AND state NOT IN ('accepted', 'bundled', 'failed', 'canceled'))";
     let rows = sql.query(select, &[&tenant, &retained])?;
     delete(sql, &ids(&rows)?)
 }
@@ -376,19 +451,39 @@ pub fn assigners(sql: &mut dyn Sql, alert: AlertId, person: &str) -> Result<Vec<
     Ok(assigners)
 }
 
-/// Records the progress of a notification. Every state but `Canceled` counts as an attempt.
+/// Records the outcome of an attempt to send a notification.
 pub fn update_delivery(
     sql: &mut dyn Sql,
     id: i64,
     state: DeliveryState,
     error: Option<&str>,
 ) -> Result<(), Error> {
-    let update = "UPDATE alert_delivery SET state = $2, error = $3, attempts = attempts + $4,
+    let update = "UPDATE alert_delivery SET state = $2, error = $3, attempts = attempts + 1,
             updated_ms = now_ms()
         WHERE id = $1 AND state <> 'accepted'";
-    let attempts = i64::from(state != DeliveryState::Canceled);
-    sql.execute(update, &[&id, &state.to_string(), &error, &attempts])
+    sql.execute(update, &[&id, &state.to_string(), &error])
         .map(drop)
+}
+
+/// Records that a notification was canceled after `attempts` had begun. If the outcome of one is
+/// unknown, as after a crash, it may have arrived.
+pub fn cancel_delivery(
+    sql: &mut dyn Sql,
+    id: i64,
+    attempts: u32,
+    error: Option<&str>,
+) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET state = 'canceled', is_unconfirmed = attempts < $2,
+            error = $3, updated_ms = now_ms()
+        WHERE id = $1 AND state <> 'accepted'";
+    sql.execute(update, &[&id, &attempts, &error]).map(drop)
+}
+
+/// Records that the pending pages about `alerts` on a route were counted in another page.
+pub fn mark_bundled(sql: &mut dyn Sql, route: QueueId, alerts: &[AlertId]) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET state = 'bundled', error = NULL, updated_ms = now_ms()
+        WHERE alert = ANY($2) AND route = $1 AND step >= 0 AND state IN ('queued', 'retrying')";
+    sql.execute(update, &[&route, &alerts]).map(drop)
 }
 
 /// Marks the pending notifications of unresolved alerts to deleted routes as canceled.
@@ -407,10 +502,60 @@ pub fn reset_failed_deliveries(sql: &mut dyn Sql, route: QueueId) -> Result<(), 
     sql.execute(update, &[&route]).map(drop)
 }
 
-/// Returns `true` if a route's target has accepted any notification about an alert.
-pub fn has_reached(sql: &mut dyn Sql, alert: AlertId, route: QueueId) -> Result<bool, Error> {
-    let select = "SELECT id FROM alert_delivery WHERE alert = $1 AND route = $2 AND state = 'accepted' LIMIT 1";
-    Ok(sql.query_opt(select, &[&alert, &route])?.is_some())
+/// Returns the pending notifications on a route about any occurrence of an alert, oldest first.
+pub fn pending_notices(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    route: QueueId,
+) -> Result<Vec<PendingNotice>, Error> {
+    let select =
+        select_thread!("state NOT IN ('accepted', 'bundled', 'failed', 'canceled') ORDER BY id");
+    let decode = |row: &Row| {
+        Ok(PendingNotice {
+            record: row.get(0)?,
+            alert: row.get(1)?,
+            reason: decode_variant(row.get(2)?)?,
+        })
+    };
+    sql.query(select, &[&alert, &route])?
+        .iter()
+        .map(decode)
+        .collect()
+}
+
+/// Returns `true` if a route's target may have received a page about any occurrence of an alert,
+/// and no resolution since.
+pub fn looks_unresolved(sql: &mut dyn Sql, alert: AlertId, route: QueueId) -> Result<bool, Error> {
+    let select = select_thread!(
+        "(state = 'accepted' OR is_unconfirmed AND step >= 0) ORDER BY id DESC LIMIT 1"
+    );
+    let Some(row) = sql.query_opt(select, &[&alert, &route])? else {
+        return Ok(false);
+    };
+    Ok(decode_variant::<DeliveryReason>(row.get(2)?)? != DeliveryReason::Resolved)
+}
+
+/// Returns the pages of an alert's current round, by the fingerprint of their destination.
+pub fn page_summaries(
+    sql: &mut dyn Sql,
+    alert: &Alert,
+) -> Result<HashMap<String, PageSummary>, Error> {
+    let select = "SELECT fingerprint, count, first_ms, updated_ms, last_step FROM (
+            SELECT count(*) AS count, min(updated_ms) AS first_ms, max(id) AS last,
+                max(step) AS last_step
+            FROM alert_delivery WHERE alert = $1 AND round = $2 AND step >= 0 GROUP BY fingerprint
+        ) AS summary JOIN alert_delivery ON id = last";
+    let decode = |row: &Row| {
+        let summary = PageSummary {
+            count: row.get(1)?,
+            first_ms: row.get(2)?,
+            last_ms: row.get(3)?,
+            last_step: row.get(4)?,
+        };
+        Ok((row.get(0)?, summary))
+    };
+    let rows = sql.query(select, &[&alert.id, &alert.round])?;
+    rows.iter().map(decode).collect()
 }
 
 /// Returns the latest `limit` notifications about an alert, oldest first.
@@ -424,14 +569,10 @@ pub fn deliveries(
     rows.iter().rev().map(decode_delivery).collect()
 }
 
-/// Returns, for each route that may have delivered a notification about an alert, the latest such
-/// notification.
+/// Returns the latest notification about an alert on each route.
 pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>, Error> {
     let select = select_deliveries!(
-        "id IN (
-            SELECT max(id) FROM alert_delivery
-            WHERE alert = $1 AND (state <> 'canceled' OR attempts > 0) GROUP BY route
-        ) ORDER BY id"
+        "id IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY route) ORDER BY id"
     );
     let rows = sql.query(select, &[&alert])?;
     rows.iter()
@@ -439,17 +580,18 @@ pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>,
         .collect()
 }
 
-/// Deletes the record of an alert's older notifications, so that it stays bounded. The rows of the
-/// current `round`, the latest `retained` rows and the latest row of each route remain.
+/// Deletes the record of an alert's older notifications, so that it stays bounded. What remains are
+/// the latest `retained` rows, each route's latest row in each state, and the rows of the current
+/// `round` other than repeats.
 pub fn trim_deliveries(
     sql: &mut dyn Sql,
     alert: AlertId,
     round: i64,
     retained: usize,
 ) -> Result<(), Error> {
-    let delete = "DELETE FROM alert_delivery WHERE alert = $1 AND round < $2
+    let delete = "DELETE FROM alert_delivery WHERE alert = $1 AND (round < $2 OR reason = 'repeated')
         AND id <= (SELECT id FROM alert_delivery WHERE alert = $1 ORDER BY id DESC LIMIT 1 OFFSET $3)
-        AND id NOT IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY route)";
+        AND id NOT IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY route, state)";
     sql.execute(delete, &[&alert, &round, &retained]).map(drop)
 }
 
@@ -459,6 +601,7 @@ fn ids(rows: &[Row]) -> Result<Vec<AlertId>, Error> {
 
 fn decode(row: &Row) -> Result<Alert, Error> {
     let reporters: &str = row.get(21)?;
+    let status = row.get::<Option<&str>>(23)?.map(decode_variant);
     Ok(Alert {
         id: row.get(0)?,
         channel: row.get(1)?,
@@ -475,6 +618,7 @@ fn decode(row: &Row) -> Result<Alert, Error> {
         open_count: row.get(12)?,
         round: row.get(13)?,
         paging_since_ms: row.get(14)?,
+        paging: status.transpose()?.zip(row.get(24)?),
         acked_by: row.get(15)?,
         acked_principal: row.get(22)?,
         acked_ms: row.get(16)?,

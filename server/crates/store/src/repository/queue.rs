@@ -28,6 +28,9 @@ pub struct NewJob<'a> {
     pub channel: Option<&'a str>,
     /// The due time in milliseconds since the Unix epoch, or `None` for now.
     pub due_ms: Option<i64>,
+    /// From 1 to 5 if [`ClaimOrder::Priority`] selects the job, and otherwise 0. Only [`enqueue`]
+    /// stores it.
+    pub priority: u8,
     /// Consumer-defined text, usually JSON.
     pub metadata: &'a str,
     pub payload: &'a [u8],
@@ -66,6 +69,8 @@ pub struct Job {
     pub created_ms: i64,
     /// The due time or, while leased, the end of the lease, in milliseconds since the Unix epoch.
     pub due_ms: i64,
+    /// Whether the job was claimed and has not been returned. The lease may have expired.
+    pub is_leased: bool,
     /// The number of times the job has been claimed, including the current claim.
     pub attempts: u32,
     pub metadata: String,
@@ -93,6 +98,15 @@ pub struct ClaimLimits {
     pub lease_duration: Duration,
 }
 
+/// Which of the due jobs a claim takes first.
+#[derive(Debug, Clone, Copy)]
+pub enum ClaimOrder {
+    /// Those that became due first.
+    Due,
+    /// Those with the highest priority. Jobs without one are not claimed.
+    Priority,
+}
+
 /// The size of a set of jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct QueueUsage {
@@ -105,7 +119,7 @@ pub struct QueueUsage {
 /// The columns that [`decode`] expects.
 macro_rules! columns {
     () => {
-        "id, fence, key, owner, channel, created_ms, due_ms, attempts, metadata, payload"
+        "id, fence, key, owner, channel, created_ms, due_ms, attempts, metadata, payload, is_leased"
     };
 }
 
@@ -134,27 +148,60 @@ pub fn delete(sql: &mut dyn Sql, queue: QueueId) -> Result<bool, Error> {
 /// Adds jobs to a queue. Does nothing if the queue was deleted.
 pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result<(), Error> {
     let insert = "INSERT INTO job
-            (queue, key, owner, channel, created_ms, due_ms, bytes, metadata, payload)
-        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8
+            (queue, key, owner, channel, created_ms, due_ms, bytes, metadata, payload, priority)
+        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9
         FROM queue WHERE id = $1
         ON CONFLICT (queue, key) WHERE key IS NOT NULL DO UPDATE
         SET owner = excluded.owner, channel = excluded.channel,
             created_ms = excluded.created_ms, due_ms = excluded.due_ms, is_leased = false,
             fence = job.fence + 1, attempts = 0, bytes = excluded.bytes,
-            metadata = excluded.metadata, payload = excluded.payload";
-    let rows = jobs.iter().map(|job| job.params(queue));
+            metadata = excluded.metadata, payload = excluded.payload, priority = excluded.priority";
+    let rows = jobs.iter().map(|job| {
+        let mut params = job.params(queue);
+        params.push(Param::Int(job.priority.into()));
+        params
+    });
     sql.execute_many(insert, &rows.collect::<Vec<_>>())
         .map(drop)
 }
 
 /// Leases jobs that are due, and returns them in the order of their due times, earliest first.
 pub fn claim(sql: &mut dyn Sql, queue: QueueId, limits: ClaimLimits) -> Result<Vec<Job>, Error> {
-    let mut claims = claim_many(
-        sql,
-        &[(queue, limits.max_jobs)],
-        limits.max_bytes,
-        limits.lease_duration,
-    )?;
+    claim_in_order(sql, queue, limits, ClaimOrder::Due)
+}
+
+/// Like [`claim`], but every other job is one with the highest priority. Urgent jobs thus overtake
+/// a backlog, and yet cannot starve the others.
+pub fn claim_weighted(
+    sql: &mut dyn Sql,
+    queue: QueueId,
+    limits: ClaimLimits,
+) -> Result<Vec<Job>, Error> {
+    let half = ClaimLimits {
+        max_jobs: limits.max_jobs.div_ceil(2),
+        max_bytes: limits.max_bytes / 2,
+        ..limits
+    };
+    let urgent = claim_in_order(sql, queue, half, ClaimOrder::Priority)?;
+    let mut oldest = claim(sql, queue, half)?.into_iter();
+
+    let mut jobs = Vec::new();
+    for job in urgent {
+        jobs.push(job);
+        jobs.extend(oldest.next());
+    }
+    jobs.extend(oldest);
+    Ok(jobs)
+}
+
+fn claim_in_order(
+    sql: &mut dyn Sql,
+    queue: QueueId,
+    limits: ClaimLimits,
+    order: ClaimOrder,
+) -> Result<Vec<Job>, Error> {
+    let queues = [(queue, limits.max_jobs)];
+    let mut claims = claim_many(sql, &queues, limits.max_bytes, limits.lease_duration, order)?;
     Ok(claims.pop().unwrap_or_default())
 }
 
@@ -165,9 +212,20 @@ pub fn claim_many(
     queues: &[(QueueId, usize)],
     max_bytes: usize,
     lease_duration: Duration,
+    order: ClaimOrder,
 ) -> Result<Vec<Vec<Job>>, Error> {
-    let select = "SELECT id, bytes FROM job WHERE queue = $1 AND due_ms <= now_ms()
-        ORDER BY due_ms, id LIMIT $2 FOR UPDATE SKIP LOCKED";
+    let select = match order {
+        ClaimOrder::Due => {
+            "SELECT id, bytes FROM job WHERE queue = $1 AND due_ms <= now_ms()
+            ORDER BY due_ms, id LIMIT $2 FOR UPDATE SKIP LOCKED"
+        }
+        // The first condition selects the index, and the list skips its jobs that are not due.
+        ClaimOrder::Priority => {
+            "SELECT id, bytes FROM job
+            WHERE priority > 0 AND queue = $1 AND priority IN (1, 2, 3, 4, 5) AND due_ms <= now_ms()
+            ORDER BY priority DESC, due_ms, id LIMIT $2 FOR UPDATE SKIP LOCKED"
+        }
+    };
     let params: Vec<_> = queues
         .iter()
         .map(|(queue, max_jobs)| vec![queue.to_param(), max_jobs.to_param()])
@@ -242,12 +300,26 @@ pub fn postpone(sql: &mut dyn Sql, leases: &[Lease], delay: Duration) -> Result<
     execute_per_lease(sql, update, leases, Some(delay))
 }
 
-/// Moves the job with this key to the front of its queue, unless a consumer holds an unexpired
-/// lease on it. Returns whether it was moved.
-pub fn expedite(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
-    let update = "UPDATE job SET due_ms = 0
+/// Makes the job with this key the first of at least `priority`, unless a consumer holds an
+/// unexpired lease on it. Returns whether it was moved.
+pub fn expedite(sql: &mut dyn Sql, queue: QueueId, key: &str, priority: u8) -> Result<bool, Error> {
+    let update = "UPDATE job
+        SET due_ms = 0, priority = CASE WHEN priority < $3 THEN $3 ELSE priority END
         WHERE queue = $1 AND key = $2 AND NOT (is_leased AND due_ms > now_ms())";
-    Ok(sql.execute(update, &[&queue, &key])? > 0)
+    Ok(sql.execute(update, &[&queue, &key, &u16::from(priority)])? > 0)
+}
+
+/// Like [`ack`], for many leases with few distinct fencing tokens. Returns the keys of the jobs
+/// whose leases were still valid.
+pub fn ack_keyed(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<String>, Error> {
+    let delete = "DELETE FROM job WHERE id = ANY($1) AND fence = $2 RETURNING key";
+    let mut keys = Vec::new();
+    for (fence, jobs) in by_fence(leases) {
+        for row in sql.query(delete, &[&jobs, &fence])? {
+            keys.extend(row.get::<Option<String>>(0)?);
+        }
+    }
+    Ok(keys)
 }
 
 /// Sets a timer without content in the queue named `queue`, replacing any timer with the same key.
@@ -291,12 +363,8 @@ pub fn purge(sql: &mut dyn Sql, queue: QueueId, limit: usize) -> Result<bool, Er
 /// Renews leases for `duration` from now, with one statement per distinct fencing token. Returns
 /// how many were still valid.
 pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result<u64, Error> {
-    let mut by_fence = BTreeMap::<i64, Vec<i64>>::new();
-    for lease in leases {
-        by_fence.entry(lease.fence).or_default().push(lease.job);
-    }
     let update = "UPDATE job SET due_ms = now_ms() + $3 WHERE id = ANY($1) AND fence = $2";
-    by_fence
+    by_fence(leases)
         .iter()
         .map(|(fence, jobs)| sql.execute(update, &[jobs, fence, &millis(duration)]))
         .sum()
@@ -360,7 +428,7 @@ pub fn list(
         .collect()
 }
 
-/// Returns at most `limit` jobs that have had no attempt and were not expedited, in the order of
+/// Returns at most `limit` jobs that have neither a priority nor an attempt, in the order of
 /// their due times.
 pub fn list_unattempted(
     sql: &mut dyn Sql,
@@ -370,7 +438,7 @@ pub fn list_unattempted(
     let select = concat!(
         "SELECT ",
         columns!(),
-        " FROM job WHERE queue = $1 AND due_ms > 0 AND attempts = 0 ORDER BY due_ms, id LIMIT $2"
+        " FROM job WHERE queue = $1 AND priority = 0 AND attempts = 0 ORDER BY due_ms, id LIMIT $2"
     );
     sql.query(select, &[&queue, &limit])?
         .iter()
@@ -432,6 +500,14 @@ pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<u64,
     sql.execute("DELETE FROM job WHERE channel = $1", &[&channel])
 }
 
+fn by_fence(leases: &[Lease]) -> BTreeMap<i64, Vec<i64>> {
+    let mut jobs = BTreeMap::<i64, Vec<i64>>::new();
+    for lease in leases {
+        jobs.entry(lease.fence).or_default().push(lease.job);
+    }
+    jobs
+}
+
 fn execute_per_lease(
     sql: &mut dyn Sql,
     statement: &'static str,
@@ -465,6 +541,7 @@ fn decode(row: &Row) -> Result<Job, Error> {
         channel: row.get(4)?,
         created_ms: row.get(5)?,
         due_ms: row.get(6)?,
+        is_leased: row.get(10)?,
         attempts: row.get(7)?,
         metadata: row.get(8)?,
         payload: row.get(9)?,

@@ -8,7 +8,7 @@
 //! transactions.
 
 use super::feed;
-use super::queue::{self, QueueId};
+use super::queue::{self, Lease, QueueId};
 use crate::{Error, Param, Row, Sql};
 use std::time::Duration;
 
@@ -73,6 +73,29 @@ macro_rules! select {
                 is_device, token, is_ended, is_failing, success_ms, error, error_ms, created_ms
             FROM route ",
             $condition
+        )
+    };
+}
+
+/// The condition that selects the due pages of a route. Their keys start with `page-`.
+macro_rules! due_pages {
+    ($route:literal) => {
+        concat!(
+            "priority > 0 AND job.queue = ",
+            $route,
+            " AND priority IN (1, 2, 3, 4, 5) AND due_ms <= now_ms() AND key LIKE 'page-%'"
+        )
+    };
+}
+
+/// The condition that a route may send. A pause holds its pages back for at most a minute.
+macro_rules! may_send {
+    () => {
+        concat!(
+            "(paused_until_ms <= now_ms() OR error_ms + 60000 <= now_ms()
+                AND EXISTS (SELECT 1 FROM job WHERE ",
+            due_pages!("route.queue"),
+            "))"
         )
     };
 }
@@ -271,13 +294,16 @@ pub fn delete_devices_without_token(sql: &mut dyn Sql, account: &str) -> Result<
     delete(sql, &ids(&rows)?)
 }
 
-/// Returns the routes that have a due delivery and are not paused, each with whether the first such
-/// delivery was moved to the front of its queue.
+/// Returns the routes that have a due delivery and are not paused, each with whether one is about
+/// an alert.
 pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(RouteId, bool)>, Error> {
-    let select = "SELECT queue, due_ms = 0 FROM (
-            SELECT queue, (SELECT min(due_ms) FROM job WHERE job.queue = route.queue) AS due_ms
-            FROM route WHERE paused_until_ms <= now_ms()
-        ) AS first WHERE due_ms <= now_ms()";
+    let select = concat!(
+        "SELECT queue, EXISTS (SELECT 1 FROM job
+            WHERE priority > 0 AND job.queue = route.queue AND due_ms <= now_ms())
+        FROM route
+        WHERE (SELECT min(due_ms) FROM job WHERE job.queue = route.queue) <= now_ms() AND ",
+        may_send!()
+    );
     let rows = sql.query(select, &[])?;
     rows.iter()
         .map(|row| Ok((row.get(0)?, row.get(1)?)))
@@ -286,8 +312,53 @@ pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(RouteId, bool)>, Error> {
 
 /// Returns the subset of `routes` that exist and are not paused.
 pub fn active(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<Vec<RouteId>, Error> {
-    let select = "SELECT queue FROM route WHERE queue = ANY($1) AND paused_until_ms <= now_ms()";
+    let select = concat!(
+        "SELECT queue FROM route WHERE queue = ANY($1) AND ",
+        may_send!()
+    );
     ids(&sql.query(select, &[&routes])?)
+}
+
+/// Returns when a route's token bucket for pages is full again, in milliseconds since the Unix
+/// epoch, and the number of its due pages that have exactly this priority.
+pub fn page_demand(sql: &mut dyn Sql, route: RouteId, priority: u8) -> Result<(i64, i64), Error> {
+    let select = concat!(
+        "SELECT bucket_full_ms, (SELECT count(*) FROM job WHERE priority = $2 AND ",
+        due_pages!("$1"),
+        ") FROM route WHERE queue = $1"
+    );
+    let row = sql.query_one(select, &[&route, &u16::from(priority)])?;
+    Ok((row.get(0)?, row.get(1)?))
+}
+
+/// Sets the time that [`page_demand`] returns.
+pub fn set_bucket_full_ms(sql: &mut dyn Sql, route: RouteId, full_ms: i64) -> Result<(), Error> {
+    let update = "UPDATE route SET bucket_full_ms = $2 WHERE queue = $1";
+    sql.execute(update, &[&route, &full_ms]).map(drop)
+}
+
+/// Postpones a route's due pages of at most this priority to `until_ms`, in milliseconds since the
+/// Unix epoch. Returns leases on them, which last until they are claimed, held again or replaced.
+pub fn hold_pages(
+    sql: &mut dyn Sql,
+    route: RouteId,
+    priority: u8,
+    until_ms: i64,
+) -> Result<Vec<Lease>, Error> {
+    let update = concat!(
+        "UPDATE job SET due_ms = $3, fence = fence + 1
+        WHERE priority <= $2 AND NOT is_leased AND ",
+        due_pages!("$1"),
+        " RETURNING id, fence"
+    );
+    let decode = |row: &Row| {
+        Ok(Lease {
+            job: row.get(0)?,
+            fence: row.get(1)?,
+        })
+    };
+    let rows = sql.query(update, &[&route, &u16::from(priority), &until_ms])?;
+    rows.iter().map(decode).collect()
 }
 
 /// Returns the number of a route's deliveries. The cost is linear in their number.
@@ -305,13 +376,36 @@ pub fn excess_jobs(sql: &mut dyn Sql, route: RouteId, max_bytes: usize) -> Resul
     ids(&sql.query(select, &[&route, &max_bytes])?)
 }
 
-/// Records that the targets of `routes` have accepted a delivery.
+/// Records that the targets of `routes` have accepted a delivery. If one had been failing, the
+/// deliveries about alerts that wait for a retry become due within a second.
 pub fn record_success(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<(), Error> {
-    let update = "UPDATE route SET success_ms = now_ms(), is_failing = false,
-            is_failure_reported = false
-        WHERE queue = $1";
     let rows: Vec<_> = routes.iter().map(|id| vec![Param::Int(*id)]).collect();
+    // The delay bounds the retries of a page that fails while other deliveries succeed.
+    let retry = "UPDATE job SET due_ms = now_ms() + 1000
+        WHERE priority > 0 AND queue = (SELECT queue FROM route WHERE queue = $1 AND is_failing)
+            AND due_ms > now_ms() + 1000 AND attempts > 0 AND NOT is_leased";
+    sql.execute_many(retry, &rows)?;
+
+    let update = "UPDATE route SET success_ms = now_ms(), is_failing = false,
+            is_failure_reported = false, failed_priority = 0
+        WHERE queue = $1";
     sql.execute_many(update, &rows).map(drop)
+}
+
+/// Records that a page with this priority is overdue because its route fails.
+pub fn record_failed_page(sql: &mut dyn Sql, route: RouteId, priority: u8) -> Result<(), Error> {
+    let update = "UPDATE route SET failed_priority = $2 WHERE queue = $1 AND failed_priority < $2";
+    sql.execute(update, &[&route, &u16::from(priority)])
+        .map(drop)
+}
+
+/// Returns the routes that have not worked since [`record_failed_page`], each with the highest
+/// priority of those pages.
+pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(RouteId, u8)>, Error> {
+    let select =
+        "SELECT queue, failed_priority FROM route WHERE failed_priority > 0 ORDER BY queue";
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
+    sql.query(select, &[])?.iter().map(decode).collect()
 }
 
 /// Records a failed attempt, and stops the route's deliveries for `pause`.
@@ -345,15 +439,6 @@ pub fn retry_now(sql: &mut dyn Sql, route: RouteId) -> Result<(), Error> {
     )?;
     let update = "UPDATE job SET due_ms = created_ms
         WHERE queue = $1 AND due_ms > now_ms() AND NOT is_leased";
-    sql.execute(update, &[&route]).map(drop)
-}
-
-/// Moves a route's due deliveries about alerts to the front of its queue. Their keys start with
-/// `alert-`.
-pub fn prioritize_alerts(sql: &mut dyn Sql, route: RouteId) -> Result<(), Error> {
-    // Adding 0 makes the database use the index of keys, and not scan the ordinary backlog.
-    let update = "UPDATE job SET due_ms = 0
-        WHERE queue = $1 AND key > 'alert' AND key < 'alerz' AND due_ms + 0 BETWEEN 1 AND now_ms()";
     sql.execute(update, &[&route]).map(drop)
 }
 

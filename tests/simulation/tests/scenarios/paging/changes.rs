@@ -35,9 +35,9 @@ fn unsent_page_survives_changes_to_its_route(world: &World) {
     f.run(&format!("route delete {first}"));
     f.respond(&phone, Response::Status(400));
     f.run(&format!("route retry {}", phone.id));
-    wait_for_delivery(&mut f, "failed");
+    world.advance(SECOND);
 
-    // The hub has given up, and the target is repaired.
+    // The target is repaired.
     f.respond(&phone, Response::OK);
     f.run(&format!("route retry {}", phone.id));
     wait_for_delivery(&mut f, "accepted");

@@ -5,4 +5,6 @@ mod changes;
 mod crashes;
 mod monitors;
 mod people;
+mod retries;
 mod routes;
+mod storms;

@@ -31,7 +31,7 @@ fn monitor_follows_its_job(world: &World) {
         "not-allowed"
     );
 
-    world.fast_forward(71 * MINUTE);
+    world.fast_forward(61 * MINUTE);
     expect(
         &mut f,
         &hook,
@@ -48,7 +48,7 @@ fn monitor_follows_its_job(world: &World) {
     // Resolving the alert by hand restarts the clock.
     f.run("alert resolve backup heartbeat");
     expect(&mut f, &hook, "alert.resolved");
-    world.fast_forward(71 * MINUTE);
+    world.fast_forward(61 * MINUTE);
     expect(&mut f, &hook, "alert.opened No heartbeat since");
     f.run("publish backup done");
     expect(&mut f, &hook, "alert.resolved");

@@ -59,17 +59,8 @@ fn alert_stays_ahead_of_the_backlog_of_a_busy_target(world: &World) {
         f.run(&format!("publish ops {number}"));
     }
     f.run("alert open ops urgent");
-    // Claiming and returning each increment the fencing token.
-    let returned = "SELECT 1 FROM job WHERE key LIKE 'alert-%' AND fence >= 2";
-    let is_behind = "SELECT 1 FROM job WHERE key LIKE 'alert-%' AND NOT is_leased AND due_ms > 0";
-    wait::until("the alert's job to be returned or sent", || {
-        let is_sent = Receiver
-            .take(&hook.path)
-            .iter()
-            .any(|request| summary(request) == "alert.opened urgent");
-        (is_sent || !world.sql(returned).is_empty()).then_some(())
-    });
-    assert_eq!(world.sql(is_behind), NOTHING);
+    Receiver.take(&hook.path);
+    assert_eq!(summary(&f.next(&hook)), "alert.opened urgent");
 }
 
 fn database_outage_stops_routes_but_not_live_delivery(world: &World) {

@@ -61,7 +61,7 @@ async fn ping(run: &Run, _: u32) -> Option<()> {
 }
 
 /// Returns the types of the events that a target has accepted, grouped by their `field`. Skips
-/// duplicates by their ID, as a receiver would.
+/// repeats, and duplicates by their ID, as a receiver would.
 fn accepted(run: &Run, path: &'static str, field: &str) -> BTreeMap<String, Vec<String>> {
     let mut ids = Vec::new();
     let mut events = BTreeMap::<_, Vec<_>>::new();
@@ -71,7 +71,8 @@ fn accepted(run: &Run, path: &'static str, field: &str) -> BTreeMap<String, Vec<
             path,
             format!("{} {} {:?}", event["type"], event[field], request.response),
         );
-        if request.response == Response::OK && !ids.iter().any(|id| id == request.id()) {
+        let is_new = event["type"] != "alert.repeated" && !ids.iter().any(|id| id == request.id());
+        if request.response == Response::OK && is_new {
             ids.push(request.id().to_owned());
             events
                 .entry(text(&event[field]))

@@ -1,5 +1,6 @@
 //! Claims a route's due jobs, and checks that each should still be sent.
 
+use super::bundle::{self, Admission};
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
 use crate::delivery::Routes;
@@ -7,13 +8,12 @@ use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_ke
 use crate::delivery::route::{Path, Route, authorize_ack};
 use hubbub_notify::{OutboundKind, OutboundMessage};
 use hubbub_shared::message::ItemBuf;
-use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::overlap;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::Error;
 use hubbub_store::repository::conversations::{self, ConversationRow};
-use hubbub_store::repository::queue::{self, Job};
+use hubbub_store::repository::queue::{self, ClaimOrder, Job};
 use hubbub_store::repository::routes::{self, RouteId};
 use hubbub_store::repository::{alerts, envelope};
 use std::sync::Arc;
@@ -26,10 +26,6 @@ const MAX_CLAIM_BYTES: usize = 256 << 10;
 /// The longest that a held job waits before it is checked again, because a silence may be lifted
 /// early.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a page waits for the resolution of the alert's previous occurrence to be sent.
-const MAX_ORDERING_DELAY_MS: i64 = 5_000;
-/// The interval at which such a page is checked.
-const ORDERING_POLL: Duration = Duration::from_millis(100);
 
 /// How long a person who has a client open has to read a message before their devices are notified.
 const READ_GRACE_MS: i64 = 5_000;
@@ -86,16 +82,44 @@ pub(super) fn claim(
             claims.push((id, claim, buckets));
         } else {
             ready.push((route, buckets));
-            queues.push((id, max_jobs));
+            queues.push((&**route, max_jobs));
         }
     }
 
-    let leased = queue::claim_many(recorder.sql, &queues, MAX_CLAIM_BYTES, LEASE_DURATION)?;
+    let leased = lease(recorder, &queues)?;
     for ((route, mut buckets), due) in ready.into_iter().zip(leased) {
         let claim = check_jobs(recorder, routes, route, &due, &mut buckets)?;
         claims.push((route.id, claim, buckets));
     }
     Ok(claims)
+}
+
+/// Leases up to the given number of jobs from each route: those about alerts if any are due, and
+/// otherwise ordinary ones.
+fn lease(recorder: &mut Recorder<'_>, routes: &[(&Route, usize)]) -> Result<Vec<Vec<Job>>, Error> {
+    let mut claim = |queues: Vec<_>, order| {
+        queue::claim_many(
+            recorder.sql,
+            &queues,
+            MAX_CLAIM_BYTES,
+            LEASE_DURATION,
+            order,
+        )
+    };
+    // Pages that people read are leased one at a time, because each may bundle the others.
+    let queues = routes
+        .iter()
+        .map(|(route, max_jobs)| (route.id, if route.is_for_program() { *max_jobs } else { 1 }));
+    let mut leased = claim(queues.collect(), ClaimOrder::Priority)?;
+
+    let (queues, slots): (_, Vec<_>) = std::iter::zip(routes, &mut leased)
+        .filter(|(_, jobs)| jobs.is_empty())
+        .map(|((route, max_jobs), jobs)| ((route.id, *max_jobs), jobs))
+        .unzip();
+    for (slot, jobs) in slots.into_iter().zip(claim(queues, ClaimOrder::Due)?) {
+        *slot = jobs;
+    }
+    Ok(leased)
 }
 
 /// Returns the leased jobs of a route that should be sent now, and disposes of the others.
@@ -108,26 +132,39 @@ fn check_jobs(
 ) -> Result<Claim, Error> {
     let mut jobs = Vec::new();
     for job in due {
-        let (delivery, message) = match envelope::decode::<RouteJob>(job) {
+        let (mut delivery, message) = match envelope::decode::<RouteJob>(job) {
             Ok(decoded) => decoded,
             Err(error) => {
                 recorder.fail(&Attempt::new(route, job, None), &error.message)?;
                 continue;
             }
         };
-        let attempt = Attempt::new(route, job, Some(&delivery));
+        let mut attempt = Attempt::new(route, job, Some((&delivery, &message)));
         if route.definition.is_ended {
             recorder.fail(&attempt, "the route is disabled")?;
             continue;
         }
 
-        let decision = match check_read_marker(recorder, routes, route, job, &delivery)? {
+        let mut decision = match check_read_marker(recorder, routes, route, job, &delivery)? {
             Decision::Send => decide(recorder, route, job, &delivery, &message)?,
             decision => decision,
         };
+        if matches!(decision, Decision::Send) && attempt.is_page() && !route.is_for_program() {
+            match bundle::admit(recorder.sql, route, attempt.priority, recorder.now_ms)? {
+                Admission::Send(bundled) => {
+                    delivery.more = bundled.len() as u64;
+                    attempt.bundled = bundled.into();
+                }
+                Admission::Wait(ms) => {
+                    decision = Decision::Postpone(Duration::from_millis(ms as u64))
+                }
+            }
+        }
         match decision {
             Decision::Postpone(delay) => drop(queue::postpone(recorder.sql, &[job.lease], delay)?),
-            Decision::Cancel(reason) => recorder.cancel(&attempt, reason.as_deref())?,
+            Decision::Cancel(reason) => {
+                recorder.cancel(&attempt, job.attempts - 1, reason.as_deref())?
+            }
             Decision::Send => {
                 if route.person().is_some() && job.attempts == 1 {
                     buckets.charge(&delivery.subject, recorder.now_ms);
@@ -207,26 +244,28 @@ fn decide(
         Ok(path) => path,
         Err(reason) => return Ok(Decision::Cancel(reason)),
     };
-    if let Some((notice, channel)) = delivery.alert().zip(channel)
-        && let Some(decision) = order_occurrences(recorder, route, job, channel, notice)?
-    {
-        return Ok(decision);
-    }
-    if let Some(notice) = follow_up {
-        return decide_follow_up(recorder, route, notice);
-    }
-
+    let priority = job::priority(&message.headers);
     let silenced_until = channel.and_then(|channel| table.silenced_until(channel, now_ms));
-    let held_until = silenced_until.max(path.quiet_until(job::priority(&message.headers), now_ms));
-    if let Some(notice) = delivery.alert()
-        && alert_state(recorder, notice)? != AlertState::Open
-    {
-        // The first page is part of the record that a program keeps of the alert. A person gets it
-        // only if it is still timely.
-        let is_wanted = notice.reason == DeliveryReason::Opened
-            && held_until.is_none()
-            && (job.attempts == 1 || !is_private(route));
-        if !is_wanted {
+    // Neither silences nor quiet hours hold a follow-up.
+    let held_until = match follow_up {
+        Some(_) => None,
+        None => silenced_until.max(path.quiet_until(priority, now_ms)),
+    };
+
+    if let Some(notice) = delivery.alert() {
+        let is_open = recorder.is_open(notice)?;
+        let is_obsolete = match notice.reason {
+            DeliveryReason::Acked => is_open,
+            DeliveryReason::Resolved => false,
+            _ => !is_open && (held_until.is_some() || !route.keeps_record()),
+        };
+        if is_obsolete {
+            return Ok(Decision::Cancel(None));
+        }
+        if await_predecessor(recorder, route, notice, priority)? {
+            return Ok(Decision::Postpone(RECHECK_INTERVAL));
+        }
+        if follow_up.is_some() && !alerts::looks_unresolved(recorder.sql, notice.alert, route.id)? {
             return Ok(Decision::Cancel(None));
         }
     }
@@ -271,71 +310,28 @@ fn find_path<'a, 'b: 'a>(
         .ok_or(reason)
 }
 
-/// Keeps the notifications about an alert that has opened again in order, so that a late resolution
-/// does not appear to resolve the new occurrence. Returns `None` if the job is in order.
-fn order_occurrences(
-    recorder: &mut Recorder<'_>,
-    route: &Route,
-    job: &Job,
-    channel: &str,
-    notice: &AlertNotice,
-) -> Result<Option<Decision>, Error> {
-    let latest = alerts::latest(recorder.sql, channel, &notice.key)?;
-    if let Some(latest) = latest.filter(|alert| alert.id != notice.alert)
-        && latest.state() != AlertState::Resolved
-        && alerts::has_reached(recorder.sql, latest.id, route.id)?
-    {
-        return Ok(Some(Decision::Cancel(None)));
-    }
-
-    if notice.reason.is_page()
-        && recorder.now_ms - job.created_ms < MAX_ORDERING_DELAY_MS
-        && let Some(previous) = alerts::previous(recorder.sql, channel, &notice.key, notice.alert)?
-        && let key = alert_job_key(previous, DeliveryReason::Resolved)
-        && queue::get(recorder.sql, route.id, &key)?.is_some()
-    {
-        return Ok(Some(Decision::Postpone(ORDERING_POLL)));
-    }
-    Ok(None)
-}
-
-/// Decides on the notification of an acknowledgment or a resolution. It must not overtake the
-/// earlier notifications about its alert, but neither silences nor quiet hours hold it.
-fn decide_follow_up(
+/// Returns `true` if an earlier notification about any occurrence of the same alert is pending on
+/// the route. They are sent one at a time and in order, so that the last shows the true state.
+///
+/// A page lends its `priority` to the one that is first in line, which is retried at once. Each
+/// expedites the next when it is done.
+fn await_predecessor(
     recorder: &mut Recorder<'_>,
     route: &Route,
     notice: &AlertNotice,
-) -> Result<Decision, Error> {
-    let predecessors: &[_] = if notice.reason == DeliveryReason::Resolved {
-        &[DeliveryReason::Opened, DeliveryReason::Acked]
-    } else if alert_state(recorder, notice)? == AlertState::Open {
-        return Ok(Decision::Cancel(None));
-    } else {
-        &[DeliveryReason::Opened]
-    };
-
-    for reason in predecessors {
-        let key = alert_job_key(notice.alert, *reason);
+    priority: u8,
+) -> Result<bool, Error> {
+    let pending = alerts::pending_notices(recorder.sql, notice.alert, route.id)?;
+    for earlier in pending.iter().filter(|other| other.record < notice.record) {
+        let key = alert_job_key(earlier.alert, earlier.reason);
         if queue::get(recorder.sql, route.id, &key)?.is_some() {
-            // The job is expedited when its predecessor completes.
-            return Ok(Decision::Postpone(RECHECK_INTERVAL));
+            if notice.reason.is_page() {
+                recorder.expedite(route.id, &key, priority)?;
+            }
+            return Ok(true);
         }
     }
-    Ok(Decision::Send)
-}
-
-fn alert_state(recorder: &mut Recorder<'_>, notice: &AlertNotice) -> Result<AlertState, Error> {
-    let alert = alerts::get(recorder.sql, notice.alert)?;
-    Ok(alert.map_or(AlertState::Resolved, |alert| alert.state()))
-}
-
-/// Returns `true` if one person reads what a route sends.
-fn is_private(route: &Route) -> bool {
-    route.person().is_some()
-        || route
-            .endpoint
-            .target()
-            .is_some_and(|target| target.is_private())
+    Ok(false)
 }
 
 /// Returns the token of an acknowledgment link, if a delivery pages one person who may use it.

@@ -3,6 +3,7 @@
 //! It has at most one transaction in progress, which records the results of finished sends, renews
 //! the leases of the others and claims new jobs. Sends run on blocking threads in the meantime.
 
+mod bundle;
 mod claim;
 mod collapse;
 mod recorder;
@@ -47,7 +48,7 @@ const BACKLOG_CHECK_DIVISOR: usize = 16;
 enum DispatchEvent {
     /// A transaction on this server has created jobs.
     Woken(Wakeups),
-    /// The routes that have due jobs, each with whether the first is urgent.
+    /// The routes that have due jobs, each with whether one is about an alert.
     Polled(Vec<(RouteId, bool)>),
     Sent(Attempt, Pool, SendOutcome, Duration),
     Committed(Arc<Batch>, Result<BatchOutput, ProtocolError>),
@@ -64,8 +65,6 @@ struct Batch {
     attempts: Vec<(Attempt, SendOutcome)>,
     /// The jobs to return to their queues unsent.
     released: Vec<Lease>,
-    /// The routes whose released or retried jobs about alerts must return to the front.
-    prioritized: BTreeSet<RouteId>,
     renewed: Vec<Lease>,
     /// The routes to claim jobs for, each with the number of jobs.
     claims: Vec<(RouteId, usize, Buckets)>,
@@ -79,7 +78,6 @@ struct BatchOutput {
 impl Batch {
     fn is_empty(&self) -> bool {
         self.attempts.is_empty()
-            && self.prioritized.is_empty()
             && self.released.is_empty()
             && self.renewed.is_empty()
             && self.claims.is_empty()
@@ -88,9 +86,6 @@ impl Batch {
     fn write(&self, sql: &mut dyn Transaction, cache: &Routes) -> Result<BatchOutput, Error> {
         lock_hub(sql)?;
         queue::release(sql, &self.released)?;
-        for route in &self.prioritized {
-            routes::prioritize_alerts(sql, *route)?;
-        }
         queue::extend(sql, &self.renewed, LEASE_DURATION)?;
 
         let table = cache.current_table(sql)?;
@@ -123,7 +118,6 @@ struct RouteDispatcher {
     /// The bytes that this server has added to each route since it last measured the backlog.
     unmeasured: HashMap<RouteId, usize>,
     trimming: HashSet<RouteId>,
-    claimed_since_poll: HashSet<RouteId>,
     /// The routes whose latest attempt on this server failed.
     failing: HashSet<RouteId>,
     is_stopping: bool,
@@ -153,7 +147,6 @@ pub async fn run(
         buckets: HashMap::new(),
         unmeasured: HashMap::new(),
         trimming: HashSet::new(),
-        claimed_since_poll: HashSet::new(),
         failing: HashSet::new(),
         is_stopping: false,
     };
@@ -169,9 +162,6 @@ impl RouteDispatcher {
             let now = clock::now();
             for Claimed { attempt, .. } in self.scheduler.take_stale(self.is_stopping, now) {
                 self.pending.released.push(attempt.lease);
-                if attempt.alert.is_some() {
-                    self.pending.prioritized.insert(attempt.route.id);
-                }
             }
             for start in self.scheduler.take_starts(now) {
                 self.start_send(start);
@@ -212,7 +202,6 @@ impl RouteDispatcher {
             }
             DispatchEvent::Polled(due) => {
                 self.poll_after(POLL_INTERVAL);
-                self.claimed_since_poll.clear();
                 for (route, is_urgent) in due {
                     self.mark_due(route, is_urgent);
                 }
@@ -270,6 +259,9 @@ impl RouteDispatcher {
                 max_concurrency: target.max_concurrency(),
                 was_working: route.was_working,
                 limited_owner: if is_admin { None } else { serial },
+                should_yield: is_urgent
+                    && self.failing.contains(&id)
+                    && !self.routes.cluster.serving_peer_names().is_empty(),
             };
             self.scheduler
                 .mark_due(id, profile, is_urgent, clock::now());
@@ -354,9 +346,6 @@ impl RouteDispatcher {
             for (route, max_jobs) in self.scheduler.take_claims(now) {
                 let buckets = self.buckets.get(&route).copied().unwrap_or_default();
                 batch.claims.push((route, max_jobs, buckets));
-                if self.claimed_since_poll.insert(route) {
-                    batch.prioritized.insert(route);
-                }
             }
         }
         if batch.is_empty() {
@@ -384,7 +373,6 @@ impl RouteDispatcher {
                 .attempts
                 .splice(..0, batch.attempts.iter().cloned());
             self.pending.released.extend(&batch.released);
-            self.pending.prioritized.extend(&batch.prioritized);
             self.commit_at = now + POLL_INTERVAL / 2;
             return;
         };
@@ -400,8 +388,8 @@ impl RouteDispatcher {
                 self.mark_due(route, is_urgent);
             }
             for job in claim.jobs {
-                let is_urgent = job.attempt.alert.is_some();
-                self.scheduler.push(route, job, is_urgent, now);
+                let priority = job.attempt.priority;
+                self.scheduler.push(route, job, priority, now);
             }
         }
     }
@@ -472,7 +460,7 @@ async fn trim_backlog(
 
 /// Deletes the queues of deleted routes, a batch of jobs at a time. Never returns.
 async fn purge_deleted_routes(engine: Engine) {
-    let consumer = engine.queue(PURGE_QUEUE).consumer().with_hub_lock();
+    let consumer = engine.queue(PURGE_QUEUE).consumer().for_paging();
     let limits = ClaimLimits {
         max_jobs: 1,
         max_bytes: 0,

@@ -2,7 +2,7 @@
 //! routes.
 
 use crate::delivery::enqueue::enqueue_report;
-use crate::delivery::job::{AlertNotice, RouteJob, alert_job_key};
+use crate::delivery::job::{self, AlertNotice, FOLLOW_UP_JOB_PRIORITY, RouteJob, alert_job_key};
 use crate::delivery::route::{Route, RouteTarget};
 use crate::delivery::table::RouteTable;
 use crate::delivery::wakeups::Wakeups;
@@ -10,8 +10,9 @@ use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
 use hubbub_engine::{Envelope, JobFailure};
 use hubbub_notify::{SendOutcome, Verdict};
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState};
+use hubbub_shared::protocol::delivery::DeliveryState;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
 use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::repository::routes::{self, Definition, PURGE_QUEUE, RouteId};
@@ -23,7 +24,13 @@ use std::time::Duration;
 
 /// The delays after the first failed attempts, in seconds. The last one repeats.
 const BACKOFF_S: [u64; 5] = [5, 30, 120, 600, 3_600];
-/// A delivery is retried until it has had this many attempts and has reached [`MIN_RETRY_PERIOD_MS`].
+/// The same for a page with at least [`FAST_RETRY_PRIORITY`].
+const FAST_BACKOFF_S: [u64; 4] = [5, 15, 30, 60];
+const FAST_RETRY_PRIORITY: u8 = 4;
+/// The admins are told of a route that will delay a page by at least this long.
+const OVERDUE: Duration = Duration::from_secs(30);
+/// A page is retried as long as its alert is open. Any other delivery is retried until it has had
+/// this many attempts and has reached [`MIN_RETRY_PERIOD_MS`].
 const MIN_ATTEMPTS: u32 = BACKOFF_S.len() as u32 + 24;
 /// Short `Retry-After` delays and manual retries must not make a delivery fail early.
 const MIN_RETRY_PERIOD_MS: i64 = 86_400_000;
@@ -40,16 +47,45 @@ pub(super) struct Attempt {
     /// The enqueue time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
     pub alert: Option<AlertNotice>,
+    /// The priority of a page, from 1 to 5. It is 1 for a follow-up, and otherwise 0.
+    pub priority: u8,
+    /// The other pages that this one counts.
+    pub bundled: Arc<[Lease]>,
 }
 
 impl Attempt {
-    pub(super) fn new(route: &Arc<Route>, job: &Job, delivery: Option<&RouteJob>) -> Attempt {
+    pub(super) fn new(
+        route: &Arc<Route>,
+        job: &Job,
+        content: Option<(&RouteJob, &ItemBuf<'_>)>,
+    ) -> Attempt {
         Attempt {
             route: route.clone(),
             lease: job.lease,
             attempts: job.attempts,
             created_ms: job.created_ms,
-            alert: delivery.and_then(RouteJob::alert).cloned(),
+            alert: content.and_then(|(delivery, _)| delivery.alert().cloned()),
+            priority: content.map_or(0, |(delivery, message)| delivery.priority(&message.headers)),
+            bundled: Arc::default(),
+        }
+    }
+
+    pub(super) fn is_page(&self) -> bool {
+        let notice = self.alert.as_ref();
+        notice.is_some_and(|notice| notice.reason.is_page())
+    }
+
+    /// Returns the delay before the next attempt, given the `pause` that the service has asked for.
+    fn retry_delay(&self, pause: Duration) -> Duration {
+        let is_fast = self.priority >= FAST_RETRY_PRIORITY;
+        let backoff_s: &[_] = if is_fast { &FAST_BACKOFF_S } else { &BACKOFF_S };
+        let delay = |index: usize| Duration::from_secs(backoff_s[index.min(backoff_s.len() - 1)]);
+        if pause.is_zero() {
+            delay(self.attempts.saturating_sub(1) as usize)
+        } else if is_fast {
+            pause.min(delay(usize::MAX))
+        } else {
+            pause
         }
     }
 }
@@ -99,6 +135,7 @@ impl<'a> Recorder<'a> {
             if outcome.verdict == Verdict::Accepted {
                 working.insert(route);
                 self.close(attempt, DeliveryState::Accepted, None)?;
+                self.close_bundle(attempt)?;
                 continue;
             }
 
@@ -110,15 +147,42 @@ impl<'a> Recorder<'a> {
         routes::record_success(self.sql, &Vec::from_iter(working))
     }
 
-    /// Deletes a job that has become obsolete.
-    pub(super) fn cancel(&mut self, attempt: &Attempt, reason: Option<&str>) -> Result<(), Error> {
+    /// Deletes a job that has become obsolete after `attempts` had begun.
+    pub(super) fn cancel(
+        &mut self,
+        attempt: &Attempt,
+        attempts: u32,
+        reason: Option<&str>,
+    ) -> Result<(), Error> {
         queue::ack(self.sql, &[attempt.lease])?;
-        if let Some(notice) = &attempt.alert
-            && reason.is_some()
-        {
-            alerts::set_timer(self.sql, notice.alert, self.now_ms + REPAGE_DELAY_MS)?;
+        let Some(notice) = &attempt.alert else {
+            return Ok(());
+        };
+        if reason.is_some() {
+            let due_ms = self.now_ms + REPAGE_DELAY_MS;
+            alerts::set_timer(self.sql, notice.alert, attempt.priority, due_ms)?;
         }
-        self.close(attempt, DeliveryState::Canceled, reason)
+        alerts::cancel_delivery(self.sql, notice.record, attempts, reason)?;
+        self.expedite_successor(attempt, notice)
+    }
+
+    /// Returns `true` if nobody has acknowledged or resolved the alert of a notification.
+    pub(super) fn is_open(&mut self, notice: &AlertNotice) -> Result<bool, Error> {
+        let alert = alerts::get(self.sql, notice.alert)?;
+        Ok(alert.is_some_and(|alert| alert.state() == AlertState::Open))
+    }
+
+    /// Makes a route's job with this key the next of at least `priority`.
+    pub(super) fn expedite(
+        &mut self,
+        route: RouteId,
+        key: &str,
+        priority: u8,
+    ) -> Result<(), Error> {
+        if queue::expedite(self.sql, route, key, priority)? {
+            self.wakeups.add_route(route, 0, true);
+        }
+        Ok(())
     }
 
     /// Gives up on a job, and notifies the route's owner unless that has happened since the route
@@ -169,12 +233,12 @@ impl<'a> Recorder<'a> {
         const REASON: &str = "too many notifications were waiting";
 
         for job in queue::load(self.sql, jobs)? {
-            let attempt = Attempt::new(route, &job, RouteJob::of(&job).as_ref());
-            let alert = match &attempt.alert {
-                Some(notice) => alerts::get(self.sql, notice.alert)?,
-                None => None,
-            };
-            if alert.is_none_or(|alert| alert.state() != AlertState::Open) {
+            let content = envelope::decode::<RouteJob>(&job).ok();
+            let content = content
+                .as_ref()
+                .map(|(delivery, message)| (delivery, message));
+            let attempt = Attempt::new(route, &job, content);
+            if !self.is_page_of_open_alert(&attempt)? {
                 self.fail(&attempt, REASON)?;
             }
         }
@@ -191,26 +255,51 @@ impl<'a> Recorder<'a> {
         routes::record_error(self.sql, route, error, pause)?;
 
         let age_ms = self.now_ms - attempt.created_ms;
+        let delay = attempt.retry_delay(pause);
+        let must_arrive = self.is_page_of_open_alert(attempt)?;
+        let is_overdue = Duration::from_millis(age_ms.max(0) as u64) + delay >= OVERDUE;
+        if must_arrive && (is_overdue || outcome.verdict == Verdict::Gone) {
+            routes::record_failed_page(self.sql, route, attempt.priority)?;
+        }
+
+        let is_expired = attempt.attempts >= MIN_ATTEMPTS && age_ms >= MIN_RETRY_PERIOD_MS;
         match outcome.verdict {
-            Verdict::Retry(_)
-                if attempt.attempts < MIN_ATTEMPTS || age_ms < MIN_RETRY_PERIOD_MS =>
-            {
-                let index = (attempt.attempts.max(1) as usize).min(BACKOFF_S.len()) - 1;
-                // A service that names a delay knows best when it is ready again.
-                let delay = if pause.is_zero() {
-                    Duration::from_secs(BACKOFF_S[index])
-                } else {
-                    pause
-                };
-                let is_valid = queue::nack(self.sql, &[attempt.lease], delay)? == [true];
-                if is_valid && let Some(notice) = &attempt.alert {
-                    let state = DeliveryState::Retrying;
-                    alerts::update_delivery(self.sql, notice.record, state, Some(error))?;
-                }
-                Ok(())
-            }
             Verdict::Gone => self.end_route(attempt, error),
+            Verdict::Retry(_) if !is_expired => self.retry(attempt, delay, error),
+            _ if must_arrive => self.retry(attempt, delay, error),
             _ => self.fail(attempt, error),
+        }
+    }
+
+    /// Returns a failed job to its queue, unless it is obsolete or a page is waiting for it.
+    fn retry(&mut self, attempt: &Attempt, delay: Duration, error: &str) -> Result<(), Error> {
+        let Some(notice) = &attempt.alert else {
+            return queue::nack(self.sql, &[attempt.lease], delay).map(drop);
+        };
+        if groups::lock_job(self.sql, attempt.lease)?.is_none() {
+            return Ok(());
+        }
+        alerts::update_delivery(
+            self.sql,
+            notice.record,
+            DeliveryState::Retrying,
+            Some(error),
+        )?;
+
+        let pending = alerts::pending_notices(self.sql, notice.alert, attempt.route.id)?;
+        let mut later = pending.iter().filter(|other| other.record > notice.record);
+        let is_obsolete =
+            attempt.is_page() && !attempt.route.keeps_record() && !self.is_open(notice)?;
+        if is_obsolete || later.any(|other| other.reason.is_page()) {
+            return self.cancel(attempt, attempt.attempts, None);
+        }
+        queue::nack(self.sql, &[attempt.lease], delay).map(drop)
+    }
+
+    fn is_page_of_open_alert(&mut self, attempt: &Attempt) -> Result<bool, Error> {
+        match &attempt.alert {
+            Some(notice) if notice.reason.is_page() => self.is_open(notice),
+            _ => Ok(false),
         }
     }
 
@@ -260,8 +349,7 @@ impl<'a> Recorder<'a> {
             .map(|route| route.definition))
     }
 
-    /// Records the final state of a delivery about an alert, and releases the jobs that were waiting
-    /// behind it.
+    /// Records the final state of a delivery, if it is about an alert.
     fn close(
         &mut self,
         attempt: &Attempt,
@@ -272,12 +360,31 @@ impl<'a> Recorder<'a> {
             return Ok(());
         };
         alerts::update_delivery(self.sql, notice.record, state, error)?;
+        self.expedite_successor(attempt, notice)
+    }
 
+    /// Deletes the pages that an accepted page has counted.
+    fn close_bundle(&mut self, attempt: &Attempt) -> Result<(), Error> {
+        if attempt.bundled.is_empty() {
+            return Ok(());
+        }
+        let keys = queue::ack_keyed(self.sql, &attempt.bundled)?;
+        let alerts: Vec<_> = keys
+            .iter()
+            .filter_map(|key| job::paged_alert(key))
+            .collect();
+        alerts::mark_bundled(self.sql, attempt.route.id, &alerts)
+    }
+
+    /// Releases the notification that was waiting behind a finished one.
+    fn expedite_successor(&mut self, attempt: &Attempt, notice: &AlertNotice) -> Result<(), Error> {
         let route = attempt.route.id;
-        for reason in [DeliveryReason::Acked, DeliveryReason::Resolved] {
-            if queue::expedite(self.sql, route, &alert_job_key(notice.alert, reason))? {
-                self.wakeups.add_route(route, 0, true);
-            }
+        let pending = alerts::pending_notices(self.sql, notice.alert, route)?;
+        // A page that is further back passes its priority on to the next in line.
+        let page = pending.iter().rfind(|other| other.reason.is_page());
+        for next in pending.first().into_iter().chain(page) {
+            let key = alert_job_key(next.alert, next.reason);
+            self.expedite(route, &key, FOLLOW_UP_JOB_PRIORITY)?;
         }
         Ok(())
     }

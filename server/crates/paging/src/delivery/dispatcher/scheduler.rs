@@ -18,6 +18,9 @@ pub(super) const PARALLEL_AFTER: Duration = Duration::from_millis(100);
 /// A claimed job that has waited this long returns to its queue, because the checks that were made
 /// when it was claimed may be out of date.
 const MAX_WAIT: Duration = Duration::from_secs(1);
+/// How long a server that [should yield](Profile::should_yield) leaves due jobs to the others. They
+/// poll every second.
+const YIELD_TIME: Duration = Duration::from_secs(2);
 /// The maximum number of claimed jobs that wait for one destination.
 const MAX_PREFETCH: usize = 64;
 /// The maximum number of routes that one transaction claims jobs for.
@@ -105,6 +108,9 @@ pub(super) struct Profile {
     pub was_working: bool,
     /// The serial number of the account that owns the route, unless that is an admin.
     pub limited_owner: Option<u64>,
+    /// Whether other servers should get the first chance, because this one may be cut off from the
+    /// destination.
+    pub should_yield: bool,
 }
 
 /// A job that may be sent now. Pass its pool to [`Scheduler::finish`] afterwards.
@@ -115,13 +121,13 @@ pub(super) struct Start<T> {
 
 struct Waiting<T> {
     job: T,
-    is_urgent: bool,
+    priority: u8,
     since: Instant,
 }
 
 struct Destination<T> {
     profile: Profile,
-    /// The claimed jobs. Urgent ones come first.
+    /// The claimed jobs. Those with the highest priority come first.
     waiting: VecDeque<Waiting<T>>,
     in_flight: usize,
     /// The duration of the latest send.
@@ -130,6 +136,8 @@ struct Destination<T> {
     paused_until: Option<Instant>,
     /// Set while the route is in [`Scheduler::due`]. It is `true` if an urgent job is due.
     due: Option<bool>,
+    /// The earliest time for the next claim, if this server should yield.
+    claim_at: Instant,
     last_active: Instant,
 }
 
@@ -152,8 +160,10 @@ impl<T> Destination<T> {
     /// Returns how many jobs to claim: about as many as the destination accepts in half of
     /// [`MAX_WAIT`].
     fn demand(&self, is_urgent: bool, now: Instant) -> usize {
+        let should_yield = self.profile.should_yield;
         let latency = match self.latency {
-            Some(latency) if self.pool(now) != Pool::Slow => latency,
+            _ if should_yield && now < self.claim_at => return 0,
+            Some(latency) if self.pool(now) != Pool::Slow && !should_yield => latency,
             _ => return usize::from(self.in_flight == 0 && self.waiting.is_empty()),
         };
 
@@ -222,14 +232,17 @@ impl<T> Scheduler<T> {
             slow_until: None,
             paused_until: None,
             due: None,
+            claim_at: now,
             last_active: now,
         });
         // The owner's role may have changed. A send must be released as it was acquired.
         if destination.in_flight == 0 {
             destination.profile.limited_owner = profile.limited_owner;
         }
+        destination.profile.should_yield = profile.should_yield;
         if destination.due.is_none() {
             self.due.push_back(route);
+            destination.claim_at = now + YIELD_TIME;
         }
         destination.due = Some(is_urgent || destination.due == Some(true));
         destination.last_active = now;
@@ -267,19 +280,16 @@ impl<T> Scheduler<T> {
         claims
     }
 
-    /// Adds a claimed job of a route that [`Scheduler::take_claims`] has returned.
-    pub(super) fn push(&mut self, route: RouteId, job: T, is_urgent: bool, now: Instant) {
+    /// Adds a claimed job of a route that [`Scheduler::take_claims`] has returned. It is urgent if
+    /// its `priority` is not 0.
+    pub(super) fn push(&mut self, route: RouteId, job: T, priority: u8, now: Instant) {
         let Some(Destination { waiting, .. }) = self.destinations.get_mut(&route) else {
             return;
         };
-        let index = if is_urgent {
-            waiting.partition_point(|other| other.is_urgent)
-        } else {
-            waiting.len()
-        };
+        let index = waiting.partition_point(|other| other.priority >= priority);
         let job = Waiting {
             job,
-            is_urgent,
+            priority,
             since: now,
         };
         waiting.insert(index, job);
@@ -302,7 +312,7 @@ impl<T> Scheduler<T> {
             while let Some(pool) = destination.next_pool(now)
                 && let Some(next) = destination
                     .waiting
-                    .pop_front_if(|next| self.threads.try_acquire(pool, owner, next.is_urgent))
+                    .pop_front_if(|next| self.threads.try_acquire(pool, owner, next.priority > 0))
             {
                 destination.in_flight += 1;
                 starts.push(Start {
@@ -381,6 +391,7 @@ mod tests {
         max_concurrency: 8,
         was_working: false,
         limited_owner: None,
+        should_yield: false,
     };
     const FAST: Duration = Duration::from_millis(1);
 
@@ -402,7 +413,7 @@ mod tests {
             }
             for (route, demand) in claims {
                 for job in 0..demand {
-                    scheduler.push(route, job, is_urgent, now);
+                    scheduler.push(route, job, is_urgent.into(), now);
                 }
             }
             starts.extend(scheduler.take_starts(now));
@@ -480,7 +491,8 @@ mod tests {
 
         scheduler.mark_due(0, WEBHOOK, true, now);
         assert_eq!(scheduler.take_claims(now), [(0, 1)]);
-        scheduler.push(0, 999, true, now);
+        scheduler.push(0, 998, 3, now);
+        scheduler.push(0, 999, 5, now);
         scheduler.finish(0, first.pool, FAST, false, now);
         assert_eq!(scheduler.take_starts(now)[0].job, 999);
     }

@@ -1,0 +1,60 @@
+//! Bundles a storm of pages to one reader into a few notifications: "and 37 more alerts".
+//!
+//! Each route has a token bucket for pages, which all servers share. The higher its priority, the
+//! further a page may drain the bucket, so warnings always leave tokens for a critical alert.
+//!
+//! The bundled pages stay in the queue until the page that counts them is accepted.
+
+use crate::delivery::route::Route;
+use hubbub_store::repository::queue::Lease;
+use hubbub_store::repository::routes;
+use hubbub_store::{Error, Sql};
+
+/// The interval at which a bucket regains one page.
+const REFILL_MS: i64 = 10_000;
+/// The same for a page of a high priority to a shared mailbox or chat, which may have to file each.
+const SHARED_REFILL_MS: i64 = 500;
+
+/// What to do with a page that is about to be sent.
+pub(super) enum Admission {
+    /// Send it, on behalf of these other pages too.
+    Send(Vec<Lease>),
+    /// The next token is available after this many milliseconds.
+    Wait(i64),
+}
+
+/// Takes a token for a page with this priority, which has been claimed from a route's queue. If the
+/// tokens do not suffice for the other due pages, they are held.
+pub(super) fn admit(
+    sql: &mut dyn Sql,
+    route: &Route,
+    priority: u8,
+    now_ms: i64,
+) -> Result<Admission, Error> {
+    let cost_ms = if route.person().is_none() && priority >= 4 {
+        SHARED_REFILL_MS
+    } else {
+        REFILL_MS
+    };
+    let (full_ms, competitors) = routes::page_demand(sql, route.id, priority)?;
+    // The upper bound matters only after the clock has been set back.
+    let used_ms = (full_ms - now_ms).clamp(0, capacity_ms(5));
+    let left_ms = capacity_ms(priority) - used_ms - cost_ms;
+
+    if left_ms < 0 {
+        routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms)?;
+        routes::hold_pages(sql, route.id, priority, now_ms - left_ms)?;
+        return Ok(Admission::Wait(-left_ms));
+    }
+    routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
+    // The last token also covers the lower priorities, which might otherwise never get one.
+    if competitors.max(1) <= left_ms / cost_ms {
+        return Ok(Admission::Send(Vec::new()));
+    }
+    routes::hold_pages(sql, route.id, priority, now_ms + REFILL_MS).map(Admission::Send)
+}
+
+/// Returns how much of the bucket a page may use: 4 tokens at priority 1, and 12 at priority 5.
+fn capacity_ms(priority: u8) -> i64 {
+    (2 * i64::from(priority) + 2) * REFILL_MS
+}

@@ -1,0 +1,141 @@
+//! Repeats and retries last until somebody acknowledges.
+
+use crate::fixture::{Fixture, NOTHING, summary};
+use hubbub_simulation::{DAY, HOUR, MINUTE, Receiver, SECOND, World, simulate};
+use hubbub_tests::environment::receiver::Response;
+use serde_json::json;
+
+simulate!(
+    repeats_slow_down_but_never_end,
+    repeats_count_from_the_first_page_that_was_sent,
+    page_is_retried_every_minute_and_as_soon_as_its_target_works,
+    failing_resolution_does_not_block_the_next_page,
+    page_that_may_have_arrived_gets_its_resolution,
+    alert_says_whether_it_pages,
+);
+
+fn repeats_slow_down_but_never_end(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let pager = f.webhook("ops", "pager", "after=0s");
+    let limited = f.webhook("ops", "limited", "repeat=10m until=30m");
+    let chat = f.webhook("ops", "chat", "");
+    f.run("alert open ops fire");
+    assert_eq!(f.sent(&pager), ["alert.opened fire"]);
+
+    // The repeats are due after 5, 10, 20, 40 and 80 minutes, and then hourly.
+    world.fast_forward(81 * MINUTE);
+    assert_eq!(f.sent(&pager).len(), 5);
+    world.fast_forward(10 * DAY);
+    assert_eq!(f.sent(&pager).len(), 240);
+    assert_eq!(f.sent(&limited).len(), 4);
+    assert_eq!(f.sent(&chat), ["alert.opened fire"]);
+    let rows = world.sql("SELECT count(*) FROM alert_delivery").remove(0);
+    assert!(rows.parse::<u32>().unwrap() < 210, "{rows} rows");
+
+    f.run("alert ack ops");
+    world.fast_forward(2 * HOUR);
+    assert_eq!(f.sent(&pager), NOTHING);
+}
+
+fn repeats_count_from_the_first_page_that_was_sent(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let pager = f.webhook("ops", "pager", "repeat=7m until=14m hours=8-22 tz=UTC");
+    f.run("alert open ops fire");
+    world.fast_forward(8 * HOUR + 6 * MINUTE);
+    assert_eq!(f.sent(&pager), ["alert.opened fire"]);
+    world.fast_forward(HOUR);
+    assert_eq!(f.sent(&pager), ["alert.repeated fire"; 2]);
+}
+
+fn page_is_retried_every_minute_and_as_soon_as_its_target_works(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "hook", "");
+    f.respond(&hook, Response::Status(404));
+    f.run("alert open ops fire");
+    world.fast_forward(2 * MINUTE);
+
+    for response in [
+        Response::Status(400),
+        Response::RetryAfter(3_600),
+        Response::Status(404),
+    ] {
+        f.respond(&hook, response);
+        Receiver.take(&hook.path);
+        world.fast_forward(3 * MINUTE + 5 * SECOND);
+        assert!(Receiver.take(&hook.path).len() >= 3, "{response:?}");
+    }
+
+    f.run(&format!("route retry {}", hook.id));
+    world.advance(2 * SECOND);
+    Receiver.take(&hook.path);
+    f.respond(&hook, Response::OK);
+    f.run("publish ops back");
+    world.advance(3 * SECOND);
+    let sent: Vec<_> = Receiver.take(&hook.path).iter().map(summary).collect();
+    assert_eq!(sent, ["message back", "alert.opened fire"]);
+}
+
+fn failing_resolution_does_not_block_the_next_page(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "hook", "");
+    f.run("alert open ops key=a first");
+    f.sent(&hook);
+    f.respond(&hook, Response::Status(500));
+    f.run("alert resolve ops a");
+    world.fast_forward(HOUR);
+    Receiver.take(&hook.path);
+
+    f.run("alert open ops key=a second");
+    world.advance(SECOND);
+    let sent: Vec<_> = Receiver.take(&hook.path).iter().map(summary).collect();
+    assert_eq!(sent, ["alert.resolved first", "alert.opened second"]);
+}
+
+fn page_that_may_have_arrived_gets_its_resolution(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let pager = f.webhook("ops", "pager", "after=0s");
+    f.respond(&pager, Response::Hold);
+    f.run("alert open ops fire");
+    f.next(&pager);
+    f.hub.kill();
+
+    Receiver.respond(&pager.path, Response::OK);
+    let mut f = Fixture::start(world.hub());
+    f.run("alert resolve ops");
+    assert_eq!(f.sent(&pager), ["alert.resolved fire"]);
+}
+
+fn alert_says_whether_it_pages(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    for (channel, conditions, priority, status, next_page) in [
+        ("a", "after=15m", 4, "active", "T00:15"),
+        (
+            "b",
+            "after=0s hours=8-22 tz=UTC",
+            4,
+            "quiet-hours",
+            "T08:00",
+        ),
+        ("c", "after=0s priority=max", 3, "below-priority", "null"),
+        ("d", "after=0s priority=max", 4, "nobody", "null"),
+        ("e", "", 4, "nobody", "null"),
+    ] {
+        f.webhook(channel, channel, conditions);
+        let alert = &f.run(&format!(
+            "alert open {channel} priority={priority} key=k fire"
+        ))["alert"];
+        assert_eq!(alert["paging"], status, "{alert}");
+        assert!(
+            alert["next_page_at"].to_string().contains(next_page),
+            "{alert}"
+        );
+    }
+
+    f.account("ann", "role=member").call("silence a 2h").ok();
+    let alert = f.alert("a", "k");
+    assert_eq!(
+        [&alert["paging"], &alert["silenced_by"]],
+        ["silenced", "ann"]
+    );
+    assert_eq!(f.run("alert ack b")["alert"]["paging"], json!(null));
+}

@@ -1,0 +1,210 @@
+//! Storms of alerts: priorities, bundles and quotas.
+
+use crate::fixture::{Fixture, NOTHING, Webhook, summary};
+use hubbub_shared::protocol::limits::{MAX_ALERTS_PER_TENANT, RESERVED_ALERTS_PER_PRIORITY};
+use hubbub_simulation::{MINUTE, Receiver, SECOND, World, simulate};
+use hubbub_tests::Client;
+use hubbub_tests::environment::receiver::Response;
+use serde_json::{Value, json};
+
+simulate!(
+    person_gets_the_worst_alert_at_once_and_the_rest_in_bundles,
+    bundle_outlives_the_page_that_was_to_count_it,
+    program_gets_every_page_in_the_order_of_priority,
+    resolved_storm_stops_paging,
+    last_notification_about_a_flapping_alert_is_true,
+    quota_has_room_for_higher_priorities_and_spares_other_messages,
+);
+
+fn change(state: &str, key: &str, priority: u8) -> Value {
+    let headers = json!({"alert": state, "sequence": key, "priority": priority.to_string()});
+    json!({"op": "publish", "channel": "ops", "data": key, "headers": headers})
+}
+
+fn storm(state: &str, count: usize, priority: u8) -> Vec<Value> {
+    let keys = (0..count).map(|number| format!("p{priority}-{number}"));
+    keys.map(|key| change(state, &key, priority)).collect()
+}
+
+/// Sends commands without waiting in between. Returns whether each has succeeded.
+fn pipeline(client: &mut Client, commands: Vec<Value>) -> Vec<bool> {
+    let mut results = vec![false; commands.len()];
+    let mut lines = String::new();
+    for (index, mut command) in commands.into_iter().enumerate() {
+        command["id"] = index.into();
+        lines += &format!("{command}\n");
+    }
+    client.socket().send(lines);
+    for _ in 0..results.len() {
+        let reply: Value = serde_json::from_str(&client.socket().expect_line()).unwrap();
+        results[reply["re"].as_u64().unwrap() as usize] = reply["error"].is_null();
+    }
+    results
+}
+
+fn page_ann(f: &mut Fixture) -> Webhook {
+    f.run("account add ann can=read=ops");
+    f.run("route add ops person:ann after=0s");
+    f.webhook("person:ann", "phone", "")
+}
+
+/// Returns the number of notifications that a target has received, and of the pages in them.
+fn count_pages(webhook: &Webhook) -> (usize, u64) {
+    let requests = Receiver.take(&webhook.path);
+    let more = |event: Value| event["more"].as_u64().unwrap_or(0);
+    let pages = requests.iter().map(|request| 1 + more(request.json()));
+    (requests.len(), pages.sum())
+}
+
+fn person_gets_the_worst_alert_at_once_and_the_rest_in_bundles(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let beta = world.hub_named("beta").start();
+    let phone = page_ann(&mut f);
+    pipeline(&mut f.operator, storm("open", 100, 3));
+    pipeline(&mut beta.operator(), storm("open", 100, 2));
+    world.advance(SECOND);
+    let (early, early_pages) = count_pages(&phone);
+
+    f.run("alert open ops priority=max outage");
+    world.advance(SECOND / 2);
+    let requests = Receiver.take(&phone.path);
+    assert_eq!(
+        Vec::from_iter(requests.iter().map(summary)),
+        ["alert.opened outage"]
+    );
+
+    world.advance(MINUTE);
+    let (late, late_pages) = count_pages(&phone);
+    assert!(early + late < 15, "{early} and {late} notifications");
+    assert_eq!(early_pages + late_pages, 200);
+    assert_eq!(f.alert("ops", "p2-50")["deliveries"][0]["state"], "bundled");
+
+    world.fast_forward(6 * MINUTE);
+    let (notifications, repeats) = count_pages(&phone);
+    assert!(notifications < 15, "{notifications} notifications");
+    assert_eq!(repeats, 201);
+}
+
+fn bundle_outlives_the_page_that_was_to_count_it(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    f.respond(&phone, Response::RetryAfter(20));
+    pipeline(&mut f.operator, storm("open", 30, 4));
+    world.advance(2 * SECOND);
+    Receiver.take(&phone.path);
+
+    f.respond(&phone, Response::Hold);
+    let leader = f.next(&phone).json();
+    assert_eq!(leader["more"], 29);
+    f.run(&format!(
+        "alert ack ops {}",
+        leader["data"].as_str().unwrap()
+    ));
+    f.respond(&phone, Response::OK);
+    f.hub.kill();
+
+    let _hub = world.hub().start();
+    world.advance(30 * SECOND);
+    assert_eq!(count_pages(&phone), (1, 29));
+}
+
+fn program_gets_every_page_in_the_order_of_priority(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "hook", "after=1m");
+    f.run("silence ops 1h");
+    pipeline(
+        &mut f.operator,
+        [storm("open", 150, 2), storm("open", 1, 5)].concat(),
+    );
+
+    // The timers of all alerts fire together.
+    f.run("silence ops off");
+    world.advance(MINUTE + 5 * SECOND);
+    let requests = Receiver.take(&hook.path);
+    assert_eq!(requests.len(), 151);
+    assert_eq!(summary(&requests[0]), "alert.escalated p5-0");
+
+    // So do the pages that have waited for their target.
+    f.run(&format!("route delete {}", hook.id));
+    let hook = f.webhook("ops", "hook", "after=0s");
+    f.respond(&hook, Response::RetryAfter(20));
+    world.advance(3 * SECOND);
+    pipeline(&mut f.operator, storm("open", 1, 4));
+    Receiver.take(&hook.path);
+    f.respond(&hook, Response::OK);
+    let first = [(); 2].map(|()| summary(&f.next(&hook)));
+    assert_eq!(first, ["alert.opened p5-0", "alert.opened p4-0"]);
+}
+
+fn resolved_storm_stops_paging(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    pipeline(&mut f.operator, storm("open", 100, 4));
+    pipeline(&mut f.operator, storm("resolved", 100, 4));
+    world.advance(30 * SECOND);
+
+    // Exactly the alerts that were named in a page are resolved.
+    let sent = f.sent(&phone);
+    let (pages, resolutions) = sent.split_at(sent.len() / 2);
+    assert!((1..=10).contains(&pages.len()), "{sent:?}");
+    let expected = pages.iter().map(|page| page.replace("opened", "resolved"));
+    assert_eq!(resolutions, Vec::from_iter(expected));
+
+    f.respond(&phone, Response::Status(503));
+    f.run("alert open ops priority=max key=blip blip");
+    f.wait_for_route(phone.id, "state", "failing");
+    Receiver.take(&phone.path);
+    f.respond(&phone, Response::OK);
+    f.run("alert resolve ops blip");
+    assert_eq!(f.sent(&phone), NOTHING);
+}
+
+fn last_notification_about_a_flapping_alert_is_true(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let _beta = world.hub_named("beta").start();
+    let phone = page_ann(&mut f);
+    let log = f.webhook("ops", "log", "");
+    let flap = [change("open", "link", 4), change("resolved", "link", 4)];
+
+    for (count, last) in [(41, "alert.opened"), (42, "alert.resolved")] {
+        pipeline(
+            &mut f.operator,
+            flap.iter().cycle().take(count).cloned().collect(),
+        );
+        world.advance(30 * SECOND);
+        for webhook in [&phone, &log] {
+            let requests = Receiver.take(&webhook.path);
+            let types: Vec<_> = requests
+                .iter()
+                .map(|sent| sent.json()["type"].clone())
+                .collect();
+            assert_eq!(types.last().unwrap(), last, "{types:?}");
+            assert!(webhook.id == phone.id || types.len() == 41, "{types:?}");
+        }
+    }
+}
+
+fn quota_has_room_for_higher_priorities_and_spares_other_messages(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut sender = f.account("monitoring", "can=write=ops");
+    let opened = pipeline(&mut sender, storm("open", RESERVED_ALERTS_PER_PRIORITY, 3));
+    assert!(opened.iter().all(|is_open| *is_open));
+    world.sql(&format!(
+        "UPDATE quota_usage SET used = {MAX_ALERTS_PER_TENANT} WHERE resource = 'alerts'"
+    ));
+
+    let note = json!({"op": "publish", "channel": "ops", "data": "a note"});
+    let commands = vec![
+        note.clone(),
+        change("open", "another", 3),
+        note,
+        change("open", "error", 4),
+        change("open", "critical", 5),
+        change("open", "minor", 2),
+        change("resolved", "p3-1", 3),
+    ];
+    assert_eq!(
+        pipeline(&mut sender, commands),
+        [true, false, true, true, true, false, true]
+    );
+}
