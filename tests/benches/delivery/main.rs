@@ -13,6 +13,7 @@ mod latency;
 mod monitors;
 mod publish;
 mod report;
+mod storm;
 mod throughput;
 
 use anyhow::Result;
@@ -67,6 +68,8 @@ enum Scenario {
     Throughput,
     /// The time from a publish or an alert to its webhook, at light load.
     Latency,
+    /// The pages that one person gets during a storm of warnings.
+    Storm,
     /// The cost of idle monitors, and of all of them missing their deadline.
     Monitors,
     /// The cost of publishing to channels without routes.
@@ -95,6 +98,7 @@ fn run(options: &Options, backend: Backend, report: &mut Report) {
         let measure = match scenario {
             Scenario::Throughput => throughput::measure,
             Scenario::Latency => latency::measure,
+            Scenario::Storm => storm::measure,
             Scenario::Monitors => monitors::measure,
             Scenario::Publish => publish::measure,
         };
