@@ -35,7 +35,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{
-    Database, Durability, Error, ErrorKind, Reader, Replication, Transaction, WriteIntent,
+    Database, Durability, Error, ErrorKind, Reader, Replication, Transaction, Urgency, WriteIntent,
 };
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -519,8 +519,11 @@ impl WriterThread {
             } else {
                 self.history_writer
                     .transact(durability, &intents, |transaction| {
-                        ops.iter_mut()
-                            .try_for_each(|op| op.write(transaction, &hub))?;
+                        for op in &mut ops {
+                            // No operation inherits the urgency of the previous one.
+                            transaction.set_urgency(Urgency::Ordinary)?;
+                            op.write(transaction, &hub)?;
+                        }
                         self.shared
                             .commit_hook
                             .get()

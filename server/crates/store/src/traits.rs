@@ -16,6 +16,25 @@ pub enum Durability {
     Relaxed,
 }
 
+/// How much of a full disk's reserve a write may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    /// None of the part that is set aside for paging.
+    Ordinary,
+    /// A share, so that minor alerts cannot crowd out critical ones.
+    Alert,
+    /// All of it. For critical alerts, acknowledgments, timers and deliveries.
+    Critical,
+}
+
+/// The state of the database's disk, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The space that is left for messages, including the free pages inside the database.
+    pub available: u64,
+    pub total: u64,
+}
+
 /// An exclusive range of hybrid logical clock (HLC) values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HlcRange {
@@ -218,6 +237,16 @@ pub trait Transaction: Sql {
     /// change any table that holds the content of messages.
     fn skip_zeroing(&mut self) -> Result<(), Error> {
         Ok(())
+    }
+    /// Sets the urgency of the following statements. A transaction begins as
+    /// [`Urgency::Ordinary`]. Has no effect on a backend without a disk reserve.
+    fn set_urgency(&mut self, _urgency: Urgency) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Measures the disk, and refills its reserve if there is room. Returns `None` if the backend
+    /// cannot see its disk.
+    fn check_disk(&mut self) -> Result<Option<DiskSpace>, Error> {
+        Ok(None)
     }
     /// Advances id sequences past rows that were inserted with explicit ids.
     fn advance_sequences(&mut self) -> Result<(), Error> {

@@ -16,6 +16,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::ClientName;
+use hubbub_store::Urgency;
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::monitors::{self, Monitor};
 use hubbub_store::repository::queue::{self, Job};
@@ -28,10 +29,10 @@ const TIME_BUDGET: Duration = Duration::from_millis(20);
 
 /// A message that the hub publishes because a timer has fired.
 pub(super) struct TimerMessage {
-    channel: String,
-    from: ClientName,
-    message: ItemBuf<'static>,
-    precondition: Precondition,
+    pub channel: String,
+    pub from: ClientName,
+    pub message: ItemBuf<'static>,
+    pub precondition: Precondition,
 }
 
 impl Server {
@@ -42,6 +43,7 @@ impl Server {
         let routes = self.routes.clone();
         let may_expire = store.may_expire();
         let handle = store.transact_without_fsync(move |sql| {
+            sql.set_urgency(Urgency::Critical)?;
             lock_hub(sql)?;
             let table = routes.current_table(sql)?;
             let mut wakeups = Wakeups::default();
@@ -90,6 +92,7 @@ impl Server {
         outage_ms: i64,
     ) -> Result<Vec<TimerMessage>> {
         let handle = self.store.transact_without_fsync(move |sql| {
+            sql.set_urgency(Urgency::Critical)?;
             lock_hub(sql)?;
             monitors::set_resumed_ms(sql, outage_ms)?;
             let resumed_ms = monitors::resumed_ms(sql)?;

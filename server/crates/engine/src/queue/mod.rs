@@ -14,7 +14,7 @@ use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease, QueueId};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, Sql, Urgency};
 use std::time::Duration;
 
 /// How long to wait after another server has claimed the due jobs first. This is roughly the
@@ -70,6 +70,7 @@ impl Engine {
                 if !is_paging {
                     return queue::claim(sql, id, claim);
                 }
+                sql.set_urgency(Urgency::Critical)?;
                 lock_hub(sql)?;
                 queue::claim_weighted(sql, id, claim)
             })
@@ -167,6 +168,7 @@ pub struct Consumer {
 impl Consumer {
     /// Makes claims favor the jobs with a high priority, and take the hub lock first. The lock
     /// prevents deadlocks on PostgreSQL with the transactions that change jobs while they hold it.
+    /// The claims may use the disk reserve.
     pub fn for_paging(self) -> Consumer {
         Consumer {
             is_paging: true,

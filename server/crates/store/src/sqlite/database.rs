@@ -10,7 +10,8 @@ use super::{SqliteReader, SqliteTransaction, staging};
 use crate::migrations::{LATEST_VERSION, MIGRATIONS, check_version};
 use crate::repository::retention::Cleaner;
 use crate::{
-    Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch, WriteIntent,
+    Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Urgency, Watch,
+    WriteIntent,
 };
 use hubbub_shared::message::id::Hlc;
 use rusqlite::config::DbConfig;
@@ -206,6 +207,7 @@ impl Sqlite {
             .prepare_write(durability)
             .and_then(|()| {
                 self.writer.space.measure(&files);
+                self.writer.space.urgency = Urgency::Ordinary;
                 self.writer.space.apply(&self.connection, purpose)
             })
             .and_then(|()| SqliteTransaction::begin(&self.connection, &mut self.writer, guard));

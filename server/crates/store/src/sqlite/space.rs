@@ -1,13 +1,17 @@
 //! Caps the database size before the disk fills up, so that data can still be deleted.
 //!
 //! Deletions need space too, because they are appended to the write-ahead log, which is only reused
-//! after a checkpoint.
+//! after a checkpoint. Paging may use the same reserve. A cap does not stop other programs from
+//! filling the disk, so a *ballast* file holds space that is released when they have.
 
-use super::files::Files;
+use super::files::{Files, private_file_options};
+use crate::{DiskSpace, Urgency};
 use hubbub_shared::clock;
 use rusqlite::{Connection, Result};
-use std::fs;
+use rustix::fs::{FallocateFlags, fallocate};
+use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 /// The size of the write-ahead log at which it is checkpointed, tuned with
 /// `cargo bench -p hubbub-store` to balance throughput and the latency of a checkpointing commit.
@@ -28,6 +32,8 @@ const UNLIMITED: u64 = 0xffff_fffe;
 /// The database counts as full until this many bytes are available, so that its state does not
 /// flap.
 const MIN_FREE_BYTES: u64 = 512 << 10;
+/// The ballast's file name is that of the database with this suffix.
+const BALLAST_SUFFIX: &str = ".reserve";
 
 /// The purpose of a transaction, which determines how much of the reserved space it may use: none
 /// for messages, a sixteenth for other writes, and all of it for deletions.
@@ -50,6 +56,10 @@ pub(super) struct SpaceLimit {
     applied: Option<u64>,
     /// The purpose for which the limit was last applied.
     pub purpose: Purpose,
+    pub urgency: Urgency,
+    /// The free and the total bytes of the disk. Both are 0 if they are unknown.
+    free: u64,
+    total: u64,
     measured_at: Option<Instant>,
     defers_checkpoints: bool,
     /// Whether the write-ahead log may lack the space to record the zeroing of freed pages.
@@ -66,6 +76,9 @@ impl SpaceLimit {
             pages: None,
             applied: None,
             purpose: Purpose::Messages,
+            urgency: Urgency::Ordinary,
+            free: 0,
+            total: 0,
             measured_at: None,
             defers_checkpoints: false,
             is_log_cramped: false,
@@ -86,16 +99,17 @@ impl SpaceLimit {
         }
         self.measured_at = Some(clock::now());
 
-        let length = |path| fs::metadata(path).map_or(0, |file| file.len());
         self.pages = rustix::fs::statvfs(&files.database).ok().and_then(|disk| {
             let free = disk.f_bavail * disk.f_frsize;
             let total = disk.f_blocks * disk.f_frsize;
+            self.free = free;
+            self.total = total;
             // Some file systems report no size.
             self.is_log_cramped = free <= MAX_RESERVE && total > 0;
             (free < AMPLE_FREE_BYTES && total > 0).then(|| {
-                let reserve = MAX_RESERVE.min(total / 4);
-                let usable = length(files.database.clone())
-                    + length(files.companion("-wal")).min(reserve / 2)
+                let reserve = self.reserve();
+                let usable = length(&files.database)
+                    + length(&files.companion("-wal")).min(reserve / 2)
                     + free;
                 (
                     usable.saturating_sub(reserve) / self.page_bytes,
@@ -105,6 +119,38 @@ impl SpaceLimit {
         });
     }
 
+    /// Returns the number of bytes that messages leave free. The ballast holds half as many again.
+    fn reserve(&self) -> u64 {
+        MAX_RESERVE.min(self.total / 4)
+    }
+
+    /// Grows the ballast to its full size, unless that would reach into the reserve.
+    pub(super) fn refill_ballast(&self, files: &Files) -> io::Result<()> {
+        let path = files.companion(BALLAST_SUFFIX);
+        let size = self.reserve() / 2;
+        if length(&path) < size && self.free >= self.reserve() + size {
+            let file = private_file_options().open(path)?;
+            fallocate(file, FallocateFlags::empty(), 0, size)?;
+        }
+        Ok(())
+    }
+
+    /// Frees an eighth of the ballast if less than that is free. Whatever has filled the disk would
+    /// take the rest too.
+    pub(super) fn release_ballast(&mut self, files: &Files) {
+        let step = self.reserve() / 16;
+        if self.free >= step {
+            return;
+        }
+        let path = files.companion(BALLAST_SUFFIX);
+        let remaining = length(&path).saturating_sub(step);
+        let file = private_file_options().open(path);
+        match file.and_then(|file| file.set_len(remaining)) {
+            Ok(()) => self.free += step,
+            Err(error) => log::debug!("cannot release the disk reserve: {error}"),
+        }
+    }
+
     /// Applies the limit to subsequent statements, which fail with `SQLITE_FULL` if they would
     /// exceed it.
     pub(super) fn apply(&mut self, connection: &Connection, purpose: Purpose) -> Result<()> {
@@ -112,8 +158,9 @@ impl SpaceLimit {
         let mut limit = None;
         if let Some((pages, reserve)) = self.pages {
             let used = read_pragma(connection, "PRAGMA page_count")?;
-            limit = Some(match purpose {
-                Purpose::Deletion => UNLIMITED,
+            limit = Some(match (purpose, self.urgency) {
+                (Purpose::Deletion, _) | (_, Urgency::Critical) => UNLIMITED,
+                (_, Urgency::Alert) => (pages + reserve / 4).max(used),
                 _ => (pages + purpose as u64 * reserve / 16).max(used),
             });
         }
@@ -150,7 +197,12 @@ impl SpaceLimit {
             MAX_LOG_BYTES
         };
         let unlimited = log_bytes / self.page_bytes;
-        let log_pages = self.pages.map_or(unlimited, |(_, reserve)| reserve / 4);
+        let log_pages = match self.pages {
+            None => unlimited,
+            // The log must be reused before it has consumed the ballast.
+            Some((_, reserve)) if self.free < self.reserve() / 4 => reserve / 32,
+            Some((_, reserve)) => reserve / 4,
+        };
         connection.pragma_update(None, "wal_autocheckpoint", log_pages as i64)
     }
 
@@ -161,13 +213,32 @@ impl SpaceLimit {
 
     /// Returns `true` if at least `bytes` are left for messages.
     pub(super) fn has_room(&self, connection: &Connection, bytes: u64) -> Result<bool> {
+        Ok(self.pages.is_none() || self.available(connection)? >= bytes)
+    }
+
+    /// Returns the state of the disk, if it is known.
+    pub(super) fn disk_space(&self, connection: &Connection) -> Result<Option<DiskSpace>> {
+        let space = DiskSpace {
+            available: self.available(connection)?,
+            total: self.total,
+        };
+        Ok((self.total > 0).then_some(space))
+    }
+
+    /// Returns the number of bytes that are left for messages.
+    fn available(&self, connection: &Connection) -> Result<u64> {
         let Some((pages, _)) = self.pages else {
-            return Ok(true);
+            return Ok(self.free);
         };
         let unused = pages.saturating_sub(read_pragma(connection, "PRAGMA page_count")?);
         let free = unused + read_pragma(connection, "PRAGMA freelist_count")?;
-        Ok(free * self.page_bytes >= bytes)
+        Ok(free * self.page_bytes)
     }
+}
+
+/// Returns the size of a file in bytes, or 0 if it does not exist.
+fn length(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |file| file.len())
 }
 
 fn read_pragma(connection: &Connection, pragma: &str) -> Result<u64> {

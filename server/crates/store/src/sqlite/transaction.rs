@@ -10,7 +10,8 @@ use crate::page::to_columns;
 use crate::repository::search::Watermarks;
 use crate::sql::SqlDialect;
 use crate::{
-    ChannelState, DedupRecord, Error, ErrorKind, Param, Record, Row, Sql, ToParam, Transaction,
+    ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql, ToParam,
+    Transaction, Urgency,
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -587,6 +588,26 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn skip_zeroing(&mut self) -> Result<(), Error> {
         self.run(|this| this.writer.space.zero_pages(this.connection, false))
+    }
+
+    fn set_urgency(&mut self, urgency: Urgency) -> Result<(), Error> {
+        if std::mem::replace(&mut self.writer.space.urgency, urgency) == urgency {
+            return Ok(());
+        }
+        self.run(|this| {
+            let space = &mut this.writer.space;
+            if urgency == Urgency::Critical {
+                space.release_ballast(&this.writer.files);
+            }
+            space.apply(this.connection, space.purpose)
+        })
+    }
+
+    fn check_disk(&mut self) -> Result<Option<DiskSpace>, Error> {
+        if let Err(error) = self.writer.space.refill_ballast(&self.writer.files) {
+            log::debug!("cannot allocate the disk reserve: {error}");
+        }
+        self.run(|this| this.writer.space.disk_space(this.connection))
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {

@@ -28,7 +28,7 @@ use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
 use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::queue::{self, ClaimLimits, Lease};
 use hubbub_store::repository::routes::{self, PURGE_QUEUE, RouteId};
-use hubbub_store::{Error, Transaction};
+use hubbub_store::{Error, Transaction, Urgency};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::future::Future;
 use std::sync::Arc;
@@ -84,6 +84,7 @@ impl Batch {
     }
 
     fn write(&self, sql: &mut dyn Transaction, cache: &Routes) -> Result<BatchOutput, Error> {
+        sql.set_urgency(Urgency::Critical)?;
         lock_hub(sql)?;
         queue::release(sql, &self.released)?;
         queue::extend(sql, &self.renewed, LEASE_DURATION)?;
