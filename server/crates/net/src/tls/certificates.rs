@@ -16,9 +16,11 @@ use rustls::server::{
 use std::fs;
 use std::io::Read;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::SubjectAltName;
@@ -46,6 +48,8 @@ pub struct LoadedTls {
     pub config: ServerConfig,
     /// The fingerprint of the leaf certificate.
     pub fingerprint: Fingerprint,
+    /// When the leaf certificate is valid, unless it cannot be parsed.
+    pub validity: Option<Range<SystemTime>>,
     /// A non-fatal problem, such as an expired certificate.
     pub warning: Option<String>,
 }
@@ -73,7 +77,10 @@ impl TlsFiles {
         let chain = read_certificates(&self.certificate)?;
         let leaf = chain.first().context("the certificate chain is empty")?;
         let fingerprint = Fingerprint::from_der(leaf);
-        let warning = validity_problem(leaf)
+        let validity = validity(leaf);
+        let warning = validity
+            .as_ref()
+            .and_then(validity_problem)
             .map(|problem| format!("{}: {problem}", self.certificate.display()));
 
         let mut provider = default_provider();
@@ -130,6 +137,7 @@ impl TlsFiles {
         Ok(LoadedTls {
             config,
             fingerprint,
+            validity,
             warning,
         })
     }
@@ -298,23 +306,25 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     })
 }
 
-/// Returns a warning if the certificate has expired or is not yet valid. Clients reject such a
-/// certificate unless they are configured to trust its fingerprint.
-fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
+fn validity(certificate: &CertificateDer<'_>) -> Option<Range<SystemTime>> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();
-    let from = validity.not_before.to_system_time();
-    let until = validity.not_after.to_system_time();
+    Some(validity.not_before.to_system_time()..validity.not_after.to_system_time())
+}
+
+/// Returns a warning if the certificate has expired or is not yet valid. Clients reject such a
+/// certificate unless they are configured to trust its fingerprint.
+fn validity_problem(validity: &Range<SystemTime>) -> Option<String> {
     let now = clock::wall();
-    if until < now {
+    if validity.end < now {
         Some(format!(
             "the certificate expired at {}",
-            humantime::format_rfc3339_seconds(until)
+            humantime::format_rfc3339_seconds(validity.end)
         ))
-    } else if now < from {
+    } else if now < validity.start {
         Some(format!(
             "the certificate is not valid until {}",
-            humantime::format_rfc3339_seconds(from)
+            humantime::format_rfc3339_seconds(validity.start)
         ))
     } else {
         None

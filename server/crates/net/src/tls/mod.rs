@@ -21,9 +21,10 @@ use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The content type of a handshake record (RFC 8446 §5.1), which is the first byte of every TLS
 /// connection. No plaintext protocol on the client port starts with it.
@@ -48,6 +49,7 @@ pub struct TlsAcceptor {
     /// The configuration for new connections, and its certificate's fingerprint. Existing
     /// connections are unaffected by a reload.
     current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
+    validity: Mutex<Option<Range<SystemTime>>>,
     initial_version: FileVersions,
 }
 
@@ -62,6 +64,7 @@ impl TlsAcceptor {
         let LoadedTls {
             config,
             fingerprint,
+            validity,
             warning,
         } = files.load()?;
         if let Some(warning) = warning {
@@ -73,6 +76,7 @@ impl TlsAcceptor {
             is_required,
             nats_handshake_first,
             current,
+            validity: Mutex::new(validity),
             initial_version: version,
         })
     }
@@ -80,6 +84,11 @@ impl TlsAcceptor {
     /// Returns the fingerprint of the current certificate.
     pub fn fingerprint(&self) -> Fingerprint {
         self.current.lock().1
+    }
+
+    /// Returns when the current certificate is valid, unless it cannot be parsed.
+    pub fn validity(&self) -> Option<Range<SystemTime>> {
+        self.validity.lock().clone()
     }
 
     /// Reloads the certificate whenever its files change. Keeps the previous certificate if the new
@@ -104,8 +113,10 @@ impl TlsAcceptor {
                 Ok(LoadedTls {
                     config,
                     fingerprint,
+                    validity,
                     warning,
                 }) => {
+                    *self.validity.lock() = validity;
                     *self.current.lock() = (Arc::new(config), fingerprint);
                     log::info!(fingerprint:% = fingerprint; "reloaded the TLS certificate");
                     if let Some(warning) = warning {
