@@ -8,7 +8,7 @@ use futures::future::select;
 use hubbub_auth::AccessControl;
 use hubbub_cluster::LocalServer;
 use hubbub_cluster::peer_port::advertised_addr;
-use hubbub_core::{InvitationDefaults, Server, ServerConfig, Tasks};
+use hubbub_core::{InvitationDefaults, Server, ServerConfig, Tasks, WatchdogUrl};
 use hubbub_hub::{Now, TurnContext};
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_notify::HttpOverride;
@@ -67,6 +67,7 @@ pub struct Instance {
     pub server: Arc<Server>,
     pub protocols: Protocols,
     tasks: Tasks,
+    watchdog: Option<WatchdogUrl>,
 }
 
 impl Instance {
@@ -132,6 +133,7 @@ impl Instance {
             server,
             protocols,
             tasks,
+            watchdog: config.watchdog.clone(),
         })
     }
 
@@ -140,7 +142,7 @@ impl Instance {
     pub async fn on_peers_connected(&self) {
         self.tasks.refresh_caches().await;
         self.protocols.on_peers_connected().await;
-        self.tasks.start_timers().await;
+        self.tasks.start_timers(self.watchdog.clone()).await;
     }
 
     /// Disconnects the clients by `deadline`, and waits for the deliveries in progress.

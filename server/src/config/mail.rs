@@ -17,7 +17,11 @@ impl Resolver {
         relay.zip(from)
     }
 
-    fn optional<T: FromStr<Err = Invalid> + Display>(&mut self, name: &'static str) -> Option<T> {
+    /// Returns the value of an option of outgoing notifications, unless it is `none`.
+    pub(super) fn optional<T: FromStr<Err = Invalid> + Display>(
+        &mut self,
+        name: &'static str,
+    ) -> Option<T> {
         let parse = |text: &str| match text {
             "none" => Ok(None),
             text => text.parse().map(Some).map_err(|error: Invalid| error.0),

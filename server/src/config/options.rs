@@ -123,6 +123,10 @@ options! {
          configuration file, because flags are visible to all local users";
     "smtp-from" "ADDRESS" ["none"]
         "Sender of the hub's e-mail, such as hub@example.org or Hubbub <hub@example.org>";
+    "watchdog" "URL" ["none"]
+        "Ping URL of an outside monitor, such as Healthchecks or another hub. It gets a request \
+         every minute while this hub can page. Set it in the configuration file, because flags \
+         are visible to all local users";
     "files" "BYTES" ["1GiB"]
         "Total size of attachments in the database. A user's oldest attachments are evicted \
          first; 0 disables attachments";

@@ -233,6 +233,7 @@ fn invalid_value_error_names_its_source() {
         ("proxy-protocol", "true"),
         ("smtp", "mail.example.org"),
         ("smtp-from", "hub"),
+        ("watchdog", "mailto:ann@example.org"),
         ("files", "lots"),
         ("tls", "requird"),
         ("tls-cert", "~/cert.pem"),
@@ -283,6 +284,7 @@ fn invalid_value_error_names_its_source() {
             "cluster-secret" => "a secret of 4 ".into(),
             "smtp" => "the URL is invalid".into(),
             "smtp-from" => "the sender must be".into(),
+            "watchdog" => "expected an HTTP URL".into(),
             "store" => "expected hubbub.db, memory or postgres://".into(),
             _ => format!("\"{value}\""),
         };

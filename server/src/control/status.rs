@@ -178,6 +178,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
                 stats.messages_in,
                 stats.messages_out
             );
+            text += &format!("paging    {}\n", escape_text(&stats.paging));
         }
         Err(error) => text += &format!("problem   {error:#}\n"),
     }
@@ -355,7 +356,7 @@ mod tests {
             \"channels\":4,\"subscriptions\":5,\"patterns\":1,\"messages_in\":70,\
             \"messages_out\":210,\"bytes_in\":1,\"bytes_out\":2,\"slow_consumers\":0,\
             \"errors\":0,\"services\":2,\"requests_open\":0,\"requests_total\":0,\
-            \"history_bytes\":0}}\n";
+            \"history_bytes\":0,\"paging\":\"ok\"}}\n";
         let (guard, server) = fake_server(dir.path(), canned_response);
         let pid_file = dir.path().join("hubbubd.pid");
         let (code, text) = run_status(&pid_file, false);
@@ -365,6 +366,7 @@ mod tests {
             "clients   3",
             "channels  4",
             "messages  70 in, 210 out",
+            "paging    ok",
         ] {
             assert!(text.lines().any(|l| l == line), "{text}");
         }

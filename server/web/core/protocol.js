@@ -341,7 +341,7 @@
  * @property {Command<NoArgs, { services: { name: string }[] }>} services
  * @property {Command<{ channel?: string, for?: string, reason?: string }>} silence
  * @property {Command<NoArgs, { silences: SilenceInfo[], truncated?: boolean }>} silences
- * @property {Command<NoArgs, { messages_out: number, redacted?: boolean }>} stats
+ * @property {Command<NoArgs, { messages_out: number, paging: string, redacted?: boolean }>} stats
  * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe
  * @property {Command<TokenArgs & { action: "create" | "delete" }, NewToken>} token
  * @property {Command<{ channel: string }, { topic: string }>} topic

@@ -18,6 +18,9 @@ use unicode_normalization::UnicodeNormalization;
 /// The prefixes (first tokens) of system channels, which are reserved for the hub.
 pub const SYSTEM_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
 
+/// The durable system channel of the alerts that the hub opens about itself.
+pub const HUB_ALERTS: &str = "$sys.alerts";
+
 /// The sender of the hub's own messages. It is not a valid name for a client or an account.
 pub const HUB_SENDER: &str = "$hub";
 

@@ -333,7 +333,7 @@ commands! {
     Silence "silence" [] "CHANNEL TIME|off [REASON…]"
         "stop the routes of a channel or pattern for a time such as 2h; subscribers are not \
          affected"
-        [req("channel", Word), req("for", Word), opt("reason", RestOfLine)] Write(Channel)
+        [req("channel", Word), req("for", Word), opt("reason", RestOfLine)] Read(Channel)
         -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences in effect" [] AnyPermission
         -> Silences, ReadOnly;

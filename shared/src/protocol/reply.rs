@@ -925,6 +925,9 @@ pub struct StatsReply {
     /// Bytes written to links. They are also counted in `bytes_out`.
     #[serde(default)]
     pub link_bytes_out: u64,
+    /// `ok` if the hub can page, or else the reason why it cannot.
+    #[serde(default)]
+    pub paging: String,
     /// Whether all counters but those of clients and peers are withheld, and therefore 0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub redacted: bool,

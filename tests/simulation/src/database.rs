@@ -6,8 +6,8 @@ use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    Budget, ChannelRow, ChannelState, Database, DedupRecord, Durability, Error, ErrorKind, Expiry,
-    Param, Reader, Record, Row, Sql, ToParam, Transaction, Watch, WriteIntent,
+    Budget, ChannelRow, ChannelState, Database, DedupRecord, DiskSpace, Durability, Error,
+    ErrorKind, Expiry, Param, Reader, Record, Row, Sql, ToParam, Transaction, Watch, WriteIntent,
 };
 use hubbub_tests::Storage;
 use parking_lot::Mutex;
@@ -34,6 +34,7 @@ pub enum DatabaseFault {
 /// The state that all connections share.
 pub(crate) struct Injector {
     pub fault: Option<DatabaseFault>,
+    pub disk: Option<DiskSpace>,
     pub commits: u64,
     /// The connection that sets PostgreSQL's clock, and the Unix milliseconds that it last set.
     postgres_clock: Option<(Box<dyn Database>, i64)>,
@@ -59,6 +60,7 @@ impl Injector {
         }
         Injector {
             fault: None,
+            disk: None,
             commits: 0,
             postgres_clock: is_postgres.then_some((database, 0)),
         }
@@ -193,6 +195,10 @@ impl Reader for Faulty<dyn Reader> {
 }
 
 impl Transaction for Faulty<dyn Transaction + '_> {
+    fn check_disk(&mut self) -> Result<Option<DiskSpace>> {
+        Ok(self.injector.lock().disk)
+    }
+
     fn commit(self: Box<Self>) -> Result<()> {
         let mut injector = self.injector.lock();
         injector.commits += 1;

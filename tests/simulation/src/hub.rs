@@ -9,6 +9,8 @@ use hubbub_auth::{AccessControl, AnonymousPolicy};
 use hubbub_cluster::Member;
 use hubbub_net::connection_handler;
 use hubbub_net::listener::Port;
+use hubbub_net::tls::TlsAcceptor;
+use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_runtime::files::data_dir::{Location, Marker};
 use hubbub_server::app::{Instance, Resources};
 use hubbub_server::config::{self, Config, HostInfo};
@@ -32,6 +34,7 @@ pub struct Builder<'a> {
     pub(crate) world: &'a World,
     pub(crate) name: String,
     pub(crate) args: Vec<String>,
+    pub(crate) tls: Option<TlsFiles>,
 }
 
 /// A running server. It crashes on drop.
@@ -62,6 +65,12 @@ impl Builder<'_> {
         self
     }
 
+    /// Gives the server a certificate. Its clients still connect without TLS.
+    pub fn tls(mut self, files: TlsFiles) -> Self {
+        self.tls = Some(files);
+        self
+    }
+
     /// Starts the server, and links it to the others. Panics if the database is down.
     pub fn start(self) -> Hub {
         let Builder { world, name, .. } = &self;
@@ -74,13 +83,18 @@ impl Builder<'_> {
         marker
             .set_location(&Location::Own)
             .expect("failed to write the marker");
+        let mut config = self.config();
+        let tls = self
+            .tls
+            .clone()
+            .map(|files| TlsAcceptor::open(files, false, false));
         let resources = Resources {
+            tls: tls.map(|tls| Arc::new(tls.expect("failed to load the certificate"))),
             access: AccessControl::new(token, AnonymousPolicy::Open),
             marker: Some(marker),
             http_override: Some(receiver::serve),
             ..Resources::new(name, id, ADDR, database)
         };
-        let mut config = self.config();
         let instance = process
             .block_on(async move {
                 let server = Instance::restore(&mut config, resources)?;

@@ -6,7 +6,7 @@ use crate::logger::FailureReport;
 use crate::mesh::Mesh;
 use crate::{Builder, DatabaseFault, SECOND, receiver};
 use hubbub_shared::clock::{self, Reading};
-use hubbub_store::Reader;
+use hubbub_store::{DiskSpace, Reader};
 use hubbub_tests::{Backend, Storage};
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -71,6 +71,7 @@ impl World {
             world: self,
             name: name.to_owned(),
             args: Vec::new(),
+            tls: None,
         }
     }
 
@@ -135,6 +136,14 @@ impl World {
     pub fn set_database_fault(&self, fault: Option<DatabaseFault>) {
         log::info!("database fault: {fault:?}");
         self.injector.lock().fault = fault;
+    }
+
+    /// Makes the database report that `percent` of a disk of 100 MiB are available.
+    pub fn set_available_disk(&self, percent: u64) {
+        self.injector.lock().disk = Some(DiskSpace {
+            available: percent << 20,
+            total: 100 << 20,
+        });
     }
 
     /// Closes the links between the running servers. They can still reach the database.

@@ -53,6 +53,7 @@ fn protocols_logins_queues_and_commits_are_counted() {
         (r#"monitors{state="down"}"#, 0.0),
         ("store_commit_failures_total", 0.0),
         ("store_writable", 1.0),
+        ("can_page", 1.0),
     ] {
         assert_eq!(
             value(&metrics, series),

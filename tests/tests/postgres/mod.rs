@@ -9,6 +9,7 @@ mod ordering;
 mod outages;
 mod shared_state;
 mod sql_publish;
+mod watchdog;
 
 use hubbub_tests::{Client, Cluster, Encoding, Hub, hub, wait};
 use serde_json::{Value, json};

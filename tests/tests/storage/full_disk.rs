@@ -1,8 +1,10 @@
 //! On a full disk, only publishes to durable channels fail, and they recover once space is freed.
+//! Alerts use a reserve.
 
+use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::transcript::play;
-use hubbub_tests::{Encoding, hub, wait};
+use hubbub_tests::{Client, Encoding, hub, wait};
 
 #[test]
 fn full_disk_blocks_only_durable_channels_until_freed() {
@@ -128,6 +130,57 @@ fn deleting_channel_frees_disk_space() {
         try_publish("small", 500_000).then_some(())
     });
     wait::until("the recovery to be reported", || is_healthy().then_some(()));
+    drop(hub);
+    drop(tmpfs);
+}
+
+#[test]
+fn critical_alerts_page_after_a_channel_has_filled_the_disk() {
+    critical_alerts_page(|admin, _| {
+        for bytes in [100_000, 1_000] {
+            let publish = format!("publish logs {}", "x".repeat(bytes));
+            while admin.call(&publish).raw_json().get("ok").is_some() {}
+        }
+        // Minor alerts have a share of the reserve, but cannot use it up.
+        let text = "x".repeat(4_000);
+        let accepted = (0..).take_while(|key| {
+            let open = format!("alert open noise key={key} {text}");
+            admin.call(&open).raw_json().get("ok").is_some()
+        });
+        assert!(accepted.count() >= 10);
+    });
+}
+
+#[test]
+fn critical_alerts_page_after_another_program_has_filled_the_disk() {
+    critical_alerts_page(|_, tmpfs| drop(tmpfs.fill()));
+}
+
+/// Checks that after `fill`, critical alerts are sent and acknowledged, and the admins are told.
+fn critical_alerts_page(fill: impl Fn(&mut Client, &Tmpfs)) {
+    let dir = tempfile::tempdir().unwrap();
+    let tmpfs = Tmpfs::mount(dir.path(), 16 << 20);
+    let builder = hub::builder().args(["--keep", "logs=forever"]);
+    let hub = builder.data_dir(dir.path()).start();
+    let receiver = Receiver::start();
+    let mut admin = hub.operator();
+    admin.call("account add ann role=admin").ok();
+    for (source, path) in [("person:ann", "ann"), ("ops", "pager")] {
+        let route = format!("route add {source} {} after=0s", receiver.url(path));
+        admin.call(&route).ok();
+    }
+
+    fill(&mut admin, &tmpfs);
+    let publish = format!("publish logs {}", "x".repeat(100_000));
+    for key in 0..50 {
+        admin
+            .call(&format!("alert open ops key={key} priority=5 down"))
+            .ok();
+        assert_eq!(receiver.next("pager").json()["type"], "alert.opened");
+        admin.call(&format!("alert ack ops {key}")).ok();
+        assert_eq!(admin.call(&publish).code(), "storage");
+    }
+    assert_eq!(receiver.next("ann").json()["alert"]["key"], "disk");
     drop(hub);
     drop(tmpfs);
 }

@@ -167,6 +167,7 @@ fn without_totals(stats: &StatsReply) -> StatsReply {
         clients_total: stats.clients_total,
         clients_refused: stats.clients_refused,
         peers: stats.peers,
+        paging: stats.paging.clone(),
         redacted: true,
         ..StatsReply::default()
     }

@@ -53,6 +53,7 @@ pub use server::DEFAULT_DRAIN_TIMEOUT;
 pub use tasks::Tasks;
 
 pub use hubbub_paging::delivery::metrics::register as register_delivery_metrics;
+pub use hubbub_paging::delivery::watchdog::WatchdogUrl;
 pub use hubbub_services::NewRequest;
 
 use context::check_permissions;

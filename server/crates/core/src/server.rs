@@ -116,6 +116,7 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
         gossip_bytes_out,
         link_bytes_in: counters.link_bytes_in.get(),
         link_bytes_out: counters.link_bytes_out.get(),
+        paging: call.server.paging_health().err().unwrap_or("ok").to_owned(),
         redacted: false,
     }))))
 }

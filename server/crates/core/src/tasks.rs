@@ -2,11 +2,12 @@
 
 use crate::context::{Result, Server};
 use crate::groups::tasks::GroupTasks;
-use crate::paging::timer_tasks;
+use crate::paging::{self_check, timer_tasks};
 use crate::schedules::scheduler;
 use futures::channel::oneshot;
 use hubbub_hub::{Now, SysEvent, TurnContext};
 use hubbub_paging::delivery;
+use hubbub_paging::delivery::watchdog::WatchdogUrl;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
@@ -75,8 +76,10 @@ impl Tasks {
         let _ = server.routes.refresh().await;
     }
 
-    /// Starts the tasks that publish messages. Call this after connecting to the peers.
-    pub async fn start_timers(&self) {
+    /// Starts the tasks that publish messages, and pings `watchdog` while the hub can page. Call
+    /// this after connecting to the peers.
+    pub async fn start_timers(&self, watchdog: Option<WatchdogUrl>) {
+        rt::spawn(self_check::run(self.server.clone(), watchdog));
         self.groups.on_peers_connected().await;
         timer_tasks::start(&self.server).await;
         rt::spawn(scheduler::publish_due(self.server.clone()));

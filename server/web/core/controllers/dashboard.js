@@ -21,6 +21,7 @@ import { invitationUrl } from "../names.js";
  * @property {InviteInfo[] | null} invites `null` if the user cannot invite.
  * @property {number | null} outboundRate The delivery rate of the connected server, not of the
  *   cluster. Null if the hub withholds it.
+ * @property {string} paging `ok`, or the reason why the hub cannot page.
  */
 
 const MIN_POLL_INTERVAL_MS = 2000;
@@ -102,6 +103,7 @@ export class DashboardController {
         closedClients: closed?.clients ?? [],
         access,
         invites: invites?.invites ?? null,
+        paging: stats.paging,
         outboundRate: stats.redacted
           ? null
           : this.#seriesFor("outbound").addRate(stats.messages_out, now),

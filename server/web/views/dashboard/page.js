@@ -24,7 +24,7 @@ const CURRENT_SECTION_OFFSET_PX = 80;
  * Renders a summary such as "1,284 connections on 3 servers. 2,310 messages per second."
  * @param {Data} data
  */
-function renderSummary({ servers, channels, outboundRate }) {
+function renderSummary({ servers, channels, outboundRate, paging }) {
   /** @param {number} value */
   const figure = (value) => el("b", {}, formatNumber(Math.round(value)));
   const connectionCount = servers.reduce((sum, { clients }) => sum + clients, 0);
@@ -41,6 +41,7 @@ function renderSummary({ servers, channels, outboundRate }) {
     " messages per second",
     // The outbound rate covers only one server, so it would be misleading for a cluster.
     ...(isSingleServer && outboundRate !== null ? [" in, ", figure(outboundRate), " out."] : ["."]),
+    paging !== "ok" && el("b", {}, " ", warningIcon(), ` The hub cannot page: ${paging}.`),
   );
 }
 

@@ -7,16 +7,15 @@
 use hubbub_auth::records::{Account, AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
-use hubbub_paging::delivery::{Route, RouteTable, Routes, Wakeups, enqueue_report};
+use hubbub_paging::delivery::{
+    Route, RouteTable, Routes, Wakeups, enqueue_report, respond_permission,
+};
 use hubbub_persistence::acl;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::Permission;
 use hubbub_store::repository::{self, alerts, channels, monitors, routes, silences};
 use hubbub_store::{Error, Sql, Transaction};
 use std::cell::OnceCell;
-
-/// The permissions that the author of a silence needs on its pattern for as long as it lasts.
-pub(crate) const SILENCE_PERMISSIONS: &[Permission] = &[Permission::Read, Permission::Write];
 
 /// The maximum number of entries per list in a report to the admins.
 const MAX_LISTED: usize = 20;
@@ -30,6 +29,11 @@ pub(super) struct Consequences {
     /// acknowledgments.
     pub warning: Option<String>,
     pub wakeups: Wakeups,
+}
+
+/// Returns the permissions that the author of a silence needs on `pattern` for as long as it lasts.
+pub(crate) fn silence_permissions(pattern: &Pattern) -> [Permission; 2] {
+    [Permission::Read, respond_permission(pattern.as_str())]
 }
 
 /// Writes the `changes` that `author` makes, together with their consequences. Requires the hub lock
@@ -159,10 +163,11 @@ impl Comparison<'_> {
         let mut resumed = Vec::new();
         for (pattern, silence) in table.silences(self.now_ms) {
             let principal = serde_json::from_str(&silence.principal).unwrap_or_default();
-            if self.loses(&principal, SILENCE_PERMISSIONS, pattern.as_str()) {
+            let permissions = silence_permissions(pattern);
+            if self.loses(&principal, &permissions, pattern.as_str()) {
                 silences::delete(sql, &silence.pattern)?;
                 let account = Principal::without_credential(&principal);
-                let change = if self.loses(&account, SILENCE_PERMISSIONS, pattern.as_str()) {
+                let change = if self.loses(&account, &permissions, pattern.as_str()) {
                     format!("lifted, because {principal} lost access")
                 } else {
                     format!("lifted, because {principal} set it with a revoked password or token")

@@ -34,6 +34,7 @@ use hubbub_hub::{
 };
 use hubbub_net::writer::Writer;
 use hubbub_paging::delivery::Routes;
+use hubbub_paging::delivery::health::PagingHealth;
 use hubbub_persistence::{RetentionPolicy, Store};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::logging::audit::Actor;
@@ -137,6 +138,8 @@ pub struct Server {
     pub conversations: Arc<Conversations>,
     /// The routes that take messages to targets outside the hub.
     pub routes: Arc<Routes>,
+    /// The result of the latest self-check. See [`Server::paging_health`].
+    pub(crate) paging_health: Mutex<PagingHealth>,
     /// The components that a durable publish updates in its transaction.
     pub effects: Arc<EffectContext>,
     /// Limits the number of `route test` commands that each non-admin account runs per hour.
@@ -231,6 +234,7 @@ impl Server {
                 quotas: quotas.clone(),
             }),
             routes,
+            paging_health: Mutex::new(Err("the server is starting")),
             route_test_quota: WindowQuota::new(
                 MAX_ROUTE_TESTS_PER_HOUR,
                 Duration::from_secs(3_600),

@@ -10,13 +10,13 @@ use crate::publish::{PublishFuture, parse_headers};
 use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
-use hubbub_paging::delivery::{RouteTable, authorize_ack};
+use hubbub_paging::delivery::{RouteTable, authorize_ack, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{ClientName, Pattern, quote};
+use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
@@ -124,7 +124,12 @@ pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize)
 }
 
 pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
-    let channel = arguments::channel(&call.command())?;
+    // Opening one of the hub's own alerts is refused like any publish to their channel.
+    let channel = if strip_hash(&call.command().required("channel")?) == HUB_ALERTS {
+        HUB_ALERTS.to_owned()
+    } else {
+        arguments::channel(&call.command())?
+    };
     match call
         .command()
         .choice("action", &["open", "ack", "resolve"])?
@@ -247,7 +252,7 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
     let command = &call.command();
     let authorize = |permission| call.authorize(permission, &channel);
     // A reader may acknowledge an alert that is assigned to them, which is checked below.
-    let may_write = authorize(Permission::Write);
+    let may_write = authorize(respond_permission(&channel));
     if may_write.is_err() && (state == AlertState::Resolved || authorize(Permission::Read).is_err())
     {
         may_write.clone()?;

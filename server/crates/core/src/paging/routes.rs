@@ -11,7 +11,7 @@ use hubbub_paging::delivery::{Route, RouteSource, RouteTable, RouteTarget, Signi
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::direct::is_personal_channel;
-use hubbub_shared::names::{Pattern, fold_case, is_inbox, overlap};
+use hubbub_shared::names::{HUB_ALERTS, Pattern, fold_case, is_inbox, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
@@ -565,6 +565,7 @@ fn page_open_alerts(sql: &mut dyn Sql, source: &RouteSource) -> SqlResult<()> {
             routes::with_fingerprint(sql, &to_person)?
                 .iter()
                 .filter_map(|route| Pattern::parse(&route.definition.source).ok())
+                .chain(Pattern::parse(HUB_ALERTS))
                 .collect()
         }
     };

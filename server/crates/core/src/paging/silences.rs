@@ -1,21 +1,21 @@
 //! The `silence` and `silences` commands.
 
 use super::{arguments, lists};
-use crate::auth::revocation::SILENCE_PERMISSIONS;
+use crate::auth::revocation::silence_permissions;
 use crate::context::{Call, Outcome, OwnedCall, Result, SqlResult, validate_short_text};
 use hubbub_auth::Visibility;
 use hubbub_engine::Hint;
 use hubbub_hub::quota::{Tenant, exceeded};
 use hubbub_persistence::acl;
 use hubbub_shared::names::{Pattern, overlap};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SILENCES, MAX_SILENCES_PER_TENANT};
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::Sql;
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::repository::{self, alerts, lock_hub};
+use hubbub_store::{Sql, Urgency};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +24,11 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     let command = &call.command();
     let pattern = Pattern::parse(&command.required("channel")?)?;
-    // A sensor that may only publish must not stop the notifications of others.
-    call.authorize(Permission::Read, pattern.as_str())?;
+    // Neither a sensor that may only publish nor a mere reader may stop the notifications of others.
+    let permissions = silence_permissions(&pattern);
+    for permission in permissions {
+        call.authorize(permission, pattern.as_str())?;
+    }
     let seconds = if command.required("for")?.eq_ignore_ascii_case("off") {
         None
     } else {
@@ -46,12 +49,13 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
     let name = template.pattern.clone();
     let engine = &server.engine;
     let write = call.transact(move |sql, call| {
+        sql.set_urgency(Urgency::Critical)?;
         lock_hub(sql)?;
         // A revocation that has committed in the meantime could not lift this silence.
         let newer = acl::load_if_changed(sql, &call.server.access)?;
         let access = newer.as_ref().unwrap_or(&call.server.access);
         let now_ms = repository::now_ms(sql)?;
-        if !access.still_allows(&principal, SILENCE_PERMISSIONS, pattern.as_str(), now_ms) {
+        if !access.still_allows(&principal, &permissions, pattern.as_str(), now_ms) {
             let message = format!("a silence requires read-write access to {pattern}");
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }

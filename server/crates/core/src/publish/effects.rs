@@ -11,14 +11,16 @@ use hubbub_paging::alerts::{make_durable, monitor};
 use hubbub_paging::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
+use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{ACK_FOR, AlertState};
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::notification::parse_priority;
 use hubbub_shared::names::direct::is_direct_channel;
-use hubbub_shared::names::is_system_channel;
+use hubbub_shared::names::{HUB_ALERTS, is_system_channel};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::channels::StoredChannel;
 use hubbub_store::repository::{self, alerts, conversations, lock_hub};
-use hubbub_store::{Error, Transaction};
+use hubbub_store::{Error, Transaction, Urgency};
 use std::sync::Arc;
 
 /// A check that runs in the transaction of an alert's message, under the hub lock. If it returns
@@ -55,12 +57,24 @@ pub struct EffectContext {
 }
 
 /// Returns the state that a message requests for an alert. Messages on system channels, such as
-/// dead letters and replies, change no alert.
+/// dead letters and replies, change no alert, except on [`HUB_ALERTS`].
 #[inline]
 pub(super) fn alert_state(channel: &str, item: &Item<'_>) -> Option<AlertState> {
     match AlertState::from_headers(item.headers) {
-        Some(_) if is_system_channel(channel) => None,
+        Some(_) if is_system_channel(channel) && channel != HUB_ALERTS => None,
         state => state,
+    }
+}
+
+/// Returns how much of a full disk's reserve a message may use.
+fn urgency(item: &Item<'_>, author: &AlertAuthor) -> Urgency {
+    let priority = Headers::trusted(item.headers)
+        .get("priority")
+        .and_then(|text| parse_priority(&text));
+    match AlertState::from_headers(item.headers) {
+        None => Urgency::Ordinary,
+        Some(AlertState::Open) if author.tenant.is_some() && priority != Some(5) => Urgency::Alert,
+        Some(_) => Urgency::Critical,
     }
 }
 
@@ -153,6 +167,10 @@ impl BatchEffects {
             return Ok(EffectAdmission::Publish);
         };
 
+        let urgencies = messages
+            .iter()
+            .map(|(_, record)| urgency(&record.item, author));
+        transaction.set_urgency(urgencies.max().unwrap_or(Urgency::Ordinary))?;
         lock_hub(transaction)?;
         if let Some(tenant) = author.tenant {
             for (_, record) in messages.iter() {

@@ -29,6 +29,16 @@ impl Health {
     }
 }
 
+/// Whether the hub can page.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PagingHealth {
+    /// Whether the database accepts alerts, and no timer or page is overdue.
+    pub healthy: bool,
+    /// Why the hub cannot page. Omitted if it can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<&'static str>,
+}
+
 /// The version of the server.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Version")]

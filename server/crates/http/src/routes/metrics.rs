@@ -189,6 +189,9 @@ impl Metrics {
         )
         .await;
         hubbub_core::register_delivery_metrics(&mut registry);
+        let can_page = ConstGauge::new(i64::from(server.paging_health().is_ok()));
+        let help = "Whether the database accepts alerts, and no timer or page is overdue";
+        registry.register("can_page", help, can_page);
         register_store(server, tenant, &mut registry).await;
 
         let mut encoded = String::new();

@@ -344,6 +344,12 @@ impl HttpSession {
                 Ok(response)
             }
             ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
+            ("GET", ["health", "paging"]) => {
+                let reason = self.shared.server.paging_health().err();
+                let healthy = reason.is_none();
+                let status = reason.map_or(StatusCode::OK, |_| StatusCode::SERVICE_UNAVAILABLE);
+                Ok(response::json(&account::PagingHealth { healthy, reason }).with_status(status))
+            }
             ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
             ("GET", ["account"]) => Ok(response::json(&account::AccountResponse::new(
                 &self.caller,

@@ -7,7 +7,9 @@ use super::attachments::UploadResponse;
 use super::commands::supported_commands;
 use super::inbound::pagerduty;
 use crate::error::ErrorBody;
-use crate::ntfy::account::{AccountResponse, Authorized, Health, Stats, VersionResponse};
+use crate::ntfy::account::{
+    AccountResponse, Authorized, Health, PagingHealth, Stats, VersionResponse,
+};
 use crate::ntfy::message::JsonEvent;
 use crate::ntfy::stream::{self, STREAM_KINDS};
 use crate::response::JSON;
@@ -181,6 +183,13 @@ impl Builder {
             "health",
             "check the server and its database",
         );
+        let responses = &mut self.add_json::<PagingHealth>(
+            "GET /v1/health/paging",
+            "health_paging",
+            "check that the hub can page",
+        )["responses"];
+        responses["503"] = responses["200"].clone();
+        responses["503"]["description"] = "The hub cannot page.".into();
         self.add_json::<VersionResponse>("GET /v1/version", "version", "show the server's version");
         self.add_json::<AccountResponse<'_>>("GET /v1/account", "account_get", "show your account");
         self.add_json::<Authorized>(

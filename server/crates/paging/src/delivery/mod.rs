@@ -9,6 +9,7 @@
 
 pub mod dispatcher;
 mod enqueue;
+pub mod health;
 pub mod hours;
 pub mod job;
 pub mod metrics;
@@ -16,11 +17,12 @@ mod route;
 mod sending;
 mod table;
 mod wakeups;
+pub mod watchdog;
 
 pub use enqueue::{
     DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
 };
-pub use route::{Path, Route, RouteSource, RouteTarget, authorize_ack};
+pub use route::{Path, Route, RouteSource, RouteTarget, authorize_ack, respond_permission};
 pub use sending::send;
 pub use table::{RouteTable, SigningKeys};
 pub use wakeups::Wakeups;

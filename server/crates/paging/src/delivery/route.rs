@@ -4,7 +4,7 @@ use super::hours::{Hours, time_zone};
 use hubbub_auth::AccessControl;
 use hubbub_hub::{Login, Principal};
 use hubbub_notify::{Network, Target};
-use hubbub_shared::names::{Pattern, fold_case, validate_client_name};
+use hubbub_shared::names::{HUB_ALERTS, Pattern, fold_case, validate_client_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::delivery::RouteConditions;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -300,7 +300,17 @@ impl Route {
     }
 }
 
-/// Checks that `login` may write to an alert's channel, or that somebody who still may has assigned
+/// Returns the permission on `channel` that it takes to acknowledge, resolve or silence its alerts.
+/// Nobody may write to the channel of the hub's own alerts, and only admins may read it.
+pub fn respond_permission(channel: &str) -> Permission {
+    if channel == HUB_ALERTS {
+        Permission::Read
+    } else {
+        Permission::Write
+    }
+}
+
+/// Checks that `login` may respond in an alert's channel, or that somebody who still may has assigned
 /// the alert to its account.
 pub fn authorize_ack(
     sql: &mut dyn Sql,
@@ -312,7 +322,7 @@ pub fn authorize_ack(
     let allowed = access.authorize(
         login,
         None,
-        Permission::Write,
+        respond_permission(channel),
         SubjectKind::Channel,
         channel,
     );

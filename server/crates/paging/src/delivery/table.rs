@@ -7,7 +7,7 @@ use super::route::{Path, Route, RouteSource, RouteTarget};
 use hubbub_auth::AccessControl;
 use hubbub_hub::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, VapidKey};
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_store::repository::routes::{self, RouteId, StoredRoute};
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::{Error, Sql};
@@ -248,7 +248,7 @@ impl RouteTable {
 
     /// Returns the paths from a channel to targets outside the hub, regardless of their conditions
     /// and permissions. Paths to a person come first, so that they prevail over another path to the
-    /// same destination.
+    /// same destination. The hub's own alerts also take the routes from people.
     pub(crate) fn paths(&self, channel: &str) -> Vec<Path<'_>> {
         let mut sources = Vec::from_iter(self.by_pattern.get(channel));
         self.wildcards.for_each_match(channel, &mut |wildcard| {
@@ -260,6 +260,11 @@ impl RouteTable {
             .flat_map(|routes| routes.iter())
             .flat_map(|route| self.paths_through(route))
             .collect();
+        if channel == HUB_ALERTS {
+            // Only admins may read this channel, so only their routes are authorized.
+            let personal = self.by_person.values().flat_map(|routes| routes.iter());
+            paths.extend(personal.map(|route| Path::direct(route)));
+        }
         paths.sort_by_key(|path| (path.last.person().is_none(), path.first.id));
         paths
     }

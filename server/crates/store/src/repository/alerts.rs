@@ -558,6 +558,30 @@ pub fn page_summaries(
     rows.iter().map(decode).collect()
 }
 
+/// Finds the open alerts whose first page of the round was queued before `before_ms`, and which have
+/// reached nobody since. Returns the channel, the priority and the first and last route of their
+/// pending pages, without duplicates.
+pub fn overdue_pages(
+    sql: &mut dyn Sql,
+    before_ms: i64,
+) -> Result<Vec<(String, u8, QueueId, QueueId)>, Error> {
+    let select = "SELECT DISTINCT alert.channel, alert.priority, pending.via, pending.route
+        FROM alert JOIN alert_delivery AS pending
+            ON pending.alert = alert.id AND pending.round = alert.round
+        WHERE alert.resolved_ms IS NULL AND alert.acked_ms IS NULL AND alert.opened_ms < $1
+            AND pending.state IN ('queued', 'retrying') AND pending.step >= 0
+            AND EXISTS (SELECT 1 FROM alert_delivery AS page
+                WHERE page.alert = alert.id AND page.round = alert.round AND page.queued_ms < $1)
+            AND NOT EXISTS (SELECT 1 FROM alert_delivery AS page
+                WHERE page.alert = alert.id AND page.round = alert.round AND page.step >= 0
+                    AND page.state IN ('accepted', 'bundled'))";
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?));
+    sql.query(select, &[&before_ms])?
+        .iter()
+        .map(decode)
+        .collect()
+}
+
 /// Returns the latest `limit` notifications about an alert, oldest first.
 pub fn deliveries(
     sql: &mut dyn Sql,

@@ -458,6 +458,15 @@ pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, E
         .map(|ms| Duration::from_millis(ms.max(0) as u64)))
 }
 
+/// Returns `true` if a job in the queue named `queue` has been due since before `before_ms`. Jobs
+/// that are due at their creation time do not count, because [`release`] backdates a job to it.
+pub fn is_overdue(sql: &mut dyn Sql, queue: &str, before_ms: i64) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM job
+        WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms < $2
+            AND due_ms <> created_ms)";
+    sql.query_one(select, &[&queue, &before_ms])?.get(0)
+}
+
 /// Counts the jobs in all queues whose names match a `LIKE` pattern. Stops counting at `limit`.
 pub fn depth(sql: &mut dyn Sql, name_pattern: &str, limit: usize) -> Result<u64, Error> {
     let select = "SELECT count(*)

@@ -7,4 +7,5 @@ mod monitors;
 mod people;
 mod retries;
 mod routes;
+mod self_check;
 mod storms;

@@ -3,9 +3,9 @@
 use super::bundle::{self, Admission};
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
-use crate::delivery::Routes;
 use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_key};
 use crate::delivery::route::{Path, Route, authorize_ack};
+use crate::delivery::{Routes, watchdog};
 use hubbub_notify::{OutboundKind, OutboundMessage};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::overlap;
@@ -234,6 +234,9 @@ fn decide(
     let table = recorder.table;
     let channel = delivery.source(job);
     let now_ms = recorder.now_ms;
+    if watchdog::is_stale_ping(job, now_ms) {
+        return Ok(Decision::Cancel(None));
+    }
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
     // Whoever received a page also learns how the alert ended, even after a rotation.
     let first = match follow_up {

@@ -1,0 +1,196 @@
+//! The hub's own alerts, in the channel [`HUB_ALERTS`].
+//!
+//! They are level-triggered: every server periodically finds the current problems, and publishes
+//! whatever makes the channel's unresolved alerts match them.
+
+use super::timers::TimerMessage;
+use crate::context::{Server, SqlResult};
+use hubbub_auth::digest;
+use hubbub_hub::Timestamp;
+use hubbub_paging::alerts::transition;
+use hubbub_paging::delivery::RouteTable;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::names::{ClientName, HUB_ALERTS};
+use hubbub_shared::protocol::limits::MAX_ALERTS;
+use hubbub_store::repository::alerts::{self, Alert};
+use hubbub_store::repository::peers;
+use hubbub_store::{DiskSpace, Sql};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+/// The header that identifies the state of a problem that was last published.
+const REVISION: &str = "revision";
+const DISK_KEY: &str = "disk";
+/// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
+const LOW_DISK_BYTES: u64 = 2 << 30;
+/// A certificate expires soon during the last sixth of its lifetime, or this long before its end if
+/// that is shorter. ACME clients renew it when a third is left.
+const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
+
+/// Something that is wrong with the hub now.
+///
+/// A change of the title, the priority or the members is published. A change of the text alone is
+/// not, so it may contain a measurement.
+struct Problem {
+    /// The alert's key. It ends with `@NAME` if only the server with that name can see the problem.
+    key: String,
+    title: String,
+    text: String,
+    priority: u8,
+    /// All that are affected, if the problem is a group. Each is a word without commas.
+    members: Vec<String>,
+}
+
+/// What the checks examine besides the database.
+pub(super) struct Inspection<'a> {
+    pub server: &'a Server,
+    pub table: &'a RouteTable,
+    /// The database time, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+    pub disk: Option<DiskSpace>,
+}
+
+impl Inspection<'_> {
+    /// Returns the messages that open, update and resolve the hub's own alerts.
+    pub(super) fn alert_messages(&self, sql: &mut dyn Sql) -> SqlResult<Vec<TimerMessage>> {
+        let unresolved = alerts::unresolved_in(sql, HUB_ALERTS, MAX_ALERTS)?;
+        let problems = self.problems(sql, &unresolved)?;
+
+        let mut messages = Vec::new();
+        for problem in &problems {
+            let alert = unresolved.iter().find(|alert| alert.key == problem.key);
+            if alert.and_then(revision) != Some(problem.revision()) {
+                messages.push(message(&problem.key, alert, problem.opening()));
+            }
+        }
+        for alert in &unresolved {
+            let persists = problems.iter().any(|problem| problem.key == alert.key);
+            if !persists && !self.belongs_to_peer(sql, alert)? {
+                messages.push(message(&alert.key, Some(alert), resolution(alert)));
+            }
+        }
+        Ok(messages)
+    }
+
+    /// Returns the current problems.
+    fn problems(&self, _sql: &mut dyn Sql, unresolved: &[Alert]) -> SqlResult<Vec<Problem>> {
+        let problems = [self.low_disk(unresolved), self.expiring_certificate()];
+        Ok(problems.into_iter().flatten().collect())
+    }
+
+    fn low_disk(&self, unresolved: &[Alert]) -> Option<Problem> {
+        let DiskSpace { available, total } = self.disk?;
+        let mut threshold = LOW_DISK_BYTES.min(total / 10);
+        // Hysteresis keeps the alert from flapping.
+        if unresolved.iter().any(|alert| alert.key == DISK_KEY) {
+            threshold += threshold / 2;
+        }
+        (available < threshold).then(|| Problem {
+            key: DISK_KEY.to_owned(),
+            title: "The hub is running out of disk space".to_owned(),
+            text: format!(
+                "The disk of the database has {} of {} MiB left. When it is full, durable channels \
+                 reject messages, and alerts use a small reserve. Free some space.",
+                available >> 20,
+                total >> 20
+            ),
+            priority: 5,
+            members: Vec::new(),
+        })
+    }
+
+    fn expiring_certificate(&self) -> Option<Problem> {
+        let validity = self.server.cluster.tls.as_ref()?.validity()?;
+        let lifetime = validity.end.duration_since(validity.start).ok()?;
+        let end = validity.end.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        let end_ms = end.as_millis() as i64;
+        let notice_ms = CERTIFICATE_NOTICE.min(lifetime / 6).as_millis() as i64;
+        let (state, priority) = match end_ms - self.now_ms {
+            ..=0 => ("has expired", 5),
+            remaining_ms if remaining_ms < notice_ms => ("expires soon", 4),
+            _ => return None,
+        };
+
+        let name = &self.server.hub.name;
+        Some(Problem {
+            key: format!("certificate@{name}"),
+            title: format!("The TLS certificate of {name} {state}"),
+            text: format!(
+                "Clients reject the certificate from {}. Renew it; the server reloads its files.",
+                Timestamp::from_unix_ms(end_ms)
+            ),
+            priority,
+            members: Vec::new(),
+        })
+    }
+
+    /// Returns `true` if an alert is about another server that is still running. The registry
+    /// decides that, because servers that have lost their link would disagree.
+    fn belongs_to_peer(&self, sql: &mut dyn Sql, alert: &Alert) -> SqlResult<bool> {
+        match alert.key.split_once('@') {
+            Some((_, name)) if name != self.server.hub.name => {
+                Ok(peers::list(sql)?.iter().any(|peer| peer.name == name))
+            }
+            _ => Ok(false),
+        }
+    }
+}
+
+impl Problem {
+    fn revision(&self) -> String {
+        let priority = self.priority.to_string();
+        digest(&[&self.title, &priority, &self.members.join(",")])[..12].to_owned()
+    }
+
+    fn opening(&self) -> ItemBuf<'static> {
+        let mut item = item(AlertState::Open, self.priority, &self.text);
+        item.headers.set("title", &self.title);
+        item.headers.set(REVISION, &self.revision());
+        if !self.members.is_empty() {
+            item.headers.set(header::MEMBERS, &self.members.join(","));
+        }
+        item
+    }
+}
+
+fn revision(alert: &Alert) -> Option<String> {
+    let headers = Headers::trusted(alert.headers.as_deref());
+    headers.get(REVISION).map(Into::into)
+}
+
+fn resolution(alert: &Alert) -> ItemBuf<'static> {
+    let prefix = transition::change_prefix(AlertState::Resolved);
+    let text = format!("{prefix}the hub: {}", transition::payload(alert).to_text());
+    item(AlertState::Resolved, 2, &text)
+}
+
+fn item(state: AlertState, priority: u8, text: &str) -> ItemBuf<'static> {
+    let mut headers = Headers::default();
+    headers.set(header::STATE, state.as_str());
+    headers.set("priority", &priority.to_string());
+    ItemBuf {
+        payload: Payload::Text(text).to_buf(),
+        headers,
+        reply: None,
+    }
+}
+
+/// Returns a message that is published only if the unresolved alert with this key is still `seen`,
+/// so that of several servers, only the first has an effect.
+fn message(key: &str, seen: Option<&Alert>, mut message: ItemBuf<'static>) -> TimerMessage {
+    message.headers.set(header::KEY, key);
+    let key = key.to_owned();
+    let seen = seen.map(|alert| (alert.id, revision(alert)));
+    TimerMessage {
+        channel: HUB_ALERTS.to_owned(),
+        from: ClientName::hub(),
+        message,
+        precondition: Arc::new(move |sql| {
+            let latest = alerts::latest(sql, HUB_ALERTS, &key)?;
+            let unresolved = latest.filter(|alert| alert.resolved_ms.is_none());
+            Ok(unresolved.map(|alert| (alert.id, revision(&alert))) == seen)
+        }),
+    }
+}

@@ -1,0 +1,229 @@
+//! The task with which every server watches the hub.
+//!
+//! Each check probes the database, updates the hub's own alerts, and pings the watchdog if the hub
+//! can page. It writes nothing while nothing changes. If several checks in a row fail or hang, the
+//! server notifies the admins without the database.
+
+use super::problems::Inspection;
+use crate::context::{Result, Server};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Now, TurnContext};
+use hubbub_paging::delivery::health::{self, PagingHealth};
+use hubbub_paging::delivery::watchdog::{self, Watchdog, WatchdogUrl};
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_store::repository::{self, lock_hub, queue};
+use hubbub_store::{DiskSpace, Transaction, Urgency};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause between checks. A check that is still running fails once per interval.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The number of consecutive failed checks that begin an outage. A restart of the database is over
+/// sooner.
+const OUTAGE_CHECKS: u32 = 3;
+/// The number of consecutive successful checks that end an outage.
+const RECOVERY_CHECKS: u32 = 2;
+
+impl Server {
+    /// Returns whether the hub can page, according to this server's latest self-check.
+    pub fn paging_health(&self) -> PagingHealth {
+        if !self.has_shared_database() {
+            Err("the servers share no database")
+        } else if self.hub.is_draining() {
+            Err("the server is stopping")
+        } else {
+            *self.paging_health.lock()
+        }
+    }
+}
+
+/// Checks the hub until the server drains.
+pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
+    if !server.has_shared_database() {
+        return;
+    }
+    let watchdog = match watchdog {
+        Some(url) => Some(Arc::new(rt::unblock(|| Watchdog::new(url)).await)),
+        None => None,
+    };
+    if !server.routes.table().is_empty() {
+        let current = watchdog.clone();
+        // If this fails, an unused route remains until the next start.
+        drop(server.store.transact_without_fsync(move |sql| {
+            lock_hub(sql)?;
+            watchdog::delete_other_routes(sql, current.as_deref())
+        }));
+    }
+
+    let mut detector = OutageDetector::new(server.clone());
+    while !server.hub.is_draining() {
+        let mut check = pin!(check(&server, watchdog.clone(), detector.is_suspicious()));
+        // Waiting for the same check keeps work from piling up behind a hanging database.
+        let result = loop {
+            match rt::timeout_at(clock::now() + INTERVAL, &mut check).await {
+                Some(result) => break result,
+                None => detector.record(None),
+            }
+        };
+        detector.record(result.ok());
+        rt::sleep(INTERVAL).await;
+    }
+}
+
+/// Runs one check. Fails with `storage` if the database cannot be read or written.
+async fn check(
+    server: &Arc<Server>,
+    watchdog: Option<Arc<Watchdog>>,
+    is_suspicious: bool,
+) -> Result<PagingHealth> {
+    let disk = probe(server, is_suspicious).await?;
+    let this = server.clone();
+    let read = server.store.query(Tenant::default().id, move |sql| {
+        let inspection = Inspection {
+            server: &this,
+            table: &*this.routes.current_table(sql)?,
+            now_ms: repository::now_ms(sql)?,
+            disk,
+        };
+        let health =
+            health::check_progress(sql, inspection.table, &this.access, inspection.now_ms)?;
+        let due = match watchdog {
+            Some(watchdog) if health.is_ok() && watchdog.is_due(sql)? => Some(watchdog),
+            _ => None,
+        };
+        Ok((health, inspection.alert_messages(sql)?, due))
+    });
+    let (health, messages, due) = read.await?;
+
+    for message in messages {
+        let mut turn = TurnContext::new(Now::read());
+        let published = server.publish_timer_message(message, &mut turn);
+        server.writer.finish_turn(turn).await;
+        let Ok(commit) = published else {
+            return Ok(Err("the server has no memory or channels left for alerts"));
+        };
+        commit.await?;
+    }
+    if let Some(watchdog) = due {
+        let ping = server.store.transact_without_fsync(move |sql| {
+            sql.set_urgency(Urgency::Critical)?;
+            lock_hub(sql)?;
+            watchdog.ping(sql)
+        });
+        server.routes.wake(ping.await?);
+    }
+    Ok(health)
+}
+
+/// Checks that the database would accept a critical alert, and measures its disk.
+///
+/// An idle hub should not wear out its disk, so the transaction changes nothing unless a write has
+/// failed. From then on, only a synced write counts as evidence.
+async fn probe(server: &Server, is_suspicious: bool) -> Result<Option<DiskSpace>> {
+    let store = &server.store;
+    let must_write = is_suspicious || store.health().is_some_and(|health| !health.writable);
+    let work = move |sql: &mut dyn Transaction| {
+        sql.set_urgency(Urgency::Critical)?;
+        if must_write {
+            lock_hub(sql)?;
+            let id = queue::open(sql, "probe")?;
+            queue::delete(sql, id)?;
+        } else {
+            repository::now_ms(sql)?;
+        }
+        sql.check_disk()
+    };
+    if must_write {
+        store.transact(work).await
+    } else {
+        store.transact_without_fsync(work).await
+    }
+}
+
+/// Records the results of the checks, and sends one notice when an outage of the database begins and
+/// one when it ends.
+struct OutageDetector {
+    server: Arc<Server>,
+    is_down: bool,
+    /// The number of consecutive checks that contradict `is_down`.
+    streak: u32,
+    /// Leads to a task that sends one notice at a time.
+    notices: async_channel::Sender<ItemBuf<'static>>,
+}
+
+impl OutageDetector {
+    fn new(server: Arc<Server>) -> OutageDetector {
+        let (notices, pending) = async_channel::unbounded();
+        let routes = server.routes.clone();
+        rt::spawn(async move {
+            while let Ok(notice) = pending.recv().await {
+                health::send_notice(&routes, notice).await;
+            }
+        });
+        OutageDetector {
+            server,
+            is_down: false,
+            streak: 0,
+            notices,
+        }
+    }
+
+    /// Returns `true` if the last check has failed, or an outage has not ended yet.
+    fn is_suspicious(&self) -> bool {
+        self.is_down || self.streak > 0
+    }
+
+    /// Records the result of a check, which is `None` if the database has failed it.
+    fn record(&mut self, result: Option<PagingHealth>) {
+        let health = result.unwrap_or(Err("the database does not accept alerts"));
+        if std::mem::replace(&mut *self.server.paging_health.lock(), health) != health
+            && let Err(reason) = health
+        {
+            log::warn!("the hub cannot page: {reason}");
+        }
+
+        if result.is_none() == self.is_down {
+            self.streak = 0;
+            return;
+        }
+        self.streak += 1;
+        if self.streak
+            == if self.is_down {
+                RECOVERY_CHECKS
+            } else {
+                OUTAGE_CHECKS
+            }
+        {
+            self.is_down = !self.is_down;
+            self.streak = 0;
+            let _ = self.notices.try_send(self.notice());
+        }
+    }
+
+    fn notice(&self) -> ItemBuf<'static> {
+        let (title, priority, state) = if self.is_down {
+            let state = "does not work. No alert can be opened, repeated or acknowledged there. \
+                         This notice is sent only once";
+            ("The hub cannot page", "5", state)
+        } else {
+            ("The hub can page again", "2", "works again")
+        };
+        let text = format!(
+            "The database of the server {} {state}.",
+            self.server.hub.name
+        );
+
+        let mut headers = Headers::default();
+        headers.set("title", title);
+        headers.set("priority", priority);
+        ItemBuf {
+            payload: Payload::Text(&text).to_buf(),
+            headers,
+            reply: None,
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Whether the hub can page, and the notice that it sends when its database is down.
+
+use super::route::Path;
+use super::{RouteTable, Routes, send};
+use futures::{StreamExt, stream};
+use hubbub_auth::AccessControl;
+use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
+use hubbub_shared::message::ItemBuf;
+use hubbub_shared::names::{HUB_ALERTS, HUB_SENDER};
+use hubbub_store::repository::{alerts, monitors, queue};
+use hubbub_store::{Error, Sql};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// How late a timer or a page may be. A page has had several attempts by then.
+const OVERDUE_MS: i64 = 120_000;
+/// The number of threads that send a notice.
+const NOTICE_CONCURRENCY: usize = 8;
+
+/// `Ok` if the hub can page, or else the reason why it cannot, which anybody may read.
+pub type PagingHealth = Result<(), &'static str>;
+
+/// Checks that no timer and no page is overdue at `now_ms`.
+///
+/// A page counts only if its alert has reached nobody, nothing holds it, and an admin has set up its
+/// route. Members can therefore not make the hub unhealthy with a broken route of their own.
+pub fn check_progress(
+    sql: &mut dyn Sql,
+    table: &RouteTable,
+    access: &AccessControl,
+    now_ms: i64,
+) -> Result<PagingHealth, Error> {
+    let before_ms = now_ms - OVERDUE_MS;
+    for timers in [alerts::TIMER_QUEUE, monitors::TIMER_QUEUE] {
+        if queue::is_overdue(sql, timers, before_ms)? {
+            return Ok(Err("the timers of alerts or monitors are overdue"));
+        }
+    }
+
+    for (channel, priority, via, route) in alerts::overdue_pages(sql, before_ms)? {
+        if let Some((first, last)) = table.get(via).zip(table.get(route))
+            && access.is_admin(Some(&first.owner))
+            && table.silenced_until(&channel, now_ms).is_none()
+            && (Path { first, last })
+                .quiet_until(priority, now_ms)
+                .is_none()
+        {
+            return Ok(Err("an alert has reached nobody for two minutes"));
+        }
+    }
+    Ok(Ok(()))
+}
+
+/// Makes one attempt to send `message` to each destination of the hub's own alerts, unless they are
+/// silenced. It uses only the caches, so the delays of an escalation do not apply.
+pub async fn send_notice(routes: &Arc<Routes>, message: ItemBuf<'static>) {
+    let table = routes.table();
+    let now_ms = clock::unix_ms();
+    if table.silenced_until(HUB_ALERTS, now_ms).is_some() {
+        return;
+    }
+    let mut destinations = HashSet::new();
+    let targets: Vec<_> = table
+        .authorized_paths(HUB_ALERTS, &routes.access, now_ms)
+        .iter()
+        .filter(|path| destinations.insert(path.last.definition.fingerprint.clone()))
+        .filter_map(|path| table.get(path.last.id).cloned())
+        .collect();
+
+    let notice = OutboundMessage {
+        id: format!("notice_{now_ms}"),
+        message_id: None,
+        channel: Some(HUB_ALERTS.to_owned()),
+        from: HUB_SENDER.to_owned(),
+        at_ms: now_ms,
+        message,
+        kind: OutboundKind::Message,
+        more: 0,
+        hops: 1,
+    };
+    let attempts = stream::iter(targets).for_each_concurrent(NOTICE_CONCURRENCY, |route| {
+        let routes = routes.clone();
+        let notice = notice.clone();
+        rt::unblock(move || {
+            let table = routes.table();
+            let outcome = send(&routes.sender, &table, &routes.access, &route, &notice);
+            if outcome.verdict != Verdict::Accepted {
+                log::warn!(route = route.id; "cannot send a notice: {}", outcome.response);
+            }
+        })
+    });
+    attempts.await;
+}

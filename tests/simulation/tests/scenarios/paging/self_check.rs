@@ -1,0 +1,294 @@
+//! The hub watches itself: its own alerts, the notice without a database, its health and the
+//! watchdog.
+
+use crate::fixture::{Fixture, NOTHING, device, summary, text};
+use hubbub_net::tls::certificates::TlsFiles;
+use hubbub_simulation::{DAY, DatabaseFault, Hub, MINUTE, Receiver, SECOND, World, simulate};
+use hubbub_tests::Backend;
+use hubbub_tests::environment::receiver::Response;
+use serde_json::json;
+use std::path::Path;
+
+simulate!(
+    own_alert_pages_the_admins_once_and_follows_the_problem,
+    only_admins_see_and_handle_own_alerts_and_nobody_forges_them,
+    certificate_alert_ends_with_its_server,
+    each_database_outage_is_announced_once,
+    hanging_database_is_an_outage,
+    only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy,
+    watchdog_is_pinged_only_while_the_hub_can_page,
+    watchdog_gets_no_stale_ping_and_its_route_ends_with_the_option,
+);
+
+const DATABASE_DOWN: &str = "the database does not accept alerts";
+const PAGE_OVERDUE: &str = "an alert has reached nobody for two minutes";
+
+/// Returns the type and the title of each request for `path` that has not been taken yet.
+fn titles(path: &str) -> Vec<String> {
+    let events = Receiver
+        .take(path)
+        .into_iter()
+        .map(|request| request.json());
+    events
+        .map(|event| {
+            format!(
+                "{} {}",
+                text(&event["type"]),
+                text(&event["headers"]["title"])
+            )
+        })
+        .collect()
+}
+
+/// Returns `ok`, or the reason why the hub cannot page.
+fn health(hub: &Hub) -> String {
+    let response = hub.http("GET /v1/health/paging", &[], "");
+    let body: serde_json::Value = serde_json::from_str(&response.body).unwrap();
+    let reason = body["reason"].as_str();
+    assert_eq!(response.status, reason.map_or(200, |_| 503));
+    reason.unwrap_or("ok").to_owned()
+}
+
+fn own_alert_pages_the_admins_once_and_follows_the_problem(world: &World) {
+    const OPENED: &str = "alert.opened The hub is running out of disk space";
+    let mut f = Fixture::with_accounts(world.hub());
+    let beta = Fixture::start(world.hub_named("beta"));
+    let mut subscriber = beta.subscriber("$sys.alerts");
+    f.run("account add bob");
+    f.webhook("person:root", "root", "");
+    f.webhook("person:bob", "bob", "");
+    f.webhook("$sys.alerts", "team", "");
+
+    world.set_available_disk(9);
+    world.advance(20 * SECOND);
+    assert_eq!([titles("root"), titles("team")], [[OPENED]; 2]);
+    assert_eq!(titles("bob"), NOTHING);
+    assert_eq!(subscriber.drain_events().len(), 1);
+    assert_eq!(f.alert("$sys.alerts", "disk")["count"], 1);
+
+    // A new device gets the alert, and resolving it by hand does not make the problem go away.
+    f.webhook("person:root", "laptop", "");
+    Receiver.next("laptop");
+    f.run("alert resolve $sys.alerts disk");
+    world.advance(10 * SECOND);
+    assert_eq!(titles("root").last().unwrap(), OPENED);
+
+    world.set_available_disk(11);
+    world.advance(10 * SECOND);
+    assert_eq!(f.alert("$sys.alerts", "disk")["state"], "open");
+    world.set_available_disk(20);
+    world.advance(10 * SECOND);
+    assert_eq!(Receiver.next("root").json()["type"], "alert.resolved");
+    assert_eq!(titles("root"), NOTHING);
+}
+
+fn only_admins_see_and_handle_own_alerts_and_nobody_forges_them(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=admin");
+    let mut bob = f.account("bob", "can=read-write=>");
+    world.set_available_disk(1);
+    world.advance(10 * SECOND);
+
+    assert_eq!(bob.call("alerts").json()["alerts"], json!([]));
+    assert_eq!(ann.call("alerts").json()["alerts"][0]["key"], "disk");
+    for command in [
+        "silence $sys.alerts 1h",
+        "alert ack $sys.alerts disk",
+        "alert resolve $sys.alerts disk",
+    ] {
+        assert_eq!(bob.call(command).code(), "not-allowed", "{command}");
+        ann.call(command).ok();
+    }
+    for command in [
+        "alert open $sys.alerts forged",
+        "publish $sys.alerts forged",
+        "heartbeat add $sys.alerts every=1h",
+    ] {
+        assert_eq!(ann.call(command).code(), "not-allowed", "{command}");
+    }
+
+    f.run("account change ann role=member");
+    assert_eq!(f.run("silences")["silences"], json!([]));
+}
+
+/// Writes a certificate that expires on the simulation's twentieth day.
+fn certificate(dir: &Path) -> TlsFiles {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.not_after = rcgen::date_time_ymd(2035, 1, 20);
+    let files = TlsFiles {
+        certificate: dir.join("cert.pem"),
+        key: dir.join("key.pem"),
+        client_ca: None,
+    };
+    std::fs::write(&files.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
+    std::fs::write(&files.key, key.serialize_pem()).unwrap();
+    files
+}
+
+fn certificate_alert_ends_with_its_server(world: &World) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut f = Fixture::start(world.hub());
+    let beta = world.hub_named("beta").tls(certificate(dir.path())).start();
+    world.sql("INSERT INTO peer VALUES ('id', 'beta', '127.0.0.1:7412', 0)");
+    world.partition();
+    let mut alert_after = |duration| {
+        world.fast_forward(duration);
+        world.advance(10 * SECOND);
+        let alert = f.alert("$sys.alerts", "certificate@beta");
+        json!([alert["state"], alert["priority"], alert["count"]])
+    };
+
+    assert_eq!(alert_after(4 * DAY), json!([null, null, null]));
+    assert_eq!(alert_after(2 * DAY), json!(["open", 4, 1]));
+    assert_eq!(alert_after(14 * DAY), json!(["open", 5, 2]));
+    beta.kill();
+    world.sql("DELETE FROM peer");
+    assert_eq!(alert_after(SECOND)[0], "resolved");
+}
+
+fn each_database_outage_is_announced_once(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run("account add bob");
+    f.webhook("person:root", "root", "");
+    f.webhook("$sys.alerts", "root", "after=1h");
+    f.webhook("person:bob", "bob", "");
+    let fail_for = |fault, seconds: u32| {
+        world.set_database_fault(Some(fault));
+        world.advance(seconds * SECOND);
+        world.set_database_fault(None);
+    };
+
+    fail_for(DatabaseFault::Down, 8);
+    world.advance(15 * SECOND);
+    assert_eq!(titles("root"), NOTHING);
+
+    for fault in [DatabaseFault::Down, DatabaseFault::RejectsCommits] {
+        fail_for(fault, 20);
+        assert_eq!(health(&f.hub), DATABASE_DOWN);
+        assert_eq!(f.hub.http("GET /v1/health", &[], "").status, 200);
+        world.advance(4 * SECOND);
+        fail_for(fault, 30);
+        assert_eq!(titles("root"), ["message The hub cannot page"]);
+        world.advance(15 * SECOND);
+        assert_eq!(titles("root"), ["message The hub can page again"]);
+        assert_eq!(health(&f.hub), "ok");
+    }
+
+    f.run("silence $sys.alerts 1h");
+    fail_for(DatabaseFault::Down, 20);
+    assert_eq!([titles("root"), titles("bob")], [NOTHING; 2]);
+}
+
+fn hanging_database_is_an_outage(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.hub.stall_database(MINUTE);
+    world.advance(11 * SECOND);
+    assert_eq!(f.run("stats")["paging"], DATABASE_DOWN);
+    world.advance(MINUTE);
+    assert_eq!(f.run("stats")["paging"], "ok");
+}
+
+fn only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "can=read-write=>");
+    let health_after = |hub: &Hub, duration| {
+        world.fast_forward(duration);
+        world.advance(6 * SECOND);
+        health(hub)
+    };
+    Receiver.respond("broken", Response::Status(500));
+
+    let target = device("https://push.example.org/broken");
+    bob.call(&format!("route add person:bob {target}")).ok();
+    bob.call("route add own person:bob").ok();
+    bob.call("alert open own unreachable").ok();
+    f.webhook("shared", "broken", "");
+    f.webhook("shared", "working", "");
+    f.run("alert open shared reached");
+    assert_eq!(health_after(&f.hub, 3 * MINUTE), "ok");
+
+    // Each repeat replaces the pending page, which must not reset its age.
+    f.webhook("ops", "broken", "repeat=30s");
+    f.run("alert open ops unreachable");
+    assert_eq!(health_after(&f.hub, MINUTE), "ok");
+    assert_eq!(health_after(&f.hub, MINUTE), PAGE_OVERDUE);
+    f.run("silence ops 1h");
+    assert_eq!(health_after(&f.hub, SECOND), "ok");
+    f.run("silence ops off");
+    assert_eq!(health_after(&f.hub, 3 * MINUTE), PAGE_OVERDUE);
+    f.run("alert ack ops");
+    assert_eq!(health_after(&f.hub, SECOND), "ok");
+}
+
+#[test]
+fn stuck_timer_makes_the_hub_unhealthy() {
+    World::run(Backend::Sqlite, 0, |world| {
+        let mut f = Fixture::start(world.hub());
+        f.run("heartbeat add backup every=10s grace=10s");
+        world.advance(SECOND);
+        world.sql("CREATE TRIGGER stuck BEFORE UPDATE ON job BEGIN SELECT RAISE(ABORT, ''); END");
+        world.advance(150 * SECOND);
+        assert_eq!(
+            health(&f.hub),
+            "the timers of alerts or monitors are overdue"
+        );
+        world.sql("DROP TRIGGER stuck");
+        world.advance(10 * SECOND);
+        assert_eq!(health(&f.hub), "ok");
+    });
+}
+
+fn start_with_watchdog(world: &World, name: &str) -> Hub {
+    let args = ["--watchdog", &Receiver.url("dog")];
+    world.hub_named(name).args(args).start()
+}
+
+fn watchdog_is_pinged_only_while_the_hub_can_page(world: &World) {
+    let mut f = Fixture::new(start_with_watchdog(world, "alpha"));
+    let _beta = start_with_watchdog(world, "beta");
+    let pings_during = |duration| {
+        Receiver.take("dog");
+        world.advance(duration);
+        Receiver.take("dog").len()
+    };
+    assert_eq!(summary(&Receiver.next("dog")), "message The hub can page.");
+    assert_eq!(pings_during(2 * MINUTE), 2);
+
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    assert_eq!(pings_during(2 * MINUTE), 0);
+    world.set_database_fault(None);
+    assert_eq!(pings_during(20 * SECOND), 1);
+
+    let pager = f.webhook("ops", "pager", "");
+    f.respond(&pager, Response::Status(500));
+    f.run("alert open ops fire");
+    world.fast_forward(130 * SECOND);
+    assert_eq!(pings_during(70 * SECOND), 0);
+    f.run("alert ack ops");
+    assert_eq!(pings_during(10 * SECOND), 1);
+}
+
+fn watchdog_gets_no_stale_ping_and_its_route_ends_with_the_option(world: &World) {
+    Receiver.respond("dog", Response::RetryAfter(200));
+    let mut f = Fixture::new(start_with_watchdog(world, "alpha"));
+    Receiver.next("dog");
+    Receiver.respond("dog", Response::OK);
+
+    // The last ping is queued while the hub can page, and would be sent when it no longer can.
+    let pager = f.webhook("ops", "pager", "");
+    f.respond(&pager, Response::Status(500));
+    f.run("alert open ops fire");
+    world.advance(210 * SECOND);
+    assert_eq!(Receiver.take("dog").len(), 0);
+
+    let routes = f.run("routes $sys.>")["routes"].clone();
+    assert_eq!(routes[0]["source"], "$sys.watchdog");
+    assert_eq!(routes[0]["waiting"], 0);
+    assert!(!routes.to_string().contains("/dog"), "{routes}");
+
+    f.hub.kill();
+    let mut f = Fixture::start(world.hub());
+    world.advance(SECOND);
+    assert_eq!(f.run("routes $sys.>")["routes"], json!([]));
+}
