@@ -9,6 +9,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding"
           description: "Clients fail over to another server, if one is available. Run hubbubd status for details."
+      # Send the next two to a receiver other than the hub.
+      - alert: HubbubCannotPage
+        expr: hubbub_can_page == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot page"
+          description: "The database does not accept alerts, or a timer or page is overdue. Run hubbubd status for the reason."
+      - alert: HubbubStoreNotWritable
+        expr: hubbub_store_writable == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its database"
+          description: "The database is down, has lost its synchronous replica, or its disk is full. The server's log has the cause."
+      - alert: HubbubStoreSlow
+        expr: rate(hubbub_store_commit_seconds_sum[5m]) / rate(hubbub_store_commit_seconds_count[5m]) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} takes {{ $value | humanizeDuration }} per commit"
+          description: "The database is overloaded, or another process holds its locks. Durable messages and pages are delayed."
       - alert: HubbubRefusesClients
         expr: increase(hubbub_clients_refused_total[5m]) > 0
         labels: {severity: critical}
@@ -45,3 +67,24 @@ groups:
         annotations:
           summary: "{{ $value }} deliveries are waiting"
           description: "A target is down or slower than its channel. Run hubbub routes to see the backlog of each route."
+      - alert: HubbubDeliveriesRejected
+        expr: sum by (job, kind) (increase(hubbub_deliveries_total{result="rejected"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.kind }} targets are rejecting notifications"
+          description: "Run hubbub routes to see the last error of each route."
+      - alert: HubbubAlertsUnacknowledged
+        expr: max by (job) (hubbub_alerts{state="open"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The hub has had unacknowledged alerts for an hour"
+          description: "Run hubbub alerts to list them."
+      - alert: HubbubMonitorsDown
+        # When most monitors are down at once, the cause is usually that pings cannot reach the hub.
+        expr: max by (job) (hubbub_monitors{state="down"}) > max by (job) (hubbub_monitors{state="up"}) + 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} heartbeat monitors are down"
+          description: "Check that the jobs can reach the hub. Run hubbub heartbeats to list the monitors."

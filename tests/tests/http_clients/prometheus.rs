@@ -51,7 +51,12 @@ fn alerts_pass_promtool_check() {
 
 #[test]
 fn alerts_and_dashboard_reference_existing_metrics() {
-    let metrics = Hub::start().http("GET /metrics", &[], "").body;
+    // The metrics of deliveries appear with the first attempt.
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    operator.call("route add ops http://127.0.0.1:9/").ok();
+    operator.call("route test ops http://127.0.0.1:9/");
+    let metrics = hub.http("GET /metrics", &[], "").body;
     let names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words
