@@ -2,7 +2,7 @@
 
 use crate::delivery::hours::local_time;
 use croner::Cron;
-use croner::parser::{CronParser, Seconds, Year};
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::ProtocolError;
 use jiff::tz::TimeZone;
@@ -25,7 +25,17 @@ impl CronSchedule {
 
         // A day must match both day fields if either starts with `*`, and otherwise only one.
         let mut day_fields = expression.split_whitespace().skip(2).step_by(2);
+        // When clocks change, a job whose minute or hour starts with `*` follows the new time. Any
+        // other runs once in a repeated hour, and makes up for a skipped one.
+        let mut time_fields = expression.split_whitespace().take(2);
+        let has_wildcard =
+            time_fields.any(|f| f.starts_with('*') || f.eq_ignore_ascii_case("@hourly"));
         let parser = CronParser::builder()
+            .fixed_time_rule(if has_wildcard {
+                FixedTimeRule::NoWildcard
+            } else {
+                FixedTimeRule::All
+            })
             .seconds(Seconds::Disallowed)
             .year(Year::Disallowed)
             .dom_and_dow(day_fields.any(|field| field.starts_with('*')))
@@ -82,6 +92,33 @@ mod tests {
             ("30 2 * * *", "2027-03-27T12:00:00Z", "2027-03-28T01:00:00Z"),
             // 02:30 occurs twice on this day, but the job runs once.
             ("30 2 * * *", "2027-10-31T00:31:00Z", "2027-11-01T01:30:00Z"),
+            (
+                "0 2,14 * * *",
+                "2027-10-31T00:05:00Z",
+                "2027-10-31T13:00:00Z",
+            ),
+            (
+                "0 0-6/2 * * *",
+                "2027-10-31T00:05:00Z",
+                "2027-10-31T03:00:00Z",
+            ),
+            (
+                "0 2,14 * * *",
+                "2027-03-27T13:00:00Z",
+                "2027-03-28T01:00:00Z",
+            ),
+            // A job with a wildcard runs in both of the repeated hours, and not in the skipped one.
+            (
+                "0 */2 * * *",
+                "2027-10-31T00:05:00Z",
+                "2027-10-31T01:00:00Z",
+            ),
+            ("@hourly", "2027-10-31T00:05:00Z", "2027-10-31T01:00:00Z"),
+            (
+                "*/30 2 * * *",
+                "2027-03-27T12:00:00Z",
+                "2027-03-29T00:00:00Z",
+            ),
             // An odd day that is also a Monday.
             (
                 "0 0 */2 * 1",
