@@ -161,7 +161,7 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
     .await
 }
 
-/// Delete a channel with its topic and history
+/// Delete a channel with its topic, history, alerts and monitor
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:

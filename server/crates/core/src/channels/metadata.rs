@@ -5,7 +5,7 @@
 
 use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
 use crate::context::{
-    Caller, OwnedCall, Result, Server, SqlResult, no_such_channel, text_reply, validate_short_text,
+    Caller, OwnedCall, Result, Server, SqlResult, no_such_channel, validate_short_text,
 };
 use crate::conversations::derived::{AmendedContent, Cascade};
 use futures::TryFutureExt;
@@ -21,10 +21,11 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
-use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
+use hubbub_shared::protocol::reply::{CreateReply, Done, Reply, TopicReply};
 use hubbub_store::Sql;
 use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata};
 use hubbub_store::repository::{alerts, monitors, usage};
+use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -147,6 +148,8 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let is_in_memory = server.hub.channels.find(&name).is_some();
     let tenant = call.tenant();
 
+    let losses = Arc::new(Mutex::new(None));
+    let found_losses = losses.clone();
     let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
         let name = &stored.name;
         if !is_in_memory && !stored.is_used() {
@@ -168,6 +171,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
                 format!("{name} has unresolved alerts from others, so only an admin can delete it");
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }
+        *found_losses.lock() = describe_paging(sql, name)?;
         Ok(Ok(ChannelChange::Delete))
     };
     let engine = &server.engine;
@@ -188,10 +192,40 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     call.wait(cascade.clone().run(engine, tenant.id)).await??;
     let sync = server.channel_sync.clone();
     sync.commit(tenant.id, name.clone(), plan).await?;
-    call.audit(&format!("channel/{name}"), "deleted");
+    let losses = losses.lock().take();
+    let change = losses
+        .as_ref()
+        .map(|losses| format!("deleted with {losses}"));
+    call.audit(
+        &format!("channel/{name}"),
+        change.as_deref().unwrap_or("deleted"),
+    );
     // More of the channel's jobs may have failed meanwhile.
     cascade.run(engine, tenant.id).await?;
-    Ok(text_reply(format!("deleted {name}")))
+    Ok(Reply::Done(Done {
+        summary: format!("deleted {name}"),
+        warning: losses.map(|losses| format!("this also deleted {losses}")),
+    }))
+}
+
+/// Names a channel's monitor and unresolved alerts, if it has any.
+fn describe_paging(sql: &mut dyn Sql, channel: &str) -> SqlResult<Option<String>> {
+    const MAX_KEYS: usize = 10;
+    let mut parts = Vec::new();
+    if monitors::get(sql, channel)?.is_some() {
+        parts.push("its heartbeat monitor".to_owned());
+    }
+
+    let unresolved = alerts::unresolved_in(sql, channel, MAX_KEYS + 1)?;
+    let mut keys: Vec<_> = unresolved.iter().map(|alert| &*alert.key).collect();
+    keys.sort_unstable();
+    if let Some(extra) = keys.get_mut(MAX_KEYS) {
+        *extra = "and more";
+    }
+    if !keys.is_empty() {
+        parts.push(format!("its unresolved alerts ({})", keys.join(", ")));
+    }
+    Ok((!parts.is_empty()).then(|| parts.join(" and ")))
 }
 
 impl Server {
