@@ -103,7 +103,7 @@ Examples:
     Silence(silences::SilenceArgs),
     /// List the silences in effect
     Silences(silences::SilencesArgs),
-    /// Manage monitors that open an alert when a channel receives no message in time
+    /// Manage monitors that open an alert when a job or a device does not report in time
     #[command(
         subcommand,
         after_help = "\

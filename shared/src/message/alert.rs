@@ -30,6 +30,8 @@ pub const DUPLICATE: &str = "alert-duplicate";
 /// The header that marks a message as a heartbeat ping: `success`, `start`, `fail` or `log`. Routes
 /// do not send pings.
 pub const HEARTBEAT: &str = "heartbeat";
+/// The header that holds the ID of the run that a ping is about.
+pub const RUN_ID: &str = "heartbeat-rid";
 /// The key of the alert that a heartbeat monitor opens.
 pub const HEARTBEAT_KEY: &str = "heartbeat";
 

@@ -351,6 +351,8 @@ pub struct SilencesReply {
 pub struct HeartbeatInfo {
     /// The monitored channel.
     pub channel: String,
+    /// What counts as a sign of life.
+    pub kind: HeartbeatKind,
     /// The current state.
     pub state: HeartbeatState,
     /// The expected interval between messages, in seconds. Absent if `cron` is present.
@@ -378,6 +380,53 @@ pub struct HeartbeatInfo {
     pub deadline: Option<String>,
     /// When the monitor was created (RFC 3339).
     pub created_at: String,
+    /// The latest runs, newest first. Present only if `heartbeats` names a single channel.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<RunInfo>,
+}
+
+/// What a heartbeat monitor counts as a sign of life.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum HeartbeatKind {
+    /// Only requests to its ping URL.
+    #[default]
+    Ping,
+    /// Also the messages that devices and programs publish to its channel.
+    Activity,
+}
+
+/// One run of a monitored job.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RunInfo {
+    /// When the run started (RFC 3339). If it reported no start, when it ended or else was due.
+    pub at: String,
+    /// The outcome.
+    pub status: RunStatus,
+    /// How long it took, in milliseconds, if it reported both its start and its end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub duration_ms: Option<u64>,
+}
+
+/// The outcome of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum RunStatus {
+    /// It has reported its start, but not its end.
+    Running,
+    /// It reported a success.
+    Success,
+    /// It reported a failure.
+    Failure,
+    /// It reported its start, but no end within the grace period.
+    Timeout,
+    /// It reported no success by the deadline.
+    Missed,
+    /// Its report was due while the hub was unavailable.
+    Excused,
 }
 
 /// The state of a heartbeat monitor.
@@ -439,5 +488,7 @@ display_as_json_name!(
     PagingStatus,
     DeliveryReason,
     DeliveryState,
-    HeartbeatState
+    HeartbeatKind,
+    HeartbeatState,
+    RunStatus
 );

@@ -252,6 +252,10 @@ pub const MAX_ALERT_TIME: Duration = Duration::from_secs(366 * 86_400);
 pub const MAX_MONITORS: usize = 50_000;
 /// The maximum number of heartbeat monitors of a non-admin account or an address.
 pub const MAX_MONITORS_PER_TENANT: usize = 10_000;
+/// The number of finished runs that a heartbeat monitor retains.
+pub const MAX_FINISHED_RUNS: usize = 30;
+/// The maximum number of a monitored job's runs in progress. A further start counts as a failure.
+pub const MAX_CONCURRENT_RUNS: usize = 50;
 /// The byte budget for stored MQTT state, such as retained messages and sessions (`too-many`). The
 /// effective budget is at most an eighth of the memory limit, because every server caches the
 /// retained messages and subscriptions.

@@ -36,6 +36,9 @@ pub(crate) struct Injector {
     pub fault: Option<DatabaseFault>,
     pub disk: Option<DiskSpace>,
     pub commits: u64,
+    /// The milliseconds that were skipped while the hub was available, and by which its liveness
+    /// stamp must advance before a server next reads it.
+    pub skipped_ms: i64,
     /// The connection that sets PostgreSQL's clock, and the Unix milliseconds that it last set.
     postgres_clock: Option<(Box<dyn Database>, i64)>,
 }
@@ -62,6 +65,7 @@ impl Injector {
             fault: None,
             disk: None,
             commits: 0,
+            skipped_ms: 0,
             postgres_clock: is_postgres.then_some((database, 0)),
         }
     }
@@ -138,6 +142,12 @@ impl Database for Faulty<dyn Database> {
         intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>> {
         self.injector.lock().before_statement()?;
+        let skipped_ms = std::mem::take(&mut self.injector.lock().skipped_ms);
+        if skipped_ms > 0 {
+            let mut transaction = self.inner.begin(Durability::Relaxed, &[])?;
+            transaction.execute("UPDATE hub SET alive_ms = alive_ms + $1", &[&skipped_ms])?;
+            transaction.commit()?;
+        }
         Ok(Faulty::new(
             self.inner.begin(durability, intents)?,
             &self.injector,

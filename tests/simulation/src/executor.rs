@@ -133,6 +133,17 @@ impl ProcessId {
         EXECUTOR.with_borrow_mut(|executor| executor.pauses.insert((self.0, threads), until));
     }
 
+    /// Returns how much longer the process or its threads are paused.
+    pub(crate) fn remaining_pause(self) -> Duration {
+        let until = |threads| {
+            EXECUTOR.with_borrow(|executor| executor.pauses.get(&(self.0, threads)).copied())
+        };
+        let until = until(false).max(until(true));
+        until.map_or(Duration::ZERO, |until| {
+            until.saturating_duration_since(clock::now())
+        })
+    }
+
     pub(crate) fn kill(self) {
         EXECUTOR.with_borrow_mut(|executor| executor.current = self);
         cancel(|task| task.process == self);

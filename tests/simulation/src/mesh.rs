@@ -13,6 +13,7 @@ use hubbub_runtime::rt;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The running servers.
 #[derive(Default)]
@@ -60,6 +61,15 @@ impl Mesh {
                     .await;
             });
         }
+    }
+
+    /// Returns the time until a server is running: zero if one is, and `None` if all have exited.
+    pub(crate) fn downtime(&self) -> Option<Duration> {
+        self.0
+            .borrow()
+            .iter()
+            .map(|host| host.process.remaining_pause())
+            .min()
     }
 
     pub(crate) fn partition(&self) {

@@ -96,18 +96,33 @@ impl World {
     ///
     /// Deliveries, schedules and the timers of alerts, monitors and MQTT sessions are jobs, and run
     /// on time. Timers in memory, such as polls and keepalives, fire once after each skipped period,
-    /// as if the servers had been frozen.
+    /// as if the servers had been frozen. For monitors, a skipped period is an outage only if all
+    /// servers are stopped or frozen, or the database has a fault.
     pub fn fast_forward(&self, duration: Duration) {
         let end = clock::now() + duration;
         let remaining = || end.saturating_duration_since(clock::now());
         while !remaining().is_zero() {
             let since_ms = clock::unix_ms();
             self.advance(remaining().min(POLL_ROUND));
-            executor::elapse(
-                self.idle_time(since_ms)
-                    .min(remaining().saturating_sub(POLL_ROUND)),
-            );
+            let idle = self
+                .idle_time(since_ms)
+                .min(remaining().saturating_sub(POLL_ROUND));
+
+            let mut injector = self.injector.lock();
+            if injector.fault.is_none()
+                && let Some(downtime) = self.mesh.downtime()
+            {
+                injector.skipped_ms += idle.saturating_sub(downtime).as_millis() as i64;
+            }
+            executor::elapse(idle);
         }
+    }
+
+    /// Lets `duration` pass in one step while nothing runs, as if all machines were suspended. For
+    /// monitors, this is an outage.
+    pub fn suspend(&self, duration: Duration) {
+        log::info!("suspended for {duration:?}");
+        executor::elapse(duration);
     }
 
     /// Runs the servers until one has tried to commit, and has not yet acted on the result. Gives up

@@ -168,6 +168,9 @@ fn heartbeat_monitor_is_added_and_deleted() {
             .contains("/v1/ping/hb_")
     );
     assert!(run(&hub, "heartbeats").ok().contains(" every 1d "));
+    run(&hub, "heartbeat add backups --every 1d --kind activity").ok();
+    run(&hub, "publish backups done").ok();
+    assert!(run(&hub, "heartbeats backups").ok().contains(" success "));
     run(&hub, "heartbeat delete backups").ok();
     assert_eq!(run(&hub, "heartbeats").ok(), "");
 }

@@ -188,10 +188,11 @@ pub(crate) fn device(endpoint: &str) -> String {
 /// Moves the stored times of alerts, monitors, retries and timers into the past. Leases still
 /// expire in real time.
 pub(crate) fn advance_time(storage: &Storage, minutes: u64) {
+    storage.sql("DELETE FROM outage");
     // Timers come last, so that one that fires early finds the other rows updated.
     for (table, columns, condition) in [
         ("alert", &["paging_since_ms", "acked_until_ms"][..], "true"),
-        ("monitor", &["armed_ms", "success_ms", "started_ms"], "true"),
+        ("monitor", &["armed_ms", "success_ms", "excused_ms"], "true"),
         ("route", &["paused_until_ms"], "true"),
         ("job", &["due_ms"], "NOT is_leased AND due_ms > 0"),
     ] {

@@ -18,7 +18,7 @@ fn migration_carries_routes_alerts_and_monitors() {
     let alert = f.run("alert open ops key=a fire")["alert"]["id"].clone();
     let attempt = f.next(&hook);
     f.wait_for_route(hook.id, "state", "failing");
-    f.run("heartbeat add backup every=1h grace=1s");
+    f.run("heartbeat add backup every=1h grace=1s kind=activity");
     f.run("silence quiet 1d");
     let lists = |f: &mut Fixture| {
         [

@@ -14,7 +14,7 @@ fn add_monitor(hub: &Hub, token: &str, channel: &str) -> String {
 }
 
 #[test]
-fn key_publishes_each_signal_as_the_owner() {
+fn key_publishes_each_signal() {
     let hub = Hub::start();
     let path = add_monitor(&hub, &add_ann(&hub), "ops.n%C3%A4chtlich");
     let mut subscriber = hub.operator();
@@ -42,7 +42,7 @@ fn key_publishes_each_signal_as_the_owner() {
                 &headers["heartbeat"],
                 &headers["priority"]
             ],
-            ["ann", text, signal, "1"]
+            ["$relay", text, signal, "1"]
         );
     }
     assert_eq!(request_on(&mut socket, "POST /ops", &[], "x").code(), 40301);
@@ -59,14 +59,14 @@ fn key_publishes_each_signal_as_the_owner() {
 }
 
 #[test]
-fn large_binary_body_is_truncated() {
+fn large_binary_body_keeps_its_end() {
     let hub = Hub::start();
     let path = add_monitor(&hub, &add_ann(&hub), "ops");
-    let body = [b"\xff\0".as_slice(), "€".repeat(1 << 20).as_bytes()].concat();
+    let body = ["€".repeat(1 << 20).as_bytes(), b"\xff\0"].concat();
     assert_eq!(hub.http(&format!("POST {path}"), &[], body).body, "OK");
     assert_eq!(
         last_message(&hub, "ops")["data"],
-        format!("\u{fffd}\0{}", "€".repeat(3412))
+        format!("…{}\u{fffd}\0", "€".repeat(3412))
     );
 }
 

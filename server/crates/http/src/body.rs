@@ -80,14 +80,6 @@ impl RequestBody {
         }
     }
 
-    /// Reads and ignores the rest of the body, however long it is, without buffering it.
-    pub(super) async fn discard_rest(&mut self) {
-        self.has_started_reading = true;
-        while !self.is_fully_received && self.next_frame().await.is_ok() {
-            self.record_frame().await;
-        }
-    }
-
     /// Returns the next `length` bytes without consuming them, or fewer at the end of the body.
     pub(super) async fn peek(&mut self, length: usize) -> Result<Bytes, HttpError> {
         self.fill(length).await?;

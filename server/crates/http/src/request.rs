@@ -29,6 +29,7 @@ pub(crate) struct HttpRequest<'a> {
     pub is_http_10: bool,
     /// The non-empty path segments, percent-decoded.
     pub path: Vec<Cow<'a, str>>,
+    pub has_trailing_slash: bool,
     query: &'a str,
     headers: Vec<(&'a str, &'a [u8])>,
 }
@@ -96,6 +97,7 @@ impl<'a> HttpRequest<'a> {
             is_head,
             is_http_10,
             path,
+            has_trailing_slash: parts.uri.path().ends_with('/'),
             query,
             headers,
         })

@@ -314,7 +314,7 @@ CREATE TABLE mqtt_usage (
 
 -- Paging
 -- ------
--- See routes.rs, silences.rs, alerts.rs and monitors.rs.
+-- See routes.rs, silences.rs, alerts.rs, monitors.rs and liveness.rs.
 
 CREATE TABLE signing_key (
     name TEXT PRIMARY KEY,
@@ -428,10 +428,18 @@ CREATE TABLE monitor (
     created_ms BIGINT NOT NULL,
     armed_ms BIGINT NOT NULL,
     success_ms BIGINT,
-    started_ms BIGINT,
+    excused_ms BIGINT,
     failure TEXT,
     is_passing BOOLEAN NOT NULL,
-    is_down BOOLEAN NOT NULL
+    is_down BOOLEAN NOT NULL,
+    counts_activity BOOLEAN NOT NULL,
+    runs TEXT NOT NULL -- a JSON array
+);
+
+-- The latest periods during which no server could take pings.
+CREATE TABLE outage (
+    end_ms BIGINT PRIMARY KEY,
+    start_ms BIGINT NOT NULL
 );
 
 -- Conversations

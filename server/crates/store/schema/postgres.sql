@@ -12,7 +12,7 @@ CREATE TABLE hub (
     version INTEGER NOT NULL, -- of the schema
     origin TEXT NOT NULL, -- names the sequence of durable messages
     copying_from TEXT, -- the source database's origin, while `hubbubd migrate` copies into this database
-    resumed_ms BIGINT NOT NULL DEFAULT 0 -- when the hub last became available after an outage
+    alive_ms BIGINT NOT NULL DEFAULT 0 -- when a server last showed that it can take pings. See liveness.rs
 );
 INSERT INTO hub (version, origin) VALUES (0, 'hub-' || substr(md5(random()::text), 1, 6));
 INSERT INTO cluster_secret VALUES (replace(gen_random_uuid()::text || gen_random_uuid()::text, '-', ''), 0);

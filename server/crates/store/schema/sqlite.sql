@@ -7,7 +7,7 @@
 CREATE TABLE hub (
     origin TEXT NOT NULL, -- names the sequence of durable messages
     copying_from TEXT, -- the source database's origin, while `hubbubd migrate` copies into this database
-    resumed_ms INTEGER NOT NULL DEFAULT 0 -- when the hub last became available after an outage
+    alive_ms INTEGER NOT NULL DEFAULT 0 -- when a server last showed that it can take pings. See liveness.rs
 ) STRICT;
 INSERT INTO hub (origin) VALUES ('hub-' || lower(hex(randomblob(3))));
 INSERT INTO cluster_secret VALUES (lower(hex(randomblob(32))), 0);

@@ -65,6 +65,7 @@ pub(crate) const TABLES: &[&str] = &[
     "alert",
     "alert_delivery",
     "monitor",
+    "outage",
     "conversation",
     "amendment",
     "invitation",

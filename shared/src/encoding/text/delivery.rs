@@ -39,6 +39,14 @@ pub fn format_seconds(seconds: u64) -> String {
     }
 }
 
+/// Formats the duration of a run, such as `250ms` or `1m30s`.
+pub fn format_millis(millis: u64) -> String {
+    match millis {
+        0..1000 => format!("{millis}ms"),
+        _ => format_seconds(millis / 1000),
+    }
+}
+
 /// Returns the label that precedes the text of an alert's message, such as `[alert db1 open] `, or
 /// `None` for any other message. The result is not escaped.
 pub fn alert_label(headers: &Headers<'_>) -> Option<String> {
@@ -213,6 +221,10 @@ pub(super) fn heartbeat(reply: &HeartbeatReply, rows: &mut RowWriter<'_>) -> Str
 pub(super) fn heartbeats(list: &HeartbeatsReply, rows: &mut RowWriter<'_>) -> String {
     for heartbeat in &list.heartbeats {
         rows.row(&heartbeat_row(heartbeat));
+        for run in &heartbeat.runs {
+            let duration = field("duration", run.duration_ms.map(format_millis));
+            rows.row(&format!("run {} {}{duration}", run.at, run.status));
+        }
     }
     list_summary(&list.heartbeats, "heartbeat", list.truncated, &[])
 }
@@ -223,6 +235,7 @@ fn heartbeat_row(heartbeat: &HeartbeatInfo) -> String {
         field("cron", heartbeat.cron.as_deref().map(quoted)),
         field("tz", heartbeat.tz.as_ref()),
         field("grace", Some(format_seconds(heartbeat.grace_s))),
+        field("kind", Some(heartbeat.kind)),
         field("success", heartbeat.last_success_at.as_ref()),
         field("deadline", heartbeat.deadline.as_ref()),
     ];

@@ -1,5 +1,5 @@
 //! `hubbub heartbeat` and `hubbub heartbeats`: manage the monitors that open an alert when a
-//! channel receives no message in time.
+//! job or a device does not report in time.
 
 use super::{duration_argument, time_cell};
 use crate::commands::lists::print_list;
@@ -7,15 +7,15 @@ use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
 use clap::{ArgGroup, Args, Subcommand};
-use hubbub_client::delivery::{HeartbeatInfo, HeartbeatReply, HeartbeatsReply};
+use hubbub_client::delivery::{HeartbeatInfo, HeartbeatKind, HeartbeatReply, HeartbeatsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_error};
-use hubbub_console::table::{Table, key_values};
+use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_console::units::{parse_duration, parse_timeout};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::encoding::text::delivery::format_seconds;
+use hubbub_shared::encoding::text::delivery::{format_millis, format_seconds};
 use serde_json::json;
 use std::time::Duration;
 
@@ -38,12 +38,17 @@ Examples:
   hubbub heartbeat add backups.db --every 1d --grace 1h
   hubbub heartbeat add backups.db --cron '30 2 * * *' --tz Europe/Berlin
   ./backup.sh; curl PING_URL/$?      (reports success or failure)
+  hubbub heartbeat add home/cellar/temperature --every 5m
 
-Any message in the channel counts as a sign of life, as does a request to the ping URL. A missed \
-deadline or a reported failure opens an alert in the channel, and the next success resolves it.")]
+A missed deadline or a reported failure opens an alert in the channel, and the next success \
+resolves it.")]
 pub(crate) struct AddMonitorArgs {
-    /// Channel name
+    /// Channel name or MQTT topic
     channel: String,
+    /// Count only the ping URL, or also messages from devices and programs [default: ping, or
+    /// activity for an MQTT topic]
+    #[arg(long, value_parser = ["ping", "activity"])]
+    kind: Option<String>,
     /// Expect a message at this interval
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, group = "schedule")]
     every: Option<Duration>,
@@ -66,7 +71,8 @@ pub(crate) struct AddMonitorArgs {
 #[command(after_help = "\
 Examples:
   hubbub heartbeats
-  hubbub heartbeats 'backups.>'")]
+  hubbub heartbeats 'backups.>'
+  hubbub heartbeats backups.db      (also shows the latest runs)")]
 pub(crate) struct HeartbeatsArgs {
     /// List only channels that match this pattern
     pattern: Option<String>,
@@ -96,19 +102,33 @@ fn print_monitors(list: &HeartbeatsReply, out: &mut Output) -> Result<(), Failur
     let table = Table::new(&list.heartbeats)
         .left("CHANNEL", |monitor| &monitor.channel)
         .left("STATE", |monitor| monitor.state)
+        .left("KIND", |monitor| monitor.kind)
         .left("SCHEDULE", schedule)
         .right("GRACE", |monitor| format_seconds(monitor.grace_s))
         .left("LAST SUCCESS", |monitor| {
             time_cell(&monitor.last_success_at)
         })
         .left("DEADLINE", |monitor| time_cell(&monitor.deadline));
-    print_list(out, &table, "no heartbeat monitors", list.truncated, &[])
+    print_list(out, &table, "no heartbeat monitors", list.truncated, &[])?;
+
+    for monitor in list.heartbeats.iter().filter(|row| !row.runs.is_empty()) {
+        let runs = Table::new(&monitor.runs)
+            .left("RUN", |run| format_timestamp(&run.at))
+            .left("STATUS", |run| run.status)
+            .right("DURATION", |run| {
+                or_dash(run.duration_ms.map(format_millis))
+            });
+        out.line("")?;
+        out.text(&runs.render(out.style))?;
+    }
+    Ok(())
 }
 
 async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
     let params = json!({
         "action": "add",
         "channel": args.channel,
+        "kind": args.kind,
         "every": args.every.map(duration_argument),
         "cron": args.cron,
         "tz": args.tz,
@@ -121,7 +141,12 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         let verb = if reply.created { "added" } else { "updated" };
         out.line(&format!("{verb} the monitor of {}", monitor.channel))?;
 
+        let kind = match monitor.kind {
+            HeartbeatKind::Ping => "ping: only the ping URL counts; see --kind",
+            HeartbeatKind::Activity => "activity: messages from devices and programs count",
+        };
         let mut details = vec![
+            ("kind", kind.to_owned()),
             ("schedule", schedule(monitor)),
             ("grace", format_seconds(monitor.grace_s)),
         ];

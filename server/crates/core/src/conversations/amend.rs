@@ -8,19 +8,21 @@ use super::derived::{AlertContent, AmendedContent, Cascade, tombstone, tombstone
 use super::parse_id;
 use crate::clients::direct::charge_storage;
 use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
+use crate::paging::heartbeats::stored_owner;
 use hubbub_engine::{Engine, Hint, attachments};
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Now, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{AlertState, HEARTBEAT};
 use hubbub_shared::message::amendment::{DELETED_BY, EDITED};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{is_direct_channel, other_participant};
-use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
+use hubbub_shared::names::{ClientName, RELAY_SENDER, is_inbox, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::repository::monitors::{self, Monitor};
 use hubbub_store::repository::{amendments, channels, lock_hub};
 use hubbub_store::{Record, Transaction};
 use std::sync::Arc;
@@ -173,7 +175,10 @@ impl AmendRequest {
         let Some((_, old)) = page.iter().next() else {
             return Ok(Err(not_found.clone()));
         };
-        let headers = match self.authorize(&old).and_then(|()| self.new_headers(&old)) {
+        let headers = match self
+            .authorize(sql, &old)?
+            .and_then(|()| self.new_headers(&old))
+        {
             Ok(headers) => headers,
             Err(error) => return Ok(Err(error)),
         };
@@ -218,14 +223,26 @@ impl AmendRequest {
         Ok(Ok(None))
     }
 
-    fn authorize(&self, message: &Record<'_>) -> Result<()> {
-        if self.payload.is_none() && self.call.is_admin() || self.is_sender(message) {
-            return Ok(());
+    fn authorize(&self, sql: &mut dyn Transaction, message: &Record<'_>) -> SqlResult<Result<()>> {
+        if self.is_sender(message)
+            || self.payload.is_none() && (self.call.is_admin() || self.is_own_ping(sql, message)?)
+        {
+            return Ok(Ok(()));
         }
-        Err(ProtocolError::denied(
+        Ok(Err(ProtocolError::denied(
             DenialReason::AccessDenied,
             "only its sender can edit a message, and only its sender or an admin can delete it",
-        ))
+        )))
+    }
+
+    /// Returns `true` if the hub has relayed `message` as a ping to a monitor of the caller.
+    fn is_own_ping(&self, sql: &mut dyn Transaction, message: &Record<'_>) -> SqlResult<bool> {
+        let is_ping = message.from == RELAY_SENDER
+            && Headers::trusted(message.headers).get(HEARTBEAT).is_some();
+        let is_own = |monitor: Monitor| monitor.owner == stored_owner(&self.call);
+        let is_identified = self.call.caller.principal().account().is_some()
+            || !self.call.server.access.has_accounts();
+        Ok(is_ping && is_identified && monitors::get(sql, &self.channel)?.is_some_and(is_own))
     }
 
     /// Returns `true` if the caller has sent `message`. Once a hub has accounts, a name proves that

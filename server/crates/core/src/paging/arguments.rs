@@ -46,8 +46,12 @@ pub(super) fn priority(command: &Command<'_>) -> Result<Option<u8>> {
 
 /// Parses the `channel` argument, which must name one ordinary channel.
 pub(super) fn channel(command: &Command<'_>) -> Result<String> {
-    let name = command.required("channel")?;
-    let name = validate_channel_name(&name)?;
+    ordinary_channel(&command.required("channel")?)
+}
+
+/// Validates the name of a channel that is not a system channel.
+pub(super) fn ordinary_channel(name: &str) -> Result<String> {
+    let name = validate_channel_name(name)?;
     if is_system_channel(name) {
         let message = "channels that start with $ are reserved, and have no alerts or monitors";
         return Err(ProtocolError::new(Code::NotAllowed, message));

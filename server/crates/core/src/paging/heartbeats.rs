@@ -2,7 +2,8 @@
 
 use super::{arguments, lists};
 use crate::auth::ownership::{already_owned, outranks};
-use crate::context::{OwnedCall, Result, SqlResult, text_reply};
+use crate::context::{OwnedCall, Result, SqlResult};
+use crate::translate::TOPICS;
 use hubbub_auth::{AccessControl, Visibility, new_ping_key};
 use hubbub_engine::Hint;
 use hubbub_hub::quota::exceeded;
@@ -13,18 +14,22 @@ use hubbub_paging::delivery::hours::time_zone;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
-use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
-use hubbub_shared::protocol::delivery::{HeartbeatInfo, HeartbeatReply, HeartbeatsReply};
+use hubbub_shared::protocol::delivery::{
+    HeartbeatInfo, HeartbeatKind, HeartbeatReply, HeartbeatsReply, RunInfo,
+};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
-use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Transaction;
-use hubbub_store::repository::monitors::{self, Monitor, TIMER_QUEUE};
+use hubbub_store::repository::monitors::{self, Monitor, Run, TIMER_QUEUE};
 use hubbub_store::repository::usage::{self, StoredResource, StoredUsage};
-use hubbub_store::repository::{self, alerts, lock_hub};
+use hubbub_store::repository::{self, alerts, liveness, lock_hub};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,42 +45,49 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 pub(crate) async fn heartbeat(call: Arc<OwnedCall>) -> Result<Reply> {
-    let channel = arguments::channel(&call.command())?;
     match call.command().choice("action", &["add", "delete"])? {
-        Some("add") => add(call, channel).await,
-        _ => delete(call, channel).await,
+        Some("add") => add(call).await,
+        _ => delete(call).await,
     }
 }
 
 /// Lists the monitors of the channels that the caller may read.
 pub(crate) async fn heartbeats(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
-    let pattern = arguments::pattern(&call.command())?;
+    let patterns = match call.command().text("match")? {
+        Some(text) if text.contains('/') => {
+            let literal = Pattern::parse(&text).ok();
+            literal
+                .into_iter()
+                .chain([TOPICS.pattern(&text)?])
+                .collect()
+        }
+        _ => Vec::from_iter(arguments::pattern(&call.command())?),
+    };
+    let has_runs = patterns
+        .last()
+        .is_some_and(|pattern| !pattern.has_wildcards());
 
     let visibility = Visibility::new(&server.access, caller.login.clone());
     let max_bytes = lists::max_bytes(caller)?;
     let read = call.query(move |sql, _| {
         let channels: Vec<String> = monitors::channels(sql)?
             .into_iter()
-            .filter(|name| pattern.as_ref().is_none_or(|pattern| pattern.matches(name)))
+            .filter(|name| patterns.is_empty() || patterns.iter().any(|p| p.matches(name)))
             .filter(|name| visibility.includes(SubjectKind::Channel, name))
             .take(lists::READ_ROWS)
             .collect();
-        let resumed_ms = monitors::resumed_ms(sql)?;
+        let outages = liveness::outages(sql)?;
         let now_ms = repository::now_ms(sql)?;
         let mut by_channel: HashMap<_, _> = monitors::load(sql, &channels)?
-            .iter()
-            .map(|monitor| {
-                (
-                    monitor.channel.clone(),
-                    describe(monitor, resumed_ms, now_ms),
-                )
-            })
+            .into_iter()
+            .map(|monitor| (monitor.channel.clone(), monitor))
             .collect();
 
         let mut heartbeats = channels
             .iter()
             .filter_map(|name| by_channel.remove(name))
+            .map(|monitor| describe(monitor, &outages, has_runs, now_ms))
             .collect();
         let truncated = lists::truncate(&mut heartbeats, max_bytes);
         Ok(HeartbeatsReply {
@@ -86,8 +98,22 @@ pub(crate) async fn heartbeats(call: Arc<OwnedCall>) -> Result<Reply> {
     read.await.map(Reply::Heartbeats)
 }
 
+/// Returns the channel of the `channel` argument if that is written as an MQTT topic. Fails with
+/// `bad-channel` if the topic is invalid or has wildcards.
+fn topic_channel(command: &Command<'_>) -> Result<Option<String>> {
+    let topic = command.required("channel")?;
+    if !topic.contains('/') {
+        return Ok(None);
+    }
+    if TOPICS.pattern(&topic)?.has_wildcards() {
+        let message = "a monitor watches one MQTT topic, so the topic cannot contain + or #";
+        return Err(ProtocolError::new(Code::BadChannel, message));
+    }
+    arguments::ordinary_channel(&TOPICS.channel(&topic)).map(Some)
+}
+
 /// Returns the value that is stored as the owner of the caller's monitors.
-fn stored_owner(call: &OwnedCall) -> String {
+pub(crate) fn stored_owner(call: &OwnedCall) -> String {
     call.caller.principal().without_credential().to_json()
 }
 
@@ -120,8 +146,21 @@ pub(crate) fn check_reuse(
     ))
 }
 
-async fn add(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
+async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
+    let kind = call.command().choice("kind", &["ping", "activity"])?;
+    let topic = match kind {
+        Some("ping") => None,
+        _ => topic_channel(&call.command())?,
+    };
+    let (channel, counts_activity) = match topic {
+        Some(channel) => (channel, Some(true)),
+        None => (
+            arguments::channel(&call.command())?,
+            kind.map(|kind| kind == "activity"),
+        ),
+    };
+    call.authorize(Permission::Write, &channel)?;
     server.check_private_owner(caller, &channel)?;
     let requested = Monitor {
         channel,
@@ -137,7 +176,9 @@ async fn add(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         None => requested,
     };
     let channels = vec![requested.channel.clone()];
-    let write = call.transact_channels(channels, move |sql, call| write(sql, call, &requested));
+    let write = call.transact_channels(channels, move |sql, call| {
+        write(sql, call, &requested, counts_activity)
+    });
     let reply = write.await??;
     let change = if reply.created { "added" } else { "set" };
     call.audit(&format!("monitor/{}", reply.heartbeat.channel), change);
@@ -192,16 +233,21 @@ fn resolve_cron(monitor: Monitor) -> Result<Monitor> {
     })
 }
 
-/// Creates a monitor, or replaces the schedule of the channel's existing one.
+/// Creates a monitor, or replaces the schedule of the channel's existing one. Without
+/// `counts_activity`, an existing monitor keeps its kind.
 fn write(
     sql: &mut dyn Transaction,
     call: &OwnedCall,
     requested: &Monitor,
+    counts_activity: Option<bool>,
 ) -> SqlResult<Result<HeartbeatReply>> {
     let server = &call.server;
     let access = &server.access;
-    lock_hub(sql)?;
-    let now_ms = repository::now_ms(sql)?;
+    if let Err(error) = call.authorize(Permission::Write, &requested.channel) {
+        return Ok(Err(error));
+    }
+    // A hub without monitors writes no stamps, which must not look like an outage to this one.
+    let now_ms = liveness::stamp(sql, false)?;
     let existing = monitors::get(sql, &requested.channel)?;
     let is_new = existing.is_none();
 
@@ -214,6 +260,7 @@ fn write(
         let is_same_schedule = (&existing.every_s, &existing.cron, &existing.tz)
             == (&requested.every_s, &requested.cron, &requested.tz);
         let monitor = Monitor {
+            counts_activity: counts_activity.unwrap_or(existing.counts_activity),
             every_s: requested.every_s,
             cron: requested.cron.clone(),
             tz: requested.tz.clone(),
@@ -243,6 +290,7 @@ fn write(
         // The new monitor takes over the alert of a deleted one, so that a heartbeat resolves it.
         let alert = alerts::latest(sql, &requested.channel, HEARTBEAT_KEY)?;
         let monitor = Monitor {
+            counts_activity: counts_activity.unwrap_or(false),
             created_ms: now_ms,
             armed_ms: now_ms,
             is_down: alert.is_some_and(|alert| alert.resolved_ms.is_none()),
@@ -252,8 +300,7 @@ fn write(
         monitor
     };
 
-    let resumed_ms = monitors::resumed_ms(sql)?;
-    monitor::set_timer(sql, &monitor, resumed_ms, now_ms)?;
+    monitor::set_timer(sql, &monitor, now_ms)?;
 
     // The key outlives any token, so a restricted token must not obtain it.
     let key = if access.is_restricted(call.login()) {
@@ -265,18 +312,24 @@ fn write(
     let slug = utf8_percent_encode(&monitor.channel, RESERVED);
     let table = server.routes.table();
     Ok(Ok(HeartbeatReply {
-        heartbeat: describe(&monitor, resumed_ms, now_ms),
         created: is_new,
         ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
         targets: table.alert_target_count(&monitor.channel, monitor.priority, access, now_ms),
+        heartbeat: describe(monitor, &liveness::outages(sql)?, false, now_ms),
     }))
 }
 
 /// Deletes a monitor. Its alert, if it has one, stays until somebody resolves it.
-async fn delete(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
+async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
+    let channel = channel_to_delete(&call).await?;
+    call.authorize(Permission::Write, &channel)?;
+
     let summary = format!("deleted the monitor of {channel}");
     let object = format!("monitor/{channel}");
     let delete = call.transact_channels(vec![channel.clone()], move |sql, call| {
+        if let Err(error) = call.authorize(Permission::Write, &channel) {
+            return Ok(Err(error));
+        }
         lock_hub(sql)?;
         let Some(monitor) = monitors::get(sql, &channel)? else {
             let message = format!("{channel} has no monitor; the heartbeats command lists them");
@@ -285,17 +338,53 @@ async fn delete(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         if let Err(error) = check_owner(call, &monitor) {
             return Ok(Err(error));
         }
-        monitors::delete(sql, &channel).map(Ok)
+        monitors::delete(sql, &channel).map(|()| Ok(monitor.is_down))
     });
-    delete.await??;
+    let was_down = delete.await??;
     call.audit(&object, "deleted");
-    Ok(text_reply(summary))
+    let warning = was_down.then(|| "its alert stays until somebody resolves it".to_owned());
+    Ok(Reply::Done(Done { summary, warning }))
 }
 
-fn describe(monitor: &Monitor, resumed_ms: i64, now_ms: i64) -> HeartbeatInfo {
+/// Returns the channel that `heartbeat delete` names. A name with a slash is an MQTT topic, unless a
+/// channel with that very name has a monitor.
+async fn channel_to_delete(call: &Arc<OwnedCall>) -> Result<String> {
+    let literal = arguments::channel(&call.command());
+    if let Ok(name) = literal.clone()
+        && name.contains('/')
+        && call.may(Permission::Write, &name)
+        && call
+            .query(move |sql, _| monitors::get(sql, &name))
+            .await?
+            .is_some()
+    {
+        return literal;
+    }
+    topic_channel(&call.command())?.map_or(literal, Ok)
+}
+
+fn describe(
+    mut monitor: Monitor,
+    outages: &[Range<i64>],
+    has_runs: bool,
+    now_ms: i64,
+) -> HeartbeatInfo {
+    // The timer will excuse the same run at its deadline.
+    monitor::excuse(&mut monitor, outages);
+    let describe_run = |run: &Run| RunInfo {
+        at: lists::time(run.at_ms),
+        status: run.status,
+        duration_ms: run.duration_ms,
+    };
+    let runs = if has_runs { &monitor.runs[..] } else { &[] };
     HeartbeatInfo {
         channel: monitor.channel.clone(),
-        state: monitor::state(monitor, now_ms),
+        kind: if monitor.counts_activity {
+            HeartbeatKind::Activity
+        } else {
+            HeartbeatKind::Ping
+        },
+        state: monitor::state(&monitor, now_ms),
         every_s: monitor.every_s,
         cron: monitor.cron.clone(),
         tz: monitor.tz.clone(),
@@ -303,7 +392,8 @@ fn describe(monitor: &Monitor, resumed_ms: i64, now_ms: i64) -> HeartbeatInfo {
         priority: monitor.priority,
         owner: lists::owner_name(&monitor.owner),
         last_success_at: monitor.success_ms.map(lists::time),
-        deadline: monitor::deadline_ms(monitor, resumed_ms).map(lists::time),
+        deadline: monitor::deadline_ms(&monitor).map(lists::time),
         created_at: lists::time(monitor.created_ms),
+        runs: runs.iter().rev().map(describe_run).collect(),
     }
 }

@@ -1,18 +1,17 @@
-//! Tasks that claim the due timers of alerts and heartbeat monitors. They run on every server.
+//! Tasks that claim the due timers of alerts and heartbeat monitors, and that show that the hub is
+//! available. They run on every server.
 
 use super::timers::TimerMessage;
 use crate::context::{Result, Server};
 use futures::future::join_all;
-use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_store::repository::queue::{ClaimLimits, Job};
-use hubbub_store::repository::{alerts, lock_hub, monitors};
+use hubbub_store::repository::{alerts, liveness, monitors};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 /// The limits for one batch of timers, whose transaction takes a few milliseconds.
@@ -21,26 +20,16 @@ const CLAIM: ClaimLimits = ClaimLimits {
     max_bytes: usize::MAX,
     lease_duration: Duration::from_secs(10),
 };
-/// Peers that have been running for less than this many seconds count as having started together
-/// with this server.
-const JOINT_START_S: f64 = 10.0;
-/// The number of consecutive polls for which the database must be unavailable to count as an outage.
-const OUTAGE_POLLS: u32 = 3;
 
 /// Starts the tasks. Call this after the server has connected to its peers.
 pub(crate) async fn start(server: &Arc<Server>) {
-    let engine = &server.engine;
-    let now = Now::read();
-    let servers = server.cluster.list(&server.hub, now);
-    let was_running = servers
+    let servers = server.cluster.list(&server.hub, Now::read());
+    let is_alone = servers
         .iter()
-        .any(|peer| !peer.is_self && peer.state == "alive" && peer.uptime_s >= JOINT_START_S);
-    let outage_ms = Arc::new(AtomicI64::new(0));
-    if !was_running {
-        outage_ms.store(now.unix_ms, Ordering::Relaxed);
-        record_outage(engine, now.unix_ms).await;
-    }
-    rt::spawn(watch_outages(engine.clone(), outage_ms.clone()));
+        .all(|peer| peer.is_self || peer.state != "alive");
+    // If this fails, the outage lasts until the next stamp.
+    let _ = stamp(server, is_alone).await;
+    rt::spawn(keep_stamping(server.clone()));
 
     let handler = server.clone();
     rt::spawn(run(server.clone(), alerts::TIMER_QUEUE, move |timers| {
@@ -50,8 +39,7 @@ pub(crate) async fn start(server: &Arc<Server>) {
     let handler = server.clone();
     rt::spawn(run(server.clone(), monitors::TIMER_QUEUE, move |timers| {
         let server = handler.clone();
-        let outage_ms = outage_ms.load(Ordering::Relaxed);
-        async move { server.handle_monitor_timers(timers, outage_ms).await }
+        async move { server.handle_monitor_timers(timers).await }
     }));
 }
 
@@ -80,33 +68,23 @@ async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
     }
 }
 
-/// Keeps `outage_ms` at the last time at which the database rejected writes. Heartbeats are lost
-/// during such an outage, as when all servers are down.
-async fn watch_outages(engine: Engine, outage_ms: Arc<AtomicI64>) {
-    let mut failed_polls = 0;
-    loop {
-        rt::sleep(POLL_INTERVAL).await;
-        if engine.store.health().is_some_and(|health| !health.writable) {
-            failed_polls += 1;
-            if failed_polls >= OUTAGE_POLLS {
-                outage_ms.store(clock::unix_ms(), Ordering::Relaxed);
-            }
-        } else if std::mem::take(&mut failed_polls) >= OUTAGE_POLLS {
-            record_outage(&engine, outage_ms.load(Ordering::Relaxed)).await;
-        }
+/// Advances the hub's [`liveness`] stamp, for the last time when the server begins to drain.
+async fn keep_stamping(server: Arc<Server>) {
+    while server.drain_timeout().is_none() {
+        let next = clock::now() + liveness::STAMP_INTERVAL;
+        rt::timeout_at(next, server.drain_requested()).await;
+        // A failure leaves a gap, which is how an outage of the database is recognized.
+        let _ = stamp(&server, false).await;
     }
 }
 
-/// Stores the end of an outage for the other servers, if the hub has monitors. If this fails, it is
-/// stored when this server next handles a monitor's timer.
-async fn record_outage(engine: &Engine, at_ms: i64) {
-    let counts = engine
-        .store
-        .query(Tenant::default().id, |sql| monitors::count_by_state(sql));
-    if counts.await.is_ok_and(|counts| counts != [0, 0]) {
-        drop(engine.store.transact_without_fsync(move |sql| {
-            lock_hub(sql)?;
-            monitors::set_resumed_ms(sql, at_ms)
-        }));
+async fn stamp(server: &Server, was_down: bool) -> Result<()> {
+    let store = &server.store;
+    let is_needed = store.query(Tenant::default().id, |sql| liveness::is_needed(sql));
+    if is_needed.await? {
+        store
+            .transact_without_fsync(move |sql| liveness::stamp(sql, was_down))
+            .await?;
     }
+    Ok(())
 }

@@ -20,7 +20,7 @@ use hubbub_store::Urgency;
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::monitors::{self, Monitor};
 use hubbub_store::repository::queue::{self, Job};
-use hubbub_store::repository::{self, lock_hub};
+use hubbub_store::repository::{self, liveness, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,28 +84,29 @@ impl Server {
 
     /// Returns the messages that open or resolve the alerts of the monitors of `timers`, and sets
     /// the other timers anew.
-    ///
-    /// `outage_ms` is the last time at which this server knows the hub to have been unavailable.
     pub(super) async fn handle_monitor_timers(
         &self,
         timers: Vec<Job>,
-        outage_ms: i64,
     ) -> Result<Vec<TimerMessage>> {
         let handle = self.store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
-            lock_hub(sql)?;
-            monitors::set_resumed_ms(sql, outage_ms)?;
-            let resumed_ms = monitors::resumed_ms(sql)?;
-            let now_ms = repository::now_ms(sql)?;
+            // An outage that has just ended must be known before any deadline is judged.
+            let now_ms = liveness::stamp(sql, false)?;
+            let outages = liveness::outages(sql)?;
 
             let mut messages = Vec::new();
             for timer in &timers {
-                let Some(monitor) = monitors::get(sql, timer.key.as_deref().unwrap_or_default())?
+                let Some(stored) = monitors::get(sql, timer.key.as_deref().unwrap_or_default())?
                 else {
                     queue::ack(sql, &[timer.lease])?;
                     continue;
                 };
-                match monitor::next_step(&monitor, resumed_ms, now_ms) {
+                let mut monitor = stored.clone();
+                monitor::catch_up(&mut monitor, &outages, now_ms);
+                if monitor != stored {
+                    monitors::update(sql, &monitor)?;
+                }
+                match monitor::next_step(&monitor, now_ms) {
                     Step::Wait(until_ms) => {
                         monitors::set_timer(sql, &monitor.channel, Some(until_ms))?
                     }
@@ -164,11 +165,17 @@ fn reopening(alert: &Alert) -> TimerMessage {
 fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
     let (state, condition, priority, text) = match &step {
         Step::Open(text) => (AlertState::Open, "down", monitor.priority, text.clone()),
+        _ if monitor.counts_activity => (
+            AlertState::Resolved,
+            "up",
+            2,
+            "Resolved: messages are arriving again".to_owned(),
+        ),
         _ => (
             AlertState::Resolved,
             "up",
             2,
-            "A heartbeat has arrived".to_owned(),
+            "Resolved: the job has reported a success".to_owned(),
         ),
     };
     let mut headers = Headers::default();
@@ -195,14 +202,13 @@ fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
             let Some(mut monitor) = monitors::get(sql, &channel)? else {
                 return Ok(false);
             };
-            let resumed_ms = monitors::resumed_ms(sql)?;
             let now_ms = repository::now_ms(sql)?;
-            let is_current = monitor::next_step(&monitor, resumed_ms, now_ms) == step;
+            let is_current = monitor::next_step(&monitor, now_ms) == step;
             if is_current {
-                monitor::complete(&mut monitor, &step);
+                monitor::complete(&mut monitor, &step, now_ms);
                 monitors::update(sql, &monitor)?;
             }
-            monitor::set_timer(sql, &monitor, resumed_ms, now_ms)?;
+            monitor::set_timer(sql, &monitor, now_ms)?;
             Ok(is_current)
         }),
     }

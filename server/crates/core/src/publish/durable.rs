@@ -15,6 +15,7 @@ use hubbub_hub::{
     AcceptedBatch, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item, PendingCommand,
     PublishOutcome, Publisher, TurnContext,
 };
+use hubbub_paging::alerts::monitor::Source;
 use hubbub_persistence::{WriteOp, to_stored_record, to_stored_retention};
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
@@ -99,6 +100,12 @@ impl DurableBatch {
         author: impl FnOnce() -> AlertAuthor,
     ) -> DurableBatch {
         self.effects.set_author(author);
+        self
+    }
+
+    /// Sets where the messages come from. By default, no monitor counts them as a sign of life.
+    pub(crate) fn with_source(mut self, source: Source) -> DurableBatch {
+        self.effects.source = source;
         self
     }
 

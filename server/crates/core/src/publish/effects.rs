@@ -90,6 +90,7 @@ pub(super) enum EffectAdmission {
 #[derive(Clone)]
 pub(super) struct BatchEffects {
     context: Arc<EffectContext>,
+    pub source: monitor::Source,
     /// Whether a route may take one of the ordinary messages.
     is_routed: bool,
     /// The number of messages that change an alert.
@@ -123,6 +124,7 @@ impl BatchEffects {
             .count();
         Self {
             context: context.clone(),
+            source: monitor::Source::Other,
             is_routed: is_direct_channel(&channel.name)
                 || context.routes.jobs_per_message(channel, items) > 0,
             alert_count,
@@ -299,7 +301,7 @@ impl BatchEffects {
         }
         if is_monitored {
             let items = messages.iter().map(|(_, item)| item);
-            monitor::record_messages(transaction, channel, items, &mut self.wakeups)?;
+            monitor::record_messages(transaction, channel, self.source, items, &mut self.wakeups)?;
         }
         let routes = &self.context.routes;
         if is_direct_channel(channel) {

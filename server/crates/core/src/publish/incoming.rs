@@ -13,6 +13,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{
     AcceptedBatch, Channel, DeliveryScope, Hub, Item, Principal, Publisher, Timestamp, TurnContext,
 };
+use hubbub_paging::alerts::monitor::Source;
 use hubbub_persistence::WriteOp;
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
@@ -98,7 +99,8 @@ impl WriteOp for PublishIncoming {
                 ..to_item(&record)
             }];
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), at);
-            let batch = DurableBatch::new(batch, &items, &from, context);
+            let batch =
+                DurableBatch::new(batch, &items, &from, context).with_source(Source::Program);
             batches.push(batch.with_alert_author(|| {
                 let actor = Actor {
                     id: "$database".to_owned(),

@@ -27,6 +27,7 @@ use hubbub_hub::{
     Channel, CommitReceipt, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
     check_size,
 };
+use hubbub_paging::alerts::monitor::Source;
 use hubbub_services::GatherTargets;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
@@ -489,6 +490,32 @@ impl Server {
         Ok(self.ack_job(Some(published), job))
     }
 
+    /// Commits a request to a ping URL as a message of `from`, with the permissions of `caller`.
+    /// Fails like [`Server::publish_message`].
+    pub(crate) fn commit_ping(
+        &self,
+        caller: &Caller,
+        channel: &str,
+        from: &ClientName,
+        item: Item<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture, ProtocolError> {
+        let grant = self.authorize_publish(caller, channel, turn.now)?;
+        check_size(item.payload, item.headers, &self.hub.limits)?;
+        let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
+        let items = [item];
+        let batch = Submission::new(
+            &grant.channel,
+            &publisher,
+            &items,
+            Vec::new(),
+            turn.timestamp,
+        );
+        Ok(batch.submit_and_wait(None, self, |batch| {
+            DurableBatch::new(batch, &items, from, &self.effects).with_source(Source::Ping)
+        }))
+    }
+
     /// Commits a direct message, which is already authorized, to the channel of its conversation.
     /// A repeated idempotency `key` yields the outcome of the original.
     pub(crate) fn publish_direct(
@@ -653,6 +680,7 @@ impl Server {
                 let batch = DurableBatch::new(batch, items, &caller.name, &self.effects)
                     .with_pipeline_receipt(pipeline_receipt)
                     .with_session(session.cloned())
+                    .with_source(self.source_of(caller))
                     .with_alert_author(|| AlertAuthor::publisher(tenant(), Some(caller.actor())));
                 return submit(batch, self).map(|()| PublishState::Committing);
             }

@@ -353,6 +353,7 @@ impl Builder {
             "201": text_response("text/plain", "The text `OK`. The monitor was created."),
         });
         let create = parameter("query", "create", "Set to 1 to create a missing monitor.");
+        let run_id = parameter("query", "rid", "Identifies the run, if runs can overlap.");
 
         for (suffix, id, summary) in [
             (
@@ -373,10 +374,10 @@ impl Builder {
                 summary,
                 responses.clone(),
             );
-            get["parameters"] = json!([create]);
+            get["parameters"] = json!([create, run_id]);
 
             let post = self.add(&format!("POST {path}"), id, summary, responses.clone());
-            post["parameters"] = json!([create]);
+            post["parameters"] = json!([create, run_id]);
             post["requestBody"] =
                 json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
         }

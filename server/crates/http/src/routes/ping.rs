@@ -4,22 +4,24 @@ use super::build_command;
 use crate::body::RequestBody;
 use crate::endpoint::PingCredential;
 use crate::error::HttpError;
-use crate::request::HttpRequest;
+use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
 use hubbub_core::{Call, RequestContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
-use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::names::{quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::{Op, clock};
 use hyper::{StatusCode, header};
 
-/// How much of a ping's body is published, in bytes. The rest is discarded.
+/// How much of the end of a ping's body is published, in bytes. The rest is discarded.
 const MAX_BODY_BYTES: usize = 10 << 10;
-/// The interval and grace period of a monitor that a ping creates. They are those of Healthchecks.
-const DEFAULT_SCHEDULE: [(&str, &str); 2] = [("every", "1d"), ("grace", "1h")];
+/// The maximum length of a run ID. Healthchecks requires a UUID, which takes 36 bytes.
+const MAX_RUN_ID_BYTES: usize = 64;
+/// The options of a monitor that a ping creates. The schedule is that of Healthchecks.
+const DEFAULT_OPTIONS: [(&str, &str); 3] = [("kind", "ping"), ("every", "1d"), ("grace", "1h")];
 
 /// What a ping reports.
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +78,50 @@ impl Signal {
     }
 }
 
+/// The query parameters of a ping.
+#[derive(Default)]
+struct PingQuery {
+    run_id: Option<String>,
+    should_create: bool,
+}
+
+impl PingQuery {
+    /// Fails with 400 unless the whole URL is understood. What is not could be a failure that a
+    /// script has appended, as in `?create=1/3`, or an exit status that it has left empty.
+    fn parse(request: &HttpRequest<'_>) -> Result<PingQuery, HttpError> {
+        if request.has_trailing_slash {
+            let message = "a ping URL must not end with a slash; is the exit status missing?";
+            return Err(HttpError::new(40000, message));
+        }
+
+        let is_run_id = |text: &str| {
+            (1..=MAX_RUN_ID_BYTES).contains(&text.len())
+                && text
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b"-_.:".contains(&b))
+        };
+        let mut query = PingQuery::default();
+        for (name, value) in request.query_pairs() {
+            match (&*name, &*value) {
+                ("rid", id) if is_run_id(id) && query.run_id.is_none() => {
+                    query.run_id = Some(id.to_owned());
+                }
+                ("create", "0" | "no" | "false" | "off") => {}
+                ("create", value) if is_truthy(value) => query.should_create = true,
+                _ => {
+                    let message = format!(
+                        "invalid parameter {}; a ping takes create=1 and a run ID such as rid=UUID, \
+                         and /start, /fail or the exit status goes before the question mark",
+                        quote(&format!("{name}={value}"))
+                    );
+                    return Err(HttpError::new(40000, message));
+                }
+            }
+        }
+        Ok(query)
+    }
+}
+
 impl HttpSession {
     /// Publishes a ping to a monitor's channel, and responds once it is committed.
     pub(super) async fn ping(
@@ -89,8 +135,12 @@ impl HttpSession {
         let server = self.shared.server.clone();
         let channel = validate_channel_name(channel)?;
         let signal = Signal::parse(signal)?;
+        let query = PingQuery::parse(request)?;
         let mut headers = Headers::default();
         headers.append(alert::HEARTBEAT, signal.header());
+        if let Some(id) = &query.run_id {
+            headers.append(alert::RUN_ID, id);
+        }
         headers.append("priority", "1");
         self.caller.add_hops(&mut headers);
 
@@ -98,36 +148,40 @@ impl HttpSession {
         let mut status = StatusCode::OK;
         let owner = match credential {
             PingCredential::Key(key) => {
-                let owner = self.wait_for(server.monitor_owner(channel, key, tenant));
+                let owner = self.wait_for(server.ping_key_owner(channel, key, tenant));
                 let owner = owner.await?.ok_or_else(not_found)?;
                 server.admit_public(&self.client, clock::now())?;
-                Some(owner)
+                owner
             }
             PingCredential::Token(_) => {
                 self.authorize_ping(channel)?;
-                let should_create = request.is_enabled(&["create"]);
-                let creator = if should_create {
+                let creator = if query.should_create {
                     self.client.login()
                 } else {
                     None
                 };
-                let exists = server.has_monitor(channel, creator.as_deref(), tenant);
-                if !self.wait_for(exists).await? {
-                    if !should_create {
-                        return Err(not_found());
+                let owner = server.monitor_owner(channel, creator.as_deref(), tenant);
+                match self.wait_for(owner).await? {
+                    Some(owner) => owner,
+                    None if query.should_create => {
+                        self.create_monitor(channel).await?;
+                        status = StatusCode::CREATED;
+                        self.caller.principal().without_credential()
                     }
-                    self.create_monitor(channel).await?;
-                    status = StatusCode::CREATED;
+                    None => return Err(not_found()),
                 }
-                None
             }
         };
 
         // Escaping can expand a byte to six, and the message must fit a small `--max-frame` too.
         let max_bytes = MAX_BODY_BYTES.min(server.hub.limits.max_message() / 8);
-        let output = body.peek(max_bytes + char::MAX.len_utf8()).await?;
-        let output = String::from_utf8_lossy(&output);
-        let text = signal.text(output[..output.floor_char_boundary(max_bytes)].trim());
+        let (output, upload) = read_end(body, max_bytes).await;
+        // A failure must be noticed even if its output is incomplete.
+        if !matches!(signal, Signal::Fail | Signal::Exit(_)) {
+            upload.clone()?;
+        }
+        let has_key = matches!(credential, PingCredential::Key(_));
+        let text = signal.text(&output);
         let message = ItemBuf {
             payload: Payload::Text(&text).into(),
             headers,
@@ -140,12 +194,11 @@ impl HttpSession {
                 id: None,
                 turn,
             };
-            hubbub_core::publish_ping(ctx, channel, owner, &message)
+            hubbub_core::publish_ping(ctx, channel, owner, has_key, &message)
         });
         response::into_result(published.await?).await?;
 
-        // Closing the connection during an upload would make the sender report a failure.
-        body.discard_rest().await;
+        upload?;
         Ok(response::ok(TEXT, "OK")
             .with_status(status)
             .with_header(header::CACHE_CONTROL, "no-store"))
@@ -165,7 +218,7 @@ impl HttpSession {
     async fn create_monitor(&mut self, channel: &str) -> Result<(), HttpError> {
         let arguments: Vec<_> = [("action", "add"), ("channel", channel)]
             .into_iter()
-            .chain(DEFAULT_SCHEDULE)
+            .chain(DEFAULT_OPTIONS)
             .map(|(name, value)| (name, Some(Value::Text(value))))
             .collect();
         let command = &build_command(Op::Heartbeat, None, &arguments);
@@ -179,6 +232,29 @@ impl HttpSession {
         });
         response::into_result(created.await?).await.map(drop)
     }
+}
+
+/// Reads a body of any length, and returns about its last `max_bytes` as text. If the upload fails,
+/// returns what has arrived together with the error.
+async fn read_end(body: &mut RequestBody, max_bytes: usize) -> (String, Result<(), HttpError>) {
+    let mut end = Vec::new();
+    let upload = loop {
+        match body.read(MAX_BODY_BYTES).await {
+            Ok(chunk) if !chunk.is_empty() => {
+                // Keep enough to see that something is missing, and to skip a split character.
+                end.drain(..end.len().saturating_sub(max_bytes + char::MAX.len_utf8()));
+                end.extend_from_slice(&chunk);
+            }
+            result => break result.map(drop),
+        }
+    };
+
+    let text = String::from_utf8_lossy(&end);
+    let text = match text.ceil_char_boundary(text.len().saturating_sub(max_bytes)) {
+        0 => text.trim().to_owned(),
+        start => format!("…{}", text[start..].trim_end()),
+    };
+    (text, upload)
 }
 
 /// Returns the response to a failed ping. An invalid token is reported like a wrong key.

@@ -735,6 +735,13 @@ impl Client {
         self.state.lock().extra.get_or_insert_default().agent = Some(agent);
     }
 
+    /// Returns `true` if the user agent starts with one of `prefixes`.
+    pub fn has_agent(&self, prefixes: &[&str]) -> bool {
+        let state = self.state.lock();
+        let agent = state.extra.as_ref().and_then(|extra| extra.agent.as_ref());
+        agent.is_some_and(|agent| prefixes.iter().any(|prefix| agent.starts_with(prefix)))
+    }
+
     /// Sets protocol-specific bytes to send instead of the encoded error when the connection is
     /// closed.
     pub fn set_close_frame(&self, frame: Box<[u8]>) {

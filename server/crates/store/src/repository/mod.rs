@@ -11,6 +11,7 @@ pub mod feed;
 pub mod groups;
 pub mod history;
 pub mod inbox;
+pub mod liveness;
 mod matching_channels;
 pub mod monitors;
 pub mod mqtt;

@@ -3,7 +3,9 @@
 //! Functions that write require [`super::lock_hub`].
 
 use super::queue;
-use crate::{Error, Row, Sql, Transaction};
+use crate::{Error, ErrorKind, Row, Sql, Transaction};
+use hubbub_shared::protocol::delivery::RunStatus;
+use serde::{Deserialize, Serialize};
 
 /// The name of the queue of monitor timers. A timer's key is the monitor's channel.
 pub const TIMER_QUEUE: &str = "monitor-timers";
@@ -18,6 +20,8 @@ pub struct Monitor {
     pub tenant: String,
     /// The secret in the monitor's ping URL.
     pub ping_key: String,
+    /// Whether the messages of devices and programs count as signs of life, besides pings.
+    pub counts_activity: bool,
     /// The expected interval between messages, in seconds. `None` if `cron` is set.
     pub every_s: Option<u64>,
     pub cron: Option<String>,
@@ -27,26 +31,42 @@ pub struct Monitor {
     /// The priority of the monitor's alert.
     pub priority: u8,
     pub created_ms: i64,
-    /// When the monitor was created or rescheduled, or its alert was resolved by hand. The next
-    /// message is expected relative to the later of this and `success_ms`.
+    /// When the monitor was created or rescheduled, its alert was resolved by hand, or the run of an
+    /// early ping was due. The next message is expected relative to the later of this and
+    /// `success_ms`.
     pub armed_ms: i64,
     /// When the last sign of life arrived.
     pub success_ms: Option<i64>,
-    /// When the job that is currently running reported its start.
-    pub started_ms: Option<i64>,
+    /// The time up to which runs are excused, if an outage has excused one since the last success.
+    pub excused_ms: Option<i64>,
     /// The description of a reported failure that has not opened the alert yet.
     pub failure: Option<String>,
     /// Whether a sign of life has arrived since the last failure or missed deadline.
     pub is_passing: bool,
     /// Whether the monitor has opened its alert, and the alert is unresolved.
     pub is_down: bool,
+    /// The latest runs, oldest first.
+    pub runs: Vec<Run>,
+}
+
+/// A run of a monitored job. See [`hubbub_shared::protocol::delivery::RunInfo`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    pub at_ms: i64,
+    pub status: RunStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub duration_ms: Option<u64>,
+    /// The ID that the job has given the run. It is kept only while the run is in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
 }
 
 macro_rules! select {
     ($condition:literal) => {
         concat!(
             "SELECT channel, owner, tenant, ping_key, every_s, cron, tz, grace_s, priority,
-                created_ms, armed_ms, success_ms, started_ms, failure, is_passing, is_down
+                created_ms, armed_ms, success_ms, excused_ms, failure, is_passing, is_down,
+                counts_activity, runs
             FROM monitor WHERE ",
             $condition
         )
@@ -86,8 +106,8 @@ pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
 /// [`crate::WriteIntent`] for it.
 pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error> {
     let insert = "INSERT INTO monitor (channel, owner, tenant, ping_key, created_ms, grace_s,
-            priority, armed_ms, is_passing, is_down)
-        VALUES ($1, $2, $3, $4, $5, 0, 0, 0, false, false)";
+            priority, armed_ms, is_passing, is_down, counts_activity, runs)
+        VALUES ($1, $2, $3, $4, $5, 0, 0, 0, false, false, false, '[]')";
     sql.execute(
         insert,
         &[
@@ -105,9 +125,10 @@ pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error>
 /// Stores the schedule and state of an existing monitor.
 pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
     let update = "UPDATE monitor SET every_s = $2, cron = $3, tz = $4, grace_s = $5, priority = $6,
-            armed_ms = $7, success_ms = $8, started_ms = $9, failure = $10, is_passing = $11,
-            is_down = $12
+            armed_ms = $7, success_ms = $8, excused_ms = $9, failure = $10, is_passing = $11,
+            is_down = $12, counts_activity = $13, runs = $14
         WHERE channel = $1";
+    let runs = serde_json::to_string(&monitor.runs).expect("runs serialize to JSON");
     sql.execute(
         update,
         &[
@@ -119,10 +140,12 @@ pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
             &u16::from(monitor.priority),
             &monitor.armed_ms,
             &monitor.success_ms,
-            &monitor.started_ms,
+            &monitor.excused_ms,
             &monitor.failure,
             &monitor.is_passing,
             &monitor.is_down,
+            &monitor.counts_activity,
+            &runs,
         ],
     )
     .map(drop)
@@ -173,18 +196,6 @@ pub fn transfer(
         .map(drop)
 }
 
-/// Returns when the hub last became available after an outage, in milliseconds since the Unix
-/// epoch.
-pub fn resumed_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
-    sql.query_one("SELECT resumed_ms FROM hub", &[])?.get(0)
-}
-
-/// Advances [`resumed_ms`] to `at_ms`.
-pub fn set_resumed_ms(sql: &mut dyn Sql, at_ms: i64) -> Result<(), Error> {
-    let update = "UPDATE hub SET resumed_ms = $1 WHERE resumed_ms < $1";
-    sql.execute(update, &[&at_ms]).map(drop)
-}
-
 fn mark_channel(sql: &mut dyn Transaction, channel: &str, is_monitored: bool) -> Result<(), Error> {
     sql.flush_channel(channel)?;
     let update = "UPDATE channel SET monitored = $2 WHERE name = $1";
@@ -205,9 +216,12 @@ fn decode(row: &Row) -> Result<Monitor, Error> {
         created_ms: row.get(9)?,
         armed_ms: row.get(10)?,
         success_ms: row.get(11)?,
-        started_ms: row.get(12)?,
+        excused_ms: row.get(12)?,
         failure: row.get(13)?,
         is_passing: row.get(14)?,
         is_down: row.get(15)?,
+        counts_activity: row.get(16)?,
+        runs: serde_json::from_str(row.get(17)?)
+            .map_err(|error| Error::new(ErrorKind::Other, format!("invalid runs: {error}")))?,
     })
 }

@@ -96,8 +96,8 @@ fn new_monitor_takes_over_an_open_alert(world: &World) {
     f.publish("backup", "disk full", json!({"heartbeat": "fail"}));
     assert_eq!(f.next(&hook).json()["type"], "alert.opened");
 
-    f.run("heartbeat delete backup");
-    f.run("heartbeat add backup every=1h");
+    assert!(f.run("heartbeat delete backup")["warning"].is_string());
+    f.run("heartbeat add backup every=1h kind=activity");
     assert_eq!(f.monitor("backup")["state"], "down");
     f.run("publish backup done");
     assert_eq!(f.next(&hook).json()["type"], "alert.resolved");

@@ -92,7 +92,7 @@ fn stage(f: &mut Fixture) -> Vec<Pending> {
             f,
             "backup",
             "",
-            &["heartbeat add backup every=1h grace=1s"],
+            &["heartbeat add backup every=30s grace=1s"],
             &["alert.opened No heartbeat"],
         ),
     ];
@@ -203,8 +203,8 @@ fn restarted_server_resumes_every_step(world: &World) {
     let mut f = Fixture::new(builder().start());
     verify(&mut f, &steps);
 
-    // This deadline passed while the whole hub was down, so the job has one more grace period.
-    assert_eq!(f.monitor("patient")["state"], "late");
+    // This run was due while the whole hub was down.
+    assert_eq!(f.monitor("patient")["runs"][0]["status"], "excused");
     assert!(f.alert("patient", "heartbeat").is_null());
 }
 

@@ -1,15 +1,53 @@
 //! Heartbeat monitors.
 
-use crate::fixture::{Fixture, NOTHING, Webhook, summary};
-use hubbub_simulation::{DatabaseFault, MINUTE, SECOND, World, simulate};
+use crate::fixture::{Fixture, NOTHING, Webhook, summary, text};
+use hubbub_simulation::{DAY, DatabaseFault, HOUR, Hub, MINUTE, SECOND, World, simulate};
+use hubbub_tests::Encoding;
+use hubbub_tests::client::brokers::{self, Connect};
 use hubbub_tests::environment::receiver::Response;
-use serde_json::json;
+use serde_json::{Value, json};
 
 simulate!(
     monitor_follows_its_job,
+    ping_monitor_counts_only_its_url,
+    activity_monitor_counts_devices_but_not_people,
+    topic_needs_permission_on_its_channel,
+    ambiguous_ping_url_is_rejected,
+    alert_shows_the_end_of_the_output,
+    stuck_run_is_not_hidden_by_another,
     deleting_a_channel_deletes_its_alerts_monitor_and_deliveries,
-    deadline_during_a_database_outage_gets_another_grace_period,
+    every_kind_of_outage_excuses_one_run,
+    second_outage_does_not_hide_a_dead_job,
+    restart_at_another_time_changes_no_deadline,
+    surviving_server_excuses_nothing,
+    healthy_jobs_raise_no_alarm_after_downtime,
+    corrected_clock_postpones_nothing,
+    hub_without_deadlines_writes_no_stamps,
 );
+
+/// Adds a monitor, and returns the path of its ping URL.
+#[track_caller]
+fn add(f: &mut Fixture, arguments: &str) -> String {
+    ping_path(&f.run(&format!("heartbeat add {arguments}")))
+}
+
+fn ping_path(reply: &Value) -> String {
+    let url = text(&reply["ping_url"]);
+    url[url.find("/v1/ping/").unwrap()..].to_owned()
+}
+
+#[track_caller]
+fn ping(hub: &Hub, path: &str, suffix: &str) {
+    let response = hub.http(&format!("GET {path}{suffix}"), &[], "");
+    assert_eq!(response.body, "OK");
+}
+
+/// Returns the status of each of a monitor's runs, newest first.
+fn statuses(f: &mut Fixture, channel: &str) -> Vec<String> {
+    let monitor = f.monitor(channel);
+    let runs = monitor["runs"].as_array().into_iter().flatten();
+    runs.map(|run| text(&run["status"])).collect()
+}
 
 #[track_caller]
 fn expect(f: &mut Fixture, webhook: &Webhook, prefix: &str) {
@@ -26,6 +64,7 @@ fn monitor_follows_its_job(world: &World) {
         (&added["heartbeat"]["state"], &added["targets"]),
         (&json!("new"), &json!(1))
     );
+    let path = ping_path(&added);
     assert_eq!(
         f.operator.call("create backup keep=none").code(),
         "not-allowed"
@@ -38,7 +77,7 @@ fn monitor_follows_its_job(world: &World) {
         "alert.opened No heartbeat since the monitor was created",
     );
     assert_eq!(f.monitor("backup")["state"], "down");
-    f.run("publish backup done");
+    ping(&f.hub, &path, "");
     expect(&mut f, &hook, "alert.resolved");
     assert_eq!(f.monitor("backup")["state"], "up");
 
@@ -50,15 +89,21 @@ fn monitor_follows_its_job(world: &World) {
     expect(&mut f, &hook, "alert.resolved");
     world.fast_forward(61 * MINUTE);
     expect(&mut f, &hook, "alert.opened No heartbeat since");
-    f.run("publish backup done");
+    ping(&f.hub, &path, "/0");
     expect(&mut f, &hook, "alert.resolved");
 
     // After a start, the grace period limits the run time.
     f.run("heartbeat add backup every=1h grace=10m");
-    f.publish("backup", "started", json!({"heartbeat": "start"}));
+    ping(&f.hub, &path, "/start");
     assert_eq!(f.monitor("backup")["state"], "running");
     f.run("heartbeat add backup every=1h grace=1s");
     expect(&mut f, &hook, "alert.opened The job started");
+    assert_eq!(
+        statuses(&mut f, "backup"),
+        [
+            "timeout", "success", "missed", "failure", "success", "missed"
+        ]
+    );
 
     for schedule in [
         r#"cron="61 * * * *""#,
@@ -88,7 +133,10 @@ fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(world: &World) {
     f.wait_for_route(hook.id, "state", "failing");
     f.run("publish ops queued");
 
-    f.run("delete ops");
+    assert_eq!(
+        f.run("delete ops")["warning"],
+        "this also deleted its heartbeat monitor and its unresolved alerts (a)"
+    );
     assert!(f.alert("ops", "a").is_null() && f.monitor("ops").is_null());
     for table in ["job", "alert_delivery"] {
         assert_eq!(
@@ -105,18 +153,272 @@ fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(world: &World) {
     assert_eq!(f.sent(&hook), ["alert.opened anew"]);
 }
 
-fn deadline_during_a_database_outage_gets_another_grace_period(world: &World) {
+fn ping_monitor_counts_only_its_url(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    let mut bob = f.account("bob", "role=member");
+    let path = ping_path(ann.call("heartbeat add backup").json());
+    ping(&f.hub, &path, "/1");
+
+    bob.call("publish backup why did this fail?").ok();
+    f.run("publish backup a program's note");
+    f.publish("backup", "forged", json!({"heartbeat": "success"}));
+    world.advance(2 * SECOND);
+    assert_eq!(f.monitor("backup")["state"], "down");
+
+    // The output is not Ann's message, but she may delete it.
+    let output = f.run("history backup")["messages"][0].clone();
+    assert_eq!(output["from"], "$relay");
+    let redact = format!("redact backup {}", text(&output["id"]));
+    assert_eq!(bob.call(&redact).code(), "not-allowed");
+    ann.call(&redact).ok();
+}
+
+fn activity_monitor_counts_devices_but_not_people(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let added = f.run("heartbeat add home/cellar/temp every=5m")["heartbeat"].clone();
+    assert_eq!(
+        [&added["channel"], &added["kind"]],
+        ["home.cellar.temp", "activity"]
+    );
+    for agent in ["hubbub web", "hubbub chat 1.0"] {
+        let mut person = f.hub.client(Encoding::Json);
+        person
+            .call_json(json!({"op": "hello", "client": agent}))
+            .ok();
+        person.call("publish home.cellar.temp is it dead?").ok();
+    }
+    f.run("account add root role=admin");
+    let mut ann = f.account("ann", "role=member");
+    ann.call("publish home.cellar.temp I think so").ok();
+    f.run("schedule home.cellar.temp 1s check the battery");
+    world.advance(3 * SECOND);
+    assert_eq!(f.monitor("home/cellar/temp")["state"], "new");
+
+    let token = f.token("ann");
+    let sensor = Connect {
+        id: "sensor",
+        will: Some(("home/cellar/temp", 0)),
+        token: &token,
+        ..Connect::default()
+    };
+    let mut mqtt = sensor.connect_on(f.hub.socket());
+    let parts: [&[u8]; 3] = [&brokers::text("home/cellar/temp"), &[0], b"12.5"];
+    mqtt.socket.send(brokers::packet(0x30, &parts));
+    world.advance(SECOND);
+    let alive = f.monitor("home.cellar.temp");
+    assert_eq!(alive["state"], "up");
+
+    // A will says that the device is gone.
+    drop(mqtt);
+    world.advance(3 * SECOND);
+    assert_eq!(f.monitor("home.cellar.temp"), alive);
+    f.run("heartbeat delete home/cellar/temp");
+    assert_eq!(
+        f.operator.call("heartbeat add home/+/temp").code(),
+        "bad-channel"
+    );
+}
+
+fn topic_needs_permission_on_its_channel(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut device = f.account("device", "");
+    f.run("allow device home.> write");
+    f.run("allow device office/door write");
+    device.call("heartbeat add home/door").ok();
+    assert_eq!(
+        device.call("heartbeat add office/door").code(),
+        "not-allowed"
+    );
+
+    // With this option, the name is not a topic.
+    device.call("heartbeat add office/door kind=ping").ok();
+    device.call("heartbeat delete office/door").ok();
+}
+
+fn ambiguous_ping_url_is_rejected(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let path = add(&mut f, "backup");
+    for suffix in [
+        "?rid=7/fail",
+        "?create=1/3",
+        "?create=13",
+        "?status=down",
+        "?rid=",
+        "/",
+    ] {
+        let response = f.hub.http(&format!("GET {path}{suffix}"), &[], "");
+        assert_eq!(response.code(), 40000, "{suffix}");
+    }
+    assert_eq!(f.monitor("backup")["state"], "new");
+}
+
+fn alert_shows_the_end_of_the_output(world: &World) {
     let mut f = Fixture::start(world.hub());
     let hook = f.webhook("backup", "hook", "after=0s");
-    f.run("heartbeat add backup every=1h grace=5m");
-    world.fast_forward(65 * MINUTE - 10 * SECOND);
+    let path = add(&mut f, "backup");
+    let output = "copying…\n".repeat(3_000) + "no space left\n";
+    f.hub.http(&format!("POST {path}/2"), &[], output);
 
-    world.set_database_fault(Some(DatabaseFault::Down));
-    assert_eq!(f.operator.call("publish backup done").code(), "storage");
-    world.advance(20 * SECOND);
-    world.set_database_fault(None);
-    world.fast_forward(4 * MINUTE);
+    let page = summary(&f.next(&hook));
+    assert!(
+        page.starts_with("alert.opened The job failed: exit status 2\n…"),
+        "{page}"
+    );
+    assert!(page.ends_with("copying…\nno space left"), "{page}");
+}
+
+fn stuck_run_is_not_hidden_by_another(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("backup", "hook", "after=0s");
+    let path = add(&mut f, "backup every=1d grace=10m");
+    ping(&f.hub, &path, "/start?rid=stuck");
+    ping(&f.hub, &path, "/start?rid=other");
+    world.fast_forward(MINUTE);
+    ping(&f.hub, &path, "?rid=other");
+
+    world.fast_forward(10 * MINUTE);
+    expect(&mut f, &hook, "alert.opened The job started");
+    assert_eq!(statuses(&mut f, "backup"), ["success", "timeout"]);
+    let duration_ms = f.monitor("backup")["runs"][0]["duration_ms"].as_u64();
+    assert_eq!(duration_ms.unwrap() / 1000, 60);
+}
+
+fn restart(f: Fixture, world: &World) -> Fixture {
+    f.hub.stop();
+    world.advance(SECOND);
+    Fixture::start(world.hub())
+}
+
+fn every_kind_of_outage_excuses_one_run(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("backup", "hook", "after=0s");
+    let path = add(&mut f, "backup every=1h grace=5m");
+    for outage in ["restart", "database", "freeze", "suspension", "clock"] {
+        ping(&f.hub, &path, "");
+        world.fast_forward(HOUR - 10 * SECOND);
+        match outage {
+            "restart" => f = restart(f, world),
+            "database" => world.set_database_fault(Some(DatabaseFault::Down)),
+            "freeze" => f.hub.freeze(10 * MINUTE),
+            "suspension" => world.suspend(10 * MINUTE),
+            _ => world.jump_clock(600),
+        }
+        world.fast_forward(11 * MINUTE);
+        world.set_database_fault(None);
+        world.fast_forward(30 * MINUTE);
+        assert_eq!(statuses(&mut f, "backup")[0], "excused", "{outage}");
+    }
     assert_eq!(f.sent(&hook), NOTHING);
+
+    world.fast_forward(15 * MINUTE);
+    expect(&mut f, &hook, "alert.opened No heartbeat");
+}
+
+fn second_outage_does_not_hide_a_dead_job(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("backup", "hook", "after=0s");
+    add(&mut f, "backup every=1h grace=5m");
+    for _ in 0..2 {
+        world.fast_forward(HOUR);
+        f = restart(f, world);
+    }
+    world.fast_forward(5 * MINUTE);
+    expect(&mut f, &hook, "alert.opened No heartbeat");
+    assert_eq!(statuses(&mut f, "backup"), ["missed", "excused"]);
+}
+
+fn restart_at_another_time_changes_no_deadline(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("backup", "hook", "after=0s");
+    add(&mut f, "backup every=1h grace=30m");
+    let deadline = f.monitor("backup")["deadline"].clone();
+    for _ in 0..4 {
+        world.fast_forward(22 * MINUTE);
+        f = restart(f, world);
+        assert_eq!(f.monitor("backup")["deadline"], deadline);
+    }
     world.fast_forward(2 * MINUTE);
     expect(&mut f, &hook, "alert.opened No heartbeat");
+}
+
+fn surviving_server_excuses_nothing(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    add(&mut f, "backup every=10s grace=10s");
+    let beta = world.hub_named("beta").start();
+    world.advance(5 * SECOND);
+    beta.kill();
+    world.advance(5 * SECOND);
+    let _beta = world.hub_named("beta").start();
+    world.advance(11 * SECOND);
+    assert_eq!(statuses(&mut f, "backup"), ["missed"]);
+}
+
+fn healthy_jobs_raise_no_alarm_after_downtime(world: &World) {
+    const JOBS: usize = 60;
+    let mut f = Fixture::start(world.hub());
+    // One job is due in each minute of the hour.
+    let paths: Vec<_> = (0..JOBS)
+        .map(|job| {
+            world.fast_forward(MINUTE);
+            let schedule = match job % 2 {
+                0 => "every=1h".to_owned(),
+                _ => format!(r#"cron="{} * * * *" tz=UTC"#, (job + 1) % 60),
+            };
+            add(&mut f, &format!("jobs.{job} {schedule} grace=2m"))
+        })
+        .collect();
+
+    f.hub.kill();
+    world.suspend(DAY + 30 * MINUTE);
+    let mut f = Fixture::start(world.hub());
+    let dead = 40;
+    for job in (30..JOBS).chain(0..30) {
+        world.fast_forward(MINUTE);
+        if job != dead {
+            ping(&f.hub, &paths[job], "");
+        }
+    }
+    let alerts = f.run("alerts state=all")["alerts"].clone();
+    let channels = alerts
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|alert| &alert["channel"]);
+    assert_eq!(Vec::from_iter(channels), ["jobs.40"]);
+}
+
+fn corrected_clock_postpones_nothing(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("jobs.>", "hook", "after=0s");
+    let paused = f.webhook("ops", "paused", "");
+    let path = add(&mut f, "jobs.pinged every=10m grace=1m");
+    add(&mut f, "jobs.excused every=20m grace=1m");
+
+    world.jump_clock(86_400);
+    world.advance(3 * SECOND);
+    ping(&f.hub, &path, "");
+    add(&mut f, "jobs.created every=30m grace=1m");
+    f.run("silence jobs.> 5m");
+    f.respond(&paused, Response::RetryAfter(60));
+    f.run("publish ops queued");
+    f.next(&paused);
+    f.wait_for_route(paused.id, "state", "failing");
+    f.respond(&paused, Response::OK);
+
+    world.jump_clock(-86_400);
+    world.fast_forward(2 * MINUTE);
+    assert_eq!(f.sent(&paused), ["message queued"]);
+    for channel in ["jobs.pinged", "jobs.excused", "jobs.created"] {
+        world.fast_forward(10 * MINUTE);
+        assert_eq!(f.next(&hook).json()["channel"], channel);
+        f.run(&format!("alert ack {channel}"));
+        f.sent(&hook);
+    }
+}
+
+fn hub_without_deadlines_writes_no_stamps(world: &World) {
+    let _hub = world.hub().start();
+    world.advance(5 * SECOND);
+    assert_eq!(world.sql("SELECT alive_ms FROM hub"), ["0"]);
 }

@@ -1,0 +1,86 @@
+//! Detects outages of the hub, and corrections of the database clock.
+//!
+//! While anything has a deadline, every server regularly writes the time to one row. A gap between
+//! two such stamps is an outage, whether the servers were stopped or frozen, the database was down
+//! or the clock jumped forward. A stamp in the future shows that the clock was set back.
+
+use super::{alerts, lock_hub, monitors, routes};
+use crate::{Error, Sql};
+use std::ops::Range;
+use std::time::Duration;
+
+/// How often a server must call [`stamp`].
+pub const STAMP_INTERVAL: Duration = Duration::from_secs(2);
+/// The largest distance between two stamps that is neither an outage nor a step of the clock.
+const MAX_GAP_MS: i64 = 3_000;
+/// The number of outages that are retained. An older one excuses nothing.
+const MAX_OUTAGES: usize = 100;
+/// The duration of the leases on deliveries.
+const LEASE_MS: i64 = 10_000;
+
+/// Returns `true` if the hub has a monitor or an unresolved alert. Otherwise it needs no stamps.
+pub fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM monitor)
+        OR EXISTS (SELECT 1 FROM alert WHERE resolved_ms IS NULL)";
+    sql.query_one(select, &[])?.get(0)
+}
+
+/// Takes the hub lock, and records that the hub is available. Returns the database time, in
+/// milliseconds since the Unix epoch.
+///
+/// If the caller knows that the hub `was_down`, even a short gap is recorded as an outage.
+pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
+    lock_hub(sql)?;
+    let row = sql.query_one("SELECT alive_ms, now_ms() FROM hub", &[])?;
+    let alive_ms: i64 = row.get(0)?;
+    let now_ms: i64 = row.get(1)?;
+    sql.execute("UPDATE hub SET alive_ms = $1", &[&now_ms])?;
+
+    if alive_ms - now_ms > MAX_GAP_MS {
+        log::warn!(seconds = (alive_ms - now_ms) / 1000; "the database clock was set back");
+        rewind(sql, now_ms)?;
+    } else if was_down || now_ms - alive_ms > MAX_GAP_MS {
+        let insert = "INSERT INTO outage (start_ms, end_ms) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+        sql.execute(insert, &[&alive_ms, &now_ms])?;
+        let trim = "DELETE FROM outage
+            WHERE end_ms NOT IN (SELECT end_ms FROM outage ORDER BY end_ms DESC LIMIT $1)";
+        sql.execute(trim, &[&MAX_OUTAGES])?;
+    }
+    Ok(now_ms)
+}
+
+/// Returns the latest outages, oldest first, in milliseconds since the Unix epoch.
+pub fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<i64>>, Error> {
+    let rows = sql.query("SELECT start_ms, end_ms FROM outage ORDER BY end_ms", &[])?;
+    rows.iter()
+        .map(|row| Ok(row.get(0)?..row.get(1)?))
+        .collect()
+}
+
+/// Brings back what was postponed by a clock that was ahead. Timers fire now, so that their alerts
+/// and monitors set them anew.
+fn rewind(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
+    let timers = "UPDATE job SET due_ms = $1, created_ms = $1
+        WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3))";
+    sql.execute(
+        timers,
+        &[&now_ms, &alerts::TIMER_QUEUE, &monitors::TIMER_QUEUE],
+    )?;
+    let leases = "UPDATE job SET due_ms = $1
+        WHERE is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM route)";
+    sql.execute(leases, &[&(now_ms + LEASE_MS)])?;
+
+    for statement in [
+        "DELETE FROM outage WHERE end_ms > $1",
+        "UPDATE job SET due_ms = $1
+            WHERE NOT is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM route)",
+        // A delivery that is released becomes due at its creation time.
+        "UPDATE job SET created_ms = $1
+            WHERE created_ms > $1 AND queue IN (SELECT queue FROM route)",
+        "UPDATE route SET paused_until_ms = 0 WHERE paused_until_ms > $1",
+        "UPDATE silence SET since_ms = $1, until_ms = until_ms - since_ms + $1 WHERE since_ms > $1",
+    ] {
+        sql.execute(statement, &[&now_ms])?;
+    }
+    routes::bump_version(sql, &[])
+}
