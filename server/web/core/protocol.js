@@ -228,6 +228,7 @@
 /**
  * @typedef {object} HeartbeatInfo
  * @property {string} channel
+ * @property {"ping" | "activity"} kind
  * @property {"new" | "up" | "running" | "late" | "down"} state
  * @property {number} [every_s]
  * @property {string} [cron]
@@ -236,8 +237,18 @@
  * @property {string} [owner]
  * @property {string} [last_success_at]
  * @property {string} [deadline]
+ * @property {RunInfo[]} [runs]
  */
-/** @typedef {{ created: boolean, ping_url: string, targets: number }} HeartbeatReply */
+/**
+ * @typedef {object} RunInfo
+ * @property {string} at
+ * @property {"running" | "success" | "failure" | "timeout" | "missed" | "excused"} status
+ * @property {number} [duration_ms]
+ */
+/**
+ * @typedef {{ heartbeat: HeartbeatInfo, created: boolean, ping_url: string, targets: number }
+ * } HeartbeatReply
+ */
 
 // Commands
 
@@ -259,8 +270,9 @@
 /** @typedef {{ who?: string, permission?: string, subject?: string }} AccessArgs */
 /** @typedef {{ action: "ack" | "resolve", channel: string, alert_id: number }} AlertArgs */
 /**
- * @typedef {{ channel?: string, every?: string, cron?: string, tz?: string, grace?: string }
- * } HeartbeatArgs
+ * @typedef {{
+ *   channel?: string, kind?: string, every?: string, cron?: string, tz?: string, grace?: string
+ * }} HeartbeatArgs
  */
 /**
  * @typedef {{
@@ -298,7 +310,8 @@
  * @property {Command<NoArgs>} drain
  * @property {Command<{ channel: string, message_id: string, data: string }>} edit
  * @property {Command<HeartbeatArgs & { action: "add" | "delete" }, HeartbeatReply>} heartbeat
- * @property {Command<NoArgs, { heartbeats: HeartbeatInfo[], truncated?: boolean }>} heartbeats
+ * @property {Command<{ match?: string }, { heartbeats: HeartbeatInfo[], truncated?: boolean }>
+ * } heartbeats
  * @property {Command<Credentials & { client: string, ids: boolean }, HelloResult>} hello
  * @property {Command<NoArgs, { commands: CommandSpec[] }>} help
  * @property {Command<

@@ -140,6 +140,15 @@ export class DeliveryController {
     return this.#execute("heartbeat", { ...monitor, action: "add" });
   }
 
+  /**
+   * Returns the latest runs of a monitor, newest first.
+   * @param {string} channel
+   */
+  async fetchRuns(channel) {
+    const { heartbeats } = await this.#connection.request("heartbeats", { match: channel });
+    return heartbeats.find((monitor) => monitor.channel === channel)?.runs ?? [];
+  }
+
   /** @param {string} channel */
   async deleteMonitor(channel) {
     await this.#execute("heartbeat", { action: "delete", channel });

@@ -96,7 +96,7 @@ export function timelineOf(alert) {
 
 /**
  * Describes a monitor's schedule: "Every 1 d, with 1 h of grace".
- * @param {Readonly<HeartbeatInfo>} monitor
+ * @param {DeepReadonly<HeartbeatInfo>} monitor
  */
 export function describeSchedule({ every_s = 0, cron, tz, grace_s }) {
   const schedule = cron

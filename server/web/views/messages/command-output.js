@@ -17,7 +17,10 @@ const HIDDEN_COLUMNS = ["port", "duration_s"];
 const COLUMNS_BY_LIST = new Map([
   ["commands", ["name", "usage", "description"]],
   ["alerts", ["id", "state", "channel", "key", "title", "text", "count", "opened_at", "acked_by"]],
-  ["heartbeats", ["channel", "state", "every", "cron", "grace", "last_success_at", "deadline"]],
+  [
+    "heartbeats",
+    ["channel", "state", "kind", "every", "cron", "grace", "last_success_at", "deadline"],
+  ],
   ["routes", ["id", "state", "source", "target", "waiting", "last_success_at", "last_error"]],
 ]);
 /** The keys under which a reply nests the record that the command changed. */
@@ -121,8 +124,8 @@ export function renderCommandOutput({ result, error }) {
     const table = renderTable(value, COLUMNS_BY_LIST.get(key));
     table.classList.toggle("wrapped", key === "commands");
     tables.push(table);
-    const deliveries = key === "alerts" && value[0]?.deliveries;
-    if (isRecordList(deliveries)) tables.push(renderTable(deliveries));
+    const details = key === "alerts" ? value[0]?.deliveries : value[0]?.runs;
+    if (isRecordList(details)) tables.push(renderTable(details));
   }
   if (!tables.length && !pairs.length) return el("p", { class: "remark" }, "Done");
   return el("div", {}, ...tables, pairs.length > 0 && renderKeyValues(pairs));
