@@ -70,7 +70,8 @@ enum Scenario {
     Latency,
     /// The pages that one person gets during a storm of warnings.
     Storm,
-    /// The cost of idle monitors, and of all of them missing their deadline.
+    /// The cost of idle monitors, and of all of them missing their deadline; false alarms after
+    /// downtime.
     Monitors,
     /// The cost of publishing to channels without routes.
     Publish,

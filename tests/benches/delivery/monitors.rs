@@ -1,4 +1,5 @@
-//! The cost of many heartbeat monitors: while they are idle, and when all miss their deadline.
+//! The cost of many heartbeat monitors: while they are idle, and when all miss their deadline. Also
+//! counts the false alarms after downtime.
 
 use crate::connection::Connection;
 use crate::report::{Report, Target, mebibytes};
@@ -15,6 +16,10 @@ const BATCH: u32 = 50;
 /// The time after the last command at which a server counts as idle.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_millis(5);
+/// How often each job reports in the downtime measurement, and how many jobs there are at most. One
+/// connection must be able to commit their reports one by one.
+const JOB_INTERVAL: Duration = Duration::from_secs(20);
+const MAX_RUNNING_JOBS: u32 = 1_000;
 
 pub(crate) fn measure(options: &Options, backend: Backend, report: &mut Report) -> Result<()> {
     let count = options.monitors;
@@ -46,7 +51,49 @@ pub(crate) fn measure(options: &Options, backend: Backend, report: &mut Report) 
     drop(baseline);
     // Replacing the schedules takes about as long as creating the monitors.
     let deadline = Instant::now() + creation_time * 3 / 2 + Duration::from_secs(3);
-    measure_missed_deadline(&server.hub, count, deadline, report)
+    measure_missed_deadline(&server.hub, count, deadline, report)?;
+    drop(server);
+    measure_downtime(backend, count.min(MAX_RUNNING_JOBS), report)
+}
+
+/// Stops the hub for a whole interval while `count` jobs keep reporting, and counts the alerts that
+/// have opened once every deadline has passed.
+fn measure_downtime(backend: Backend, count: u32, report: &mut Report) -> Result<()> {
+    let storage = backend.storage();
+    let start_hub = || storage.hub().try_start().map_err(anyhow::Error::msg);
+    let mut hub = start_hub()?;
+    // The jobs take turns. Each is added in its first turn, and reports in the later ones.
+    let start = Instant::now();
+    let due = |turn: u32| start + JOB_INTERVAL * turn / count;
+    let channel = |turn: u32| format!("jobs.{}", turn % count);
+
+    let mut jobs = Connection::open(&hub)?;
+    for turn in 0..count {
+        sleep_until(due(turn));
+        jobs.call(json!({
+            "op": "heartbeat", "action": "add", "channel": channel(turn), "kind": "activity",
+            "every": format!("{}s", JOB_INTERVAL.as_secs()), "grace": "3s",
+        }))?;
+    }
+    drop(jobs);
+    hub.terminate();
+    hub.wait_exit();
+    sleep_until(due(2 * count));
+
+    let hub = start_hub()?;
+    let mut jobs = Connection::open(&hub)?;
+    let restarted = Instant::now();
+    let turns = (2 * count..).filter(|turn| due(*turn) >= restarted);
+    for turn in turns.take(count as usize * 3 / 2) {
+        sleep_until(due(turn));
+        jobs.call(json!({ "op": "publish", "channel": channel(turn), "data": "done" }))?;
+    }
+
+    let alerts = hub.operator().call("alerts state=all").json()["alerts"].clone();
+    let alarms = alerts.as_array().context("the reply has no alerts")?.len();
+    let title = format!("false alarms of {count} healthy jobs after {JOB_INTERVAL:?} of downtime");
+    report.check(&title, alarms as f64, "alerts", Target::Below(0.5));
+    Ok(())
 }
 
 /// Adds `count` monitors, or replaces their schedules. `schedule` returns the options of each.
