@@ -8,6 +8,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
+use hubbub_store::Urgency;
 use hubbub_store::repository::queue::{ClaimLimits, Job};
 use hubbub_store::repository::{alerts, liveness, monitors};
 use std::future::Future;
@@ -83,7 +84,10 @@ async fn stamp(server: &Server, was_down: bool) -> Result<()> {
     let is_needed = store.query(Tenant::default().id, |sql| liveness::is_needed(sql));
     if is_needed.await? {
         store
-            .transact_without_fsync(move |sql| liveness::stamp(sql, was_down))
+            .transact_without_fsync(move |sql| {
+                sql.set_urgency(Urgency::Critical)?;
+                liveness::stamp(sql, was_down)
+            })
             .await?;
     }
     Ok(())

@@ -165,6 +165,10 @@ impl BatchEffects {
         (self.wakeups, self.new_settings) = Default::default();
         self.snoozes = 0;
         self.added_bytes = 0;
+        if self.source == monitor::Source::Ping {
+            // Otherwise a full disk would hide failures, and make every healthy job look dead.
+            transaction.set_urgency(Urgency::Alert)?;
+        }
         let Some((messages, author)) = self.alerts.as_deref() else {
             return Ok(EffectAdmission::Publish);
         };
