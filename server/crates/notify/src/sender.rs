@@ -6,7 +6,6 @@ use crate::jwt_cache::JwtCache;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
 use crate::{MailFrom, Network, OutboundMessage, SendOutcome, SmtpUrl, VapidKey};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest that [`Sender::send`] blocks.
@@ -38,7 +37,7 @@ pub struct SenderConfig {
 pub struct Sender {
     pub(crate) settings: SenderConfig,
     pub(crate) http: HttpClient,
-    pub(crate) relay: Option<Arc<Relay>>,
+    pub(crate) relay: Option<Relay>,
     pub(crate) jwt_cache: JwtCache,
 }
 
@@ -66,7 +65,7 @@ impl Sender {
         let relay = settings
             .mail
             .clone()
-            .map(|(url, from)| Arc::new(Relay::new(url, from, options.clone())));
+            .map(|(url, from)| Relay::new(url, from, options.clone()));
         Sender {
             http: HttpClient::new(options, settings.http_override),
             settings,

@@ -1,33 +1,37 @@
 //! The mail relay's configuration, and the SMTP client.
 //!
-//! lettre's timeout applies to each read, so a relay that drips its replies could hold a session
-//! for much longer. Each session therefore runs on its own thread, which the caller abandons at its
-//! deadline. An abandoned session keeps its connection permit until it ends, which bounds the
-//! number of threads.
+//! The timeout of lettre's blocking client applies to each read, so a relay that drips its replies
+//! could hold a connection forever. A session is therefore a future, which the calling thread drops
+//! at its deadline. That closes the socket.
 
 use crate::endpoint::percent_decode;
 use crate::outcome::redact;
 use crate::transport::TransportOptions;
 use crate::{Invalid, SendOutcome, Verdict};
+use async_std::future::timeout;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use futures::executor::block_on;
 use hubbub_shared::clock;
 use lettre::Address;
 use lettre::message::Mailbox;
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
-use lettre::transport::smtp::client::{Certificate, SmtpConnection, TlsParameters};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, Certificate, TlsParameters};
 use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
 use lettre::transport::smtp::extension::ClientId;
 use parking_lot::{Condvar, Mutex};
+use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
-use std::sync::{Arc, OnceLock, mpsc};
-use std::time::Instant;
-use std::{fmt, thread};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 use url::Url;
 
 /// The maximum number of simultaneous connections to the relay.
 pub(crate) const MAX_CONNECTIONS: usize = 4;
+
+/// How long to wait for the reply to `QUIT`, which does not affect the outcome.
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The permanent reply codes that demand a login or TLS (RFC 4954, section 6). They concern the
 /// hub's configuration rather than one message.
@@ -183,9 +187,9 @@ pub(crate) struct Relay {
 }
 
 /// The right to hold one of the relay's [`MAX_CONNECTIONS`].
-struct Permit(Arc<Relay>);
+struct Permit<'a>(&'a Relay);
 
-impl Drop for Permit {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         *self.0.connections.lock() -= 1;
         self.0.connection_closed.notify_one();
@@ -205,38 +209,27 @@ impl Relay {
     }
 
     /// Submits a formatted message over a new connection. Returns within the timeout.
-    pub(crate) fn send(self: &Arc<Self>, to: Address, message: Vec<u8>) -> SendOutcome {
+    pub(crate) fn send(&self, to: Address, message: &[u8]) -> SendOutcome {
         let deadline = clock::now() + self.options.timeout;
-        let Some(permit) = self.acquire(deadline) else {
+        let time_left = || deadline.saturating_duration_since(clock::now());
+        let Some(_permit) = self.acquire(deadline) else {
             return retry("all connections to the mail relay are busy");
         };
 
-        let (report, outcome) = mpsc::sync_channel(1);
-        let session = move || {
-            let relay = &permit.0;
-            // Reporting fails if the caller has timed out.
-            match relay.connect() {
-                Ok(mut connection) => {
-                    let result = relay.submit(&mut connection, to, &message, deadline);
-                    let _ = report.send(result.unwrap_or_else(|outcome| outcome));
-                    connection.abort();
-                }
-                Err(error) => {
-                    let _ = report.send(relay.failure("connecting", &error, Verdict::Retry(None)));
-                }
-            }
-            drop(permit);
+        let mut connection = match block_on(timeout(time_left(), self.connect())) {
+            Ok(Ok(connection)) => connection,
+            Ok(Err(error)) => return self.failure("connecting", &error, Verdict::Retry(None)),
+            Err(_) => return self.timed_out(),
         };
-        if let Err(error) = thread::Builder::new().name("smtp".into()).spawn(session) {
-            return retry(&format!("could not start a thread: {error}"));
-        }
-
-        outcome
-            .recv_timeout(deadline.saturating_duration_since(clock::now()))
-            .unwrap_or_else(|_| self.timed_out())
+        let submission = self.submit(&mut connection, to, message);
+        let Ok(result) = block_on(timeout(time_left(), submission)) else {
+            return self.timed_out();
+        };
+        let _ = block_on(timeout(time_left().min(QUIT_TIMEOUT), connection.abort()));
+        result.unwrap_or_else(|outcome| outcome)
     }
 
-    fn acquire(self: &Arc<Self>, deadline: Instant) -> Option<Permit> {
+    fn acquire(&self, deadline: Instant) -> Option<Permit<'_>> {
         let mut connections = self.connections.lock();
         self.connection_closed.wait_while_until(
             &mut connections,
@@ -245,12 +238,12 @@ impl Relay {
         );
         (*connections < MAX_CONNECTIONS).then(|| {
             *connections += 1;
-            Permit(self.clone())
+            Permit(self)
         })
     }
 
     /// Opens a connection, with as much encryption as the URL asks for.
-    fn connect(&self) -> Result<SmtpConnection, SmtpError> {
+    async fn connect(&self) -> Result<AsyncSmtpConnection, SmtpError> {
         let SmtpUrl {
             host, port, tls, ..
         } = &self.url;
@@ -258,27 +251,26 @@ impl Relay {
         let implicit_tls = (*tls == TlsMode::Implicit)
             .then(|| self.tls_parameters())
             .transpose()?;
-        let mut connection = SmtpConnection::connect(
+        let mut connection = AsyncSmtpConnection::connect_asyncstd1(
             (host.as_str(), *port),
             Some(self.options.timeout),
             &name,
             implicit_tls,
-            None,
-        )?;
+        )
+        .await?;
 
         if matches!(tls, TlsMode::Required | TlsMode::Opportunistic) && connection.can_starttls() {
-            connection.starttls(self.tls_parameters()?, &name)?;
+            connection.starttls(self.tls_parameters()?, &name).await?;
         }
         Ok(connection)
     }
 
     /// Logs in and runs one mail transaction.
-    fn submit(
+    async fn submit(
         &self,
-        connection: &mut SmtpConnection,
+        connection: &mut AsyncSmtpConnection,
         to: Address,
         message: &[u8],
-        deadline: Instant,
     ) -> Result<SendOutcome, SendOutcome> {
         let url = &self.url;
         let needs_tls =
@@ -295,10 +287,12 @@ impl Relay {
                     &[Mechanism::Plain, Mechanism::Login],
                     &Credentials::new(user, password),
                 )
+                .await
                 .map_err(|error| self.failure("logging in", &error, Verdict::Retry(None)))?;
         }
         connection
             .command(Mail::new(Some(self.from.email.clone()), Vec::new()))
+            .await
             .map_err(|error| self.failure("MAIL FROM", &error, Verdict::Retry(None)))?;
 
         let refusal = |step: &str, error: SmtpError| {
@@ -314,16 +308,15 @@ impl Relay {
         };
         connection
             .command(Rcpt::new(to, Vec::new()))
+            .await
             .map_err(|error| refusal("RCPT TO", error))?;
-        // The caller will retry an abandoned session, so completing it would send a duplicate.
-        if clock::now() >= deadline {
-            return Err(self.timed_out());
-        }
         connection
             .command(Data)
+            .await
             .map_err(|error| refusal("DATA", error))?;
         let reply = connection
             .message(message)
+            .await
             .map_err(|error| refusal("DATA", error))?;
 
         let text = self.redact(reply.first_line().unwrap_or_default());
@@ -333,9 +326,9 @@ impl Relay {
         ))
     }
 
-    fn tls_parameters(&self) -> Result<&TlsParameters, SmtpError> {
+    fn tls_parameters(&self) -> Result<TlsParameters, SmtpError> {
         if let Some(parameters) = self.tls.get() {
-            return Ok(parameters);
+            return Ok(parameters.clone());
         }
 
         let mut builder = TlsParameters::builder(self.url.host.clone());
@@ -343,7 +336,7 @@ impl Relay {
             builder = builder.add_root_certificate(Certificate::from_der(root.to_vec())?);
         }
         let parameters = builder.build_rustls()?;
-        Ok(self.tls.get_or_init(|| parameters))
+        Ok(self.tls.get_or_init(|| parameters).clone())
     }
 
     fn failure(&self, step: &str, error: &SmtpError, verdict: Verdict) -> SendOutcome {

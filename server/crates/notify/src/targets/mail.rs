@@ -47,7 +47,7 @@ impl Notifier for Mail {
                 &format!("could not compose the mail: {error}"),
             )
         })?;
-        Ok(relay.send(self.0.clone(), message.formatted()))
+        Ok(relay.send(self.0.clone(), &message.formatted()))
     }
 
     fn masked(&self) -> String {

@@ -155,26 +155,23 @@ fn only_refusals_of_the_recipient_or_the_message_are_permanent() {
 }
 
 #[test]
-fn dripping_relay_holds_no_caller_and_few_connections() {
-    let address = listen(|stream| drip(stream, "220 "));
-    let sender = sender_with(SHORT_TIMEOUT, Some(&format!("smtp://{address}")));
+fn dripping_session_is_closed_at_its_deadline() {
+    for start in ["220 ", "220 ready\r\n250 relay\r\n250 "] {
+        let (report, closed) = std::sync::mpsc::channel();
+        let address = listen(move |stream| {
+            let result = drip(stream, start);
+            let _ = report.send(());
+            result
+        });
+        let sender = sender_with(SHORT_TIMEOUT, Some(&format!("smtp://{address}")));
 
-    let outcomes = std::thread::scope(|scope| {
-        let attempts: Vec<_> = (0..MAX_CONNECTIONS + 2)
-            .map(|_| scope.spawn(|| send(&sender, ANN, &message("hi"))))
-            .collect();
-        attempts
-            .into_iter()
-            .map(|attempt| attempt.join().expect("the attempt returns"))
-            .collect::<Vec<_>>()
-    });
-    assert!(
-        outcomes
-            .iter()
-            .all(|outcome| outcome.verdict == Verdict::Retry(None))
-    );
-    let busy = outcomes
-        .iter()
-        .filter(|outcome| outcome.response.contains("busy"));
-    assert_eq!(busy.count(), 2, "{outcomes:?}");
+        // The last attempt needs the connection of an earlier one.
+        for _ in 0..=MAX_CONNECTIONS {
+            let outcome = send(&sender, ANN, &message("hi"));
+            assert_eq!(outcome.response, "the mail relay timed out after 300ms");
+        }
+        closed
+            .recv_timeout(LONG_TIMEOUT)
+            .expect("the socket is closed");
+    }
 }
