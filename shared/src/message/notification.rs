@@ -154,6 +154,21 @@ impl<'a> Notification<'a> {
     }
 }
 
+/// Shortens `text` to at most `max_bytes` by cutting out its middle. Two thirds of the result are
+/// the end, where a log has its error.
+pub fn shorten(text: &str, max_bytes: usize) -> Cow<'_, str> {
+    const CUT: &str = " […] ";
+    if text.len() <= max_bytes {
+        return text.into();
+    }
+    let Some(room) = max_bytes.checked_sub(CUT.len()) else {
+        return "".into();
+    };
+    let start = &text[..text.floor_char_boundary(room / 3)];
+    let end = &text[text.ceil_char_boundary(text.len() - (room - start.len()))..];
+    format!("{start}{CUT}{end}").into()
+}
+
 fn non_blank(value: Cow<'_, str>) -> Option<Cow<'_, str>> {
     Some(value).filter(|value| !value.trim().is_empty())
 }
@@ -315,6 +330,16 @@ mod tests {
                 .title
                 .is_none()
         );
+    }
+
+    #[test]
+    fn shortened_text_keeps_both_ends_and_whole_characters() {
+        let log = format!("start {} error", "🔥".repeat(100));
+        for max_bytes in 0..=log.len() {
+            let short = shorten(&log, max_bytes);
+            assert!(short.len() <= max_bytes);
+            assert!(max_bytes < 30 || short.starts_with("start") && short.ends_with("error"));
+        }
     }
 
     #[test]

@@ -66,6 +66,7 @@ pub(crate) struct PostRequest<'a> {
     pub(crate) body: &'a [u8],
     pub(crate) network: Network,
     pub(crate) hops: u8,
+    pub(crate) deadline: Instant,
 }
 
 pub(crate) struct PostResponse {
@@ -99,6 +100,11 @@ impl HttpClient {
         }
     }
 
+    /// Returns the deadline of an attempt that starts now.
+    pub(crate) fn deadline(&self) -> Instant {
+        clock::now() + self.options.timeout
+    }
+
     /// Sends a request.
     ///
     /// # Errors
@@ -106,7 +112,6 @@ impl HttpClient {
     /// Returns the outcome of the attempt if there was no response.
     pub(crate) fn post(&self, request: &PostRequest<'_>) -> Result<PostResponse, SendOutcome> {
         let agent = self.agent(request.network);
-        let deadline = clock::now() + self.options.timeout;
         let build = || {
             let authorization = request
                 .endpoint
@@ -116,16 +121,16 @@ impl HttpClient {
                 .post(request.endpoint.url().as_str())
                 .header(HOPS_HTTP_HEADER, u16::from(request.hops));
             let headers = request.headers.iter().copied().chain(authorization);
-            headers.fold(builder, |builder, (name, value)| {
+            let builder = headers.fold(builder, |builder, (name, value)| {
                 builder.header(name, value)
-            })
+            });
+            let time_left = request.deadline.saturating_duration_since(clock::now());
+            builder.config().timeout_global(Some(time_left))
         };
 
-        let result = match build().send(request.body) {
+        let result = match build().build().send(request.body) {
             // The server may have closed a pooled connection just as it was reused.
             Err(error) if is_disconnect(&error) => build()
-                .config()
-                .timeout_global(Some(deadline.saturating_duration_since(clock::now())))
                 .max_idle_age(Duration::ZERO)
                 .build()
                 .send(request.body),
@@ -166,7 +171,6 @@ impl HttpClient {
                 .http_status_as_error(false)
                 .user_agent(USER_AGENT)
                 .no_delay(true)
-                .timeout_global(Some(self.options.timeout))
                 .timeout_recv_body(Some(BODY_TIMEOUT))
                 .input_buffer_size(BUFFER_BYTES)
                 .output_buffer_size(BUFFER_BYTES)

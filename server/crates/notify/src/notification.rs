@@ -1,8 +1,10 @@
 //! The content of a delivery, and its rendering as plain text.
 
-use hubbub_shared::message::ItemBuf;
-use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
-use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY, parse_priority};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
+use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY, parse_priority, shorten};
+use hubbub_shared::message::{BASE64, Headers, ItemBuf};
+use hubbub_shared::names::HUB_SENDER;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::borrow::Cow;
@@ -121,10 +123,13 @@ impl OutboundMessage {
             .filter(|value| !value.trim().is_empty())
     }
 
-    /// Returns a single line that is never empty, such as `Resolved: disk full (ops)`.
+    /// Returns a single line that is never empty, such as `Alert: disk full (ops)`.
     pub(crate) fn title(&self) -> String {
         let from = &self.from;
-        let channel = self.channel.as_deref().unwrap_or("Hubbub");
+        let channel = truncate(
+            self.channel.as_deref().unwrap_or("Hubbub"),
+            MAX_HEADLINE_BYTES,
+        );
         let headline = self.header("title").map(|title| first_line(&title));
 
         let title = match (&self.kind, headline) {
@@ -213,6 +218,30 @@ impl OutboundMessage {
         Some(format!("{hub_url}/v1/ack/{}", alert.ack_token.as_ref()?))
     }
 
+    /// Returns a copy whose text has at most `max_bytes`, and whose headers have half as many.
+    pub(crate) fn shortened(&self, max_bytes: usize) -> OutboundMessage {
+        let mut headers = Headers::default();
+        self.message.headers.for_each(|name, value| {
+            if name == "title" {
+                headers.append(name, &first_line(&value));
+            } else if name == "priority"
+                || headers.byte_len() + name.len() + value.len() < max_bytes / 2
+            {
+                headers.append(name, &value);
+            }
+        });
+        headers.remove(BASE64.0);
+        let message = ItemBuf {
+            payload: Payload::Text(&shorten(&self.text(), max_bytes)).to_buf(),
+            headers,
+            reply: None,
+        };
+        OutboundMessage {
+            message,
+            ..self.clone()
+        }
+    }
+
     /// Returns the payload as text, or a description of it if it is binary.
     fn text(&self) -> String {
         let bytes = self.message.to_bytes();
@@ -234,9 +263,11 @@ impl AlertDetails {
             DeliveryReason::Acked => "Acknowledged",
             DeliveryReason::Resolved => "Resolved",
         };
-        match &self.by {
-            Some(by) if self.reason == DeliveryReason::Acked => format!("{state} by {by}"),
-            _ => state.to_owned(),
+        match self.by.as_deref() {
+            Some(HUB_SENDER) if self.key == HEARTBEAT_KEY => format!("{state} by a heartbeat"),
+            Some(HUB_SENDER) => format!("{state} by the hub"),
+            Some(by) => format!("{state} by {by}"),
+            None => state.to_owned(),
         }
     }
 }
@@ -245,7 +276,7 @@ impl BodyText {
     /// Returns the body in at most `max_bytes`, without control characters other than line feeds
     /// and tabs.
     pub(crate) fn fit(&self, max_bytes: usize) -> String {
-        let text = truncate(&self.text, max_bytes.saturating_sub(self.footer.len()));
+        let text = shorten(&self.text, max_bytes.saturating_sub(self.footer.len()));
         let mut body = format!("{text}{}", self.footer);
         body.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
         truncate(body.trim_start(), max_bytes).into_owned()
@@ -296,7 +327,6 @@ fn conversation_url(hub_url: &str, key: &str) -> String {
 mod tests {
     use super::*;
     use crate::tests::{alert, message};
-    use hubbub_shared::message::Headers;
 
     #[test]
     fn alert_titles_state_the_reason() {
@@ -308,7 +338,7 @@ mod tests {
                 DeliveryReason::Acked,
                 "Acknowledged by ann: disk full (ops)",
             ),
-            (DeliveryReason::Resolved, "Resolved: disk full (ops)"),
+            (DeliveryReason::Resolved, "Resolved by ann: disk full (ops)"),
         ] {
             assert_eq!(alert(reason).title(), title);
         }

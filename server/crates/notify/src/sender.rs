@@ -6,7 +6,8 @@ use crate::jwt_cache::JwtCache;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
 use crate::{MailFrom, Network, OutboundMessage, SendOutcome, SmtpUrl, VapidKey};
-use std::time::Duration;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 /// The longest that [`Sender::send`] blocks.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
@@ -46,6 +47,9 @@ pub(crate) struct SendAttempt<'a> {
     pub(crate) sender: &'a Sender,
     pub(crate) notification: &'a OutboundMessage,
     pub(crate) context: Context<'a>,
+    pub(crate) deadline: Instant,
+    /// Set if the service has answered 413.
+    pub(crate) is_too_large: Cell<bool>,
 }
 
 impl Sender {
@@ -91,13 +95,16 @@ impl SendAttempt<'_> {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> Result<PostResponse, SendOutcome> {
-        self.sender.http.post(&PostRequest {
+        let response = self.sender.http.post(&PostRequest {
             endpoint,
             headers,
             body,
             network: self.context.network,
             hops: self.notification.hops,
-        })
+            deadline: self.deadline,
+        })?;
+        self.is_too_large.set(response.status == 413);
+        Ok(response)
     }
 
     /// Like [`SendAttempt::post`], with a JSON body.

@@ -16,6 +16,8 @@ use self::notifier::{Notifier, Parsed};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
 use crate::{Context, Invalid, Network, OutboundMessage, SendOutcome, Sender, Verdict};
+use std::borrow::Cow;
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
@@ -201,6 +203,10 @@ impl fmt::Debug for Target {
     }
 }
 
+/// The sizes to which a text is shortened after each 413 response. The first fits the 3,000 bytes
+/// or so that Mozilla's push service accepts for Firefox on Android.
+const SHORTER_TEXT_BYTES: [usize; 3] = [2000, 600, 150];
+
 impl Sender {
     /// Checks, without I/O, that this sender is configured for a target and may connect to it.
     /// Mail goes through the operator's relay, so `network` does not restrict it.
@@ -215,6 +221,9 @@ impl Sender {
 
     /// Makes one attempt to deliver a notification. Blocks for at most
     /// [`SEND_TIMEOUT`](crate::SEND_TIMEOUT).
+    ///
+    /// If the service finds it too large, shorter forms are tried at once. Only an ordinary message to
+    /// a webhook is never shortened, because a program expects all of it.
     pub fn send(
         &self,
         target: &Target,
@@ -225,15 +234,26 @@ impl Sender {
             return SendOutcome::new(Verdict::Rejected, &reason);
         }
 
-        let attempt = SendAttempt {
-            sender: self,
-            notification,
-            context,
-        };
-        target
-            .notifier()
-            .send(&attempt)
-            .unwrap_or_else(|outcome| outcome)
+        let deadline = self.http.deadline();
+        let may_shorten = notification.alert().is_some() || !target.is_signed();
+        let mut sizes = SHORTER_TEXT_BYTES.into_iter();
+        let mut notification = Cow::Borrowed(notification);
+        loop {
+            let attempt = SendAttempt {
+                sender: self,
+                notification: &notification,
+                context,
+                deadline,
+                is_too_large: Cell::new(false),
+            };
+            let result = target.notifier().send(&attempt);
+            match sizes.next() {
+                Some(max_bytes) if may_shorten && attempt.is_too_large.get() => {
+                    notification = Cow::Owned(notification.shortened(max_bytes));
+                }
+                _ => return result.unwrap_or_else(|outcome| outcome),
+            }
+        }
     }
 }
 

@@ -92,6 +92,7 @@ impl Notifier for Device {
             sender,
             notification,
             context,
+            ..
         } = attempt;
         let Some(vapid) = context.vapid else {
             return Err(SendOutcome::new(

@@ -100,6 +100,7 @@ fn resolver_blocks_private_addresses_even_with_a_pooled_connection() {
             body: &[],
             network: Network::Public,
             hops: 1,
+            deadline: sender.http.deadline(),
         };
         let outcome = sender.http.post(&request).err().expect("the request fails");
         assert_eq!(outcome.verdict, Verdict::Rejected);
@@ -151,6 +152,46 @@ fn dripping_headers_time_out() {
         outcome,
         SendOutcome::new(Verdict::Retry(None), "timed out after 300ms")
     );
+}
+
+#[test]
+fn dripping_tls_handshake_times_out() {
+    // The header of a handshake record of 16,191 bytes.
+    let address = listen(|stream| drip(stream, "\x16\x03\x03??"));
+    let sender = sender_with(SHORT_TIMEOUT, None);
+    let outcome = send(&sender, &format!("https://{address}"), &message("hi"));
+    assert_eq!(outcome.response, "timed out after 300ms");
+}
+
+#[test]
+fn page_that_is_too_large_is_shortened_until_it_fits() {
+    let mut page = alert(DeliveryReason::Opened);
+    page.message = message(&format!("start {} error", "x".repeat(4000))).message;
+    page.message.headers.set("click", &"y".repeat(2000));
+    let address = listen(|mut stream| {
+        loop {
+            let body = read_request(&mut stream)?.body;
+            let status = if body.len() > 1500 {
+                "413 Too Large"
+            } else {
+                "200 OK"
+            };
+            let echo = String::from_utf8_lossy(&body).replace('x', "");
+            stream.write_all(response(status, &echo).as_bytes())?;
+        }
+    });
+
+    let url = format!("http://{address}");
+    let push = format!("webpush:{url}#p256dh={P256DH}&auth={AUTH}");
+    assert_eq!(send(&sender(), &push, &page).verdict, Verdict::Accepted);
+    for target in [format!("slack:{url}"), url.clone()] {
+        let outcome = send(&sender(), &target, &page);
+        assert_eq!(outcome.verdict, Verdict::Accepted);
+        assert!(outcome.response.contains("start […] error"), "{outcome:?}");
+    }
+
+    page.kind = OutboundKind::Message;
+    assert_eq!(send(&sender(), &url, &page).verdict, Verdict::Rejected);
 }
 
 #[test]
