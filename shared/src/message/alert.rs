@@ -6,6 +6,7 @@ use crate::message::headers::Headers;
 use crate::names::quote;
 use crate::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -16,8 +17,9 @@ pub const STATE: &str = "alert";
 pub const KEY: &str = "sequence";
 /// The header that limits an acknowledgment to a duration such as `2h`. The alert then reopens.
 pub const ACK_FOR: &str = "alert-for";
-/// The header that lists the members of an alert group, separated by commas. A new member reopens
-/// an acknowledged alert. The hub removes this header.
+/// The header that names members of an alert group: all that fire if the message opens the alert, and
+/// those that it resolves otherwise. It is a comma-separated list, or a [`GroupReport`] as JSON. The
+/// hub removes this header.
 pub const MEMBERS: &str = "alert-members";
 /// The header in which the hub stores the id of the alert's occurrence.
 pub const ID: &str = "alert-id";
@@ -43,6 +45,25 @@ pub const HOPS_HTTP_HEADER: &str = "hubbub-hops";
 /// The priority of an alert whose message has no `priority` header.
 pub const DEFAULT_ALERT_PRIORITY: u8 = 4;
 
+/// Members of an alert group, each with the time at which it started to fire, in milliseconds since
+/// the Unix epoch. An unknown time is 0.
+pub type Members = BTreeMap<String, i64>;
+
+/// What one sender, such as an Alertmanager, knows about an alert group.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct GroupReport {
+    /// Identifies the sender. Its replicas may use different values.
+    pub sender: String,
+    /// The sender's firing members.
+    pub firing: Members,
+    /// The number of firing members that `firing` leaves out.
+    pub omitted: u32,
+    /// The members that have stopped firing.
+    pub resolved: Members,
+    /// When the last of `resolved` stopped, in milliseconds since the Unix epoch, or 0.
+    pub ended_ms: i64,
+}
+
 /// The state of an alert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -63,6 +84,16 @@ impl AlertState {
             AlertState::Open => "open",
             AlertState::Acked => "acked",
             AlertState::Resolved => "resolved",
+        }
+    }
+
+    /// Returns the placeholder for the text of a message that acknowledges or resolves the alert
+    /// `key`. The hub replaces it with a description of the alert.
+    pub fn default_text(self, key: &str) -> Option<String> {
+        match self {
+            AlertState::Open => None,
+            AlertState::Acked => Some(format!("acknowledged {key}")),
+            AlertState::Resolved => Some(format!("resolved {key}")),
         }
     }
 

@@ -239,6 +239,15 @@ pub const RESERVED_ALERTS_PER_PRIORITY: usize = 100;
 /// The number of resolved alerts that are retained per account or address. Older ones are deleted,
 /// but their messages remain in the history.
 pub const MAX_RESOLVED_ALERTS_PER_TENANT: usize = 1_000;
+/// The number of an alert group's members that are tracked individually. Others are only counted.
+pub const MAX_ALERT_MEMBERS: usize = 1_000;
+/// The number of senders that are tracked for an alert group. Those that reported last are kept.
+pub const MAX_ALERT_SENDERS: usize = 64;
+/// The maximum size in bytes of an HTTP body that may open an alert, unless [`Limits::max_frame`] is
+/// higher (status 413). It holds about 30,000 of Alertmanager's alerts.
+pub const MAX_ALERT_BODY_BYTES: usize = 32 << 20;
+/// The size in bytes to which the HTTP API and the `hubbub` command shorten an alert's text.
+pub const MAX_ALERT_TEXT_BYTES: usize = 32 << 10;
 /// How long a resolved alert is retained.
 pub const RESOLVED_ALERT_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// The maximum number of silences in a hub. Further silences are rejected with `too-many`.

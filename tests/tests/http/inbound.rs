@@ -75,12 +75,13 @@ fn grafana_opens_and_resolves_in_both_formats() {
 
     let mut firing = group("firing", &["a"]);
     firing["message"] = "**Firing**\n\nValue: A=1".into();
+    firing["alerts"][0]["values"] = json!({"A": 1});
     let alert = send(firing);
     assert!(
         alert["text"]
             .as_str()
             .unwrap()
-            .starts_with("The disk is full\n")
+            .starts_with("The disk is full\nValue: A=1\n")
     );
     assert_eq!(alert["priority"], 2);
     assert_eq!(send(group("resolved", &["a"]))["state"], "resolved");

@@ -16,7 +16,7 @@ pub(crate) const MAX_HEAD: usize = 16 << 10;
 const MAX_PARAMETERS: usize = 64;
 /// The maximum memory that a parsed JSON body may occupy, in bytes. This is enough for about 2,000
 /// Alertmanager alerts.
-const MAX_JSON_TREE: usize = 8 << 20;
+pub(crate) const MAX_JSON_TREE: usize = 8 << 20;
 
 /// A validated request head.
 #[derive(Debug)]
@@ -216,9 +216,20 @@ impl<'a> HttpRequest<'a> {
     }
 }
 
-/// Rejects a body that would need too much memory when parsed into a [`serde_json::Value`]. The
-/// parsed form can be 90 times the size of the text.
+/// Rejects a body that would need too much memory when parsed into a [`serde_json::Value`].
 pub(crate) fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
+    if json_tree_bytes(body) > MAX_JSON_TREE {
+        return Err(HttpError::new(
+            41303,
+            "the JSON body has too many values; send fewer at a time",
+        ));
+    }
+    Ok(())
+}
+
+/// Estimates the size of a [`serde_json::Value`] without its strings. It can be 90 times that of the
+/// text.
+pub(crate) fn json_tree_bytes(body: &[u8]) -> usize {
     let mut strings = StringTracker::default();
     let cost = |byte: &u8| match byte {
         _ if strings.advance(*byte) => 0,
@@ -227,13 +238,7 @@ pub(crate) fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
         b'[' | b',' => 128,
         _ => 0,
     };
-    if body.iter().map(cost).sum::<usize>() > MAX_JSON_TREE {
-        return Err(HttpError::new(
-            41303,
-            "the JSON body has too many values; send fewer at a time",
-        ));
-    }
-    Ok(())
+    body.iter().map(cost).sum()
 }
 
 /// Returns `true` for `1`, `yes`, `true` and `on`, ignoring case.

@@ -371,7 +371,10 @@ CREATE TABLE alert (
     is_json BOOLEAN NOT NULL,
     headers TEXT,
     priority BIGINT NOT NULL,
-    members TEXT NOT NULL,
+    announced_priority BIGINT NOT NULL DEFAULT 0, -- a higher priority pages again
+    members TEXT NOT NULL, -- JSON, or empty
+    next_news_ms BIGINT NOT NULL DEFAULT 0, -- a new member pages no earlier
+    has_deferred_news BOOLEAN NOT NULL DEFAULT false,
     open_count BIGINT NOT NULL,
     round BIGINT NOT NULL,
     paging_since_ms BIGINT,

@@ -17,6 +17,8 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::notification::shorten;
+use hubbub_shared::protocol::limits::MAX_ALERT_TEXT_BYTES;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -68,6 +70,8 @@ pub(crate) async fn run(globals: &Globals, args: AlertArgs) -> Result<(), Failur
     } else {
         args.text.join(" ")
     };
+
+    let text = shorten(&text, MAX_ALERT_TEXT_BYTES);
 
     let mut connection =
         RetryingConnection::open_with(globals, |options| as_author(globals, options)).await?;

@@ -2,10 +2,10 @@
 //! a monitor, the retained MQTT message and an attachment.
 
 use hubbub_paging::alerts::monitor;
-use hubbub_paging::alerts::transition::{DELETED_TEXT, stored_text};
+use hubbub_paging::alerts::transition::{DELETED_TEXT, is_report, stored_text};
 use hubbub_paging::delivery::job::{RouteJob, alert_job_key, message_job_key, truncate};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::message::alert;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::Notification;
 use hubbub_shared::message::{Headers, Item};
@@ -139,7 +139,7 @@ impl Original<'_> {
     /// its queued notifications. The alert keeps its state, and the text of any other report.
     pub(super) fn clear_alert(&self, sql: &mut dyn Sql) -> Result<(), Error> {
         let headers = Headers::trusted(self.item.headers);
-        if AlertState::from_headers(self.item.headers) != Some(AlertState::Open) {
+        if !is_report(&headers) {
             return Ok(());
         }
         let Some(id) = headers.get(alert::ID).and_then(|id| id.parse().ok()) else {

@@ -12,6 +12,7 @@ use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::amendment::{DELETED_BY, SOURCE_ID};
 use hubbub_shared::message::id::{Hlc, MessageId};
+use hubbub_shared::message::notification::shorten;
 use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
@@ -172,13 +173,13 @@ impl AlertContent {
     /// Returns the content of a message that opens an alert or reports a failure to a monitor.
     pub(super) fn of(item: &Item<'_>, sender: &str) -> Option<AlertContent> {
         let headers = Headers::trusted(item.headers);
-        if AlertState::from_headers(item.headers) == Some(AlertState::Open) {
+        if transition::is_report(&headers) {
             let text = item.payload.to_text();
             return Some(AlertContent {
                 key: headers.get(alert::KEY)?.into(),
                 alert_id: Some(headers.get(alert::ID)?.into()),
                 sender: sender.to_owned(),
-                text: text[..text.floor_char_boundary(transition::MAX_STORED_BYTES)].to_owned(),
+                text: shorten(&text, transition::MAX_STORED_BYTES).into_owned(),
                 title: headers.get("title").unwrap_or_default().into(),
             });
         }
@@ -228,9 +229,14 @@ impl AlertContent {
         {
             return Some(DerivedChange::Delete);
         }
-        // The alert may have shortened the title.
+        // The hub may have shortened the title, taken it from the text, or put the state before it.
         let title = headers.get("title").filter(|title| !title.is_empty())?;
-        let is_inherited = self.title.starts_with(&*title);
+        let after_state = title.strip_prefix(transition::change_prefix(state));
+        let headline = after_state.and_then(|rest| rest.split_once(": "));
+        let is_inherited = self.title.starts_with(&*title)
+            || headline.is_some_and(|(_, line)| {
+                self.title.starts_with(line) || self.text.starts_with(line)
+            });
         is_inherited.then_some(DerivedChange::RemoveTitle)
     }
 }

@@ -388,7 +388,6 @@ impl Server {
             by,
         } = change;
         let mut headers = Headers::default();
-        headers.set("priority", "2");
         headers.set(header::STATE, state.as_str());
         headers.set(header::KEY, &alert.key);
         if let Some(seconds) = ack_for_s {

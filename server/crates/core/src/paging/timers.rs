@@ -37,7 +37,7 @@ pub(super) struct TimerMessage {
 
 impl Server {
     /// Creates the pages that are due for the alerts of `timers`, and deletes expired alerts.
-    /// Returns the messages that reopen alerts whose acknowledgment has expired.
+    /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
     pub(super) async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
         let store = &self.store;
         let routes = self.routes.clone();
@@ -65,7 +65,7 @@ impl Server {
                 let id = timer.key.as_ref().and_then(|key| key.parse().ok());
                 match alerts::get(pager.sql, id.unwrap_or(0))? {
                     None => drop(queue::ack(pager.sql, &[timer.lease])?),
-                    Some(alert) if transition::is_ack_expired(&alert, pager.now_ms) => {
+                    Some(alert) if transition::is_reopening_due(&alert, pager.now_ms) => {
                         messages.push(reopening(&alert));
                     }
                     Some(alert) if may_expire && expiry_ms(&alert) <= pager.now_ms => {
@@ -139,7 +139,8 @@ impl Server {
     }
 }
 
-/// Returns the message that reopens an alert whose acknowledgment has expired.
+/// Returns the message that reopens an alert whose acknowledgment has expired, or that announces
+/// its deferred news.
 fn reopening(alert: &Alert) -> TimerMessage {
     let mut headers = Headers::trusted(alert.headers.clone());
     headers.set(header::STATE, AlertState::Open.as_str());
@@ -156,7 +157,7 @@ fn reopening(alert: &Alert) -> TimerMessage {
         // A change of state has also set the timer. Otherwise it fires when its lease expires.
         precondition: Arc::new(move |sql| {
             let now_ms = repository::now_ms(sql)?;
-            Ok(reload(sql)?.is_some_and(|alert| transition::is_ack_expired(&alert, now_ms)))
+            Ok(reload(sql)?.is_some_and(|alert| transition::is_reopening_due(&alert, now_ms)))
         }),
     }
 }

@@ -11,10 +11,10 @@ use hubbub_paging::alerts::{make_durable, monitor};
 use hubbub_paging::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
-use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{ACK_FOR, AlertState};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::parse_priority;
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{HUB_ALERTS, is_system_channel};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -105,7 +105,7 @@ pub(super) struct BatchEffects {
     new_settings: Option<Box<StoredChannel>>,
     /// The number of temporary acknowledgments. For each, the hub later publishes the alert again.
     snoozes: usize,
-    /// The bytes of those later messages, and of the headers that the hub has added to the batch.
+    /// The bytes of those later messages, and of what the hub has added to the batch.
     added_bytes: usize,
 }
 
@@ -204,7 +204,7 @@ impl BatchEffects {
     }
 
     /// Applies the batch's messages to their alerts, except for those whose index `is_duplicate`.
-    /// Returns the messages with their final headers, or `None` if the batch changes no alert.
+    /// Returns the messages as they are published, or `None` if the batch changes no alert.
     pub(super) fn change_alerts(
         &mut self,
         transaction: &mut dyn Transaction,
@@ -229,7 +229,7 @@ impl BatchEffects {
             access: &routes.access,
             wakeups: &mut self.wakeups,
         };
-        let mut headers = Vec::new();
+        let mut published = Vec::new();
         for (index, record) in records.iter().enumerate() {
             let state = match alert_state(channel, &record.item) {
                 Some(_) if is_duplicate(index) => None,
@@ -251,9 +251,9 @@ impl BatchEffects {
             let changed = message.map(|message| transition::apply(&mut pager, &message));
             let changed = changed.transpose()?;
             if let Some(new) = &changed {
-                let old_len = record.item.headers.map_or(0, str::len);
+                let old_len = record.item.payload.len() + record.item.headers.map_or(0, str::len);
                 self.added_bytes += new.byte_len().saturating_sub(old_len);
-                if new.get(ACK_FOR).is_some()
+                if new.headers.get(ACK_FOR).is_some()
                     && let key = transition::key_of(&record.item)
                     && let Some(alert) = alerts::latest(pager.sql, channel, &key)?
                 {
@@ -261,22 +261,17 @@ impl BatchEffects {
                     self.added_bytes += transition::message_bytes(&alert);
                 }
             }
-            headers.push(changed);
+            published.push(changed);
         }
 
-        self.audit_entries = headers
+        self.audit_entries = published
             .iter()
             .flatten()
-            .filter_map(|headers| transition::audit_entry(channel, headers))
+            .filter_map(|new| transition::audit_entry(channel, &new.headers))
             .collect();
 
-        let items: Vec<_> = std::iter::zip(&records, &headers)
-            .map(|(record, headers)| Item {
-                headers: headers
-                    .as_ref()
-                    .map_or(record.item.headers, |new| new.as_json()),
-                ..record.item.clone()
-            })
+        let items: Vec<_> = std::iter::zip(&records, &published)
+            .map(|(record, new)| new.as_ref().map_or(record.item.clone(), ItemBuf::item))
             .collect();
         Ok(Some(RecordBuffer::pack(
             first.from,

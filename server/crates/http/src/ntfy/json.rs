@@ -8,8 +8,12 @@ use std::borrow::Cow;
 /// Parses the first value in `bytes`. Invalid UTF-8 is read as Latin-1, and an unpaired surrogate
 /// as U+FFFD.
 pub(crate) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
-    let text = replace_unpaired_surrogates(lossy::decode(bytes));
-    Value::deserialize(&mut serde_json::Deserializer::from_str(&text))
+    Value::deserialize(&mut serde_json::Deserializer::from_str(&repair(bytes)))
+}
+
+/// Returns the text that [`parse`] reads for `bytes`.
+pub(crate) fn repair(bytes: &[u8]) -> Cow<'_, str> {
+    replace_unpaired_surrogates(lossy::decode(bytes))
 }
 
 /// Returns an object's non-null members with lowercased keys, or `None` if `value` is not an

@@ -10,8 +10,9 @@ use hubbub_core::{DueTime, parse_due};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::alert::{self, AlertState};
-use hubbub_shared::message::notification::{self, Attachment};
+use hubbub_shared::message::notification::{self, Attachment, shorten};
 use hubbub_shared::message::{BASE64, Headers};
+use hubbub_shared::protocol::limits::MAX_ALERT_TEXT_BYTES;
 use serde_json::Value;
 use std::borrow::Cow;
 
@@ -119,6 +120,14 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
         !self.request.path.is_empty() && !self.is_unified_push() && self.get("template").is_none()
     }
 
+    /// Returns `true` if the body is an alert's text or a group of alerts. A long one is shortened.
+    pub(crate) fn is_alert_text(&self) -> bool {
+        match self.get("template") {
+            Some(name) => name == "alertmanager" || name == "grafana",
+            None => self.get("alert").is_some() && self.get("filename").is_none(),
+        }
+    }
+
     /// Sets the body. `None` means that the body exceeds [`MAX_TEXT`] bytes and was left unread, to
     /// be stored as a file.
     pub(crate) fn set_body(&mut self, body: Option<&'a [u8]>) {
@@ -135,10 +144,14 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
 
     /// Creates a draft from a JSON object, whose `message` field is treated as the body.
     ///
-    /// Fails with 413 if the JSON is too long, and with 400 if it is not an object or a field has
-    /// the wrong type.
+    /// Fails with 413 if the JSON is too long and no alert, and with 400 if it is not an object or a
+    /// field has the wrong type.
     pub(crate) fn from_json(request: &'r HttpRequest<'a>, body: &[u8]) -> Result<Self, HttpError> {
-        if body.len() > MAX_JSON {
+        let is_alert = || {
+            check_json_size(body).is_ok()
+                && json::parse(body).is_ok_and(|json| json["alert"].is_string())
+        };
+        if body.len() > MAX_JSON && !is_alert() {
             return Err(HttpError::new(
                 41303,
                 format!("JSON body exceeds the limit of {MAX_JSON} bytes"),
@@ -299,13 +312,13 @@ fn build<'a>(
     let mut set = |name: &str, value: &str| publication.headers.set(name, value);
     for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS_BYTES, 40058)] {
         if let Some(value) = get(name) {
-            if value.len() > max {
+            if value.len() > max && get("alert").is_none() {
                 return Err(HttpError::new(
                     code,
                     format!("{name} may have at most {max} bytes"),
                 ));
             }
-            set(name, &value);
+            set(name, &shorten(&value, max));
         }
     }
     if let Some(text) = get("priority") {
@@ -417,7 +430,7 @@ fn build<'a>(
     let filename = if may_upload { get("filename") } else { None };
     let is_file = filename.is_some()
         || draft.exceeds_max_text
-        || body.len() > MAX_TEXT && draft.may_be_file();
+        || body.len() > MAX_TEXT && draft.may_be_file() && alert_state.is_none();
     let decoded = if is_file { None } else { decode_text(body) };
     let text = match decoded {
         Some(text) => Some(text.trim().to_owned())
@@ -431,6 +444,9 @@ fn build<'a>(
 
     let file = publication.filename.as_deref().or(linked_file.as_deref());
     publication.text = match (text, file) {
+        (Some(text), _) if alert_state.is_some() => {
+            shorten(&text, MAX_ALERT_TEXT_BYTES).into_owned().into()
+        }
         (Some(text), _) => text.into(),
         (None, Some("")) => "You received a file".into(),
         (None, Some(name)) => format!("You received a file: {name}").into(),
@@ -438,19 +454,10 @@ fn build<'a>(
         // all of its messages must get the same default.
         (None, None) => alert_state
             .zip(get("sequence_id"))
-            .and_then(|(state, key)| default_alert_text(state, &key))
+            .and_then(|(state, key)| state.default_text(&key))
             .map_or("triggered".into(), Cow::Owned),
     };
     Ok(publication)
-}
-
-/// Returns the text of a message that acknowledges or resolves an alert and has no text of its own.
-pub(crate) fn default_alert_text(state: AlertState, key: &str) -> Option<String> {
-    match state {
-        AlertState::Open => None,
-        AlertState::Acked => Some(format!("acknowledged {key}")),
-        AlertState::Resolved => Some(format!("resolved {key}")),
-    }
 }
 
 /// Parses a priority's number or name. Fails with 400 if it is neither.

@@ -16,8 +16,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -35,6 +35,10 @@ const QUEUES: [(&str, &str); 5] = [
 const MAX_COUNTED_JOBS: usize = 100_000;
 /// How long a scrape waits for the database. Prometheus times out after ten seconds by default.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Counts the inbound webhooks whose body could not be converted, by `format`.
+pub(super) static REJECTED_WEBHOOKS: LazyLock<Family<[(&str, String); 1], Counter>> =
+    LazyLock::new(Family::default);
 
 type Label = [(&'static str, &'static str); 1];
 
@@ -182,6 +186,11 @@ impl Metrics {
             "logins",
             "Logins by method and result",
             audit::LOGINS.clone(),
+        );
+        registry.register(
+            "webhooks_rejected",
+            "Inbound webhooks that were not understood",
+            REJECTED_WEBHOOKS.clone(),
         );
         self.register_protocols(
             server.hub.clone(),

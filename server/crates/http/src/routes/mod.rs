@@ -40,6 +40,7 @@ use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_ALERT_BODY_BYTES;
 use hubbub_shared::protocol::reply::{Reply, StatsReply};
 use hubbub_shared::{Op, clock};
 use hyper::body::Incoming;
@@ -164,7 +165,9 @@ impl HttpSession {
         };
 
         let mut draft = PublishDraft::new(topic, request);
-        let bytes = if self.shared.files.is_some() && draft.may_be_file() {
+        let bytes = if draft.is_alert_text() {
+            Some(self.read_alert_body(body).await?)
+        } else if self.shared.files.is_some() && draft.may_be_file() {
             self.read_text(body).await?
         } else {
             Some(self.read_body(body).await?)
@@ -185,6 +188,24 @@ impl HttpSession {
     async fn read_body(&mut self, body: &mut RequestBody) -> Result<Bytes, HttpError> {
         let bytes = body.peek_all(self.max_body()).await;
         self.after_read(bytes).await
+    }
+
+    /// Reads a body that may open an alert, and so has a higher size limit. The caller must be
+    /// authorized to publish.
+    async fn read_alert_body(&mut self, body: &mut RequestBody) -> Result<Bytes, HttpError> {
+        let bytes = body
+            .peek_all(self.max_body().max(MAX_ALERT_BODY_BYTES))
+            .await;
+        // Alertmanager retries only after a 5xx status.
+        self.after_read(bytes)
+            .await
+            .map_err(|error| match error.status() {
+                429 => HttpError {
+                    code: 50301,
+                    ..error
+                },
+                _ => error,
+            })
     }
 
     /// Reads the body, or returns `None` if it is longer than [`MAX_TEXT`].

@@ -113,13 +113,15 @@ impl<'a> Pager<'a> {
         if std::mem::replace(&mut alert.paging, paging) != paging {
             alerts::update_paging(self.sql, alert)?;
         }
+        let news_ms = transition::deferred_news_ms(alert);
+        let next_ms = next_ms.into_iter().chain(news_ms).min();
         if next_ms.is_some() && alert.state() != AlertState::Resolved {
             self.wakeups.add_queue(TIMER_QUEUE);
         }
 
         let next_ms = next_ms.filter(|next_ms| *next_ms > self.now_ms);
         let due_ms = match next_ms {
-            None if transition::is_ack_expired(alert, self.now_ms) => self.now_ms,
+            None if transition::is_reopening_due(alert, self.now_ms) => self.now_ms,
             next_ms => next_ms.unwrap_or(self.now_ms + IDLE_MS),
         };
         alerts::set_timer(self.sql, alert.id, alert.priority, due_ms)

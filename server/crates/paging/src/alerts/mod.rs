@@ -8,6 +8,7 @@
 //! The timers are handled in `hubbub_core::paging::timers`.
 
 pub mod escalation;
+mod group;
 pub mod monitor;
 pub mod schedule;
 pub mod transition;

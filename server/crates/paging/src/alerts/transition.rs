@@ -1,6 +1,7 @@
 //! The state machine of an alert: open, acknowledged, resolved.
 
 use super::escalation::Pager;
+use super::group::{self, Content, Group};
 use super::monitor;
 use crate::delivery::job;
 use hubbub_auth::digest;
@@ -8,10 +9,10 @@ use hubbub_hub::quota::{Tenant, Tier};
 use hubbub_hub::{Item, Principal};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Payload, PayloadKind};
-use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::notification::parse_priority;
+use hubbub_shared::message::notification::{parse_priority, shorten};
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
@@ -22,7 +23,6 @@ use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::usage::{self, StoredResource, StoredUsage};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
-use std::collections::HashSet;
 use std::time::Duration;
 
 /// The text of an alert or a notification that must still be sent after its message was deleted.
@@ -32,8 +32,13 @@ const MAX_KEY_BYTES: usize = 64;
 /// The longest payload, and the longest headers, that an alert's row stores. The message in the
 /// channel is complete.
 pub const MAX_STORED_BYTES: usize = 4 << 10;
-/// The longest list of group members that an alert's row stores.
-const MAX_MEMBERS_BYTES: usize = 16 << 10;
+/// The longest part of an alert's text that serves as the title of a later message, in bytes.
+const MAX_HEADLINE_BYTES: usize = 150;
+/// The highest priority of a message that is not news. ntfy's apps make no sound for it.
+const QUIET_PRIORITY: u8 = 2;
+/// The bounds of the interval at which a growing group pages. Within them, it is the alert's age.
+const MIN_NEWS_INTERVAL_MS: i64 = 30_000;
+const MAX_NEWS_INTERVAL_MS: i64 = 300_000;
 /// The value that is stored as the tenant of alerts that the hub opens itself. The quota of
 /// monitors bounds them.
 const HUB_TENANT: &str = "hub";
@@ -124,63 +129,81 @@ pub fn check_quota(
     Ok(Err(ProtocolError::new(Code::TooMany, message)))
 }
 
-/// Applies a message to its alert. Returns the headers with which the message is published.
-pub fn apply(pager: &mut Pager<'_>, message: &AlertMessage<'_>) -> Result<Headers<'static>, Error> {
-    let mut headers = Headers::trusted(message.item.headers).into_owned();
-    let members = headers.remove(header::MEMBERS);
+/// Applies a message to its alert. Returns the message as it is published, which shows the alert's
+/// resulting state, and has a quiet priority unless it is news.
+pub fn apply<'a>(pager: &mut Pager<'_>, message: &AlertMessage<'a>) -> Result<ItemBuf<'a>, Error> {
+    let mut item = ItemBuf {
+        payload: message.item.payload.into(),
+        headers: Headers::trusted(message.item.headers),
+        reply: message.item.reply.clone(),
+    };
     for name in [header::ID, header::COUNT, header::DUPLICATE] {
-        headers.remove(name);
+        item.headers.remove(name);
+    }
+    if message.state != AlertState::Acked {
+        item.headers.remove(header::ACK_FOR);
     }
     let key = key_of(message.item);
-    headers.set(header::STATE, message.state.as_str());
-    headers.set(header::KEY, &key);
+    item.headers.set(header::KEY, &key);
 
-    let existing = unresolved(pager.sql, message.channel, &key)?;
-    let (alert, has_changed) = match (message.state, existing) {
-        (AlertState::Open, existing) => {
-            let mut alert = existing.unwrap_or_else(|| new_alert(message, key, pager.now_ms));
-            let has_changed = open(pager, &mut alert, message, &mut headers, members.as_deref())?;
-            (Some(alert), has_changed)
-        }
-        (AlertState::Acked, Some(mut alert)) => {
-            let has_changed = acknowledge(pager, &mut alert, message, &headers)?;
-            (Some(alert), has_changed)
-        }
-        (AlertState::Resolved, Some(mut alert)) => {
-            resolve(pager, &mut alert, message)?;
-            (Some(alert), true)
-        }
-        (_, None) => (None, false),
-    };
-
-    if let Some(alert) = alert {
-        // In clients, the message replaces the one that opened the alert.
-        let title = Headers::trusted(alert.headers.as_deref()).remove("title");
-        if let Some(title) = title
-            && headers.get("title").is_none()
-        {
-            headers.set("title", &title);
-        }
-        headers.set(header::ID, &alert.id.to_string());
-        headers.set(header::COUNT, &alert.open_count.to_string());
+    let mut alert = alerts::latest(pager.sql, message.channel, &key)?;
+    let is_unresolved = |alert: &Alert| alert.resolved_ms.is_none();
+    let mut members = alert
+        .as_ref()
+        .map(|alert| alert.members.clone())
+        .unwrap_or_default();
+    let (is_firing, has_new_member) = update_group(&mut members, message, &mut item, pager.now_ms);
+    if is_firing && !alert.as_ref().is_some_and(is_unresolved) {
+        alert = Some(new_alert(message, key.clone(), pager.now_ms));
     }
+
+    let mut has_changed = false;
+    if let Some(alert) = alert.as_mut().filter(|alert| is_unresolved(alert)) {
+        alert.members = members;
+        if is_firing {
+            has_changed = open(pager, alert, message, &mut item, has_new_member)?;
+        } else if message.state == AlertState::Acked {
+            has_changed = acknowledge(pager, alert, message, &item.headers)?;
+        } else if message.state == AlertState::Resolved {
+            resolve(pager, alert, message)?;
+            has_changed = true;
+        }
+    }
+
+    show_state(&mut item, alert.as_ref(), message, &key);
     if !has_changed {
-        headers.set(header::DUPLICATE, "true");
+        item.headers.set(header::DUPLICATE, "true");
     }
-    Ok(headers)
+    if !has_changed || !is_firing {
+        let priority = requested_priority(&item.headers).min(QUIET_PRIORITY);
+        item.headers.set("priority", &priority.to_string());
+    }
+    Ok(item)
+}
+
+/// Returns `true` if a stored message with these headers may have given its text to its alert.
+pub fn is_report(headers: &Headers<'_>) -> bool {
+    match AlertState::from_headers(headers.as_json()) {
+        Some(AlertState::Open) => true,
+        Some(AlertState::Acked) => {
+            headers.get(header::DUPLICATE).is_some() && headers.get(header::ACK_FOR).is_none()
+        }
+        _ => false,
+    }
 }
 
 /// Returns the object and the change for the audit log, if a message has acknowledged or resolved
 /// an alert. `headers` is the result of [`apply`].
 pub fn audit_entry(channel: &str, headers: &Headers<'_>) -> Option<(String, String)> {
     let id = headers.get(header::ID)?;
+    let has_changed = headers.get(header::DUPLICATE).is_none();
     let change = match (
         AlertState::from_headers(headers.as_json())?,
         ack_duration(headers),
     ) {
         (AlertState::Acked, Some(time)) => format!("acked for {}s", time.as_secs()),
-        (AlertState::Acked, None) if headers.get(header::DUPLICATE).is_none() => "acked".to_owned(),
-        (AlertState::Resolved, _) => "resolved".to_owned(),
+        (AlertState::Acked, None) if has_changed => "acked".to_owned(),
+        (AlertState::Resolved, _) if has_changed => "resolved".to_owned(),
         _ => return None,
     };
     Some((format!("alert/{channel}/{id}"), change))
@@ -219,9 +242,17 @@ pub fn reloader(alert: &Alert) -> impl Fn(&mut dyn Sql) -> Result<Option<Alert>,
     move |sql| Ok(alerts::get(sql, id)?.filter(|alert| was_deleted || alert.payload != DELETED_TEXT))
 }
 
-/// Returns `true` if an alert is acknowledged, but the acknowledgment has expired.
-pub fn is_ack_expired(alert: &Alert, now_ms: i64) -> bool {
-    alert.state() == AlertState::Acked && alert.acked_until_ms.is_some_and(|at_ms| at_ms <= now_ms)
+/// Returns `true` if the hub must publish an alert again, because its acknowledgment has expired or
+/// its deferred news is due.
+pub fn is_reopening_due(alert: &Alert, now_ms: i64) -> bool {
+    let is_due = |at_ms: i64| at_ms <= now_ms;
+    alert.state() == AlertState::Acked && alert.acked_until_ms.is_some_and(is_due)
+        || deferred_news_ms(alert).is_some_and(is_due)
+}
+
+/// Returns when an alert pages again for members that have joined it too soon after others.
+pub(super) fn deferred_news_ms(alert: &Alert) -> Option<i64> {
+    alert.has_deferred_news.then_some(alert.next_news_ms)
 }
 
 fn unresolved(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Alert>, Error> {
@@ -241,20 +272,114 @@ fn new_alert(message: &AlertMessage<'_>, key: String, now_ms: i64) -> Alert {
     }
 }
 
-/// Opens, reopens or updates an alert. Returns `false` for an update, which notifies only the routes
-/// that a higher priority now reaches.
+/// Applies a message's `alert-members` header to `members`, an encoded [`Group`], and makes `item`
+/// describe all that fire. Returns whether the problem exists, and whether a member is new.
+fn update_group(
+    members: &mut String,
+    message: &AlertMessage<'_>,
+    item: &mut ItemBuf<'_>,
+    now_ms: i64,
+) -> (bool, bool) {
+    let header = item.headers.remove(header::MEMBERS);
+    let Some(report) = header.and_then(|text| group::parse_report(&text, message.state)) else {
+        return (message.state == AlertState::Open, false);
+    };
+    let content = Content {
+        priority: requested_priority(&item.headers),
+        title: item.headers.get("title").unwrap_or_default().into(),
+        click: item.headers.get("click").unwrap_or_default().into(),
+        text: message.item.payload.to_text().into(),
+    };
+    let mut group = Group::decode(members);
+    let change = group.apply(report, &reporter(message.tenant), content, now_ms);
+    *members = group.encode();
+
+    if !change.is_described
+        && let Some(content) = group.content()
+    {
+        item.payload = Payload::Text(&content.text).to_buf();
+        item.headers.set("priority", &content.priority.to_string());
+        for (name, value) in [("title", content.title), ("click", content.click)] {
+            item.headers.remove(name);
+            if !value.is_empty() {
+                item.headers.append(name, &value);
+            }
+        }
+    }
+    (group.is_firing(), change.has_news)
+}
+
+/// Makes a message say which alert it is about, what state that is in, and who has caused it. In
+/// clients, the message replaces the earlier ones of its alert.
+fn show_state(
+    item: &mut ItemBuf<'_>,
+    alert: Option<&Alert>,
+    message: &AlertMessage<'_>,
+    key: &str,
+) {
+    let state = alert.map_or(message.state, Alert::state);
+    let headers = &mut item.headers;
+    headers.set(header::STATE, state.as_str());
+    if let Some(alert) = alert {
+        let title = Headers::trusted(alert.headers.as_deref()).remove("title");
+        if let Some(title) = title
+            && headers.get("title").is_none()
+        {
+            headers.set("title", &title);
+        }
+        headers.set(header::ID, &alert.id.to_string());
+        headers.set(header::COUNT, &alert.open_count.to_string());
+    }
+    // The hub's own messages, such as `backup is up`, need no explanation.
+    if state == AlertState::Open || message.tenant.is_none() {
+        return;
+    }
+
+    let by = alert.and_then(|alert| alert.resolved_by.as_deref().or(alert.acked_by.as_deref()));
+    let change = format!("{}{}", change_prefix(state), by.unwrap_or(message.author));
+    let problem = alert
+        .map(|alert| payload(alert).to_text())
+        .unwrap_or_default();
+    let text = item.payload.get().to_text();
+    let has_no_text =
+        text.trim().is_empty() || message.state.default_text(key).as_deref() == Some(&*text);
+    if has_no_text && alert.is_some() {
+        item.payload = Payload::Text(&format!("{change}: {problem}")).to_buf();
+    } else if !text.starts_with(&format!("{change}: ")) {
+        let line = problem.lines().next().unwrap_or_default();
+        let line = &line[..line.floor_char_boundary(MAX_HEADLINE_BYTES)];
+        let title = match headers.get("title") {
+            Some(title) => format!("{change}: {title}"),
+            None if text.contains(line) => change,
+            None => format!("{change}: {line}"),
+        };
+        headers.set("title", &title);
+    }
+}
+
+fn requested_priority(headers: &Headers<'_>) -> u8 {
+    let priority = headers
+        .get("priority")
+        .and_then(|text| parse_priority(&text));
+    priority.unwrap_or(DEFAULT_ALERT_PRIORITY)
+}
+
+/// Opens, reopens or updates an alert. Returns `true` if it pages.
 fn open(
     pager: &mut Pager<'_>,
     alert: &mut Alert,
     message: &AlertMessage<'_>,
-    headers: &mut Headers<'static>,
-    members: Option<&str>,
+    item: &mut ItemBuf<'_>,
+    has_new_member: bool,
 ) -> Result<bool, Error> {
+    let now_ms = pager.now_ms;
+    let headers = &mut item.headers;
+    let payload = item.payload.get();
     let is_new = alert.open_count == 0;
-    let is_expired = is_ack_expired(alert, pager.now_ms);
-    let has_new_member = members.is_some_and(|members| update_members(alert, members));
-    // The hub's own message about an expired acknowledgment is not another report of the problem.
-    let is_report = !is_expired || message.tenant.is_some();
+    let is_acked = alert.state() == AlertState::Acked;
+    let is_due = is_reopening_due(alert, now_ms);
+    // Neither the resolution of some members nor a timer's message is another report of the problem.
+    let is_report = message.state == AlertState::Open && (!is_due || message.tenant.is_some());
     alert.open_count += u64::from(is_report);
 
     // Nobody may suppress a page by opening its alert in advance, and then acknowledging it or
@@ -263,43 +388,52 @@ fn open(
     let hops = job::hops(headers);
     let stored_hops = job::hops(&Headers::trusted(alert.headers.as_deref()));
     let has_fewer_hops = hops < stored_hops;
-    let mut is_reopened = is_expired
-        || (has_new_member || has_new_reporter || has_fewer_hops)
-            && alert.state() == AlertState::Acked;
 
-    let priority = headers
-        .get("priority")
-        .and_then(|text| parse_priority(&text));
-    let priority = priority.unwrap_or(DEFAULT_ALERT_PRIORITY);
+    let priority = requested_priority(headers);
     let is_more_urgent = priority > alert.priority;
-    let is_news = has_new_reporter && !is_new && alert.payload != stored_text(message.item.payload);
+    let is_other_problem = has_new_reporter && !is_new && alert.payload != stored_text(payload);
     // Neither another reporter nor a copy that returns through a routing loop may stop an escalation.
-    let is_copy = !is_new && !is_news && hops > stored_hops;
+    let is_copy = !is_new && !is_other_problem && hops > stored_hops;
     if is_more_urgent || !is_copy && alert.reporters.len() == 1 {
         alert.priority = priority;
     }
     headers.set("priority", &alert.priority.to_string());
-    if is_news && hops > stored_hops {
+    if is_other_problem && hops > stored_hops {
         // A higher count could stop the alert's later pages.
         headers.set(header::HOPS, &stored_hops.to_string());
     }
     if !is_copy {
-        store_content(alert, message.item.payload, headers);
+        store_content(alert, payload, headers);
         message.sender.clone_into(&mut alert.sender);
     }
 
-    if is_reopened {
+    alert.has_deferred_news |= has_new_member && !is_new;
+    // A longer wait means that the clock was set back.
+    let is_too_soon = (1..=MAX_NEWS_INTERVAL_MS).contains(&(alert.next_news_ms - now_ms));
+    let pages = is_new
+        || is_due
+        || alert.priority > alert.announced_priority
+        || has_new_member && (is_acked || !is_too_soon)
+        || has_new_reporter && is_acked
+        || is_other_problem
+        || has_fewer_hops;
+    if pages {
+        alert.message_id = message.id.to_string();
+        alert.announced_priority = alert.priority;
+        if std::mem::take(&mut alert.has_deferred_news) {
+            let age_ms = now_ms - alert.opened_ms;
+            alert.next_news_ms = now_ms + age_ms.clamp(MIN_NEWS_INTERVAL_MS, MAX_NEWS_INTERVAL_MS);
+        }
+    }
+
+    if pages && is_acked {
         (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
         pager.start_round(alert)?;
-    } else if is_news || has_fewer_hops {
+    } else if pages && !is_new {
         // Repeat the pages that were due, without postponing the later ones.
         let since_ms = alert.paging_since_ms;
         pager.start_round(alert)?;
         alert.paging_since_ms = since_ms;
-        is_reopened = true;
-    }
-    if is_new || is_reopened {
-        alert.message_id = message.id.to_string();
     }
     if is_new {
         alerts::create(pager.sql, alert)?;
@@ -307,10 +441,10 @@ fn open(
         alerts::update(pager.sql, alert)?;
     }
 
-    if is_new || is_reopened || is_more_urgent {
+    if pages || is_more_urgent || has_new_member {
         pager.advance(alert)?;
     }
-    Ok(is_new || is_reopened)
+    Ok(pages)
 }
 
 /// Acknowledges an alert. Returns `false` if it was acknowledged already; only the expiry of that
@@ -329,6 +463,7 @@ fn acknowledge(
     }
     if was_open {
         alert.acked_ms = Some(pager.now_ms);
+        alert.announced_priority = alert.priority;
     }
     if let Some(time) = duration {
         alert.acked_until_ms = Some(pager.now_ms + time.as_millis() as i64);
@@ -355,6 +490,10 @@ fn resolve(
 ) -> Result<(), Error> {
     (alert.resolved_by, alert.resolved_ms) = (Some(message.author.to_owned()), Some(pager.now_ms));
     alert.acked_until_ms = None;
+    alert.has_deferred_news = false;
+    let mut group = Group::decode(&alert.members);
+    group.end();
+    alert.members = group.encode();
     alerts::update(pager.sql, alert)?;
 
     pager.follow_up(alert, DeliveryReason::Resolved, message.id, message.author)?;
@@ -365,29 +504,24 @@ fn resolve(
     alerts::trim_resolved(pager.sql, &alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
 }
 
-/// Records who has reported an alert. Returns `true` for their first report.
-///
-/// Trusted clients count as one reporter. So do anonymous clients, which bounds the list.
-fn add_reporter(alert: &mut Alert, tenant: Option<Tenant>) -> bool {
-    let reporter = match tenant {
+/// Identifies who reports an alert. Trusted clients count as one reporter. So do anonymous clients,
+/// which bounds an alert's list of them.
+fn reporter(tenant: Option<Tenant>) -> String {
+    match tenant {
         None => HUB_TENANT.to_owned(),
         Some(tenant) if tenant.tier == Tier::Account => tenant.to_string(),
         Some(tenant) => Tenant { id: 0, ..tenant }.to_string(),
-    };
+    }
+}
+
+/// Records who has reported an alert. Returns `true` for their first report.
+fn add_reporter(alert: &mut Alert, tenant: Option<Tenant>) -> bool {
+    let reporter = reporter(tenant);
     let is_first = !alert.reporters.contains(&reporter);
     if is_first {
         alert.reporters.push(reporter);
     }
     is_first
-}
-
-/// Stores the members of an alert group. Returns `true` if any of them is new.
-fn update_members(alert: &mut Alert, members: &str) -> bool {
-    let members = &members[..members.floor_char_boundary(MAX_MEMBERS_BYTES)];
-    let known: HashSet<&str> = alert.members.split(',').collect();
-    let has_new = members.split(',').any(|member| !known.contains(member));
-    alert.members = members.to_owned();
-    has_new
 }
 
 fn is_stored_as_json(payload: Payload<'_>) -> bool {
@@ -401,9 +535,7 @@ pub fn stored_text(payload: Payload<'_>) -> String {
     } else {
         payload.to_text()
     };
-    job::truncate(Payload::Text(&text), MAX_STORED_BYTES)
-        .to_str()
-        .into_owned()
+    shorten(&text, MAX_STORED_BYTES).into_owned()
 }
 
 /// Stores what the alert's notifications display.
@@ -418,13 +550,13 @@ fn store_content(alert: &mut Alert, payload: Payload<'_>, headers: &Headers<'_>)
         if name == header::STATE || name == header::ACK_FOR {
             return;
         }
-        if is_small {
-            stored.append(name, &value);
-        } else if ["title", "priority", header::KEY, header::HOPS].contains(&name) {
+        if !is_small && ["title", "priority", header::KEY, header::HOPS].contains(&name) {
             stored.append(
                 name,
                 &value[..value.floor_char_boundary(MAX_SHORT_TEXT_BYTES)],
             );
+        } else if stored.byte_len() + name.len() + value.len() <= MAX_STORED_BYTES {
+            stored.append(name, &value);
         }
     });
     alert.headers = stored.as_json().map(str::to_owned);

@@ -38,8 +38,14 @@ pub struct Alert {
     /// The headers of the latest `open` message, as a JSON object.
     pub headers: Option<String>,
     pub priority: u8,
-    /// The members of the alert group, separated by commas.
+    /// The priority with which the alert last paged or was acknowledged.
+    pub announced_priority: u8,
+    /// The members of the alert group and their senders, as JSON. Empty if it has none.
     pub members: String,
+    /// The earliest time at which a new member makes the open alert page again.
+    pub next_news_ms: i64,
+    /// Whether a new member is waiting for `next_news_ms`.
+    pub has_deferred_news: bool,
     /// The number of `open` messages.
     pub open_count: u64,
     /// Identifies the distinct senders of the `open` messages, each with one word.
@@ -131,7 +137,8 @@ macro_rules! select {
             "SELECT id, channel, key, tenant, opened_by, opened_ms, message_id, payload, is_json,
                 headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
                 acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal,
-                paging_status, paging_status_ms
+                paging_status, paging_status_ms, announced_priority, next_news_ms,
+                has_deferred_news
             FROM alert WHERE ",
             $condition
         )
@@ -288,7 +295,8 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert SET message_id = $2, payload = $3, is_json = $4, headers = $5,
             priority = $6, members = $7, open_count = $8, round = $9, paging_since_ms = $10,
             acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
-            resolved_ms = $15, sender = $16, reporters = $17, acked_principal = $18
+            resolved_ms = $15, sender = $16, reporters = $17, acked_principal = $18,
+            announced_priority = $19, next_news_ms = $20, has_deferred_news = $21
         WHERE id = $1";
     sql.execute(
         update,
@@ -311,6 +319,9 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.sender,
             &alert.reporters.join(" "),
             &alert.acked_principal,
+            &u16::from(alert.announced_priority),
+            &alert.next_news_ms,
+            &alert.has_deferred_news,
         ],
     )
     .map(drop)
@@ -645,6 +656,9 @@ fn decode(row: &Row) -> Result<Alert, Error> {
         paging: status.transpose()?.zip(row.get(24)?),
         acked_by: row.get(15)?,
         acked_principal: row.get(22)?,
+        announced_priority: row.get(25)?,
+        next_news_ms: row.get(26)?,
+        has_deferred_news: row.get(27)?,
         acked_ms: row.get(16)?,
         acked_until_ms: row.get(17)?,
         resolved_by: row.get(18)?,

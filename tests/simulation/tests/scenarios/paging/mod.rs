@@ -4,6 +4,7 @@ mod alerts;
 mod changes;
 mod crashes;
 mod monitors;
+mod news;
 mod people;
 mod retries;
 mod routes;

@@ -96,10 +96,10 @@ fn conditions_select_messages_and_alerts(world: &World) {
     assert_eq!(f.sent(&asleep), ["alert.opened major", "message 5"]);
     assert_eq!(f.sent(&pager), ["alert.opened major", "alert.opened minor"]);
 
-    // A higher priority reaches more routes, without paging the others again.
+    // A higher priority reaches more routes, and pages the others again.
     f.run("alert open ops key=a priority=4 worse");
     assert_eq!(f.sent(&high), ["alert.opened worse"]);
-    assert_eq!(f.sent(&pager), NOTHING);
+    assert_eq!(f.sent(&pager), ["alert.opened worse"]);
 
     // Adding a route again replaces its conditions. The alert has outlasted the quiet hours.
     assert_eq!(f.webhook("ops", "asleep", "").id, asleep.id);

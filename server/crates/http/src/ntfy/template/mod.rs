@@ -2,6 +2,7 @@
 //!
 //! Rendering blocks, so it must run on a worker thread.
 
+pub(crate) mod alert_group;
 mod dates;
 mod functions;
 mod regex;
@@ -42,8 +43,12 @@ impl RenderJob {
     /// Fails with 400 if the name is unknown, the data is not JSON, or a template is invalid or
     /// exceeds a limit, and with 413 if the data has too many values.
     pub(crate) fn render(self) -> Result<FieldValues, HttpError> {
-        check_json_size(&self.data)?;
-        let data = json::parse(&self.data).map_err(|error| {
+        let data = match self.name.as_str() {
+            "alertmanager" | "grafana" => alert_group::reduce(&self.data)?,
+            _ => self.data.as_slice().into(),
+        };
+        check_json_size(&data)?;
+        let data = json::parse(&data).map_err(|error| {
             HttpError::new(40042, format!("templates require a JSON body: {error}"))
         })?;
         let mut rendered = match self.name.as_str() {

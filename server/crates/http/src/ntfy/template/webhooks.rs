@@ -1,17 +1,24 @@
-//! Built-in message formats for Alertmanager, Grafana and GitHub webhooks. If a message must be
-//! truncated, it ends with a note on how much was omitted.
+//! Built-in message formats for Alertmanager, Grafana and GitHub webhooks. A long text loses its
+//! middle, and a large group of alerts is listed compactly.
 
 use super::FieldValues;
+use super::alert_group::{priority, time_ms};
 use crate::ntfy::publication::MAX_TITLE;
+use hubbub_shared::message::notification::shorten;
 use serde_json::Value;
+use std::cmp::Reverse;
 
 /// The maximum length of a message in bytes. Push services accept up to 4 KiB.
 const MAX_MESSAGE: usize = 4000;
 /// The maximum length in bytes of one alert's annotations. The same limit applies to its labels. It
 /// keeps one alert from crowding the others out of the message.
 const MAX_ALERT: usize = 1500;
-/// The space reserved for the note about omitted content.
-const TRUNCATION_NOTE_BYTES: usize = 64;
+/// The length in bytes up to which a group's description needs no summary. All targets show this much.
+const MAX_UNSUMMARIZED: usize = 1500;
+/// The maximum length in bytes of the summary that names a group's members.
+const MAX_SUMMARY: usize = 3000;
+/// The maximum length in bytes of one member in that summary.
+const MAX_MEMBER: usize = 200;
 /// The maximum number of commits listed for a push.
 const MAX_COMMITS: usize = 10;
 
@@ -69,7 +76,11 @@ pub(crate) fn grafana(json: &Value) -> FieldValues {
     let message = if has_alerts && !is_complete {
         format_alerts(json)
     } else {
-        original.to_owned()
+        // Legacy alerting has the measured values here.
+        let matches = list(&json["evalMatches"]).iter();
+        let values =
+            matches.map(|series| format!("\n{}: {}", text(&series["metric"]), series["value"]));
+        original.to_owned() + &values.collect::<String>()
     };
 
     let alert = &json["alerts"][0];
@@ -219,86 +230,125 @@ fn format_commits(commits: &[Value]) -> String {
     out
 }
 
-/// Lists a notification's alerts, starting with those that are firing. Ends with the number of
-/// alerts that did not fit, if any.
+/// Describes a notification's alerts, starting with the most urgent and the newest of those that are
+/// firing. If that is long, a summary at the end names them all, as far as they fit.
 fn format_alerts(json: &Value) -> String {
     let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
-    alerts.sort_by_key(|alert| is_resolved(alert));
+    alerts.sort_by_cached_key(|alert| {
+        (
+            is_resolved(alert),
+            Reverse((priority(alert), time_ms(&alert["startsAt"]))),
+        )
+    });
 
-    let mut out = String::new();
-    let mut shown = 0;
+    let mut entries = Vec::new();
     let mut previous = None;
     for &alert in &alerts {
         let heading = (is_resolved(alert), &alert["annotations"]);
-        let mut lines = Vec::new();
+        let mut entry = String::new();
         // Consecutive alerts with identical annotations share one heading.
-        if previous != Some(heading) {
-            lines.push(String::new());
+        if previous.replace(heading) != Some(heading) {
+            entry.push('\n');
             if is_resolved(alert) && !is_resolved(json) {
-                lines.push("✅ Resolved:".to_owned());
+                entry += "✅ Resolved:\n";
             }
             let leading_keys = ["summary", "description"];
-            lines.extend(
-                leading_keys
-                    .iter()
-                    .filter_map(|key| heading.1[key].as_str())
-                    .map(str::to_owned),
-            );
-            lines.extend(
-                pairs(heading.1)
-                    .filter(|(key, _)| !leading_keys.contains(key))
-                    .map(|(_, line)| line),
-            );
-        }
-        // Truncate annotations and labels separately, so that long annotations cannot crowd out the
-        // labels that identify the alert.
-        let annotations = truncate(
-            &lines
+            let leading = leading_keys
                 .iter()
-                .map(|line| format!("{line}\n"))
-                .collect::<String>(),
-            MAX_ALERT,
-        );
-        let labels = pairs(&alert["labels"])
-            .map(|(_, pair)| pair)
-            .collect::<Vec<_>>()
-            .join(", ");
-        let separator = if annotations.is_empty() || annotations.ends_with('\n') {
-            ""
-        } else {
-            "\n"
-        };
-        let entry = format!("{annotations}{separator}{}\n", truncate(&labels, MAX_ALERT));
-        if out.len() + entry.len() > MAX_MESSAGE - TRUNCATION_NOTE_BYTES {
-            break;
+                .filter_map(|key| heading.1[key].as_str());
+            let others = pairs(heading.1).filter(|(key, _)| !leading_keys.contains(key));
+            for line in leading
+                .map(str::to_owned)
+                .chain(others.map(|(_, line)| line))
+            {
+                entry.extend([&line, "\n"]);
+            }
         }
-        out += &entry;
-        shown += 1;
-        previous = Some(heading);
+        // Shorten annotations and labels separately, so that long annotations cannot crowd out the
+        // labels that identify the alert.
+        let labels: Vec<_> = pairs(&alert["labels"]).map(|(_, pair)| pair).collect();
+        let value = measured_value(alert).map(|value| format!("Value: {value}\n"));
+        entries.push(format!(
+            "{}{}{}\n",
+            shorten(&entry, MAX_ALERT),
+            value.unwrap_or_default(),
+            shorten(&labels.join(", "), MAX_ALERT)
+        ));
     }
 
-    let omitted = (alerts.len() - shown).saturating_add(truncated_alerts(json));
+    let is_short =
+        entries.len() == 1 || entries.iter().map(String::len).sum::<usize>() <= MAX_UNSUMMARIZED;
+    if is_short && truncated_alerts(json) == 0 {
+        return entries.concat();
+    }
+    alerts.retain(|alert| is_resolved(json) || !is_resolved(alert));
+    let summary = summarize(&alerts, truncated_alerts(json));
+    let room = MAX_MESSAGE.saturating_sub(summary.len());
+    let mut out = String::new();
+    for entry in &entries {
+        if !out.is_empty() && out.len() + entry.len() > room {
+            break;
+        }
+        out += &shorten(entry, room);
+    }
+    out + &summary
+}
+
+/// Names each alert by the values of the labels in which the alerts differ, such as its host. Counts
+/// those that do not fit, along with `omitted` others.
+fn summarize(alerts: &[&Value], omitted: usize) -> String {
+    let mut out = String::new();
+    let mut shown = 0;
+    // Labels that all alerts share are in the description of the first.
+    let first = alerts.first().and_then(|alert| alert["labels"].as_object());
+    let mut shared = first.cloned().unwrap_or_default();
+    shared.retain(|key, value| alerts.iter().all(|alert| alert["labels"][key] == *value));
+    for alert in alerts {
+        let labels = alert["labels"].as_object().into_iter().flatten();
+        let own = labels.filter(|(key, _)| !shared.contains_key(*key));
+        let value = measured_value(alert).map(|value| format!("({value})"));
+        let words: Vec<_> = own
+            .map(|(_, label)| text(label))
+            .chain(value.as_deref())
+            .collect();
+        let name = words.join(" ");
+        let name = shorten(&name, MAX_MEMBER);
+        if out.len() + name.len() > MAX_SUMMARY {
+            break;
+        }
+        if !name.is_empty() {
+            out.extend([if shown == 0 { "\nAffected: " } else { "; " }, &name]);
+        }
+        shown += 1;
+    }
+
+    let omitted = omitted.saturating_add(alerts.len() - shown);
     if omitted > 0 {
         out += &format!("\n… and {}", pluralize(omitted, "more alert"));
     }
     out
 }
 
-fn build_fields(title: &str, message: &str, click: &str) -> FieldValues {
-    FieldValues::from([
-        ("title", truncate(title.trim(), MAX_TITLE)),
-        ("message", truncate(message.trim(), MAX_MESSAGE)),
-        ("click", click.to_owned()),
-    ])
+/// Returns the values that Grafana has measured for an alert, such as `B=97.5, C=1`.
+fn measured_value(alert: &Value) -> Option<String> {
+    let values = alert["values"].as_object().into_iter().flatten();
+    let values: Vec<_> = values
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let value = if values.is_empty() {
+        text(&alert["valueString"]).to_owned()
+    } else {
+        values.join(", ")
+    };
+    (!value.is_empty()).then(|| shorten(&value, MAX_MEMBER).into_owned())
 }
 
-/// Truncates `text` to at most `max` bytes, including a note on how much was omitted.
-pub(crate) fn truncate(text: &str, max: usize) -> String {
-    if text.len() <= max {
-        return text.to_owned();
-    }
-    let (head, omitted) = text.split_at(text.floor_char_boundary(max - TRUNCATION_NOTE_BYTES));
-    format!("{head}… ({} more characters)", omitted.chars().count())
+fn build_fields(title: &str, message: &str, click: &str) -> FieldValues {
+    FieldValues::from([
+        ("title", shorten(title.trim(), MAX_TITLE).into_owned()),
+        ("message", shorten(message.trim(), MAX_MESSAGE).into_owned()),
+        ("click", click.to_owned()),
+    ])
 }
 
 /// Formats a count, such as `1 alert` or `2 alerts`.
@@ -321,7 +371,7 @@ fn pairs(object: &Value) -> impl Iterator<Item = (&str, String)> {
 }
 
 /// Returns the number of alerts that the sender omitted because of its `max_alerts` setting.
-fn truncated_alerts(json: &Value) -> usize {
+pub(crate) fn truncated_alerts(json: &Value) -> usize {
     json["truncatedAlerts"]
         .as_u64()
         .and_then(|count| count.try_into().ok())
@@ -381,7 +431,7 @@ mod tests {
 
     #[test]
     fn every_alert_is_listed_or_counted() {
-        let alerts: Vec<_> = (0..500).map(|n| alert(n, "firing")).collect();
+        let alerts: Vec<_> = (0..900).map(|n| alert(n, "firing")).collect();
         let group = json!({
             "status": "firing",
             "alerts": alerts,
@@ -390,7 +440,7 @@ mod tests {
         });
         for fields in [alertmanager(&group), grafana(&group)] {
             let message = &fields["message"];
-            let omitted = 507 - message.matches("oven:").count();
+            let omitted = 907 - (message.matches("; ").count() + 1);
             assert!(
                 message.ends_with(&format!("… and {omitted} more alerts")),
                 "{message}"
@@ -400,16 +450,24 @@ mod tests {
     }
 
     #[test]
-    fn truncated_text_reports_omitted_length() {
-        let fields = grafana(&json!({"state": "ok", "title": "CPU", "message": "é".repeat(3000)}));
-        assert_eq!(fields["title"], "✅ CPU");
-        let missing = 3000 - fields["message"].matches('é').count();
-        assert!(fields["message"].ends_with(&format!("… ({missing} more characters)")));
+    fn verbose_group_names_every_host_and_starts_with_the_newest() {
+        let mut alerts: Vec<_> = (0..40).map(|n| alert(n, "firing")).collect();
+        for (n, alert) in alerts.iter_mut().enumerate() {
+            alert["annotations"]["description"] = format!("{n} {}", "x".repeat(600)).into();
+            alert["values"] = json!({"B": 300 + n});
+        }
+        alerts[17]["startsAt"] = "2026-12-01T03:00:00Z".into();
+        let message = &alertmanager(&json!({"status": "firing", "alerts": alerts}))["message"];
+        assert!(message.starts_with("Too hot\n17 x"), "{message}");
+        assert!((0..40).all(|n| message.contains(&format!(" {n} (B={})", 300 + n))));
+    }
 
+    #[test]
+    fn long_description_keeps_its_end_and_the_labels() {
         let mut long = alert(1, "firing");
-        long["annotations"]["description"] = "x".repeat(9000).into();
-        let fields = alertmanager(&json!({"alerts": [long]}));
-        assert!(fields["message"].ends_with("more characters)\nalertname: Hot, oven: 1"));
+        long["annotations"]["description"] = format!("{} error", "x".repeat(9000)).into();
+        let message = &alertmanager(&json!({"alerts": [long]}))["message"];
+        assert!(message.ends_with("error\nrunbook_url: https://r\nalertname: Hot, oven: 1"));
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! Renders the acknowledgment page. It has no script and loads nothing, so it needs one request on
 //! a poor connection.
 
-use crate::ntfy::template::webhooks::{pluralize, truncate};
+use crate::ntfy::template::webhooks::pluralize;
 use crate::response::{self, Response, ResponseExt};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::LinkedAlert;
 use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::notification::shorten;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hyper::header;
 use sha2::{Digest, Sha256};
@@ -31,11 +32,11 @@ pub(super) fn alert(link: &LinkedAlert, now_ms: i64) -> Response {
         AlertState::Acked => "Acknowledged",
         AlertState::Resolved => "Resolved",
     };
-    let text = truncate(alert.text.trim(), MAX_TEXT_BYTES);
+    let text = shorten(alert.text.trim(), MAX_TEXT_BYTES);
     let (heading, text) = match (&alert.title, text.split_once('\n')) {
-        (Some(title), _) => (title.as_str(), text.as_str()),
+        (Some(title), _) => (title.as_str(), &*text),
         (None, Some(lines)) => lines,
-        (None, None) => (text.as_str(), ""),
+        (None, None) => (&*text, ""),
     };
     let form = if alert.state == AlertState::Open {
         format!(

@@ -1,19 +1,27 @@
 //! The webhook of Prometheus Alertmanager. Each alert group becomes one alert.
 
-use super::{Converted, InboundMessage, hash_key, parse_object, priority_of, to_key};
+use super::{Converted, InboundMessage, parse_object};
 use crate::error::HttpError;
 use crate::ntfy::template::FieldValues;
-use crate::ntfy::template::webhooks::{self, is_resolved, list, text};
-use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
-use serde_json::Value;
-use std::collections::BTreeSet;
+use crate::ntfy::template::alert_group::{self, hash_key, member_id, time_ms};
+use crate::ntfy::template::webhooks::{self, is_resolved, list, text, truncated_alerts};
+use hubbub_shared::message::alert::{AlertState, GroupReport};
+use serde_json::{Value, json};
 
-/// The maximum length of a group's member list in bytes, which fits 963 fingerprints.
-const MAX_MEMBERS_BYTES: usize = 16 << 10;
+/// The labels that conventionally name an installation. They separate Alertmanagers that have the
+/// same `externalURL`, as those deployed from one Helm chart do.
+const INSTALLATION_LABELS: [&str; 6] = [
+    "cluster",
+    "env",
+    "environment",
+    "prometheus",
+    "region",
+    "site",
+];
 
 /// Converts a notification. Fails with 400 if the body is not one.
 pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
-    let group = parse_object(body)?;
+    let group = parse_object(&alert_group::reduce(body)?)?;
     convert_group(&group, webhooks::alertmanager(&group))
 }
 
@@ -24,76 +32,63 @@ pub(super) fn convert_group(
 ) -> Result<Converted, HttpError> {
     // Notifications prefix the title with the alert's current state.
     if let Some(title) = fields.get_mut("title")
-        && let Some(name) = title.strip_prefix("🚨 Alert: ")
+        && let Some(name) = ["🚨 Alert: ", "✅ Resolved: "]
+            .iter()
+            .find_map(|state| title.strip_prefix(state))
     {
         *title = name.to_owned();
     }
 
+    let invalid = |problem: &str| {
+        let example = r#"{"status":"firing","groupKey":"…","alerts":[{"labels":{…}}]}"#;
+        Err(HttpError::new(
+            40000,
+            format!("{problem}; expected {example}"),
+        ))
+    };
     let state = match (text(&group["status"]), group["alerts"].is_array()) {
         ("firing", true) => AlertState::Open,
         ("resolved", true) => AlertState::Resolved,
-        _ => {
-            let example = r#"{"status":"firing","groupKey":"…","alerts":[…]}"#;
-            let message = format!("the body is not an alert group; expected {example}");
-            return Err(HttpError::new(40000, message));
-        }
+        _ => return invalid("the body is not an alert group"),
     };
-
+    let has_keys = |value: &Value| value.as_object().is_some_and(|object| !object.is_empty());
     let key = match text(&group["groupKey"]) {
+        "" if !has_keys(&group["groupLabels"]) => return invalid("the group has no groupKey"),
         "" => hash_key(&format!("{}{}", group["receiver"], group["groupLabels"])),
         group_key => hash_key(group_key),
     };
-    let firing: Vec<&Value> = list(&group["alerts"])
-        .iter()
-        .filter(|alert| state == AlertState::Open && !is_resolved(alert))
-        .collect();
-    let priority = |alert: &&Value| {
-        priority_of(text(&alert["labels"]["severity"])).unwrap_or(DEFAULT_ALERT_PRIORITY)
+
+    let installation = INSTALLATION_LABELS.map(|name| &group["alerts"][0]["labels"][name]);
+    let mut report = GroupReport {
+        sender: hash_key(&json!([group["externalURL"], installation]).to_string()),
+        omitted: truncated_alerts(group).try_into().unwrap_or(u32::MAX),
+        ..GroupReport::default()
     };
+    let mut priority = None;
+    for alert in list(&group["alerts"]) {
+        if !has_keys(&alert["labels"]) && text(&alert["fingerprint"]).is_empty() {
+            return invalid("an alert has neither labels nor a fingerprint");
+        }
+        let start_ms = time_ms(&alert["startsAt"]);
+        if state == AlertState::Resolved || is_resolved(alert) {
+            report.resolved.insert(member_id(alert), start_ms);
+            report.ended_ms = report.ended_ms.max(time_ms(&alert["endsAt"]));
+        } else {
+            report.firing.insert(member_id(alert), start_ms);
+            priority = priority.max(Some(alert_group::priority(alert)));
+        }
+    }
+    if state == AlertState::Open && report.firing.is_empty() && report.omitted == 0 {
+        return invalid("the group is firing, but none of its alerts is");
+    }
 
     Ok(Converted {
         message: Some(InboundMessage {
             alert: Some((state, key)),
-            priority: firing.iter().map(priority).max(),
-            members: members(&firing),
+            priority,
+            members: json!(report).to_string(),
             ..InboundMessage::from_fields(fields)
         }),
         response: None,
     })
-}
-
-/// Joins the fingerprints of `alerts` with commas. They are sorted, so that the same ones are
-/// omitted each time if the list is too long.
-fn members(alerts: &[&Value]) -> String {
-    let fingerprint = |alert: &&Value| match text(&alert["fingerprint"]) {
-        "" => hash_key(&alert["labels"].to_string()),
-        fingerprint => to_key(fingerprint),
-    };
-
-    let mut members = String::new();
-    for member in alerts.iter().map(fingerprint).collect::<BTreeSet<_>>() {
-        if members.len() + member.len() > MAX_MEMBERS_BYTES {
-            break;
-        }
-        members.extend([&member, ","]);
-    }
-    members.pop();
-    members
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn member_list_is_bounded_and_independent_of_order() {
-        let alerts: Vec<_> = (0..2000)
-            .map(|n| json!({"fingerprint": format!("{n:016x}")}))
-            .collect();
-        let forward = members(&alerts.iter().collect::<Vec<_>>());
-        assert_eq!(forward, members(&alerts.iter().rev().collect::<Vec<_>>()));
-        assert_eq!(forward.split(',').count(), 963);
-        assert!(forward.len() <= MAX_MEMBERS_BYTES);
-    }
 }

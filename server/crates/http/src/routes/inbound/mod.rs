@@ -8,22 +8,30 @@ mod grafana;
 pub(super) mod pagerduty;
 mod slack;
 
+use super::metrics::REJECTED_WEBHOOKS;
 use crate::body::RequestBody;
 use crate::endpoint::WebhookFormat;
 use crate::error::HttpError;
 use crate::ntfy::json;
 use crate::ntfy::publication::{self, MAX_TEXT, MAX_TITLE, Publication};
 use crate::ntfy::template::FieldValues;
-use crate::ntfy::template::webhooks::truncate;
+use crate::ntfy::template::alert_group::hash_key;
 use crate::request::{HttpRequest, check_json_size};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
+use hubbub_hub::LogLimit;
+use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::message::notification::shorten;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use parking_lot::Mutex;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
+use std::sync::LazyLock;
+
+/// Limits the log lines about bodies that could not be converted.
+static LOG_LIMIT: LazyLock<Mutex<LogLimit>> = LazyLock::new(|| LogLimit::with_burst(10).into());
 
 /// The maximum length of a click URL in bytes. Longer URLs are dropped, because Web Push could not
 /// carry them along with the text.
@@ -74,18 +82,22 @@ impl HttpSession {
         let priority = priority.map(|text| publication::parse_priority(&text));
         let priority = priority.transpose()?;
 
-        let bytes = self.read_body(body).await?;
-        let convert = move || match format {
-            WebhookFormat::Alertmanager => alertmanager::convert(&bytes),
-            WebhookFormat::Grafana => grafana::convert(&bytes),
-            WebhookFormat::PagerDuty => pagerduty::convert(&bytes),
-            WebhookFormat::Slack => slack::convert(&bytes),
-        };
-        let converted = if self.has_large_body {
-            self.render(convert).await?
-        } else {
-            convert()?
-        };
+        let converted = self.convert(format, body).await.inspect_err(|error| {
+            let format = format!("{format:?}").to_ascii_lowercase();
+            REJECTED_WEBHOOKS
+                .get_or_create(&[("format", format.clone())])
+                .inc();
+            if let Some(suppressed) = LOG_LIMIT.lock().try_acquire(clock::now()) {
+                log::warn!(
+                    addr:% = self.client.ip(),
+                    channel,
+                    format = format.as_str(),
+                    reason = &*error.message,
+                    suppressed;
+                    "webhook rejected"
+                );
+            }
+        })?;
 
         let Some(mut message) = converted.message else {
             return Ok(response::json(&serde_json::json!({})));
@@ -96,6 +108,25 @@ impl HttpSession {
         let published = self.publish(message.into_publication(channel), request, body);
         let echo = response::into_result(published.await?).await?;
         Ok(converted.response.unwrap_or(echo))
+    }
+
+    async fn convert(
+        &mut self,
+        format: WebhookFormat,
+        body: &mut RequestBody,
+    ) -> Result<Converted, HttpError> {
+        let bytes = self.read_alert_body(body).await?;
+        let convert = move || match format {
+            WebhookFormat::Alertmanager => alertmanager::convert(&bytes),
+            WebhookFormat::Grafana => grafana::convert(&bytes),
+            WebhookFormat::PagerDuty => pagerduty::convert(&bytes),
+            WebhookFormat::Slack => slack::convert(&bytes),
+        };
+        if self.has_large_body {
+            self.render(convert).await
+        } else {
+            convert()
+        }
     }
 }
 
@@ -128,7 +159,7 @@ impl InboundMessage {
         let priority = self.priority.map(|priority| priority.to_string());
         let mut headers = Headers::default();
         for (name, value) in [
-            ("title", truncate(self.title.trim(), MAX_TITLE).as_str()),
+            ("title", &*shorten(self.title.trim(), MAX_TITLE)),
             ("click", &self.click),
             ("priority", priority.as_deref().unwrap_or_default()),
             (alert::STATE, state),
@@ -142,7 +173,7 @@ impl InboundMessage {
 
         Publication {
             channel: channel.into(),
-            text: truncate(self.text.trim(), MAX_TEXT).into(),
+            text: shorten(self.text.trim(), MAX_TEXT).into_owned().into(),
             headers,
             ..Publication::default()
         }
@@ -163,27 +194,7 @@ fn parse_object(body: &[u8]) -> Result<Value, HttpError> {
     }
 }
 
-/// Derives an alert key of 16 hexadecimal digits from a sender's identifier.
-fn hash_key(identifier: &str) -> String {
-    let digest = Sha256::digest(identifier);
-    digest[..8]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
-}
-
 /// Returns `identifier` if it is a valid sequence id, and its hash otherwise.
 fn to_key(identifier: &str) -> String {
     publication::check_sequence_id(identifier).map_or_else(|_| hash_key(identifier), str::to_owned)
-}
-
-/// Maps a conventional severity name to a priority. Returns `None` for an unknown name.
-fn priority_of(severity: &str) -> Option<u8> {
-    match severity.to_ascii_lowercase().as_str() {
-        "critical" | "emergency" | "fatal" | "page" => Some(5),
-        "error" | "high" | "major" => Some(4),
-        "warning" | "warn" | "medium" | "minor" => Some(3),
-        "info" | "low" | "none" => Some(2),
-        _ => None,
-    }
 }

@@ -1,12 +1,13 @@
 //! PagerDuty's Events API v2. The `routing_key` in the body is a Hubbub token.
 
-use super::{Converted, InboundMessage, parse_object, priority_of, to_key};
+use super::{Converted, InboundMessage, parse_object, to_key};
 use crate::body::RequestBody;
 use crate::error::HttpError;
-use crate::ntfy::publication;
-use crate::ntfy::template::webhooks::{first_non_empty, text, truncate};
+use crate::ntfy::template::alert_group::{hash_key, priority_of};
+use crate::ntfy::template::webhooks::{first_non_empty, text};
 use crate::response::{self, Response, ResponseExt};
 use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::notification::shorten;
 use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
@@ -21,6 +22,10 @@ const ROUTING_KEY_WINDOW: usize = 64 << 10;
 const MAX_DEDUP_KEY_CHARS: usize = 255;
 /// The maximum length of an alert's text in bytes. Push services accept up to 4 KiB.
 const MAX_TEXT_BYTES: usize = 4000;
+/// The length in bytes below which a field is not shortened.
+const MIN_FIELD_BYTES: usize = 100;
+/// The maximum number of members in a message, whose header then has 170 kB.
+const MAX_LISTED_MEMBERS: usize = 10_000;
 
 /// The response to a PagerDuty event.
 #[derive(Serialize, JsonSchema)]
@@ -87,6 +92,7 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
         _ => return invalid("acknowledge and resolve require the dedup_key of the trigger"),
     };
 
+    let key = to_key(&dedup_key);
     let payload = &event["payload"];
     let summary = text(&payload["summary"]).trim();
     let content = match state {
@@ -97,14 +103,15 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
         }
         AlertState::Open => InboundMessage {
             title: summary.to_owned(),
-            text: truncate(&details(payload), MAX_TEXT_BYTES),
+            text: details(payload),
+            members: members(payload),
             click: first_non_empty([&event["links"][0]["href"], &event["client_url"]]).to_owned(),
             priority: priority_of(text(&payload["severity"])),
             ..InboundMessage::default()
         },
         AlertState::Acked | AlertState::Resolved => InboundMessage {
             title: summary.to_owned(),
-            text: publication::default_alert_text(state, &dedup_key).unwrap_or_default(),
+            text: state.default_text(&key).unwrap_or_default(),
             ..InboundMessage::default()
         },
     };
@@ -116,7 +123,7 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     };
     Ok(Converted {
         message: Some(InboundMessage {
-            alert: Some((state, to_key(&dedup_key))),
+            alert: Some((state, key)),
             ..content
         }),
         response: Some(response::json(&accepted).with_status(StatusCode::ACCEPTED)),
@@ -139,7 +146,31 @@ fn details(payload: &Value) -> String {
         Value::String(text) => Some(format!("{name}: {}\n", text.trim())),
         value => Some(format!("{name}: {value}\n")),
     };
-    fields.into_iter().filter_map(line).collect()
+    let mut lines: Vec<String> = fields.into_iter().filter_map(line).collect();
+
+    // The longest fields share the room that the others leave, so that a log displaces nothing.
+    let mut by_length: Vec<&mut String> = lines.iter_mut().collect();
+    by_length.sort_by_key(|line| line.len());
+    let mut room = MAX_TEXT_BYTES;
+    for (others, line) in by_length.into_iter().rev().enumerate().rev() {
+        *line = shorten(line, (room / (others + 1)).max(MIN_FIELD_BYTES)).into_owned();
+        room = room.saturating_sub(line.len());
+    }
+    lines.concat()
+}
+
+/// Returns the members of a group that Alertmanager has sent in this format. Its default template
+/// lists the labels of each alert in the detail `firing`.
+fn members(payload: &Value) -> String {
+    let alerts = text(&payload["custom_details"]["firing"])
+        .split("Labels:\n")
+        .skip(1);
+    let labels = alerts.filter_map(|alert| alert.split("Annotations:").next());
+    labels
+        .map(hash_key)
+        .take(MAX_LISTED_MEMBERS)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Returns the top-level `routing_key` of a JSON object that may be truncated. Other values are

@@ -1,0 +1,125 @@
+//! Reads the alerts of Alertmanager's and Grafana's notifications, however many there are.
+
+use super::webhooks::{is_resolved, text, truncated_alerts};
+use crate::error::HttpError;
+use crate::ntfy::json;
+use crate::request::{MAX_JSON_TREE, check_json_size, json_tree_bytes};
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
+use hubbub_shared::protocol::limits::MAX_ALERT_MEMBERS;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Deserializer, Value};
+use sha2::{Digest, Sha256};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+/// The number of alerts that are read, which bounds the time. Further ones are only counted.
+const MAX_READ_ALERTS: usize = 50_000;
+/// A body of this size in bytes is too short to hold more than [`MAX_ALERT_MEMBERS`] real alerts.
+const SMALL_BODY_BYTES: usize = 32 << 10;
+
+/// Returns a notification with only its most urgent and newest alerts, as if the sender had
+/// truncated it. Only one alert is parsed at a time. Any other body is returned as it is.
+///
+/// Fails with 413 if one alert, or the rest of the notification, has too many values.
+pub(crate) fn reduce(body: &[u8]) -> Result<Cow<'_, [u8]>, HttpError> {
+    #[derive(Deserialize)]
+    struct Outline<'a> {
+        #[serde(borrow)]
+        alerts: &'a RawValue,
+    }
+
+    let source = json::repair(body);
+    let alerts = match serde_json::from_str::<Outline<'_>>(&source) {
+        Ok(Outline { alerts }) if body.len() > SMALL_BODY_BYTES => alerts.get(),
+        _ => return Ok(body.into()),
+    };
+    let start = alerts.as_ptr().addr() - source.as_ptr().addr();
+    let envelope = [&source[..start], "[]", &source[start + alerts.len()..]].concat();
+    check_json_size(envelope.as_bytes())?;
+    let (Ok(mut group @ Value::Object(_)), Some(mut rest)) =
+        (serde_json::from_str(&envelope), alerts.strip_prefix('['))
+    else {
+        return Ok(body.into());
+    };
+
+    let mut kept = BTreeMap::new();
+    let mut tree_bytes = json_tree_bytes(envelope.as_bytes());
+    let mut omitted = truncated_alerts(&group);
+    let mut count = 0;
+    while let Ok(raw) = <&RawValue>::deserialize(&mut Deserializer::from_str(rest)) {
+        rest = rest.trim_start()[raw.get().len()..].trim_start();
+        rest = rest.strip_prefix(',').unwrap_or(rest);
+        count += 1;
+        if count > MAX_READ_ALERTS {
+            omitted = omitted.saturating_add(1);
+            continue;
+        }
+
+        let bytes = raw.get().as_bytes();
+        check_json_size(bytes)?;
+        let alert: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let start_ms = time_ms(&alert["startsAt"]);
+        let rank = (
+            !is_resolved(&alert),
+            priority(&alert),
+            start_ms,
+            member_id(&alert),
+        );
+        let size = json_tree_bytes(bytes);
+        tree_bytes += size;
+        tree_bytes -= kept.insert(rank, (raw, size)).map_or(0, |(_, size)| size);
+
+        // The other half of the limit leaves room for the list itself.
+        while kept.len() > MAX_ALERT_MEMBERS || kept.len() > 1 && tree_bytes > MAX_JSON_TREE / 2 {
+            if let Some(((is_firing, ..), (_, size))) = kept.pop_first() {
+                tree_bytes -= size;
+                omitted = omitted.saturating_add(usize::from(is_firing || is_resolved(&group)));
+            }
+        }
+    }
+
+    let kept: Vec<_> = kept.into_values().map(|(raw, _)| raw).collect();
+    group["alerts"] = serde_json::to_value(kept).unwrap_or_default();
+    group["truncatedAlerts"] = omitted.into();
+    Ok(group.to_string().into_bytes().into())
+}
+
+/// Identifies an alert within its group.
+pub(crate) fn member_id(alert: &Value) -> String {
+    match text(&alert["fingerprint"]) {
+        "" => hash_key(&alert["labels"].to_string()),
+        fingerprint => hash_key(fingerprint),
+    }
+}
+
+/// Returns the priority for an alert's `severity` label.
+pub(crate) fn priority(alert: &Value) -> u8 {
+    priority_of(text(&alert["labels"]["severity"])).unwrap_or(DEFAULT_ALERT_PRIORITY)
+}
+
+/// Maps a conventional severity name to a priority. Returns `None` for an unknown name.
+pub(crate) fn priority_of(severity: &str) -> Option<u8> {
+    match severity.to_ascii_lowercase().as_str() {
+        "critical" | "emergency" | "fatal" | "page" => Some(5),
+        "error" | "high" | "major" => Some(4),
+        "warning" | "warn" | "medium" | "minor" => Some(3),
+        "info" | "low" | "none" => Some(2),
+        _ => None,
+    }
+}
+
+/// Returns an RFC 3339 time in milliseconds since the Unix epoch, or 0 if it is missing or Go's zero.
+pub(crate) fn time_ms(time: &Value) -> i64 {
+    let time = chrono::DateTime::parse_from_rfc3339(text(time));
+    time.map_or(0, |time| time.timestamp_millis().max(0))
+}
+
+/// Derives a key of 16 hexadecimal digits from a sender's identifier.
+pub(crate) fn hash_key(identifier: &str) -> String {
+    let digest = Sha256::digest(identifier);
+    digest[..8]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}

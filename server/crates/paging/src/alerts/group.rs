@@ -1,0 +1,470 @@
+//! The members of an alert group, such as the hosts whose disk is full. Performs no I/O.
+//!
+//! Each *sender* reports all of its own firing members, and cannot change those of another. Reports
+//! come from the same sender if they give the same name for it, or if they share a member with the
+//! same start time, as the replicas of one Alertmanager do.
+
+use super::transition::MAX_STORED_BYTES;
+use hubbub_auth::digest;
+use hubbub_shared::message::alert::{AlertState, GroupReport, Members};
+use hubbub_shared::message::notification::shorten;
+use hubbub_shared::protocol::limits::{MAX_ALERT_MEMBERS, MAX_ALERT_SENDERS};
+use serde::{Deserialize, Serialize};
+
+/// How long after a resolution another replica's report of the same member counts as late.
+const LATE_REPORT_MS: i64 = 5 * 60_000;
+/// How long a sender's members fire without a report. Alertmanager and Grafana repeat a
+/// notification after five days at the latest.
+const SENDER_TTL_MS: i64 = 7 * 86_400_000;
+/// The number of names that are remembered for one sender.
+const MAX_REPLICAS: usize = 8;
+/// The longest name of a member or a replica that is stored, in bytes.
+const MAX_NAME_BYTES: usize = 16;
+
+/// The senders of an alert. The one that has reported last comes first.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Group(Vec<Sender>);
+
+/// What a report says about its members.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Content {
+    pub priority: u8,
+    pub title: String,
+    pub click: String,
+    pub text: String,
+}
+
+/// The effect of a report on a group.
+#[derive(Default)]
+pub(super) struct Change {
+    /// Whether a member has joined, or has started to fire anew.
+    pub has_news: bool,
+    /// Whether the report's own content describes exactly the members that fire.
+    pub is_described: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Sender {
+    /// The account that reports, so that no other can pose as a replica. Plain lists have none.
+    reporter: String,
+    replicas: Vec<String>,
+    reported_ms: i64,
+    content: Content,
+    firing: Members,
+    /// The number of members that fire besides those in `firing`.
+    omitted: usize,
+    /// The members that have disappeared from the reports without a resolution.
+    silenced: Members,
+    /// The members that were resolved recently, most recently by `resolved_by` at `resolved_ms`.
+    resolved: Members,
+    resolved_by: String,
+    resolved_ms: i64,
+}
+
+/// Parses the `alert-members` header of a message that requests `state`. Returns `None` if it says
+/// nothing about members.
+pub(super) fn parse_report(header: &str, state: AlertState) -> Option<GroupReport> {
+    if state == AlertState::Acked || header.trim().is_empty() {
+        return None;
+    }
+    let Ok(report) = serde_json::from_str::<GroupReport>(header) else {
+        let mut names = header.split(',').map(|name| (to_name(name.trim()), 0));
+        let members = names.by_ref().take(MAX_ALERT_MEMBERS).collect();
+        let mut report = GroupReport::default();
+        if state == AlertState::Open {
+            report.firing = members;
+            report.omitted = names.count() as u32;
+        } else {
+            report.resolved = members;
+        }
+        return Some(report);
+    };
+
+    let bounded = |members: Members| -> Members {
+        let members = members.into_iter().take(MAX_ALERT_MEMBERS);
+        members.map(|(id, start)| (to_name(&id), start)).collect()
+    };
+    let mut parsed = GroupReport {
+        sender: digest(&[&report.sender])[..MAX_NAME_BYTES].to_owned(),
+        resolved: bounded(report.resolved),
+        ended_ms: report.ended_ms,
+        ..GroupReport::default()
+    };
+    if state == AlertState::Open {
+        let excess = report.firing.len().saturating_sub(MAX_ALERT_MEMBERS);
+        parsed.omitted = report.omitted.saturating_add(excess as u32);
+        parsed.firing = bounded(report.firing);
+    }
+    Some(parsed)
+}
+
+impl Group {
+    /// Decodes the result of [`Group::encode`].
+    pub(super) fn decode(json: &str) -> Group {
+        serde_json::from_str(json).unwrap_or_default()
+    }
+
+    pub(super) fn encode(&self) -> String {
+        serde_json::to_string(self).expect("plain fields serialize to JSON")
+    }
+
+    pub(super) fn is_firing(&self) -> bool {
+        self.0.iter().any(Sender::is_firing)
+    }
+
+    /// Applies a result of [`parse_report`], which the account `reporter` has sent.
+    pub(super) fn apply(
+        &mut self,
+        report: GroupReport,
+        reporter: &str,
+        content: Content,
+        now_ms: i64,
+    ) -> Change {
+        for sender in &mut self.0 {
+            if now_ms - sender.resolved_ms > LATE_REPORT_MS {
+                sender.resolved.clear();
+            }
+        }
+
+        let is_list = report.sender.is_empty();
+        let reporter = if is_list { "" } else { reporter };
+        let is_author = |known: &mut Sender| known.reporter == reporter && known.matches(&report);
+        let authors = self.0.extract_if(.., is_author);
+        let mut sender = authors.reduce(Sender::merge).unwrap_or_default();
+        reporter.clone_into(&mut sender.reporter);
+        sender.reported_ms = now_ms;
+        sender.replicas.retain(|name| *name != report.sender);
+        sender.replicas.insert(0, report.sender.clone());
+
+        let mut change = Change::default();
+        if is_list && report.firing.is_empty() {
+            let names = report.resolved;
+            sender.firing.retain(|id, _| !names.contains_key(id));
+        } else {
+            change = sender.apply(report, content, now_ms);
+        }
+
+        self.0.retain(|other| {
+            now_ms - other.reported_ms < SENDER_TTL_MS
+                && (other.is_firing() || !other.resolved.is_empty())
+        });
+        change.is_described &= !self.is_firing();
+        self.0.insert(0, sender);
+        self.0.truncate(MAX_ALERT_SENDERS);
+        let shares = self.0.len();
+        for sender in &mut self.0 {
+            sender.trim(shares);
+        }
+        change
+    }
+
+    /// Describes the firing members of all senders. Returns `None` if there are none.
+    pub(super) fn content(&self) -> Option<Content> {
+        let mut firing = self.0.iter().filter(|sender| sender.is_firing());
+        let mut content = firing.next()?.content.clone();
+        for other in firing {
+            content.priority = content.priority.max(other.content.priority);
+            content.text.extend(["\n\n", &other.content.text]);
+        }
+        Some(content)
+    }
+
+    /// Forgets all but the recent resolutions, which the alert's next occurrence inherits.
+    pub(super) fn end(&mut self) {
+        self.0.retain(|sender| !sender.resolved.is_empty());
+        for sender in &mut self.0 {
+            sender.firing.clear();
+            sender.omitted = 0;
+            sender.trim(1);
+        }
+    }
+}
+
+impl Sender {
+    fn is_firing(&self) -> bool {
+        !self.firing.is_empty() || self.omitted > 0
+    }
+
+    fn matches(&self, report: &GroupReport) -> bool {
+        let is_known = |(id, start)| {
+            let known = [&self.firing, &self.silenced, &self.resolved];
+            known.iter().any(|members| members.get(id) == Some(start))
+        };
+        self.replicas.contains(&report.sender)
+            || report.firing.iter().chain(&report.resolved).any(is_known)
+    }
+
+    /// Combines two senders that have turned out to be replicas.
+    fn merge(mut self, older: Sender) -> Sender {
+        self.replicas.extend(older.replicas);
+        for (id, start) in older.firing {
+            self.firing.entry(id).or_insert(start);
+        }
+        self.omitted = self.omitted.max(older.omitted);
+        self
+    }
+
+    /// Replaces the firing members, unless the report is older than one that has been applied.
+    fn apply(&mut self, report: GroupReport, content: Content, now_ms: i64) -> Change {
+        let later_start = |id: &String, start: i64| {
+            let current = self.firing.get(id).copied();
+            current.filter(|current| start != 0 && *current > start)
+        };
+        let mut firing = Members::new();
+        for (id, &start) in &report.firing {
+            // A replica's own reports arrive in order, so for it the member fires again.
+            let is_late =
+                self.resolved_by != report.sender && self.resolved.get(id) >= Some(&start);
+            if !is_late {
+                firing.insert(id.clone(), later_start(id, start).unwrap_or(start));
+            }
+        }
+        let mut has_resolution = false;
+        for (id, &start) in &report.resolved {
+            if let Some(current) = later_start(id, start).filter(|at| *at >= report.ended_ms) {
+                firing.insert(id.clone(), current);
+            } else {
+                has_resolution |= self.omitted > 0
+                    || self.firing.contains_key(id)
+                    || self.silenced.contains_key(id);
+            }
+        }
+
+        let has_news = self.is_news(&firing, report.omitted as usize);
+        let is_repeated_resolution = firing.is_empty() && !report.resolved.is_empty();
+        if !has_news && !has_resolution && (firing != report.firing || is_repeated_resolution) {
+            return Change::default();
+        }
+
+        let previous = std::mem::replace(&mut self.firing, firing);
+        self.omitted = report.omitted as usize;
+        // Without a start time, only its absence shows that a member has fired anew.
+        self.silenced
+            .extend(previous.into_iter().filter(|(_, start)| *start != 0));
+        self.silenced
+            .retain(|id, _| !self.firing.contains_key(id) && !report.resolved.contains_key(id));
+        if has_resolution {
+            self.resolved.extend(report.resolved);
+            self.resolved_by = report.sender;
+            self.resolved_ms = now_ms;
+        }
+        self.resolved
+            .retain(|id, start| self.firing.get(id) != Some(start));
+
+        let is_described = !report.firing.is_empty() || report.omitted > 0;
+        if is_described {
+            self.content = content;
+        }
+        Change {
+            has_news,
+            is_described,
+        }
+    }
+
+    /// Returns `true` if a report has a new member. Of an oversized group, only the size and the
+    /// members that have started last are known.
+    fn is_news(&self, firing: &Members, omitted: usize) -> bool {
+        let oldest = self.firing.iter().map(|(id, start)| (start, id)).min();
+        let is_new = |(id, start)| {
+            self.firing.get(id) != Some(start)
+                && self.silenced.get(id) != Some(start)
+                && (self.omitted == 0 || Some((start, id)) > oldest)
+        };
+        let has_grown = firing.len() + omitted > self.firing.len() + self.omitted;
+        firing.iter().any(is_new) || has_grown && self.omitted + omitted > 0
+    }
+
+    /// Shrinks the sender to one of `shares` equal parts of the group's limits.
+    fn trim(&mut self, shares: usize) {
+        if !self.is_firing() {
+            self.silenced.clear();
+            self.content = Content::default();
+        }
+        self.replicas.truncate(MAX_REPLICAS);
+
+        let mut room = MAX_ALERT_MEMBERS / shares;
+        self.omitted += self.firing.len().saturating_sub(room);
+        for members in [&mut self.firing, &mut self.resolved, &mut self.silenced] {
+            let all = std::mem::take(members).into_iter();
+            let mut by_start: Vec<_> = all.map(|(id, start)| (start, id)).collect();
+            by_start.sort_unstable();
+            let newest = by_start.into_iter().rev().take(room);
+            members.extend(newest.map(|(start, id)| (id, start)));
+            room -= members.len();
+        }
+
+        let max_bytes = MAX_STORED_BYTES / shares;
+        let content = &mut self.content;
+        for text in [&mut content.title, &mut content.text] {
+            *text = shorten(text, max_bytes).into_owned();
+        }
+        if content.click.len() > max_bytes {
+            content.click.clear();
+        }
+    }
+}
+
+/// Returns the form in which a member's name is stored.
+fn to_name(name: &str) -> String {
+    if name.len() <= MAX_NAME_BYTES && name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        name.to_owned()
+    } else {
+        digest(&[name])[..MAX_NAME_BYTES].to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Applies a report such as `a: x1 -y2`, in which the sender `a` says that `x` has been firing
+    /// since 1, and that `y`, which started at 2, is resolved. `+N` gives the omitted members.
+    fn send(group: &mut Group, line: &str, now_ms: i64) -> bool {
+        let (sender, words) = line.split_once(": ").unwrap();
+        let mut report = GroupReport {
+            sender: sender.to_owned(),
+            ..GroupReport::default()
+        };
+        for word in words.split(' ') {
+            let member = |word: &str| (word[..1].to_owned(), word[1..].parse().unwrap());
+            match word.split_at(1) {
+                ("+", count) => report.omitted = count.parse().unwrap(),
+                ("-", word) => report.resolved.extend([member(word)]),
+                _ => report.firing.extend([member(word)]),
+            }
+        }
+        let has_news = group
+            .apply(report, "ann", Content::default(), now_ms)
+            .has_news;
+        *group = Group::decode(&group.encode());
+        has_news
+    }
+
+    /// Checks what each report amounts to: `news`, `quiet`, or `over` if nothing fires afterwards.
+    #[track_caller]
+    fn check(history: &[(&str, &str)]) {
+        let mut group = Group::default();
+        for (step, (line, expected)) in history.iter().enumerate() {
+            let result = match (send(&mut group, line, 0), group.is_firing()) {
+                (_, false) => "over",
+                (true, _) => "news",
+                (false, _) => "quiet",
+            };
+            assert_eq!(result, *expected, "step {step}: {line}");
+        }
+    }
+
+    #[test]
+    fn new_member_and_later_start_are_news() {
+        check(&[
+            ("a: x1", "news"),
+            ("a: x1", "quiet"),
+            ("a: x1 y2", "news"),
+            ("a: -x1 y2", "quiet"),
+            ("a: y3", "news"),
+            ("a: -y3", "over"),
+            ("a: y3", "news"),
+        ]);
+    }
+
+    #[test]
+    fn installations_stay_apart_even_with_identical_labels() {
+        check(&[
+            ("a: x1", "news"),
+            ("b: x2", "news"),
+            ("a: x1", "quiet"),
+            ("b: x2", "quiet"),
+            ("b: -x2", "quiet"),
+            ("c: -x3", "quiet"),
+            ("a: -x1", "over"),
+        ]);
+    }
+
+    #[test]
+    fn replicas_are_one_sender_and_may_be_late() {
+        check(&[
+            ("a: x1", "news"),
+            ("b: x1", "quiet"),
+            ("a: x1 y2", "news"),
+            ("b: x1", "quiet"),
+            ("a: x1 y2", "quiet"),
+            ("b: -x1 -y2", "over"),
+            ("a: x1 y2", "over"),
+            ("a: x3", "news"),
+            ("b: -x1 -y2", "quiet"),
+            ("b: x1", "quiet"),
+            ("b: -x3", "over"),
+        ]);
+    }
+
+    #[test]
+    fn silenced_member_does_not_keep_the_alert_open() {
+        check(&[
+            ("a: x1 y2", "news"),
+            ("a: y2", "quiet"),
+            ("a: x5 y2", "news"),
+            ("b: -y2", "over"),
+            ("b: x5", "news"),
+        ]);
+    }
+
+    #[test]
+    fn truncated_group_is_news_when_it_grows() {
+        check(&[
+            ("a: x5 +2", "news"),
+            ("a: x5 +2", "quiet"),
+            ("a: x5 +3", "news"),
+            ("a: -x5 +3", "quiet"),
+            ("a: -y1 +0", "over"),
+        ]);
+    }
+
+    #[test]
+    fn resolutions_and_silent_senders_are_forgotten() {
+        let mut group = Group::default();
+        for line in ["a: x1", "b: -x1", "c: z1"] {
+            send(&mut group, line, 0);
+        }
+        assert!(send(&mut group, "a: x1", LATE_REPORT_MS + 1));
+        send(&mut group, "a: -x1", SENDER_TTL_MS);
+        assert!(!group.is_firing());
+    }
+
+    #[test]
+    fn plain_resolution_resolves_only_the_members_that_it_names() {
+        let mut group = Group::default();
+        for (state, header, has_news, is_firing) in [
+            (AlertState::Open, "db1,db2", true, true),
+            (AlertState::Open, "db2", false, true),
+            (AlertState::Open, "db2,db1", true, true),
+            (AlertState::Resolved, "db1,db3", false, true),
+            (AlertState::Resolved, "db2", false, false),
+        ] {
+            let report = parse_report(header, state).unwrap();
+            let change = group.apply(report, header, Content::default(), 0);
+            assert_eq!((change.has_news, group.is_firing()), (has_news, is_firing));
+        }
+    }
+
+    #[test]
+    fn large_groups_are_bounded_and_their_repeats_are_not_news() {
+        let mut group = Group::default();
+        let mut send = |sender: i64, starts: std::ops::Range<i64>| {
+            let report = GroupReport {
+                sender: sender.to_string(),
+                firing: starts.map(|n| (format!("{sender}x{n}"), n)).collect(),
+                ..GroupReport::default()
+            };
+            let content = Content {
+                text: "x".repeat(9000),
+                ..Content::default()
+            };
+            group.apply(report, "ann", content, 0).has_news
+        };
+        for is_first in [true, false] {
+            assert!((0..5).all(|sender| send(sender, 1..1001) == is_first));
+        }
+        assert!(send(0, 2..1002), "the size is the same, but one has joined");
+        assert!(group.encode().len() < 20 << 10);
+    }
+}
