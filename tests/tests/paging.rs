@@ -5,6 +5,7 @@
 //! them.
 
 use hubbub_tests::client::http;
+use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::process::third_party::{install_dir, program, python};
 use hubbub_tests::{Hub, Program, Socket, hub, port, wait};
 use serde_json::{Value, json};
@@ -88,7 +89,7 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
     alertmanager.resolve();
     for resolution in [firefox.next_notification(), relay.next_mail().to_string()] {
         assert!(
-            resolution.contains("Resolved: ") && resolution.contains(SUMMARY),
+            resolution.contains("Resolved by prometheus: ") && resolution.contains(SUMMARY),
             "{resolution}"
         );
     }
@@ -112,6 +113,90 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
             "bob mail resolved accepted",
         ]
     );
+}
+
+#[test]
+fn alertmanager_replicas_page_once_and_resolve_for_each_other() {
+    let (hub, receiver, webhook) = paged_by_alertmanager();
+    let gossip = port::reserve();
+    // A replica need not wait for its peer before it notifies.
+    let no_delay = "--cluster.peer-timeout=0s";
+    let settle = "--cluster.settle-timeout=0s";
+    let first = Alertmanager::with(
+        webhook.clone(),
+        &[&format!("--cluster.listen-address={gossip}"), settle],
+    );
+    let second = Alertmanager::with(
+        webhook,
+        &[
+            &format!("--cluster.listen-address={}", port::reserve()),
+            &format!("--cluster.peer={gossip}"),
+            no_delay,
+            settle,
+        ],
+    );
+
+    first.fire();
+    second.fire();
+    let id = only_alert(&hub, "unresolved")["id"].clone();
+    assert_eq!(next_event(&receiver), "alert.opened");
+    drop(first);
+    let second_url = format!(":{}", second.addr.port());
+    wait::until("a report from the second replica", || {
+        let history = call(&hub, "history", json!({"channel": "ops", "limit": 1}));
+        let click = history["messages"][0]["headers"]["click"].as_str()?;
+        click.ends_with(&second_url).then_some(())
+    });
+
+    second.resolve();
+    assert_eq!(next_event(&receiver), "alert.resolved");
+    assert_eq!(only_alert(&hub, "all")["id"], id);
+}
+
+#[test]
+fn alertmanager_installations_do_not_resolve_each_other() {
+    let (hub, receiver, webhook) = paged_by_alertmanager();
+    let [prod, staging] = [(); 2].map(|()| Alertmanager::start(webhook.clone()));
+    prod.fire();
+    assert_eq!(next_event(&receiver), "alert.opened");
+    let id = only_alert(&hub, "unresolved")["id"].clone();
+
+    // The labels are the same.
+    staging.post_alert(LATER, FIRING);
+    assert_eq!(next_event(&receiver), "alert.opened");
+    let both = alert(&hub, &id)["text"].clone();
+    staging.post_alert(LATER, LATER);
+    wait::until("staging's resolution", || {
+        (alert(&hub, &id)["text"] != both).then_some(())
+    });
+    assert_eq!(alert(&hub, &id)["state"], "open");
+
+    prod.resolve();
+    assert_eq!(next_event(&receiver), "alert.resolved");
+}
+
+#[test]
+fn alertmanager_pages_again_after_a_silence_has_hidden_the_resolution() {
+    let (hub, receiver, webhook) = paged_by_alertmanager();
+    let alertmanager = Alertmanager::start(webhook);
+    alertmanager.fire();
+    assert_eq!(next_event(&receiver), "alert.opened");
+    call(&hub, "alert", json!({"action": "ack", "channel": "ops"}));
+
+    let silence = json!({
+        "matchers": [{"name": "alertname", "value": ALERT_NAME, "isRegex": false}],
+        "startsAt": EARLIER, "endsAt": FIRING, "createdBy": "ann", "comment": "known",
+    });
+    let silence = alertmanager
+        .request("POST /api/v2/silences", &silence)
+        .json();
+    alertmanager.resolve();
+    alertmanager.post_alert(LATER, FIRING);
+    assert_eq!(only_alert(&hub, "unresolved")["state"], "acked");
+
+    let id = silence["silenceID"].as_str().unwrap();
+    alertmanager.request(&format!("DELETE /api/v2/silence/{id}"), &Value::Null);
+    assert_eq!(next_event(&receiver), "alert.opened");
 }
 
 #[test]
@@ -247,6 +332,25 @@ fn ntfy_upstream_relays_poll_request_for_ios_app() {
 /// The name and the summary of the alert that [`Alertmanager`] sends.
 const ALERT_NAME: &str = "DiskFull";
 const SUMMARY: &str = "db1 has no space left";
+/// Times at which it starts or ends. One that is firing ends in the future.
+const EARLIER: &str = "2020-01-01T00:00:00Z";
+const LATER: &str = "2021-01-01T00:00:00Z";
+const FIRING: &str = "2200-01-01T00:00:00Z";
+
+/// Starts a hub that pages a receiver. Also returns the configuration with which Alertmanager
+/// notifies the hub.
+fn paged_by_alertmanager() -> (Hub, Receiver, Value) {
+    let hub = Hub::start();
+    let receiver = Receiver::start();
+    let route = format!("route add ops {} after=0s", receiver.url("pager"));
+    hub.operator().call(&route).ok();
+    let url = format!("http://{}/v1/alertmanager/ops", hub.addr());
+    (hub, receiver, json!({"webhook_configs": [{"url": url}]}))
+}
+
+fn next_event(receiver: &Receiver) -> Value {
+    receiver.next("pager").json()["type"].take()
+}
 
 /// Creates the accounts and denies anonymous access. Also returns a token for `prometheus`, which
 /// may only write to `ops`.
@@ -336,18 +440,27 @@ struct Alertmanager {
 }
 
 impl Alertmanager {
-    /// Starts Alertmanager, and waits until it listens.
-    fn start(mut receiver: Value) -> Alertmanager {
+    /// Starts an Alertmanager without peers.
+    fn start(receiver: Value) -> Alertmanager {
+        Alertmanager::with(receiver, &["--cluster.listen-address="])
+    }
+
+    /// Starts Alertmanager with further options, and waits until it listens.
+    fn with(mut receiver: Value, options: &[&str]) -> Alertmanager {
         let mut command = program("alertmanager/usr/bin/prometheus-alertmanager");
         let addr = port::reserve();
         let dir = tempfile::tempdir().unwrap();
         receiver["name"] = json!("hubbub");
-        let route = json!({
+        let mut route = json!({
             "receiver": "hubbub",
             "group_by": ["alertname"],
             "group_wait": "0s",
             "group_interval": "1s",
         });
+        // Slack's format has no alerts, so each repeat would be another message.
+        if receiver.get("webhook_configs").is_some() {
+            route["repeat_interval"] = json!("1s");
+        }
         let config = dir.path().join("config.yml");
         let yaml = json!({"route": route, "receivers": [receiver]}).to_string();
         std::fs::write(&config, yaml).unwrap();
@@ -358,7 +471,7 @@ impl Alertmanager {
             .arg(format!("--config.file={}", config.display()))
             .arg(format!("--storage.path={}", dir.path().display()))
             .arg(format!("--web.listen-address={addr}"))
-            .arg("--cluster.listen-address=");
+            .args(options);
         let mut program = Program::start(command);
         program.wait_for_stderr("Listening on");
         Alertmanager {
@@ -369,27 +482,32 @@ impl Alertmanager {
     }
 
     fn fire(&self) {
-        self.post_alert("2200-01-01T00:00:00Z");
+        self.post_alert(EARLIER, FIRING);
     }
 
     fn resolve(&self) {
-        self.post_alert("2020-01-01T00:00:00Z");
+        self.post_alert(EARLIER, EARLIER);
     }
 
-    fn post_alert(&self, ends_at: &str) {
+    fn post_alert(&self, starts_at: &str, ends_at: &str) {
         let alerts = json!([{
             "labels": {"alertname": ALERT_NAME, "instance": "db1"},
             "annotations": {"summary": SUMMARY},
-            "startsAt": "2020-01-01T00:00:00Z",
+            "startsAt": starts_at,
             "endsAt": ends_at,
         }]);
+        self.request("POST /api/v2/alerts", &alerts);
+    }
+
+    fn request(&self, request_line: &str, body: &Value) -> http::Response {
         let response = http::request_on(
             &mut Socket::connect(self.addr),
-            "POST /api/v2/alerts",
+            request_line,
             &["Content-Type: application/json"],
-            alerts.to_string(),
+            body.to_string(),
         );
         assert_eq!(response.status, 200, "{response:?}");
+        response
     }
 }
 
