@@ -4,13 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Conversations } from "../../server/web/core/conversations.js";
 import { pageFromQuery } from "../../server/web/core/names.js";
-import {
-  currentAlertState,
-  isSilent,
-  levelOf,
-  personalRoutes,
-  pushTag,
-} from "../../server/web/core/notifications.js";
+import { isSilent, levelOf, personalRoutes, pushTag } from "../../server/web/core/notifications.js";
 import { deviceName, deviceTarget } from "../../server/web/core/push.js";
 import { formatInterval, formatRelative } from "../../server/web/lib/format.js";
 import { sanitize } from "../../server/web/lib/sanitize.js";
@@ -18,15 +12,6 @@ import { describeConditions, timelineOf } from "../../server/web/views/delivery/
 
 const message = (headers) => ({ id: "m1", channel: "ops", ...sanitize({ headers }) });
 const at = (second) => new Date(second * 1000).toISOString();
-
-test("duplicate takes its state from the hub's list", () => {
-  const unresolved = { items: [{ id: 7, state: "acked" }] };
-  const stateOf = (id, state, isDuplicate) =>
-    currentAlertState({ id, state, isDuplicate }, unresolved);
-  assert.equal(stateOf(7, "open", true), "acked");
-  assert.equal(stateOf(7, "open", false), "open", "an expired acknowledgment reopens the alert");
-  assert.equal(stateOf(8, "open", true), "open", "the list may be older than the message");
-});
 
 test("only messages that open an alert ring", () => {
   for (const headers of [{}, { alert: "open" }, { alert: "open", heartbeat: "fail" }]) {

@@ -1,24 +1,10 @@
 // The rules for alerts in messages, for routes to the user, and for notifications. Performs no I/O.
 
-/** @import { AlertHeader, AlertState } from "../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
-/** @import { Listing } from "./controllers/delivery.js" */
 /** @import { Message } from "./conversations.js" */
-/** @import { AlertInfo, RouteInfo } from "./protocol.js" */
+/** @import { RouteInfo } from "./protocol.js" */
 
 /** @typedef {"all" | "alerts" | "mentions"} Level Which messages of a channel reach a person. */
-
-/**
- * Returns the current state of an alert, given its newest message. A duplicate carries the state
- * that its sender requested, so the hub's list decides.
- * @param {Readonly<AlertHeader>} header
- * @param {DeepReadonly<Listing<AlertInfo>>} unresolved
- * @returns {AlertState}
- */
-export function currentAlertState({ id, state, isDuplicate }, unresolved) {
-  if (!isDuplicate) return state;
-  return unresolved.items.find((alert) => alert.id === id)?.state ?? state;
-}
 
 /**
  * Whether a message must not ring: a heartbeat ping, or any alert message that opens nothing.

@@ -12,7 +12,6 @@
 /** @import { ItemRow, Row } from "./layout.js" */
 
 import { kindOf, nameOf } from "../../core/names.js";
-import { currentAlertState } from "../../core/notifications.js";
 import { displayName, isAutomated } from "../../core/people.js";
 import { isInRange, upperBound } from "../../core/timeline.js";
 import { skipsUnread } from "../../core/unread.js";
@@ -311,7 +310,7 @@ export class MessageList {
   /** @param {ItemRow["item"]} item */
   #alertStateOf(item) {
     const alert = item.type === "message" ? item.headers.alert : null;
-    return alert?.id ? currentAlertState(alert, this.#state.delivery.unresolved) : null;
+    return alert?.id ? alert.state : null;
   }
 
   /** @param {ItemRow["item"]} item */
