@@ -3,7 +3,7 @@
 use super::{App, HubQuery, SessionIdentity};
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
-use crate::full::model::entry::{ChatMessage, EntryKind, id_before, parse_timestamp, text_payload};
+use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
 use crate::full::text::mention;
 use crate::inbox::{InboxItem, ServiceRequest};
 use crate::session::SentDirect;
@@ -98,9 +98,8 @@ impl App {
             self.seen_while_opening += 1;
         }
         let conversation = &mut self.conversations[index];
-        if self.identity.account.is_none() && conversation.read.marker.is_none() {
-            // The channel was just joined, so this is the first message that can be unread.
-            conversation.read.marker = message.id.map(id_before);
+        if self.identity.account.is_none() {
+            conversation.start_at_first_message(message.id);
         }
         conversation.push_message(timestamp, message, is_visible);
         urgency

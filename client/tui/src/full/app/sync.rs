@@ -183,6 +183,7 @@ impl App {
             c.sync.saved_marker = Some(info.read);
             info.read
         } else {
+            c.read.is_provisional |= c.read.marker.is_none();
             c.read.marker.get_or_insert(info.read);
             sent_marker.unwrap_or(info.read)
         };

@@ -4,7 +4,7 @@
 //! id, and subtracts the messages that the user reads.
 
 use super::conversation::Conversation;
-use super::entry::{ChatMessage, Entry, id_after};
+use super::entry::{ChatMessage, Entry, id_after, id_before};
 use hubbub_client::MessageId;
 use hubbub_client::conversation::ConversationInfo;
 use std::collections::VecDeque;
@@ -18,6 +18,8 @@ const MAX_LIVE_MESSAGES: usize = 1_000;
 pub(crate) struct ReadState {
     /// The read marker: messages with a greater id are unread.
     pub marker: Option<MessageId>,
+    /// Whether the hub has supplied the first marker, and no live message has arrived since.
+    pub is_provisional: bool,
     /// The greatest id that is known to exist.
     pub newest: Option<MessageId>,
     /// The id up to which the hub has counted.
@@ -36,6 +38,17 @@ impl Conversation {
         let is_sent_direct = message.own && self.kind.user().is_some();
         let is_new = message.id.is_none() || message.id > self.read.marker;
         is_new && !is_sent_direct && !message.deleted
+    }
+
+    /// Starts counting at the first live message of a channel that was just joined without an
+    /// account. The hub's first marker is its newest message, and may have overtaken that one.
+    pub(crate) fn start_at_first_message(&mut self, id: Option<MessageId>) {
+        let read = &mut self.read;
+        let was_overtaken = std::mem::take(&mut read.is_provisional) && id <= read.marker;
+        if read.marker.is_none() || was_overtaken && id.is_some() {
+            read.marker = id.map(id_before);
+            read.counted = None;
+        }
     }
 
     /// Adds an unread live message to the counts, unless the hub has already counted it.

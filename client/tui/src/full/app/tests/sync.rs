@@ -126,6 +126,15 @@ fn counts_stay_exact_while_messages_race_with_replies() {
 }
 
 #[test]
+fn first_message_is_unread_even_if_the_first_count_overtakes_it() {
+    let mut app = new_app("");
+    app.sync_channels(&[Pattern::parse("ops").unwrap()]);
+    answer_counts(&mut app, ops(5, 5, 0), |_| {});
+    app.handle_incoming(InboxItem::Message(message(5, "hello")));
+    assert_eq!(unread_counts(&app, "ops"), (1, 0));
+}
+
+#[test]
 fn messages_watched_before_the_first_count_are_not_a_backlog() {
     let mut app = app_with_account();
     app.activate(1);
