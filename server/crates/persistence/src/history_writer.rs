@@ -78,6 +78,8 @@ const MAX_BULK_INDEX_RATE: f64 = 100.0;
 const SCRUB_PAUSE_FACTOR: u32 = 19;
 /// Maximum attempts for a transaction that conflicts with another server.
 const MAX_ATTEMPTS: usize = 3;
+/// A transaction that has taken this long is not attempted again. It has waited in vain for a lock.
+const MAX_RETRY_TIME: Duration = Duration::from_secs(5);
 
 /// When to call [`HistoryWriter::tick`] next.
 pub(super) struct NextTick {
@@ -476,6 +478,7 @@ impl HistoryWriter {
                 });
             attempts += 1;
             if attempts == MAX_ATTEMPTS
+                || clock::since(started) >= MAX_RETRY_TIME
                 || !matches!(&result, Err(error) if error.kind == ErrorKind::InUse)
             {
                 break result;
