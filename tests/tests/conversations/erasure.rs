@@ -42,8 +42,9 @@ fn deletion_reaches_the_messages_of_an_alert(storage: &Storage) {
             json!({"alert": "acked", "sequence": "k"}),
         );
     }
-    wait_for_history(&mut team, &dead_letters, 1);
+    // The hub gives up on the page once its alert is over.
     team.run("alert resolve paged");
+    wait_for_history(&mut team, &dead_letters, 1);
     team.run("heartbeat add job");
     commands.push(send("job", SECRET, json!({"heartbeat": "fail"})));
     wait_for_history(&mut team, "job", 2);

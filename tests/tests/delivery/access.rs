@@ -194,6 +194,7 @@ fn secrets_appear_in_neither_lists_nor_logs() {
 
     assert_eq!(f.hub.http(&format!("GET {ping_path}"), &[], "").status, 200);
     f.run("alert open ops key=a fire");
+    f.run("publish ops rejected");
     let mut output = dead.message().json.to_string();
     for command in [
         "routes",
