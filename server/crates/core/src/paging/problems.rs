@@ -7,21 +7,26 @@ use super::timers::TimerMessage;
 use crate::context::{Server, SqlResult};
 use hubbub_auth::digest;
 use hubbub_hub::Timestamp;
+use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::transition;
 use hubbub_paging::delivery::RouteTable;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS};
-use hubbub_shared::protocol::limits::MAX_ALERTS;
+use hubbub_shared::protocol::limits::{MAX_ALERTS, MAX_ALERTS_PER_TENANT};
 use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::peers;
+use hubbub_store::repository::{peers, routes, usage};
 use hubbub_store::{DiskSpace, Sql};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The header that identifies the state of a problem that was last published.
 const REVISION: &str = "revision";
+/// How long an alert may page nobody, so that a connected subscriber can acknowledge it first.
+const UNPAGED_GRACE_MS: i64 = 20_000;
+/// The number of a problem's members that its text names.
+const MAX_LISTED: usize = 20;
 const DISK_KEY: &str = "disk";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
 const LOW_DISK_BYTES: u64 = 2 << 30;
@@ -75,9 +80,48 @@ impl Inspection<'_> {
     }
 
     /// Returns the current problems.
-    fn problems(&self, _sql: &mut dyn Sql, unresolved: &[Alert]) -> SqlResult<Vec<Problem>> {
-        let problems = [self.low_disk(unresolved), self.expiring_certificate()];
+    fn problems(&self, sql: &mut dyn Sql, unresolved: &[Alert]) -> SqlResult<Vec<Problem>> {
+        let problems = [
+            self.failing_routes(sql)?,
+            self.unpaged_alerts(sql)?,
+            exhausted_quotas(sql)?,
+            self.low_disk(unresolved),
+            self.expiring_certificate(),
+        ];
         Ok(problems.into_iter().flatten().collect())
+    }
+
+    fn failing_routes(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+        let member = |(id, priority)| {
+            let route = self.table.get(id)?;
+            let line = format!(
+                "route {id} from {} to {}",
+                route.source,
+                route.endpoint.masked()
+            );
+            Some((line, priority))
+        };
+        Ok(Problem::group(
+            "failing-routes",
+            "Pages do not arrive",
+            "`hubbub routes` shows the errors. Once a target is repaired, `hubbub route test ID` \
+             ends this alert.",
+            routes::with_failed_pages(sql)?
+                .into_iter()
+                .filter_map(member),
+        ))
+    }
+
+    fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+        let mut channels = alerts::unpaged_channels(sql, self.now_ms - UNPAGED_GRACE_MS)?;
+        channels.retain(|(channel, _)| channel != HUB_ALERTS);
+        Ok(Problem::group(
+            "unpaged-alerts",
+            "Alerts page nobody",
+            "Acknowledge the alerts in these channels, or add a route to somebody who has a device, \
+             as in `hubbub route add CHANNEL person:NAME --alerts-only`.",
+            channels,
+        ))
     }
 
     fn low_disk(&self, unresolved: &[Alert]) -> Option<Problem> {
@@ -138,7 +182,49 @@ impl Inspection<'_> {
     }
 }
 
+fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+    let mut senders = Vec::new();
+    for (tenant, count) in usage::tenants_with_alerts(sql, MAX_ALERTS_PER_TENANT)? {
+        if Tenant::parse(&tenant).is_some_and(Tenant::is_limited) {
+            senders.extend(alerts::first_author(sql, &tenant)?);
+        } else if tenant == "*" && count >= MAX_ALERTS {
+            senders.push("all senders together".to_owned());
+        }
+    }
+    Ok(Problem::group(
+        "alert-quota",
+        "New alerts are being rejected",
+        "These senders have too many unresolved alerts, and can open only more urgent ones.",
+        senders.into_iter().map(|sender| (sender, 4)),
+    ))
+}
+
 impl Problem {
+    /// Returns the problem that `members` have, unless there are none. Each is a line of its text,
+    /// with a priority.
+    fn group(
+        key: &str,
+        title: &str,
+        advice: &str,
+        members: impl IntoIterator<Item = (String, u8)>,
+    ) -> Option<Problem> {
+        let (lines, priorities): (Vec<_>, Vec<_>) = members.into_iter().unzip();
+        let mut text = lines[..lines.len().min(MAX_LISTED)].join("\n");
+        if lines.len() > MAX_LISTED {
+            text += &format!("\nand {} more", lines.len() - MAX_LISTED);
+        }
+        Some(Problem {
+            key: key.to_owned(),
+            title: title.to_owned(),
+            text: format!("{text}\n\n{advice}"),
+            priority: priorities.into_iter().max()?,
+            members: lines
+                .iter()
+                .map(|line| digest(&[line])[..8].to_owned())
+                .collect(),
+        })
+    }
+
     fn revision(&self) -> String {
         let priority = self.priority.to_string();
         digest(&[&self.title, &priority, &self.members.join(",")])[..12].to_owned()

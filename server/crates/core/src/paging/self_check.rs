@@ -14,7 +14,8 @@ use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_store::repository::{self, lock_hub, queue};
+use hubbub_shared::names::{HUB_ALERTS, Pattern};
+use hubbub_store::repository::{self, alerts, lock_hub, queue};
 use hubbub_store::{DiskSpace, Transaction, Urgency};
 use std::pin::pin;
 use std::sync::Arc;
@@ -59,6 +60,7 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
         }));
     }
 
+    rt::spawn(follow_configuration(server.clone()));
     let mut detector = OutageDetector::new(server.clone());
     while !server.hub.is_draining() {
         let mut check = pin!(check(&server, watchdog.clone(), detector.is_suspicious()));
@@ -72,6 +74,34 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
         detector.record(result.ok());
         rt::sleep(INTERVAL).await;
     }
+}
+
+/// Makes the open alerts plan their pages again after any change of the routes or the permissions,
+/// because it may have left them without a recipient, or given them one.
+async fn follow_configuration(server: Arc<Server>) {
+    let mut applied = None;
+    while !server.hub.is_draining() {
+        let current = Some((server.routes.table().version, server.access.rules_version()));
+        if current != applied && expedite_open_alerts(&server).await.is_ok() {
+            applied = current;
+        }
+        rt::sleep(INTERVAL).await;
+    }
+}
+
+async fn expedite_open_alerts(server: &Server) -> Result<()> {
+    let store = &server.store;
+    let counts = store.query(Tenant::default().id, |sql| alerts::count_unresolved(sql));
+    if counts.await?[0] == 0 {
+        return Ok(());
+    }
+    let patterns = [Pattern::parse(">")?, Pattern::parse(HUB_ALERTS)?];
+    let expedite = store.transact_without_fsync(move |sql| {
+        sql.set_urgency(Urgency::Critical)?;
+        lock_hub(sql)?;
+        alerts::expedite_timers(sql, &patterns)
+    });
+    expedite.await
 }
 
 /// Runs one check. Fails with `storage` if the database cannot be read or written.

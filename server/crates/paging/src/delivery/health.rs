@@ -22,7 +22,7 @@ const NOTICE_CONCURRENCY: usize = 8;
 /// `Ok` if the hub can page, or else the reason why it cannot, which anybody may read.
 pub type PagingHealth = Result<(), &'static str>;
 
-/// Checks that no timer and no page is overdue at `now_ms`.
+/// Checks that no timer and no page is overdue at `now_ms`, and that somebody hears of each alert.
 ///
 /// A page counts only if its alert has reached nobody, nothing holds it, and an admin has set up its
 /// route. Members can therefore not make the hub unhealthy with a broken route of their own.
@@ -37,6 +37,15 @@ pub fn check_progress(
         if queue::is_overdue(sql, timers, before_ms)? {
             return Ok(Err("the timers of alerts or monitors are overdue"));
         }
+    }
+
+    let has_path = |channel: &str| !table.authorized_paths(channel, access, now_ms).is_empty();
+    let unpaged = alerts::unpaged_channels(sql, before_ms)?;
+    let is_unheard = |(channel, _): &(String, u8)| channel != HUB_ALERTS && !has_path(channel);
+    if unpaged.iter().any(is_unheard) && !has_path(HUB_ALERTS) {
+        return Ok(Err(
+            "an alert has no route, and no admin has a device or an address",
+        ));
     }
 
     for (channel, priority, via, route) in alerts::overdue_pages(sql, before_ms)? {

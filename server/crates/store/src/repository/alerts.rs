@@ -257,6 +257,14 @@ pub fn count_urgent(sql: &mut dyn Sql, tenant: &str, priority: u8) -> Result<usi
         .get(0)
 }
 
+/// Returns who opened the oldest of a tenant's unresolved alerts.
+pub fn first_author(sql: &mut dyn Sql, tenant: &str) -> Result<Option<String>, Error> {
+    let select = "SELECT opened_by FROM alert WHERE tenant = $1 AND resolved_ms IS NULL
+        ORDER BY id LIMIT 1";
+    let row = sql.query_opt(select, &[&tenant])?;
+    row.map(|row| row.get(0)).transpose()
+}
+
 /// Returns the channels whose open alerts have paged nobody since `since_ms` or longer, each with
 /// the highest priority of those alerts. The time is in milliseconds since the Unix epoch.
 pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String, u8)>, Error> {

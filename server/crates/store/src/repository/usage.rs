@@ -54,7 +54,8 @@ pub fn get(
 /// Returns the tenants that have at least `count` unresolved alerts, each with their number. The
 /// tenant `*` stands for all together.
 pub fn tenants_with_alerts(sql: &mut dyn Sql, count: usize) -> Result<Vec<(String, usize)>, Error> {
-    let select = "SELECT tenant, used FROM quota_usage WHERE resource = 'alerts' AND used >= $1";
+    let select = "SELECT tenant, used FROM quota_usage WHERE resource = 'alerts' AND used >= $1
+        ORDER BY tenant";
     let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
     sql.query(select, &[&count])?.iter().map(decode).collect()
 }

@@ -13,6 +13,7 @@ simulate!(
     own_alert_pages_the_admins_once_and_follows_the_problem,
     only_admins_see_and_handle_own_alerts_and_nobody_forges_them,
     certificate_alert_ends_with_its_server,
+    admins_hear_of_failing_routes_unpaged_alerts_and_quotas,
     each_database_outage_is_announced_once,
     hanging_database_is_an_outage,
     only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy,
@@ -124,6 +125,41 @@ fn certificate(dir: &Path) -> TlsFiles {
     std::fs::write(&files.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(&files.key, key.serialize_pem()).unwrap();
     files
+}
+
+fn admins_hear_of_failing_routes_unpaged_alerts_and_quotas(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "role=member");
+    bob.call("alert open ops key=a fire").ok();
+    world.advance(130 * SECOND);
+    assert!(health(&f.hub).contains("no admin has a device"));
+    f.webhook("person:root", "root", "");
+    let expect = |seconds: u32, expected: &str| {
+        world.advance(seconds * SECOND);
+        assert_eq!(titles("root"), [expected]);
+    };
+    expect(6, "alert.opened Alerts page nobody");
+    assert_eq!(health(&f.hub), "ok");
+
+    f.run("route add ops person:bob");
+    let phone = f.webhook("person:bob", "bob", "");
+    f.respond(&phone, Response::Status(404));
+    expect(10, "alert.resolved Alerts page nobody");
+    expect(20, "alert.opened Pages do not arrive");
+    // An acknowledgment does not show that the route works.
+    f.run("alert ack ops a");
+    world.advance(MINUTE);
+    f.respond(&phone, Response::OK);
+    f.run(&format!("route test {}", phone.id));
+    expect(6, "alert.resolved Pages do not arrive");
+
+    f.run("alert open ops key=b flood");
+    f.run(&format!("route delete {}", phone.id));
+    expect(35, "alert.opened Alerts page nobody");
+
+    world.sql("UPDATE quota_usage SET used = 1000 WHERE resource = 'alerts'");
+    expect(6, "alert.opened New alerts are being rejected");
+    assert!(text(&f.alert("$sys.alerts", "alert-quota")["text"]).starts_with("bob\n"));
 }
 
 fn certificate_alert_ends_with_its_server(world: &World) {
