@@ -10,3 +10,4 @@ mod retries;
 mod routes;
 mod self_check;
 mod storms;
+mod weeks;
