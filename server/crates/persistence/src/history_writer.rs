@@ -459,7 +459,8 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Runs `write` in a transaction, retrying on conflicts with other servers.
+    /// Runs `write` in a transaction, retrying on conflicts with other servers, and with the
+    /// reserve of a full disk.
     pub(super) fn transact(
         &mut self,
         durability: Durability,
@@ -477,10 +478,12 @@ impl HistoryWriter {
                     transaction.commit()
                 });
             attempts += 1;
-            if attempts == MAX_ATTEMPTS
-                || clock::since(started) >= MAX_RETRY_TIME
-                || !matches!(&result, Err(error) if error.kind == ErrorKind::InUse)
-            {
+            let may_succeed = match result.as_ref().map_err(|error| error.kind) {
+                Err(ErrorKind::InUse) => clock::since(started) < MAX_RETRY_TIME,
+                Err(ErrorKind::Full) => self.database.release_reserve(),
+                _ => false,
+            };
+            if attempts == MAX_ATTEMPTS || !may_succeed {
                 break result;
             }
         };

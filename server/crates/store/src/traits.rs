@@ -104,6 +104,11 @@ pub trait Database: Send {
     fn is_nearly_full(&self) -> bool {
         false
     }
+    /// Frees some of the disk's reserve if the last transaction was [`Urgency::Critical`]. Call it
+    /// after [`crate::ErrorKind::Full`]. Returns `true` if another attempt may now succeed.
+    fn release_reserve(&mut self) -> bool {
+        false
+    }
     /// Copies committed changes from the write-ahead log into the main file, as far as active
     /// readers allow.
     fn checkpoint(&mut self) -> Result<(), Error> {

@@ -323,6 +323,13 @@ impl Database for Sqlite {
         result
     }
 
+    fn release_reserve(&mut self) -> bool {
+        let released = self.writer.space.release_ballast(&self.writer.files);
+        released
+            .inspect_err(|error| log::debug!("cannot release the disk reserve: {error}"))
+            .unwrap_or(false)
+    }
+
     fn is_nearly_full(&self) -> bool {
         self.writer
             .space

@@ -135,20 +135,19 @@ impl SpaceLimit {
         Ok(())
     }
 
-    /// Frees an eighth of the ballast if less than that is free. Whatever has filled the disk would
-    /// take the rest too.
-    pub(super) fn release_ballast(&mut self, files: &Files) {
-        let step = self.reserve() / 16;
-        if self.free >= step {
-            return;
-        }
+    /// Frees an eighth of the ballast if the last write was critical. Whatever has filled the disk
+    /// would take the rest too. Returns `true` if it did.
+    pub(super) fn release_ballast(&mut self, files: &Files) -> io::Result<bool> {
         let path = files.companion(BALLAST_SUFFIX);
-        let remaining = length(&path).saturating_sub(step);
-        let file = private_file_options().open(path);
-        match file.and_then(|file| file.set_len(remaining)) {
-            Ok(()) => self.free += step,
-            Err(error) => log::debug!("cannot release the disk reserve: {error}"),
+        let size = length(&path);
+        if self.urgency != Urgency::Critical || size == 0 {
+            return Ok(false);
         }
+        let step = self.reserve() / 16;
+        let file = private_file_options().open(path)?;
+        file.set_len(size.saturating_sub(step))?;
+        self.free += step;
+        Ok(true)
     }
 
     /// Applies the limit to subsequent statements, which fail with `SQLITE_FULL` if they would

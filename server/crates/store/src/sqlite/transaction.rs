@@ -596,9 +596,6 @@ impl Transaction for SqliteTransaction<'_> {
         }
         self.run(|this| {
             let space = &mut this.writer.space;
-            if urgency == Urgency::Critical {
-                space.release_ballast(&this.writer.files);
-            }
             space.apply(this.connection, space.purpose)
         })
     }
