@@ -131,7 +131,7 @@ impl Notifier for Device {
             .with_authorization("vapid", &credentials)
             .with_secret(&jwt);
 
-        let topic = notification.alert().map(|alert| self.topic(alert.id));
+        let topic = slot(notification).map(|slot| self.topic(slot));
         let mut headers = vec![
             ("content-type", "application/octet-stream"),
             ("content-encoding", "aes128gcm"),
@@ -288,14 +288,21 @@ fn options(notification: &OutboundMessage, hub_url: &str) -> serde_json::Value {
     options
 }
 
+/// Returns the number that the notifications about an alert share, so that each replaces the last.
+/// Bundles share 0, because the resolution of their first alert must not replace them.
+fn slot(notification: &OutboundMessage) -> Option<u64> {
+    let id = notification.alert()?.id;
+    Some(if notification.more > 0 { 0 } else { id })
+}
+
 /// Returns the tag by which a browser replaces an earlier notification.
 fn tag(notification: &OutboundMessage) -> String {
     let tag = match (
-        notification.alert(),
+        slot(notification),
         &notification.channel,
         notification.header("sequence"),
     ) {
-        (Some(alert), ..) => format!("alert-{}", alert.id),
+        (Some(slot), ..) => format!("alert-{slot}"),
         (None, Some(channel), Some(sequence)) => format!("{channel}/{sequence}"),
         _ => notification
             .message_id
