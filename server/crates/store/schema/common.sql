@@ -399,6 +399,7 @@ CREATE INDEX alert_resolved_tenant ON alert (tenant, resolved_ms) WHERE resolved
 CREATE TABLE alert_delivery (
     id BIGSERIAL PRIMARY KEY,
     alert BIGINT NOT NULL REFERENCES alert ON DELETE CASCADE,
+    thread TEXT NOT NULL, -- the alert's channel and key, which all its occurrences share
     round BIGINT NOT NULL,
     step BIGINT NOT NULL,
     fingerprint TEXT NOT NULL,
@@ -409,14 +410,15 @@ CREATE TABLE alert_delivery (
     reason TEXT NOT NULL,
     state TEXT NOT NULL,
     attempts BIGINT NOT NULL DEFAULT 0,
-    is_unconfirmed BOOLEAN NOT NULL DEFAULT false, -- it was canceled after an attempt whose outcome is unknown
+    is_unconfirmed BOOLEAN NOT NULL DEFAULT false, -- the outcome of an attempt is unknown
     error TEXT,
     queued_ms BIGINT NOT NULL,
     updated_ms BIGINT NOT NULL,
     assigners TEXT NOT NULL DEFAULT '', -- the principals that assigned the alert to `person`, one line of JSON each
     UNIQUE (alert, round, step, fingerprint)
 );
-CREATE INDEX alert_delivery_pending ON alert_delivery (route) WHERE state IN ('queued', 'retrying');
+CREATE INDEX alert_delivery_thread ON alert_delivery (route, thread, id);
+CREATE INDEX alert_delivery_pending ON alert_delivery (route, thread, id) WHERE state IN ('queued', 'retrying');
 
 CREATE TABLE monitor (
     channel TEXT PRIMARY KEY,

@@ -8,13 +8,13 @@ use crate::context::{Server, SqlResult};
 use hubbub_auth::digest;
 use hubbub_hub::Timestamp;
 use hubbub_hub::quota::Tenant;
-use hubbub_paging::alerts::transition;
+use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::RouteTable;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS};
-use hubbub_shared::protocol::limits::{MAX_ALERTS, MAX_ALERTS_PER_TENANT};
+use hubbub_shared::protocol::limits::{MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY};
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::{peers, routes, usage};
 use hubbub_store::{DiskSpace, Sql};
@@ -115,6 +115,10 @@ impl Inspection<'_> {
     fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let mut channels = alerts::unpaged_channels(sql, self.now_ms - UNPAGED_GRACE_MS)?;
         channels.retain(|(channel, _)| channel != HUB_ALERTS);
+        // Any member can open such an alert, and must not override the admins' quiet hours.
+        for (_, priority) in &mut channels {
+            *priority = DEFAULT_ALERT_PRIORITY.min(*priority);
+        }
         Ok(Problem::group(
             "unpaged-alerts",
             "Alerts page nobody",
@@ -184,18 +188,20 @@ impl Inspection<'_> {
 
 fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
     let mut senders = Vec::new();
-    for (tenant, count) in usage::tenants_with_alerts(sql, MAX_ALERTS_PER_TENANT)? {
-        if Tenant::parse(&tenant).is_some_and(Tenant::is_limited) {
-            senders.extend(alerts::first_author(sql, &tenant)?);
-        } else if tenant == "*" && count >= MAX_ALERTS {
-            senders.push("all senders together".to_owned());
+    for name in usage::tenants_with_alerts(sql, RESERVED_ALERTS_PER_PRIORITY)? {
+        if let Some(tenant) = Tenant::parse(&name)
+            && quota::is_exhausted(sql, tenant)?
+        {
+            senders.extend(alerts::first_author(sql, &name)?);
         }
     }
     Ok(Problem::group(
         "alert-quota",
         "New alerts are being rejected",
         "These senders have too many unresolved alerts, and can open only more urgent ones.",
-        senders.into_iter().map(|sender| (sender, 4)),
+        senders
+            .into_iter()
+            .map(|sender| (sender, DEFAULT_ALERT_PRIORITY)),
     ))
 }
 

@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// The pause between checks. A check that is still running fails once per interval.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Limits the share of the database's time that frequent changes of the configuration can claim.
+const PAUSE_PER_ALERT: Duration = Duration::from_millis(10);
 /// The number of consecutive failed checks that begin an outage. A restart of the database is over
 /// sooner.
 const OUTAGE_CHECKS: u32 = 3;
@@ -82,18 +84,24 @@ async fn follow_configuration(server: Arc<Server>) {
     let mut applied = None;
     while !server.hub.is_draining() {
         let current = Some((server.routes.table().version, server.access.rules_version()));
-        if current != applied && expedite_open_alerts(&server).await.is_ok() {
+        let mut pause = INTERVAL;
+        if current != applied
+            && let Ok(count) = expedite_alerts(&server).await
+        {
             applied = current;
+            pause = pause.max(PAUSE_PER_ALERT * count);
         }
-        rt::sleep(INTERVAL).await;
+        rt::sleep(pause).await;
     }
 }
 
-async fn expedite_open_alerts(server: &Server) -> Result<()> {
+/// Makes the timers of the unresolved alerts due, if any is open. Returns their number.
+async fn expedite_alerts(server: &Server) -> Result<u32> {
     let store = &server.store;
     let counts = store.query(Tenant::default().id, |sql| alerts::count_unresolved(sql));
-    if counts.await?[0] == 0 {
-        return Ok(());
+    let [open, acked] = counts.await?;
+    if open == 0 {
+        return Ok(0);
     }
     let patterns = [Pattern::parse(">")?, Pattern::parse(HUB_ALERTS)?];
     let expedite = store.transact_without_fsync(move |sql| {
@@ -101,7 +109,7 @@ async fn expedite_open_alerts(server: &Server) -> Result<()> {
         lock_hub(sql)?;
         alerts::expedite_timers(sql, &patterns)
     });
-    expedite.await
+    expedite.await.map(|()| (open + acked) as u32)
 }
 
 /// Runs one check. Fails with `storage` if the database cannot be read or written.

@@ -107,9 +107,7 @@ impl Server {
                     monitors::update(sql, &monitor)?;
                 }
                 match monitor::next_step(&monitor, now_ms) {
-                    Step::Wait(until_ms) => {
-                        monitors::set_timer(sql, &monitor.channel, Some(until_ms))?
-                    }
+                    Step::Wait(until_ms) => monitors::set_timer(sql, &monitor, Some(until_ms))?,
                     step => messages.push(monitor_message(&monitor, step)),
                 }
             }

@@ -7,13 +7,12 @@ use hubbub_hub::quota::{Quotas, Tenant};
 use hubbub_hub::{Channel, Hub, Item, RecordBuffer};
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, AlertMessage};
-use hubbub_paging::alerts::{make_durable, monitor};
+use hubbub_paging::alerts::{make_durable, monitor, quota};
 use hubbub_paging::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{ACK_FOR, AlertState};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::notification::parse_priority;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{HUB_ALERTS, is_system_channel};
@@ -68,12 +67,10 @@ pub(super) fn alert_state(channel: &str, item: &Item<'_>) -> Option<AlertState> 
 
 /// Returns how much of a full disk's reserve a message may use.
 fn urgency(item: &Item<'_>, author: &AlertAuthor) -> Urgency {
-    let priority = Headers::trusted(item.headers)
-        .get("priority")
-        .and_then(|text| parse_priority(&text));
+    let priority = transition::requested_priority(&Headers::trusted(item.headers));
     match AlertState::from_headers(item.headers) {
         None => Urgency::Ordinary,
-        Some(AlertState::Open) if author.tenant.is_some() && priority != Some(5) => Urgency::Alert,
+        Some(AlertState::Open) if author.tenant.is_some() && priority < 5 => Urgency::Alert,
         Some(_) => Urgency::Critical,
     }
 }
@@ -180,7 +177,7 @@ impl BatchEffects {
         lock_hub(transaction)?;
         if let Some(tenant) = author.tenant {
             for (_, record) in messages.iter() {
-                let checked = transition::check_quota(transaction, channel, &record.item, tenant)?;
+                let checked = quota::check(transaction, channel, &record.item, tenant)?;
                 if let Err(error) = checked {
                     return Ok(EffectAdmission::Reject(error));
                 }

@@ -18,7 +18,7 @@ use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
 use hubbub_shared::protocol::limits::{MAX_HOPS, RESOLVED_ALERT_TTL};
 use hubbub_store::repository::alerts::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
-use hubbub_store::repository::queue::{self, Job};
+use hubbub_store::repository::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql};
 use std::collections::{HashMap, HashSet};
 
@@ -152,7 +152,7 @@ impl<'a> Pager<'a> {
             let is_pending = self.withdraw_page(alert, route)?;
             if route.definition.is_ended
                 || reason == DeliveryReason::Acked && !Path::direct(route).only_forwards()
-                || !is_pending && !alerts::looks_unresolved(self.sql, alert.id, route.id)?
+                || !is_pending && !alerts::wants_follow_up(self.sql, alert.id, route.id)?
             {
                 continue;
             }
@@ -375,7 +375,13 @@ impl<'a> Pager<'a> {
         .encode(Some(&alert.channel), item);
 
         self.wakeups.add_route(route, job.to_row().bytes(), true);
-        queue::enqueue(self.sql, route, &[job.to_row()])?;
+        // A bundle tells the senders of alerts apart. No account has such a name.
+        let owner = format!("$alerts/{}", alert.tenant);
+        let row = NewJob {
+            owner: Some(&owner),
+            ..job.to_row()
+        };
+        queue::enqueue(self.sql, route, &[row])?;
         Ok(true)
     }
 }

@@ -10,6 +10,7 @@
 pub mod escalation;
 mod group;
 pub mod monitor;
+pub mod quota;
 pub mod schedule;
 pub mod transition;
 

@@ -66,7 +66,7 @@ pub fn record_messages<'a>(
     }
     monitors::update(sql, &monitor)?;
     if is_urgent {
-        wake(sql, channel, wakeups)?;
+        wake(sql, &monitor, wakeups)?;
     }
     Ok(())
 }
@@ -86,7 +86,7 @@ pub(super) fn rearm(
     monitor.armed_ms = now_ms;
     time_out_runs(&mut monitor, now_ms);
     monitors::update(sql, &monitor)?;
-    wake(sql, channel, wakeups)
+    wake(sql, &monitor, wakeups)
 }
 
 /// Corrects the times that a clock that was ahead has left in the future, and excuses an overdue run
@@ -202,7 +202,7 @@ pub fn set_timer(sql: &mut dyn Sql, monitor: &Monitor, now_ms: i64) -> Result<()
         Step::Wait(until_ms) => Some(until_ms),
         Step::Open(_) | Step::Resolve => None,
     };
-    monitors::set_timer(sql, &monitor.channel, due_ms)
+    monitors::set_timer(sql, monitor, due_ms)
 }
 
 /// Updates a monitor for a step whose message is being published.
@@ -392,9 +392,9 @@ fn add_run(monitor: &mut Monitor, at_ms: i64, status: RunStatus, id: Option<&str
         .for_each(drop);
 }
 
-fn wake(sql: &mut dyn Sql, channel: &str, wakeups: &mut Wakeups) -> Result<(), Error> {
+fn wake(sql: &mut dyn Sql, monitor: &Monitor, wakeups: &mut Wakeups) -> Result<(), Error> {
     wakeups.add_queue(TIMER_QUEUE);
-    monitors::set_timer(sql, channel, None)
+    monitors::set_timer(sql, monitor, None)
 }
 
 #[cfg(test)]

@@ -14,13 +14,10 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{parse_priority, shorten};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::protocol::delivery::DeliveryReason;
-use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_ALERT_TIME, MAX_ALERTS, MAX_ALERTS_PER_TENANT, MAX_RESOLVED_ALERTS_PER_TENANT,
-    MAX_SHORT_TEXT_BYTES, RESERVED_ALERTS_PER_PRIORITY,
+    MAX_ALERT_TIME, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
 };
 use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::usage::{self, StoredResource, StoredUsage};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::time::Duration;
@@ -41,7 +38,7 @@ const MIN_NEWS_INTERVAL_MS: i64 = 30_000;
 const MAX_NEWS_INTERVAL_MS: i64 = 300_000;
 /// The value that is stored as the tenant of alerts that the hub opens itself. The quota of
 /// monitors bounds them.
-const HUB_TENANT: &str = "hub";
+pub(super) const HUB_TENANT: &str = "hub";
 
 /// A message with the `alert` header.
 pub struct AlertMessage<'a> {
@@ -82,51 +79,6 @@ pub fn key_of(item: &Item<'_>) -> String {
             digest(&[&title, &item.payload.to_text()])[..12].to_owned()
         }
     }
-}
-
-/// Checks that the alert that `item` opens, if any, fits the quota of `tenant`. Requires the hub
-/// lock.
-pub fn check_quota(
-    sql: &mut dyn Sql,
-    channel: &str,
-    item: &Item<'_>,
-    tenant: Tenant,
-) -> Result<Result<(), ProtocolError>, Error> {
-    if AlertState::from_headers(item.headers) != Some(AlertState::Open)
-        || unresolved(sql, channel, &key_of(item))?.is_some()
-    {
-        return Ok(Ok(()));
-    }
-
-    let StoredUsage { total, own } = usage::get(sql, StoredResource::Alerts, &tenant.to_string())?;
-    // The hub's own alerts are exempt.
-    let total = total.saturating_sub(usage::get(sql, StoredResource::Alerts, HUB_TENANT)?.own);
-    let message = if total >= MAX_ALERTS {
-        format!(
-            "the hub has reached its limit of {MAX_ALERTS} unresolved alerts; resolve some first"
-        )
-    } else if tenant.is_limited() && own >= MAX_ALERTS_PER_TENANT
-        || !tenant.may_hold(own + 1, total, MAX_ALERTS)
-    {
-        format!("you have {own} unresolved alerts, and may not open more; resolve some first")
-    } else {
-        return Ok(Ok(()));
-    };
-
-    // Many senders together could otherwise exceed the hub's limit without bound.
-    let has_reserve = tenant.may_hold(own + 1, total, 2 * MAX_ALERTS) && total < 2 * MAX_ALERTS;
-    let priority = Headers::trusted(item.headers)
-        .get("priority")
-        .and_then(|text| parse_priority(&text));
-    let urgent = alerts::count_urgent(
-        sql,
-        &tenant.to_string(),
-        priority.unwrap_or(DEFAULT_ALERT_PRIORITY),
-    )?;
-    if has_reserve && urgent < RESERVED_ALERTS_PER_PRIORITY {
-        return Ok(Ok(()));
-    }
-    Ok(Err(ProtocolError::new(Code::TooMany, message)))
 }
 
 /// Applies a message to its alert. Returns the message as it is published, which shows the alert's
@@ -255,10 +207,6 @@ pub(super) fn deferred_news_ms(alert: &Alert) -> Option<i64> {
     alert.has_deferred_news.then_some(alert.next_news_ms)
 }
 
-fn unresolved(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Alert>, Error> {
-    Ok(alerts::latest(sql, channel, key)?.filter(|alert| alert.resolved_ms.is_none()))
-}
-
 fn new_alert(message: &AlertMessage<'_>, key: String, now_ms: i64) -> Alert {
     Alert {
         channel: message.channel.to_owned(),
@@ -357,7 +305,8 @@ fn show_state(
     }
 }
 
-fn requested_priority(headers: &Headers<'_>) -> u8 {
+/// Returns the priority that a message with these headers gives its alert.
+pub fn requested_priority(headers: &Headers<'_>) -> u8 {
     let priority = headers
         .get("priority")
         .and_then(|text| parse_priority(&text));

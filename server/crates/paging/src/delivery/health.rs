@@ -8,6 +8,7 @@ use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, HUB_SENDER};
 use hubbub_store::repository::{alerts, monitors, queue};
 use hubbub_store::{Error, Sql};
@@ -16,6 +17,8 @@ use std::sync::Arc;
 
 /// How late a timer or a page may be. A page has had several attempts by then.
 const OVERDUE_MS: i64 = 120_000;
+/// A timer that fails is claimed again every 10 seconds, so this many attempts take as long.
+const MAX_TIMER_ATTEMPTS: u32 = 12;
 /// The number of threads that send a notice.
 const NOTICE_CONCURRENCY: usize = 8;
 
@@ -34,15 +37,16 @@ pub fn check_progress(
 ) -> Result<PagingHealth, Error> {
     let before_ms = now_ms - OVERDUE_MS;
     for timers in [alerts::TIMER_QUEUE, monitors::TIMER_QUEUE] {
-        if queue::is_overdue(sql, timers, before_ms)? {
+        if queue::is_overdue(sql, timers, before_ms, MAX_TIMER_ATTEMPTS)? {
             return Ok(Err("the timers of alerts or monitors are overdue"));
         }
     }
 
-    let has_path = |channel: &str| !table.authorized_paths(channel, access, now_ms).is_empty();
-    let unpaged = alerts::unpaged_channels(sql, before_ms)?;
-    let is_unheard = |(channel, _): &(String, u8)| channel != HUB_ALERTS && !has_path(channel);
-    if unpaged.iter().any(is_unheard) && !has_path(HUB_ALERTS) {
+    let is_heard =
+        |channel: &str, priority| table.alert_target_count(channel, priority, access, now_ms) > 0;
+    let mut unpaged = alerts::unpaged_channels(sql, before_ms)?;
+    unpaged.retain(|(channel, priority)| channel != HUB_ALERTS && !is_heard(channel, *priority));
+    if !unpaged.is_empty() && !is_heard(HUB_ALERTS, DEFAULT_ALERT_PRIORITY) {
         return Ok(Err(
             "an alert has no route, and no admin has a device or an address",
         ));

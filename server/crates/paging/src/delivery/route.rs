@@ -159,6 +159,13 @@ impl Route {
         self.definition.secret.is_some() && self.person().is_none()
     }
 
+    /// Returns `true` if one page on the route can stand for others. A program wants each, and
+    /// ntfy's app is woken for one channel at a time.
+    pub(crate) fn can_bundle(&self) -> bool {
+        let target = self.endpoint.target();
+        !self.is_for_program() && target.is_some_and(|target| !target.needs_channel())
+    }
+
     /// Returns `true` if the route's target keeps a record of alerts, and therefore wants a first
     /// page even if the alert is over.
     pub(crate) fn keeps_record(&self) -> bool {

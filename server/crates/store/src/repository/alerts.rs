@@ -160,13 +160,9 @@ macro_rules! select_deliveries {
 macro_rules! select_thread {
     ($rest:literal) => {
         concat!(
-            // Adding 0 makes the database use the index of alerts, and not scan the route's backlog.
-            "SELECT id, alert, reason FROM alert_delivery
-            WHERE route + 0 = CAST($2 AS BIGINT) AND alert IN (
-                SELECT other.id FROM alert AS own
-                JOIN alert AS other ON other.channel = own.channel AND other.key = own.key
-                WHERE own.id = $1
-            ) AND ",
+            "SELECT id, alert, reason, state FROM alert_delivery
+            WHERE route = $2 AND thread = (SELECT channel || ' ' || key FROM alert WHERE id = $1)
+                AND ",
             $rest
         )
     };
@@ -356,8 +352,7 @@ pub fn set_timer(
         priority,
         ..NewJob::default()
     };
-    let queue = queue::open(sql, TIMER_QUEUE)?;
-    queue::enqueue(sql, queue, &[timer])
+    queue::set_timer(sql, TIMER_QUEUE, timer)
 }
 
 /// Makes the timers of the unresolved alerts whose channel matches one of `patterns` due now.
@@ -417,8 +412,9 @@ pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), 
 /// or one of its routes was deleted.
 pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<i64>, Error> {
     let insert = "INSERT INTO alert_delivery (alert, round, step, fingerprint, route, via, kind,
-            person, reason, state, queued_ms, updated_ms)
-        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, 'queued', now_ms(), now_ms())
+            person, reason, state, queued_ms, updated_ms, thread)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, 'queued', now_ms(), now_ms(),
+            (SELECT channel || ' ' || key FROM alert WHERE id = $1))
         ON CONFLICT (alert, round, step, fingerprint) DO UPDATE
         SET route = excluded.route, via = excluded.via, person = excluded.person, state = 'queued',
             error = NULL, assigners = '', updated_ms = now_ms()
@@ -484,6 +480,12 @@ pub fn update_delivery(
         .map(drop)
 }
 
+/// Records that a notification may have arrived, although its attempt has timed out.
+pub fn mark_unconfirmed(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET is_unconfirmed = true WHERE id = $1";
+    sql.execute(update, &[&id]).map(drop)
+}
+
 /// Records that a notification was canceled after `attempts` had begun. If the outcome of one is
 /// unknown, as after a crash, it may have arrived.
 pub fn cancel_delivery(
@@ -492,8 +494,8 @@ pub fn cancel_delivery(
     attempts: u32,
     error: Option<&str>,
 ) -> Result<(), Error> {
-    let update = "UPDATE alert_delivery SET state = 'canceled', is_unconfirmed = attempts < $2,
-            error = $3, updated_ms = now_ms()
+    let update = "UPDATE alert_delivery SET state = 'canceled',
+            is_unconfirmed = is_unconfirmed OR attempts < $2, error = $3, updated_ms = now_ms()
         WHERE id = $1 AND state <> 'accepted'";
     sql.execute(update, &[&id, &attempts, &error]).map(drop)
 }
@@ -527,8 +529,7 @@ pub fn pending_notices(
     alert: AlertId,
     route: QueueId,
 ) -> Result<Vec<PendingNotice>, Error> {
-    let select =
-        select_thread!("state NOT IN ('accepted', 'bundled', 'failed', 'canceled') ORDER BY id");
+    let select = select_thread!("state IN ('queued', 'retrying') ORDER BY id");
     let decode = |row: &Row| {
         Ok(PendingNotice {
             record: row.get(0)?,
@@ -543,15 +544,19 @@ pub fn pending_notices(
 }
 
 /// Returns `true` if a route's target may have received a page about any occurrence of an alert,
-/// and no resolution since.
-pub fn looks_unresolved(sql: &mut dyn Sql, alert: AlertId, route: QueueId) -> Result<bool, Error> {
+/// and since then neither a resolution nor a bundle that counts a later occurrence.
+pub fn wants_follow_up(sql: &mut dyn Sql, alert: AlertId, route: QueueId) -> Result<bool, Error> {
     let select = select_thread!(
-        "(state = 'accepted' OR is_unconfirmed AND step >= 0) ORDER BY id DESC LIMIT 1"
+        "(state = 'accepted' OR is_unconfirmed AND step >= 0 OR state = 'bundled' AND alert > $1)
+        ORDER BY id DESC LIMIT 1"
     );
     let Some(row) = sql.query_opt(select, &[&alert, &route])? else {
         return Ok(false);
     };
-    Ok(decode_variant::<DeliveryReason>(row.get(2)?)? != DeliveryReason::Resolved)
+    let reason: DeliveryReason = decode_variant(row.get(2)?)?;
+    let state: DeliveryState = decode_variant(row.get(3)?)?;
+    let is_superseded = state == DeliveryState::Bundled && row.get::<AlertId>(1)? > alert;
+    Ok(reason != DeliveryReason::Resolved && !is_superseded)
 }
 
 /// Returns the pages of an alert's current round, by the fingerprint of their destination.

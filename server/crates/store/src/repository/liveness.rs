@@ -15,12 +15,11 @@ pub const STAMP_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_GAP_MS: i64 = 3_000;
 /// The number of outages that are retained. An older one excuses nothing.
 const MAX_OUTAGES: usize = 100;
-/// The duration of the leases on deliveries.
-const LEASE_MS: i64 = 10_000;
 
-/// Returns `true` if the hub has a monitor or an unresolved alert. Otherwise it needs no stamps.
+/// Returns `true` if the hub has a monitor, a silence or an unresolved alert. Otherwise it needs no
+/// stamps.
 pub fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM monitor)
+    let select = "SELECT EXISTS (SELECT 1 FROM monitor) OR EXISTS (SELECT 1 FROM silence)
         OR EXISTS (SELECT 1 FROM alert WHERE resolved_ms IS NULL)";
     sql.query_one(select, &[])?.get(0)
 }
@@ -36,6 +35,10 @@ pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
     let now_ms: i64 = row.get(1)?;
     sql.execute("UPDATE hub SET alive_ms = $1", &[&now_ms])?;
 
+    // A clock that is set back must not revive a silence that has ended.
+    if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now_ms])? > 0 {
+        routes::bump_version(sql, &[])?;
+    }
     if alive_ms - now_ms > MAX_GAP_MS {
         log::warn!(seconds = (alive_ms - now_ms) / 1000; "the database clock was set back");
         rewind(sql, now_ms)?;
@@ -68,7 +71,10 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
     )?;
     let leases = "UPDATE job SET due_ms = $1
         WHERE is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM route)";
-    sql.execute(leases, &[&(now_ms + LEASE_MS)])?;
+    sql.execute(
+        leases,
+        &[&(now_ms + routes::LEASE_DURATION.as_millis() as i64)],
+    )?;
 
     for statement in [
         "DELETE FROM outage WHERE end_ms > $1",

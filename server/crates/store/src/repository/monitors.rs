@@ -2,7 +2,7 @@
 //!
 //! Functions that write require [`super::lock_hub`].
 
-use super::queue;
+use super::queue::{self, NewJob};
 use crate::{Error, ErrorKind, Row, Sql, Transaction};
 use hubbub_shared::protocol::delivery::RunStatus;
 use serde::{Deserialize, Serialize};
@@ -152,8 +152,15 @@ pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
 }
 
 /// Sets a monitor's timer to `due_ms`, in milliseconds since the Unix epoch, or to now.
-pub fn set_timer(sql: &mut dyn Sql, channel: &str, due_ms: Option<i64>) -> Result<(), Error> {
-    queue::set_timer(sql, TIMER_QUEUE, channel, Some(channel), due_ms)
+pub fn set_timer(sql: &mut dyn Sql, monitor: &Monitor, due_ms: Option<i64>) -> Result<(), Error> {
+    let timer = NewJob {
+        key: Some(&monitor.channel),
+        channel: Some(&monitor.channel),
+        due_ms,
+        priority: monitor.priority,
+        ..NewJob::default()
+    };
+    queue::set_timer(sql, TIMER_QUEUE, timer)
 }
 
 /// Deletes a channel's monitor with its timer. The transaction must have declared a

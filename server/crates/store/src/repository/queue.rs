@@ -322,21 +322,8 @@ pub fn ack_keyed(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<String>, Err
     Ok(keys)
 }
 
-/// Sets a timer without content in the queue named `queue`, replacing any timer with the same key.
-/// Deleting `channel` deletes the timer.
-pub fn set_timer(
-    sql: &mut dyn Sql,
-    queue: &str,
-    key: &str,
-    channel: Option<&str>,
-    due_ms: Option<i64>,
-) -> Result<(), Error> {
-    let timer = NewJob {
-        key: Some(key),
-        channel,
-        due_ms,
-        ..NewJob::default()
-    };
+/// Adds a timer to the queue named `queue`, replacing any timer with the same key.
+pub fn set_timer(sql: &mut dyn Sql, queue: &str, timer: NewJob<'_>) -> Result<(), Error> {
     let queue = open(sql, queue)?;
     enqueue(sql, queue, &[timer])
 }
@@ -458,13 +445,21 @@ pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, E
         .map(|ms| Duration::from_millis(ms.max(0) as u64)))
 }
 
-/// Returns `true` if a job in the queue named `queue` has been due since before `before_ms`. Jobs
-/// that are due at their creation time do not count, because [`release`] backdates a job to it.
-pub fn is_overdue(sql: &mut dyn Sql, queue: &str, before_ms: i64) -> Result<bool, Error> {
+/// Returns `true` if a job in the queue named `queue` has been due since before `before_ms`, or has
+/// been claimed more than `max_attempts` times. Jobs that are due at their creation time do not
+/// count as late, because [`release`] backdates a job to it.
+pub fn is_overdue(
+    sql: &mut dyn Sql,
+    queue: &str,
+    before_ms: i64,
+    max_attempts: u32,
+) -> Result<bool, Error> {
+    // A job that keeps failing is due again within a minute, so the index finds it.
     let select = "SELECT EXISTS (SELECT 1 FROM job
-        WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms < $2
-            AND due_ms <> created_ms)";
-    sql.query_one(select, &[&queue, &before_ms])?.get(0)
+        WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms < now_ms() + 60000
+            AND (due_ms < $2 AND due_ms <> created_ms OR attempts > $3))";
+    sql.query_one(select, &[&queue, &before_ms, &max_attempts])?
+        .get(0)
 }
 
 /// Counts the jobs in all queues whose names match a `LIKE` pattern. Stops counting at `limit`.

@@ -8,13 +8,16 @@
 //! transactions.
 
 use super::feed;
-use super::queue::{self, Lease, QueueId};
+use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Param, Row, Sql};
 use std::time::Duration;
 
 /// The name of the queue of timers that purge the deliveries of deleted routes. A timer's key is
 /// the route's id.
 pub const PURGE_QUEUE: &str = "route-purges";
+
+/// How long the deliveries of a crashed server stay claimed.
+pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 
 const FEED: &str = "routes";
 
@@ -236,7 +239,11 @@ pub fn delete(sql: &mut dyn Sql, ids: &[RouteId]) -> Result<(), Error> {
     sql.request_scrub();
     sql.execute("DELETE FROM route WHERE queue = ANY($1)", &[&ids])?;
     for id in ids {
-        queue::set_timer(sql, PURGE_QUEUE, &id.to_string(), None, None)?;
+        let timer = NewJob {
+            key: Some(&id.to_string()),
+            ..NewJob::default()
+        };
+        queue::set_timer(sql, PURGE_QUEUE, timer)?;
     }
     super::alerts::cancel_deliveries(sql, ids)?;
     bump_version(sql, ids)
@@ -319,35 +326,48 @@ pub fn active(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<Vec<RouteId>, Err
     ids(&sql.query(select, &[&routes])?)
 }
 
-/// Returns when a route's token bucket for pages is full again, in milliseconds since the Unix
-/// epoch, and the number of its due pages that have exactly this priority.
-pub fn page_demand(sql: &mut dyn Sql, route: RouteId, priority: u8) -> Result<(i64, i64), Error> {
+/// Returns the number of a route's due pages that have exactly this priority, and of their owners.
+pub fn count_due_pages(
+    sql: &mut dyn Sql,
+    route: RouteId,
+    priority: u8,
+) -> Result<(i64, usize), Error> {
     let select = concat!(
-        "SELECT bucket_full_ms, (SELECT count(*) FROM job WHERE priority = $2 AND ",
-        due_pages!("$1"),
-        ") FROM route WHERE queue = $1"
+        "SELECT count(*), count(DISTINCT owner) FROM job WHERE priority = $2 AND ",
+        due_pages!("$1")
     );
     let row = sql.query_one(select, &[&route, &u16::from(priority)])?;
     Ok((row.get(0)?, row.get(1)?))
 }
 
-/// Sets the time that [`page_demand`] returns.
+/// Returns when a route's token bucket for pages is full again, in milliseconds since the Unix
+/// epoch.
+pub fn bucket_full_ms(sql: &mut dyn Sql, route: RouteId) -> Result<i64, Error> {
+    let select = "SELECT bucket_full_ms FROM route WHERE queue = $1";
+    sql.query_one(select, &[&route])?.get(0)
+}
+
+/// Sets [`bucket_full_ms`].
 pub fn set_bucket_full_ms(sql: &mut dyn Sql, route: RouteId, full_ms: i64) -> Result<(), Error> {
     let update = "UPDATE route SET bucket_full_ms = $2 WHERE queue = $1";
     sql.execute(update, &[&route, &full_ms]).map(drop)
 }
 
 /// Postpones a route's due pages of at most this priority to `until_ms`, in milliseconds since the
-/// Unix epoch. Returns leases on them, which last until they are claimed, held again or replaced.
+/// Unix epoch. Among those with exactly this priority, `owner` selects one sender's.
+///
+/// Returns leases on them, which last until they are claimed, held again or replaced.
 pub fn hold_pages(
     sql: &mut dyn Sql,
     route: RouteId,
     priority: u8,
+    owner: Option<&str>,
     until_ms: i64,
 ) -> Result<Vec<Lease>, Error> {
     let update = concat!(
         "UPDATE job SET due_ms = $3, fence = fence + 1
-        WHERE priority <= $2 AND NOT is_leased AND ",
+        WHERE priority <= $2 AND (priority < $2 OR owner = coalesce($4, owner))
+            AND NOT is_leased AND ",
         due_pages!("$1"),
         " RETURNING id, fence"
     );
@@ -357,7 +377,7 @@ pub fn hold_pages(
             fence: row.get(1)?,
         })
     };
-    let rows = sql.query(update, &[&route, &u16::from(priority), &until_ms])?;
+    let rows = sql.query(update, &[&route, &u16::from(priority), &until_ms, &owner])?;
     rows.iter().map(decode).collect()
 }
 
@@ -387,7 +407,10 @@ pub fn record_success(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<(), Error
     sql.execute_many(retry, &rows)?;
 
     let update = "UPDATE route SET success_ms = now_ms(), is_failing = false,
-            is_failure_reported = false, failed_priority = 0
+            is_failure_reported = false,
+            failed_priority = CASE WHEN failed_priority > 0 AND EXISTS (SELECT 1 FROM alert_delivery
+                WHERE route = $1 AND state IN ('queued', 'retrying') AND attempts > 0 AND step >= 0
+            ) THEN failed_priority ELSE 0 END
         WHERE queue = $1";
     sql.execute_many(update, &rows).map(drop)
 }
@@ -399,8 +422,8 @@ pub fn record_failed_page(sql: &mut dyn Sql, route: RouteId, priority: u8) -> Re
         .map(drop)
 }
 
-/// Returns the routes that have not worked since [`record_failed_page`], each with the highest
-/// priority of those pages.
+/// Returns the routes that have not caught up with their pages since [`record_failed_page`], each
+/// with the highest priority of those.
 pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(RouteId, u8)>, Error> {
     let select =
         "SELECT queue, failed_priority FROM route WHERE failed_priority > 0 ORDER BY queue";

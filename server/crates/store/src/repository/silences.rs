@@ -1,7 +1,7 @@
 //! Silences: periods during which routes do not send the messages of a channel or pattern.
 //!
 //! Servers cache the silences together with the routes, under [`routes::version`]. Functions that
-//! write require [`super::lock_hub`].
+//! write require [`super::lock_hub`]. [`super::liveness::stamp`] deletes those that have ended.
 
 use super::routes;
 use crate::{Error, Row, Sql};
@@ -41,11 +41,10 @@ pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
     sql.query(select, &[])?.iter().map(decode).collect()
 }
 
-/// Stores a silence, replacing any with the same pattern. Also deletes the silences that have
-/// ended.
+/// Stores a silence, replacing any with the same pattern.
 pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
     sql.execute(
-        "DELETE FROM silence WHERE until_ms <= now_ms() OR pattern = $1",
+        "DELETE FROM silence WHERE pattern = $1",
         &[&silence.pattern],
     )?;
     let insert = "INSERT INTO silence

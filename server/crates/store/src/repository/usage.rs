@@ -4,7 +4,7 @@
 //! quota check takes constant time. [`crate::copy()`] need not copy that table, because the triggers
 //! of the target fill it.
 
-use crate::{Error, Row, Sql};
+use crate::{Error, Sql};
 
 /// Something that is counted for each tenant.
 #[derive(Debug, Clone, Copy)]
@@ -51,11 +51,10 @@ pub fn get(
     })
 }
 
-/// Returns the tenants that have at least `count` unresolved alerts, each with their number. The
-/// tenant `*` stands for all together.
-pub fn tenants_with_alerts(sql: &mut dyn Sql, count: usize) -> Result<Vec<(String, usize)>, Error> {
-    let select = "SELECT tenant, used FROM quota_usage WHERE resource = 'alerts' AND used >= $1
-        ORDER BY tenant";
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
-    sql.query(select, &[&count])?.iter().map(decode).collect()
+/// Returns the tenants that have at least `count` unresolved alerts.
+pub fn tenants_with_alerts(sql: &mut dyn Sql, count: usize) -> Result<Vec<String>, Error> {
+    let select = "SELECT tenant FROM quota_usage
+        WHERE resource = 'alerts' AND tenant <> '*' AND used >= $1 ORDER BY tenant";
+    let rows = sql.query(select, &[&count])?;
+    rows.iter().map(|row| row.get(0)).collect()
 }

@@ -58,8 +58,11 @@ fn alert_rings_once_per_round(world: &World) {
     let resolved = f.run("alert resolve ops")["alert"].clone();
     assert_eq!(resolved["count"], 4);
     assert_eq!(f.sent(&hook), ["alert.resolved two disks"]);
-    assert_eq!(f.run("alerts")["alerts"], json!([]));
-    assert_eq!(f.run("alerts state=all")["alerts"][0]["id"], resolved["id"]);
+    assert_eq!(f.run("alerts ops")["alerts"], json!([]));
+    assert_eq!(
+        f.run("alerts ops state=all")["alerts"][0]["id"],
+        resolved["id"]
+    );
 
     let next = f.run("alert open ops key=disk again")["alert"].clone();
     assert!(next["id"] != resolved["id"] && next["count"] == 1, "{next}");

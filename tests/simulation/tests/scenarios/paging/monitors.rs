@@ -379,7 +379,7 @@ fn healthy_jobs_raise_no_alarm_after_downtime(world: &World) {
             ping(&f.hub, &paths[job], "");
         }
     }
-    let alerts = f.run("alerts state=all")["alerts"].clone();
+    let alerts = f.run("alerts jobs.> state=all")["alerts"].clone();
     let channels = alerts
         .as_array()
         .unwrap()

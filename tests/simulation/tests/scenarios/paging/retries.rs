@@ -80,7 +80,7 @@ fn failing_resolution_does_not_block_the_next_page(world: &World) {
     let hook = f.webhook("ops", "hook", "");
     f.run("alert open ops key=a first");
     f.sent(&hook);
-    f.respond(&hook, Response::Status(500));
+    f.respond(&hook, Response::Status(404));
     f.run("alert resolve ops a");
     world.fast_forward(HOUR);
     Receiver.take(&hook.path);
@@ -103,6 +103,15 @@ fn page_that_may_have_arrived_gets_its_resolution(world: &World) {
     let mut f = Fixture::start(world.hub());
     f.run("alert resolve ops");
     assert_eq!(f.sent(&pager), ["alert.resolved fire"]);
+
+    // The outcome of an attempt that times out is unknown too.
+    f.respond(&pager, Response::Hold);
+    f.run("alert open ops flood");
+    f.wait_for_route(pager.id, "state", "failing");
+    Receiver.take(&pager.path);
+    f.respond(&pager, Response::OK);
+    f.run("alert resolve ops");
+    assert_eq!(f.sent(&pager), ["alert.resolved flood"]);
 }
 
 fn alert_says_whether_it_pages(world: &World) {

@@ -244,7 +244,6 @@ fn only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy(world: &World) {
     f.run("alert open shared reached");
     assert_eq!(health_after(&f.hub, 3 * MINUTE), "ok");
 
-    // Each repeat replaces the pending page, which must not reset its age.
     f.webhook("ops", "broken", "repeat=30s");
     f.run("alert open ops unreachable");
     assert_eq!(health_after(&f.hub, MINUTE), "ok");
@@ -259,20 +258,25 @@ fn only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy(world: &World) {
 
 #[test]
 fn stuck_timer_makes_the_hub_unhealthy() {
-    World::run(Backend::Sqlite, 0, |world| {
-        let mut f = Fixture::start(world.hub());
-        f.run("heartbeat add backup every=10s grace=10s");
-        world.advance(SECOND);
-        world.sql("CREATE TRIGGER stuck BEFORE UPDATE ON job BEGIN SELECT RAISE(ABORT, ''); END");
-        world.advance(150 * SECOND);
-        assert_eq!(
-            health(&f.hub),
-            "the timers of alerts or monitors are overdue"
-        );
-        world.sql("DROP TRIGGER stuck");
-        world.advance(10 * SECOND);
-        assert_eq!(health(&f.hub), "ok");
-    });
+    // The first fault prevents the claim of the timer, and the second its effect.
+    for statement in ["UPDATE ON job", "INSERT ON alert"] {
+        World::run(Backend::Sqlite, 0, |world| {
+            let mut f = Fixture::start(world.hub());
+            f.run("heartbeat add backup every=10s grace=10s");
+            world.advance(SECOND);
+            world.sql(&format!(
+                "CREATE TRIGGER stuck BEFORE {statement} BEGIN SELECT RAISE(ABORT, ''); END"
+            ));
+            world.advance(160 * SECOND);
+            assert_eq!(
+                health(&f.hub),
+                "the timers of alerts or monitors are overdue"
+            );
+            world.sql("DROP TRIGGER stuck");
+            world.advance(20 * SECOND);
+            assert_eq!(health(&f.hub), "ok");
+        });
+    }
 }
 
 fn start_with_watchdog(world: &World, name: &str) -> Hub {

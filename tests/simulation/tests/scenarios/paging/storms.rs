@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 simulate!(
     person_gets_the_worst_alert_at_once_and_the_rest_in_bundles,
     bundle_outlives_the_page_that_was_to_count_it,
+    storm_does_not_hide_the_alert_of_another_sender,
     program_gets_every_page_in_the_order_of_priority,
     resolved_storm_stops_paging,
     last_notification_about_a_flapping_alert_is_true,
@@ -106,6 +107,16 @@ fn bundle_outlives_the_page_that_was_to_count_it(world: &World) {
     let _hub = world.hub().start();
     world.advance(30 * SECOND);
     assert_eq!(count_pages(&phone), (1, 29));
+}
+
+fn storm_does_not_hide_the_alert_of_another_sender(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    let mut noisy = f.account("noisy", "can=write=ops");
+    pipeline(&mut noisy, storm("open", 100, 5));
+    f.run("alert open ops priority=max outage");
+    world.advance(25 * SECOND);
+    assert!(f.sent(&phone).contains(&"alert.opened outage".to_owned()));
 }
 
 fn program_gets_every_page_in_the_order_of_priority(world: &World) {

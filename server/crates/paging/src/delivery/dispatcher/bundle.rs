@@ -6,7 +6,7 @@
 //! The bundled pages stay in the queue until the page that counts them is accepted.
 
 use crate::delivery::route::Route;
-use hubbub_store::repository::queue::Lease;
+use hubbub_store::repository::queue::{Job, Lease};
 use hubbub_store::repository::routes;
 use hubbub_store::{Error, Sql};
 
@@ -14,6 +14,10 @@ use hubbub_store::{Error, Sql};
 const REFILL_MS: i64 = 10_000;
 /// The same for a page of a high priority to a shared mailbox or chat, which may have to file each.
 const SHARED_REFILL_MS: i64 = 500;
+
+/// Up to this many senders get bundles of their own, so that one's storm does not hide another's
+/// alert. With more, the last would wait too long.
+const MAX_SENDERS: usize = 6;
 
 /// What to do with a page that is about to be sent.
 pub(super) enum Admission {
@@ -28,6 +32,7 @@ pub(super) enum Admission {
 pub(super) fn admit(
     sql: &mut dyn Sql,
     route: &Route,
+    job: &Job,
     priority: u8,
     now_ms: i64,
 ) -> Result<Admission, Error> {
@@ -36,22 +41,29 @@ pub(super) fn admit(
     } else {
         REFILL_MS
     };
-    let (full_ms, competitors) = routes::page_demand(sql, route.id, priority)?;
+    let full_ms = routes::bucket_full_ms(sql, route.id)?;
     // The upper bound matters only after the clock has been set back.
     let used_ms = (full_ms - now_ms).clamp(0, capacity_ms(5));
     let left_ms = capacity_ms(priority) - used_ms - cost_ms;
 
     if left_ms < 0 {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms)?;
-        routes::hold_pages(sql, route.id, priority, now_ms - left_ms)?;
+        routes::hold_pages(sql, route.id, priority, None, now_ms - left_ms)?;
         return Ok(Admission::Wait(-left_ms));
     }
     routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
+
     // The last token also covers the lower priorities, which might otherwise never get one.
+    let (competitors, senders) = routes::count_due_pages(sql, route.id, priority)?;
     if competitors.max(1) <= left_ms / cost_ms {
         return Ok(Admission::Send(Vec::new()));
     }
-    routes::hold_pages(sql, route.id, priority, now_ms + REFILL_MS).map(Admission::Send)
+    let owner = if senders <= MAX_SENDERS {
+        job.owner.as_deref()
+    } else {
+        None
+    };
+    routes::hold_pages(sql, route.id, priority, owner, now_ms + REFILL_MS).map(Admission::Send)
 }
 
 /// Returns how much of the bucket a page may use: 4 tokens at priority 1, and 12 at priority 5.

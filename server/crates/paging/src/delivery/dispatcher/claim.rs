@@ -14,13 +14,11 @@ use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::Error;
 use hubbub_store::repository::conversations::{self, ConversationRow};
 use hubbub_store::repository::queue::{self, ClaimOrder, Job};
-use hubbub_store::repository::routes::{self, RouteId};
+use hubbub_store::repository::routes::{self, LEASE_DURATION, RouteId};
 use hubbub_store::repository::{alerts, envelope};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the deliveries of a crashed server stay claimed.
-pub(super) const LEASE_DURATION: Duration = Duration::from_secs(10);
 /// The maximum size of the jobs in one claim. The first job may exceed it.
 const MAX_CLAIM_BYTES: usize = 256 << 10;
 /// The longest that a held job waits before it is checked again, because a silence may be lifted
@@ -109,7 +107,7 @@ fn lease(recorder: &mut Recorder<'_>, routes: &[(&Route, usize)]) -> Result<Vec<
     // Pages that people read are leased one at a time, because each may bundle the others.
     let queues = routes
         .iter()
-        .map(|(route, max_jobs)| (route.id, if route.is_for_program() { *max_jobs } else { 1 }));
+        .map(|(route, max_jobs)| (route.id, if route.can_bundle() { 1 } else { *max_jobs }));
     let mut leased = claim(queues.collect(), ClaimOrder::Priority)?;
 
     let (queues, slots): (_, Vec<_>) = std::iter::zip(routes, &mut leased)
@@ -149,8 +147,8 @@ fn check_jobs(
             Decision::Send => decide(recorder, route, job, &delivery, &message)?,
             decision => decision,
         };
-        if matches!(decision, Decision::Send) && attempt.is_page() && !route.is_for_program() {
-            match bundle::admit(recorder.sql, route, attempt.priority, recorder.now_ms)? {
+        if matches!(decision, Decision::Send) && attempt.is_page() && route.can_bundle() {
+            match bundle::admit(recorder.sql, route, job, attempt.priority, recorder.now_ms)? {
                 Admission::Send(bundled) => {
                     delivery.more = bundled.len() as u64;
                     attempt.bundled = bundled.into();
@@ -268,7 +266,7 @@ fn decide(
         if await_predecessor(recorder, route, notice, priority)? {
             return Ok(Decision::Postpone(RECHECK_INTERVAL));
         }
-        if follow_up.is_some() && !alerts::looks_unresolved(recorder.sql, notice.alert, route.id)? {
+        if follow_up.is_some() && !alerts::wants_follow_up(recorder.sql, notice.alert, route.id)? {
             return Ok(Decision::Cancel(None));
         }
     }

@@ -9,7 +9,7 @@ mod collapse;
 mod recorder;
 mod scheduler;
 
-use self::claim::{Claim, Claimed, LEASE_DURATION};
+use self::claim::{Claim, Claimed};
 use self::collapse::Buckets;
 use self::recorder::{Attempt, Recorder};
 use self::scheduler::{PARALLEL_AFTER, Pool, Profile, Scheduler, Start};
@@ -20,14 +20,14 @@ use futures::{FutureExt, StreamExt};
 use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
-use hubbub_notify::{SendOutcome, Verdict};
+use hubbub_notify::{SEND_TIMEOUT, SendOutcome, Verdict};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
 use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::queue::{self, ClaimLimits, Lease};
-use hubbub_store::repository::routes::{self, PURGE_QUEUE, RouteId};
+use hubbub_store::repository::routes::{self, LEASE_DURATION, PURGE_QUEUE, RouteId};
 use hubbub_store::{Error, Transaction, Urgency};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::future::Future;
@@ -308,11 +308,13 @@ impl RouteDispatcher {
 
     fn finish_send(
         &mut self,
-        attempt: Attempt,
+        mut attempt: Attempt,
         pool: Pool,
         outcome: SendOutcome,
         latency: Duration,
     ) {
+        // The timeout of a socket may end a little early.
+        attempt.has_timed_out = latency + Duration::from_secs(1) >= SEND_TIMEOUT;
         let route = &attempt.route;
         let should_pause = matches!(outcome.verdict, Verdict::Retry(Some(_)) | Verdict::Gone);
         self.scheduler

@@ -11,7 +11,7 @@ use hubbub_auth::records::{Account, Role};
 use hubbub_engine::{Envelope, JobFailure};
 use hubbub_notify::{SendOutcome, Verdict};
 use hubbub_shared::message::ItemBuf;
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::protocol::delivery::DeliveryState;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
 use hubbub_store::repository::queue::{self, Job, Lease};
@@ -41,6 +41,8 @@ const REPAGE_DELAY_MS: i64 = 1_000;
 #[derive(Clone)]
 pub(super) struct Attempt {
     pub route: Arc<Route>,
+    /// The first route of the job's path.
+    pub via: RouteId,
     pub lease: Lease,
     /// The number of times that the job has been claimed.
     pub attempts: u32,
@@ -51,6 +53,8 @@ pub(super) struct Attempt {
     pub priority: u8,
     /// The other pages that this one counts.
     pub bundled: Arc<[Lease]>,
+    /// Whether the send has run out of time, so that the target may have received it after all.
+    pub has_timed_out: bool,
 }
 
 impl Attempt {
@@ -61,12 +65,14 @@ impl Attempt {
     ) -> Attempt {
         Attempt {
             route: route.clone(),
+            via: content.map_or(route.id, |(delivery, _)| delivery.via),
             lease: job.lease,
             attempts: job.attempts,
             created_ms: job.created_ms,
             alert: content.and_then(|(delivery, _)| delivery.alert().cloned()),
             priority: content.map_or(0, |(delivery, message)| delivery.priority(&message.headers)),
             bundled: Arc::default(),
+            has_timed_out: false,
         }
     }
 
@@ -253,20 +259,36 @@ impl<'a> Recorder<'a> {
             _ => Duration::ZERO,
         };
         routes::record_error(self.sql, route, error, pause)?;
+        if let Some(notice) = &attempt.alert
+            && attempt.has_timed_out
+        {
+            alerts::mark_unconfirmed(self.sql, notice.record)?;
+        }
 
         let age_ms = self.now_ms - attempt.created_ms;
         let delay = attempt.retry_delay(pause);
         let must_arrive = self.is_page_of_open_alert(attempt)?;
         let is_overdue = Duration::from_millis(age_ms.max(0) as u64) + delay >= OVERDUE;
         if must_arrive && (is_overdue || outcome.verdict == Verdict::Gone) {
-            routes::record_failed_page(self.sql, route, attempt.priority)?;
+            // A member's own route must not wake the admins during their quiet hours.
+            let via = self.table.get(attempt.via);
+            let priority = if via.is_some_and(|via| self.access.is_admin(Some(&via.owner))) {
+                attempt.priority
+            } else {
+                attempt.priority.min(DEFAULT_ALERT_PRIORITY)
+            };
+            routes::record_failed_page(self.sql, route, priority)?;
         }
 
+        // Without its follow-up, the last that a target knows of an alert would be wrong.
+        let is_follow_up = attempt.alert.is_some() && !attempt.is_page();
+        let is_worth_retrying = is_follow_up || matches!(outcome.verdict, Verdict::Retry(_));
         let is_expired = attempt.attempts >= MIN_ATTEMPTS && age_ms >= MIN_RETRY_PERIOD_MS;
         match outcome.verdict {
             Verdict::Gone => self.end_route(attempt, error),
-            Verdict::Retry(_) if !is_expired => self.retry(attempt, delay, error),
-            _ if must_arrive => self.retry(attempt, delay, error),
+            _ if must_arrive || is_worth_retrying && !is_expired => {
+                self.retry(attempt, delay, error)
+            }
             _ => self.fail(attempt, error),
         }
     }
