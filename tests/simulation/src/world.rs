@@ -99,14 +99,25 @@ impl World {
     /// as if the servers had been frozen. For monitors, a skipped period is an outage only if all
     /// servers are stopped or frozen, or the database has a fault.
     pub fn fast_forward(&self, duration: Duration) {
+        self.skip_idle_time(duration, POLL_ROUND);
+    }
+
+    /// Like [`World::fast_forward`], at half the cost. Timers in memory fire only once around each
+    /// job, so an effect that takes two polls can be delayed until the next job.
+    pub fn fast_forward_roughly(&self, duration: Duration) {
+        self.skip_idle_time(duration, SECOND / 5);
+    }
+
+    /// Alternates between running the servers for `round`, and skipping to the next job.
+    fn skip_idle_time(&self, duration: Duration, round: Duration) {
         let end = clock::now() + duration;
         let remaining = || end.saturating_duration_since(clock::now());
         while !remaining().is_zero() {
-            let since_ms = clock::unix_ms();
-            self.advance(remaining().min(POLL_ROUND));
+            self.advance(remaining().min(round));
+            let since_ms = clock::unix_ms() - POLL_ROUND.as_millis() as i64;
             let idle = self
                 .idle_time(since_ms)
-                .min(remaining().saturating_sub(POLL_ROUND));
+                .min(remaining().saturating_sub(round));
 
             let mut injector = self.injector.lock();
             if injector.fault.is_none()

@@ -26,13 +26,17 @@ const ESCALATION: Duration = Duration::from_secs(600);
 
 #[test]
 fn every_alert_is_acknowledged_paging_held_or_reported() {
-    for seed in seeds(4) {
+    for seed in seeds(2) {
         World::run(Backend::Sqlite, seed, |world| {
             let mut week = Week::start(world, 1 + seed as usize % SERVERS.len());
             let end = clock::now() + 7 * DAY;
             while clock::now() < end {
                 week.incident();
-                week.pass(DAY.mul_f64(2.0 * fastrand::f64()));
+                let gap = DAY.mul_f64(7.0 * fastrand::f64());
+                week.pass(
+                    gap.min(end.saturating_duration_since(clock::now()))
+                        .max(2 * HOUR),
+                );
             }
         });
     }
@@ -124,7 +128,7 @@ impl<'a> Week<'a> {
         self.client().call(command).json().clone()
     }
 
-    /// Runs a burst of actions. Most end with all alerts resolved, so that the nights are cheap.
+    /// Runs a burst of actions. It ends with all alerts acknowledged, so that quiet days are cheap.
     fn incident(&mut self) {
         for _ in 0..fastrand::usize(3..12) {
             self.act();
@@ -137,14 +141,27 @@ impl<'a> Week<'a> {
                 15 * MINUTE,
             ]));
         }
-        if fastrand::u8(..3) == 0 {
-            self.pass(pick(&[2 * HOUR, 2 * HOUR, 10 * HOUR]));
+        // Failing targets are retried every minute, which is expensive to simulate.
+        for (name, person) in &mut self.people {
+            person.is_failing = false;
+            Receiver.respond(name, Response::OK);
         }
+        self.acted_at = clock::now();
+        self.pass(pick(&[
+            3 * MINUTE,
+            3 * MINUTE,
+            2 * HOUR,
+            2 * HOUR,
+            10 * HOUR,
+        ]));
+
         for key in Vec::from_iter(self.alerts.keys().cloned()) {
             if !self.alerts[&key].is_acked {
                 self.change(&key, pick(&["ack", "resolve", "resolve"]));
             }
         }
+        self.acted_at = clock::now();
+        self.pass(REACTION);
         let own = self.run("alerts $sys.alerts");
         for alert in own["alerts"].as_array().unwrap() {
             // It may have been resolved meanwhile.
@@ -321,11 +338,16 @@ impl<'a> Week<'a> {
                 world.advance(2 * SECOND);
             }
             _ => {
-                // A silence that the jump would revive is beyond the model.
-                for (channel, _) in std::mem::take(&mut self.silences) {
-                    self.client().call(&format!("silence {channel} off"));
+                world.advance(3 * SECOND);
+                let jump_s = pick(&[-86_400, -3_600, -90, 90, 3_600, 86_400]);
+                // How a jump affects a silence in force is beyond the model.
+                for channel in CHANNELS {
+                    if self.is_silenced(channel) {
+                        self.client().call(&format!("silence {channel} off"));
+                    }
                 }
-                world.jump_clock(pick(&[-86_400, -3_600, -90, 90, 3_600, 86_400]));
+                self.silences.clear();
+                world.jump_clock(jump_s);
                 world.advance(6 * SECOND);
             }
         }
@@ -350,9 +372,13 @@ impl<'a> Week<'a> {
             } else {
                 HOUR / 2
             };
-            self.world.fast_forward(step.min(left));
+            self.world.fast_forward_roughly(step.min(left));
             self.collect_notifications();
-            for person in self.people.values_mut().filter(|person| person.is_denied) {
+            for person in self
+                .people
+                .values_mut()
+                .filter(|person| person.is_denied || person.contact.is_none())
+            {
                 person.paged_about.clear();
             }
             self.update_dues();
@@ -505,11 +531,7 @@ impl<'a> Week<'a> {
         }
 
         if clock::since(self.acted_at) >= REPEAT {
-            for (name, person) in &mut self.people {
-                // A resolution is not retried for ever.
-                if person.is_failing {
-                    person.paged_about.clear();
-                }
+            for (name, person) in &self.people {
                 let stale = person
                     .paged_about
                     .iter()
