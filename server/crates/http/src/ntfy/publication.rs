@@ -147,19 +147,19 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
     /// Fails with 413 if the JSON is too long and no alert, and with 400 if it is not an object or a
     /// field has the wrong type.
     pub(crate) fn from_json(request: &'r HttpRequest<'a>, body: &[u8]) -> Result<Self, HttpError> {
-        let is_alert = || {
-            check_json_size(body).is_ok()
-                && json::parse(body).is_ok_and(|json| json["alert"].is_string())
-        };
-        if body.len() > MAX_JSON && !is_alert() {
+        let is_long = body.len() > MAX_JSON;
+        if is_long {
+            check_json_size(body)?;
+        }
+        let value = json::parse(body);
+        if is_long && !value.as_ref().is_ok_and(|json| json["alert"].is_string()) {
             return Err(HttpError::new(
                 41303,
                 format!("JSON body exceeds the limit of {MAX_JSON} bytes"),
             ));
         }
         let invalid = |reason: String| HttpError::new(40024, reason);
-        let value =
-            json::parse(body).map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
+        let value = value.map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
         let mut members =
             json::members(value).ok_or_else(|| invalid("the body is not a JSON object".into()))?;
 
