@@ -61,6 +61,14 @@ impl HttpError {
         out.push(b'\n');
         out
     }
+
+    /// Turns the status 429 into 503, because Alertmanager retries only after a 5xx status.
+    pub(crate) fn retryable(mut self) -> HttpError {
+        if self.status() == 429 {
+            self.code = 50301;
+        }
+        self
+    }
 }
 
 impl From<&ProtocolError> for HttpError {

@@ -196,16 +196,7 @@ impl HttpSession {
         let bytes = body
             .peek_all(self.max_body().max(MAX_ALERT_BODY_BYTES))
             .await;
-        // Alertmanager retries only after a 5xx status.
-        self.after_read(bytes)
-            .await
-            .map_err(|error| match error.status() {
-                429 => HttpError {
-                    code: 50301,
-                    ..error
-                },
-                _ => error,
-            })
+        self.after_read(bytes).await.map_err(HttpError::retryable)
     }
 
     /// Reads the body, or returns `None` if it is longer than [`MAX_TEXT`].
@@ -585,7 +576,8 @@ impl HttpSession {
         &self,
         work: impl FnOnce() -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        let rendering = BlockingTask::start(&self.shared.server.template_pool, &self.client, work)?;
+        let rendering = BlockingTask::start(&self.shared.server.template_pool, &self.client, work)
+            .map_err(|error| HttpError::from(error).retryable())?;
         wait_until(&self.client, || !self.client.is_waiting()).await;
         rendering
             .take()
