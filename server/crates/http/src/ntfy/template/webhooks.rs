@@ -4,6 +4,7 @@
 use super::FieldValues;
 use super::alert_group::{priority, time_ms};
 use crate::ntfy::publication::MAX_TITLE;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::shorten;
 use serde_json::Value;
 use std::cmp::Reverse;
@@ -349,11 +350,6 @@ fn build_fields(title: &str, message: &str, click: &str) -> FieldValues {
         ("message", shorten(message.trim(), MAX_MESSAGE).into_owned()),
         ("click", click.to_owned()),
     ])
-}
-
-/// Formats a count, such as `1 alert` or `2 alerts`.
-pub(crate) fn pluralize(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Returns each key of an object together with its `key: value` line.

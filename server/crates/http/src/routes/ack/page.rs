@@ -1,10 +1,10 @@
 //! Renders the acknowledgment page. It has no script and loads nothing, so it needs one request on
 //! a poor connection.
 
-use crate::ntfy::template::webhooks::pluralize;
 use crate::response::{self, Response, ResponseExt};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::LinkedAlert;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::protocol::delivery::AlertInfo;
