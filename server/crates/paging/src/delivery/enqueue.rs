@@ -11,8 +11,8 @@ use hubbub_engine::{Envelope, Hint};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Item};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
-use hubbub_shared::message::notification::DEFAULT_PRIORITY;
-use hubbub_shared::message::{Headers, Seq, alert, mentions};
+use hubbub_shared::message::notification::{DEFAULT_PRIORITY, shorten};
+use hubbub_shared::message::{Headers, ItemBuf, Seq, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
@@ -35,7 +35,7 @@ const WITHHELD_TEXT: &str = "You have a new direct message.";
 /// A delivery that has not been encoded yet.
 struct PendingDelivery<'a> {
     delivery: RouteJob,
-    item: Item<'a>,
+    item: ItemBuf<'a>,
     priority: u8,
 }
 
@@ -145,8 +145,8 @@ pub fn enqueue_messages(
 
     for ((route, _), batch) in batches {
         let jobs: Vec<_> = batch
-            .into_iter()
-            .map(|pending| pending.delivery.encode(Some(channel), pending.item))
+            .iter()
+            .map(|pending| pending.delivery.encode(Some(channel), pending.item.item()))
             .collect();
         write(transaction, route, &jobs, wakeups)?;
     }
@@ -195,7 +195,8 @@ pub fn enqueue_direct(
             Payload::Text(WITHHELD_TEXT)
         };
         let channel = stored.map(|stored| &*stored.channel);
-        let job = delivery.encode(channel, fit(&Item::new(payload), route));
+        let item = fit(&Item::new(payload), route);
+        let job = delivery.encode(channel, item.item());
         write(transaction, route.id, &[job], wakeups)?;
     }
     Ok(())
@@ -312,16 +313,31 @@ fn needs_channel(route: &Route) -> bool {
 }
 
 /// Shortens a message for a target that people read.
-fn fit<'a>(item: &Item<'a>, route: &Route) -> Item<'a> {
+fn fit<'a>(item: &Item<'a>, route: &Route) -> ItemBuf<'a> {
     if route.is_for_program() {
-        return item.clone();
+        return ItemBuf {
+            payload: item.payload.into(),
+            headers: Headers::trusted(item.headers),
+            reply: item.reply.clone(),
+        };
     }
-    Item {
-        payload: job::truncate(item.payload, MAX_DISPLAYED_BYTES),
-        headers: item
-            .headers
-            .filter(|json| json.len() <= MAX_DISPLAYED_BYTES),
+    let headers = item
+        .headers
+        .filter(|json| json.len() <= MAX_DISPLAYED_BYTES);
+    ItemBuf {
+        payload: fit_payload(item.payload),
+        headers: Headers::trusted(headers),
         reply: None,
+    }
+}
+
+/// Returns the payload that is queued for a target that people read. A long text loses its middle.
+pub fn fit_payload(payload: Payload<'_>) -> PayloadBuf<'_> {
+    match payload {
+        Payload::Text(text) | Payload::Json(text) if text.len() > MAX_DISPLAYED_BYTES => {
+            PayloadBuf::Text(shorten(text, MAX_DISPLAYED_BYTES))
+        }
+        _ => job::truncate(payload, MAX_DISPLAYED_BYTES).into(),
     }
 }
 
@@ -334,4 +350,17 @@ fn write(
     let rows: Vec<_> = jobs.iter().map(EncodedDelivery::to_row).collect();
     wakeups.add_route(route, rows.iter().map(|row| row.bytes()).sum(), false);
     transaction.enqueue_for_groups(&[route], &rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_text_keeps_its_end() {
+        let log = "copying\n".repeat(MAX_DISPLAYED_BYTES) + "error";
+        let fitted = fit_payload(Payload::Text(&log));
+        let text = fitted.get().to_text();
+        assert!(text.len() <= MAX_DISPLAYED_BYTES && text.ends_with("error"));
+    }
 }

@@ -21,6 +21,7 @@ pub mod watchdog;
 
 pub use enqueue::{
     DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
+    fit_payload,
 };
 pub use route::{Path, Route, RouteSource, RouteTarget, authorize_ack, respond_permission};
 pub use sending::send;
