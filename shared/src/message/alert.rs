@@ -28,6 +28,9 @@ pub const COUNT: &str = "alert-count";
 /// The header that the hub sets to `true` if a message did not change the alert's state. Clients
 /// should not notify the user of such a message.
 pub const DUPLICATE: &str = "alert-duplicate";
+/// The header that the hub sets to `true` if it has taken a message's text from the reports about
+/// an alert group. Deleting an earlier report also deletes such a message.
+pub const COMBINED: &str = "alert-combined";
 
 /// The header that marks a message as a heartbeat ping: `success`, `start`, `fail` or `log`. Routes
 /// do not send pings.
@@ -56,7 +59,7 @@ pub struct GroupReport {
     pub sender: String,
     /// The sender's firing members.
     pub firing: Members,
-    /// The number of firing members that `firing` leaves out.
+    /// The number of further members, which may be firing.
     pub omitted: u32,
     /// The members that have stopped firing.
     pub resolved: Members,

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 on_every_store!(
     deleting_a_report_keeps_the_text_of_a_later_one,
     deletion_reaches_the_messages_of_an_alert,
+    deletion_reaches_the_text_of_a_group_and_keeps_its_members,
     deleting_an_alert_keeps_what_others_wrote,
     edits_and_channel_deletions_reach_copies,
     deletions_leave_nothing_in_the_database,
@@ -71,6 +72,30 @@ fn deletion_reaches_the_messages_of_an_alert(storage: &Storage) {
         ["", "", "", "failed", "The job failed: failed"]
     );
     assert_eq!(team.run("alerts snoozed")["alerts"][0]["state"], "open");
+}
+
+fn deletion_reaches_the_text_of_a_group_and_keeps_its_members(storage: &Storage) {
+    let mut team = Team::start(storage, 1);
+    let mut ann = team.add("ann");
+    let receiver = Receiver::start();
+    receiver.respond("hook", Response::Status(503));
+    team.run(&format!("route add ops {}", receiver.url("hook")));
+    let report = |state: &str, data: &str, members: &str| {
+        let headers = json!({"alert": state, "sequence": "k", "alert-members": members});
+        json!({"op": "publish", "channel": "ops", "data": data, "headers": headers})
+    };
+    let id = text(&ann.call_json(report("open", SECRET, "db1,db2")).json()["id"]);
+    let other = r#"{"sender":"b","firing":{"db3":1},"omitted":0,"resolved":{},"ended_ms":0}"#;
+    team.operator.call_json(report("open", "fire", other)).ok();
+    team.operator
+        .call_json(report("resolved", "ok", "db2"))
+        .ok();
+    team.run("alert ack ops");
+
+    ann.call(&format!("redact ops {id}")).ok();
+    assert_gone(storage);
+    ann.call_json(report("resolved", "ok", "db1")).ok();
+    assert_eq!(team.run("alerts ops")["alerts"][0]["state"], "acked");
 }
 
 fn deleting_an_alert_keeps_what_others_wrote(storage: &Storage) {

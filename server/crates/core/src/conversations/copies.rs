@@ -2,7 +2,8 @@
 //! a monitor, the retained MQTT message and an attachment.
 
 use hubbub_paging::alerts::monitor;
-use hubbub_paging::alerts::transition::{DELETED_TEXT, is_report, stored_text};
+use hubbub_paging::alerts::transition::{self, DELETED_TEXT, is_combined, is_report, stored_text};
+use hubbub_paging::delivery::fit_payload;
 use hubbub_paging::delivery::job::{RouteJob, alert_job_key, message_job_key, truncate};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert;
@@ -32,12 +33,12 @@ impl Original<'_> {
     /// Gives the copies the payload `new`.
     pub(super) fn edit_copies(&self, sql: &mut dyn Sql, new: Payload<'_>) -> Result<(), Error> {
         let old = self.item.payload.to_text();
+        let shortened = fit_payload(self.item.payload);
         for job in self.jobs(sql)? {
             let (_, message) = envelope::decode::<Map<String, Value>>(&job)?;
             // A copy may be shortened or have a link appended. Otherwise its text was withheld.
             let text = message.payload.get().to_text();
-            let raw = self.item.payload.as_bytes();
-            if text.starts_with(&*old) || raw.starts_with(&job.payload) {
+            if text.starts_with(&*old) || shortened.get().as_bytes() == job.payload {
                 let payload = fit_edit(new, job.payload.len());
                 replace_content(
                     sql,
@@ -136,7 +137,8 @@ impl Original<'_> {
     }
 
     /// If the message has opened an alert or repeated it, removes the text from the alert and from
-    /// its queued notifications. The alert keeps its state, and the text of any other report.
+    /// its queued notifications. The alert keeps its state, its members, and a text that can only
+    /// be from another report.
     pub(super) fn clear_alert(&self, sql: &mut dyn Sql) -> Result<(), Error> {
         let headers = Headers::trusted(self.item.headers);
         if !is_report(&headers) {
@@ -151,13 +153,13 @@ impl Original<'_> {
         };
 
         let text = stored_text(self.item.payload);
-        if alert.payload == text {
+        if alert.payload == text || is_combined(alert.headers.as_deref()) {
             let headers = without_content(alert.headers.as_deref());
             alert.headers = headers.as_json().map(str::to_owned);
             (alert.payload, alert.is_json) = (DELETED_TEXT.to_owned(), false);
         }
-        // Stored messages lack the members, so any report may have supplied them.
-        alert.members.clear();
+        // A stored message does not say which of a group's senders it is from.
+        transition::erase_group_text(&mut alert);
         alerts::update(sql, &alert)?;
 
         let reasons = [
@@ -167,7 +169,8 @@ impl Original<'_> {
         ];
         let keys = reasons.map(|reason| alert_job_key(id, reason));
         for job in queue::find_by_keys(sql, self.channel, &keys)? {
-            if job.payload == text.as_bytes() {
+            let (_, page) = envelope::decode::<Map<String, Value>>(&job)?;
+            if job.payload == text.as_bytes() || is_combined(page.headers.as_json()) {
                 clear_content(sql, &job)?;
             }
         }

@@ -200,6 +200,11 @@ impl AlertContent {
     ) -> Option<DerivedChange<'static>> {
         let headers = Headers::trusted(item.headers);
         let text = item.payload.to_text();
+        if transition::is_combined(item.headers)
+            && (is_dead_letter || headers.get(alert::ID).as_deref() == self.alert_id.as_deref())
+        {
+            return Some(DerivedChange::Delete);
+        }
         let Some(state) = AlertState::from_headers(item.headers) else {
             // This is the form of a notification that a route has given up on.
             return (is_dead_letter && text == self.text).then_some(DerivedChange::Delete);

@@ -4,7 +4,7 @@
 //! come from the same sender if they give the same name for it, or if they share a member with the
 //! same start time, as the replicas of one Alertmanager do.
 
-use super::transition::MAX_STORED_BYTES;
+use super::transition::{DELETED_TEXT, MAX_STORED_BYTES};
 use hubbub_auth::digest;
 use hubbub_shared::message::alert::{AlertState, GroupReport, Members};
 use hubbub_shared::message::notification::shorten;
@@ -18,8 +18,11 @@ const LATE_REPORT_MS: i64 = 5 * 60_000;
 const SENDER_TTL_MS: i64 = 7 * 86_400_000;
 /// The number of names that are remembered for one sender.
 const MAX_REPLICAS: usize = 8;
-/// The longest name of a member or a replica that is stored, in bytes.
-const MAX_NAME_BYTES: usize = 16;
+/// The length of the hash that is stored for the name of a member or a replica.
+const HASH_DIGITS: usize = 16;
+/// Follows the text of a sender that has resolved every member that it has named.
+const TRUNCATION_NOTE: &str = "\n\nThese alerts are resolved, but the sender has left out others, \
+    which may still be firing. If they are not, resolve this alert by hand.";
 
 /// The senders of an alert. The one that has reported last comes first.
 #[derive(Default, Serialize, Deserialize)]
@@ -47,11 +50,12 @@ pub(super) struct Change {
 struct Sender {
     /// The account that reports, so that no other can pose as a replica. Plain lists have none.
     reporter: String,
+    /// The one that has reported last comes first.
     replicas: Vec<String>,
     reported_ms: i64,
     content: Content,
     firing: Members,
-    /// The number of members that fire besides those in `firing`.
+    /// The number of members that may fire besides those in `firing`.
     omitted: usize,
     /// The members that have disappeared from the reports without a resolution.
     silenced: Members,
@@ -67,8 +71,8 @@ pub(super) fn parse_report(header: &str, state: AlertState) -> Option<GroupRepor
     if state == AlertState::Acked || header.trim().is_empty() {
         return None;
     }
-    let Ok(report) = serde_json::from_str::<GroupReport>(header) else {
-        let mut names = header.split(',').map(|name| (to_name(name.trim()), 0));
+    let mut report = serde_json::from_str(header).unwrap_or_else(|_| {
+        let mut names = header.split(',').map(|name| (name.trim().to_owned(), 0));
         let members = names.by_ref().take(MAX_ALERT_MEMBERS).collect();
         let mut report = GroupReport::default();
         if state == AlertState::Open {
@@ -77,25 +81,22 @@ pub(super) fn parse_report(header: &str, state: AlertState) -> Option<GroupRepor
         } else {
             report.resolved = members;
         }
-        return Some(report);
-    };
+        report
+    });
 
-    let bounded = |members: Members| -> Members {
-        let members = members.into_iter().take(MAX_ALERT_MEMBERS);
-        members.map(|(id, start)| (to_name(&id), start)).collect()
-    };
-    let mut parsed = GroupReport {
-        sender: digest(&[&report.sender])[..MAX_NAME_BYTES].to_owned(),
-        resolved: bounded(report.resolved),
-        ended_ms: report.ended_ms,
-        ..GroupReport::default()
-    };
-    if state == AlertState::Open {
-        let excess = report.firing.len().saturating_sub(MAX_ALERT_MEMBERS);
-        parsed.omitted = report.omitted.saturating_add(excess as u32);
-        parsed.firing = bounded(report.firing);
+    if state == AlertState::Resolved {
+        report.firing.clear();
     }
-    Some(parsed)
+    if !report.sender.is_empty() {
+        report.sender = to_hash(&report.sender);
+    }
+    let excess = report.firing.len().saturating_sub(MAX_ALERT_MEMBERS);
+    report.omitted = report.omitted.saturating_add(excess as u32);
+    for members in [&mut report.firing, &mut report.resolved] {
+        let kept = members.iter().take(MAX_ALERT_MEMBERS);
+        *members = kept.map(|(id, start)| (to_hash(id), *start)).collect();
+    }
+    Some(report)
 }
 
 impl Group {
@@ -112,12 +113,13 @@ impl Group {
         self.0.iter().any(Sender::is_firing)
     }
 
-    /// Applies a result of [`parse_report`], which the account `reporter` has sent.
+    /// Applies a result of [`parse_report`], which the account `reporter` has sent. A resolution has
+    /// no `content`.
     pub(super) fn apply(
         &mut self,
         report: GroupReport,
         reporter: &str,
-        content: Content,
+        content: Option<Content>,
         now_ms: i64,
     ) -> Change {
         for sender in &mut self.0 {
@@ -133,16 +135,16 @@ impl Group {
         let mut sender = authors.reduce(Sender::merge).unwrap_or_default();
         reporter.clone_into(&mut sender.reporter);
         sender.reported_ms = now_ms;
-        sender.replicas.retain(|name| *name != report.sender);
-        sender.replicas.insert(0, report.sender.clone());
 
         let mut change = Change::default();
         if is_list && report.firing.is_empty() {
-            let names = report.resolved;
+            let names = &report.resolved;
             sender.firing.retain(|id, _| !names.contains_key(id));
         } else {
-            change = sender.apply(report, content, now_ms);
+            change = sender.apply(&report, content, now_ms);
         }
+        sender.replicas.retain(|name| *name != report.sender);
+        sender.replicas.insert(0, report.sender);
 
         self.0.retain(|other| {
             now_ms - other.reported_ms < SENDER_TTL_MS
@@ -160,13 +162,30 @@ impl Group {
 
     /// Describes the firing members of all senders. Returns `None` if there are none.
     pub(super) fn content(&self) -> Option<Content> {
-        let mut firing = self.0.iter().filter(|sender| sender.is_firing());
-        let mut content = firing.next()?.content.clone();
-        for other in firing {
-            content.priority = content.priority.max(other.content.priority);
-            content.text.extend(["\n\n", &other.content.text]);
+        let firing = self.0.iter().filter(|sender| sender.is_firing());
+        let contents = firing.map(|sender| {
+            let mut content = sender.content.clone();
+            if sender.firing.is_empty() {
+                content.text += TRUNCATION_NOTE;
+            }
+            content
+        });
+        contents.reduce(|mut all, other| {
+            all.priority = all.priority.max(other.priority);
+            all.text.extend(["\n\n", &other.text]);
+            all
+        })
+    }
+
+    /// Forgets what the senders have written, but not their members.
+    pub(super) fn erase_text(&mut self) {
+        for Sender { content, .. } in &mut self.0 {
+            *content = Content {
+                priority: content.priority,
+                text: DELETED_TEXT.to_owned(),
+                ..Content::default()
+            };
         }
-        Some(content)
     }
 
     /// Forgets all but the recent resolutions, which the alert's next occurrence inherits.
@@ -205,7 +224,7 @@ impl Sender {
     }
 
     /// Replaces the firing members, unless the report is older than one that has been applied.
-    fn apply(&mut self, report: GroupReport, content: Content, now_ms: i64) -> Change {
+    fn apply(&mut self, report: &GroupReport, content: Option<Content>, now_ms: i64) -> Change {
         let later_start = |id: &String, start: i64| {
             let current = self.firing.get(id).copied();
             current.filter(|current| start != 0 && *current > start)
@@ -213,8 +232,9 @@ impl Sender {
         let mut firing = Members::new();
         for (id, &start) in &report.firing {
             // A replica's own reports arrive in order, so for it the member fires again.
-            let is_late =
-                self.resolved_by != report.sender && self.resolved.get(id) >= Some(&start);
+            let is_late = start != 0
+                && self.resolved_by != report.sender
+                && self.resolved.get(id) >= Some(&start);
             if !is_late {
                 firing.insert(id.clone(), later_start(id, start).unwrap_or(start));
             }
@@ -230,29 +250,39 @@ impl Sender {
             }
         }
 
-        let has_news = self.is_news(&firing, report.omitted as usize);
+        // Alertmanager derives the status from the members that it lists, so a resolution says
+        // nothing about the omitted ones. They keep an alert open, but do not open one.
+        let may_fire = content.is_some() || self.is_firing();
+        let omitted = if may_fire { report.omitted as usize } else { 0 };
+        // A replica's own reports arrive in order, even if a start time moves back.
+        let is_outdated = if self.replicas.first() == Some(&report.sender) {
+            !firing.keys().eq(report.firing.keys())
+        } else {
+            firing != report.firing
+        };
+        let has_news = self.is_news(&firing, omitted);
         let is_repeated_resolution = firing.is_empty() && !report.resolved.is_empty();
-        if !has_news && !has_resolution && (firing != report.firing || is_repeated_resolution) {
+        if !has_news && !has_resolution && (is_outdated || is_repeated_resolution) {
             return Change::default();
         }
 
         let previous = std::mem::replace(&mut self.firing, firing);
-        self.omitted = report.omitted as usize;
+        self.omitted = omitted;
         // Without a start time, only its absence shows that a member has fired anew.
         self.silenced
             .extend(previous.into_iter().filter(|(_, start)| *start != 0));
         self.silenced
             .retain(|id, _| !self.firing.contains_key(id) && !report.resolved.contains_key(id));
         if has_resolution {
-            self.resolved.extend(report.resolved);
-            self.resolved_by = report.sender;
+            self.resolved.extend(report.resolved.clone());
+            self.resolved_by.clone_from(&report.sender);
             self.resolved_ms = now_ms;
         }
         self.resolved
             .retain(|id, start| self.firing.get(id) != Some(start));
 
-        let is_described = !report.firing.is_empty() || report.omitted > 0;
-        if is_described {
+        let is_described = content.is_some();
+        if let Some(content) = content {
             self.content = content;
         }
         Change {
@@ -304,12 +334,13 @@ impl Sender {
     }
 }
 
-/// Returns the form in which a member's name is stored.
-fn to_name(name: &str) -> String {
-    if name.len() <= MAX_NAME_BYTES && name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+/// Returns the form in which a name is stored, which outlasts the deletion of its message. A hash
+/// stays as it is, because a truncated report has chosen its members by their order.
+fn to_hash(name: &str) -> String {
+    if name.len() == HASH_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         name.to_owned()
     } else {
-        digest(&[name])[..MAX_NAME_BYTES].to_owned()
+        digest(&[name])[..HASH_DIGITS].to_owned()
     }
 }
 
@@ -333,9 +364,20 @@ mod tests {
                 _ => report.firing.extend([member(word)]),
             }
         }
-        let has_news = group
-            .apply(report, "ann", Content::default(), now_ms)
-            .has_news;
+        let (state, content) = if report.firing.is_empty() {
+            (AlertState::Resolved, None)
+        } else {
+            let text = line.to_owned();
+            (
+                AlertState::Open,
+                Some(Content {
+                    text,
+                    ..Content::default()
+                }),
+            )
+        };
+        let report = parse_report(&serde_json::to_string(&report).unwrap(), state).unwrap();
+        let has_news = group.apply(report, "ann", content, now_ms).has_news;
         *group = Group::decode(&group.encode());
         has_news
     }
@@ -394,6 +436,9 @@ mod tests {
             ("b: -x1 -y2", "quiet"),
             ("b: x1", "quiet"),
             ("b: -x3", "over"),
+            ("a: x0", "news"),
+            ("a: -x0", "over"),
+            ("b: x0", "news"),
         ]);
     }
 
@@ -416,7 +461,21 @@ mod tests {
             ("a: x5 +3", "news"),
             ("a: -x5 +3", "quiet"),
             ("a: -y1 +0", "over"),
+            ("a: -z1 +2", "over"),
         ]);
+    }
+
+    #[test]
+    fn text_follows_the_latest_report_and_explains_a_truncation() {
+        let mut group = Group::default();
+        for (line, text) in [
+            ("a: x5 +2", "a: x5 +2"),
+            ("a: x4 +2", "a: x4 +2"),
+            ("a: -x5 +2", &format!("a: x4 +2{TRUNCATION_NOTE}")),
+        ] {
+            send(&mut group, line, 0);
+            assert_eq!(group.content().unwrap().text, text);
+        }
     }
 
     #[test]
@@ -441,7 +500,7 @@ mod tests {
             (AlertState::Resolved, "db2", false, false),
         ] {
             let report = parse_report(header, state).unwrap();
-            let change = group.apply(report, header, Content::default(), 0);
+            let change = group.apply(report, header, None, 0);
             assert_eq!((change.has_news, group.is_firing()), (has_news, is_firing));
         }
     }
@@ -459,7 +518,7 @@ mod tests {
                 text: "x".repeat(9000),
                 ..Content::default()
             };
-            group.apply(report, "ann", content, 0).has_news
+            group.apply(report, "ann", Some(content), 0).has_news
         };
         for is_first in [true, false] {
             assert!((0..5).all(|sender| send(sender, 1..1001) == is_first));

@@ -26,9 +26,16 @@ use std::time::Duration;
 pub const DELETED_TEXT: &str = "(deleted)";
 /// The longest key that is used as it is, in bytes. It equals the limit of ntfy's sequence ids.
 const MAX_KEY_BYTES: usize = 64;
-/// The longest payload, and the longest headers, that an alert's row stores. The message in the
-/// channel is complete.
+/// The longest payload, and the longest headers, that an alert's row stores.
 pub const MAX_STORED_BYTES: usize = 4 << 10;
+/// The headers that an alert's row stores even if there is no room for all.
+const ESSENTIAL_HEADERS: [&str; 5] = [
+    "title",
+    "priority",
+    header::KEY,
+    header::HOPS,
+    header::COMBINED,
+];
 /// The longest part of an alert's text that serves as the title of a later message, in bytes.
 const MAX_HEADLINE_BYTES: usize = 150;
 /// The highest priority of a message that is not news. ntfy's apps make no sound for it.
@@ -144,6 +151,18 @@ pub fn is_report(headers: &Headers<'_>) -> bool {
     }
 }
 
+/// Removes the text that the senders of an alert's group have reported.
+pub fn erase_group_text(alert: &mut Alert) {
+    let mut group = Group::decode(&alert.members);
+    group.erase_text();
+    alert.members = group.encode();
+}
+
+/// Returns `true` if these headers belong to a text that any report about a group may be part of.
+pub fn is_combined(headers: Option<&str>) -> bool {
+    Headers::trusted(headers).get(header::COMBINED).is_some()
+}
+
 /// Returns the object and the change for the audit log, if a message has acknowledged or resolved
 /// an alert. `headers` is the result of [`apply`].
 pub fn audit_entry(channel: &str, headers: &Headers<'_>) -> Option<(String, String)> {
@@ -232,12 +251,12 @@ fn update_group(
     let Some(report) = header.and_then(|text| group::parse_report(&text, message.state)) else {
         return (message.state == AlertState::Open, false);
     };
-    let content = Content {
+    let content = (message.state == AlertState::Open).then(|| Content {
         priority: requested_priority(&item.headers),
         title: item.headers.get("title").unwrap_or_default().into(),
         click: item.headers.get("click").unwrap_or_default().into(),
         text: message.item.payload.to_text().into(),
-    };
+    });
     let mut group = Group::decode(members);
     let change = group.apply(report, &reporter(message.tenant), content, now_ms);
     *members = group.encode();
@@ -246,6 +265,7 @@ fn update_group(
         && let Some(content) = group.content()
     {
         item.payload = Payload::Text(&content.text).to_buf();
+        item.headers.set(header::COMBINED, "true");
         item.headers.set("priority", &content.priority.to_string());
         for (name, value) in [("title", content.title), ("click", content.click)] {
             item.headers.remove(name);
@@ -302,6 +322,11 @@ fn show_state(
             None => format!("{change}: {line}"),
         };
         headers.set("title", &title);
+    }
+    if alert.is_some_and(|alert| is_combined(alert.headers.as_deref()))
+        && item.payload.get().to_text().ends_with(&*problem)
+    {
+        headers.set(header::COMBINED, "true");
     }
 }
 
@@ -499,7 +524,7 @@ fn store_content(alert: &mut Alert, payload: Payload<'_>, headers: &Headers<'_>)
         if name == header::STATE || name == header::ACK_FOR {
             return;
         }
-        if !is_small && ["title", "priority", header::KEY, header::HOPS].contains(&name) {
+        if !is_small && ESSENTIAL_HEADERS.contains(&name) {
             stored.append(
                 name,
                 &value[..value.floor_char_boundary(MAX_SHORT_TEXT_BYTES)],

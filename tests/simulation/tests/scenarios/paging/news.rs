@@ -10,6 +10,7 @@ simulate!(
     growing_group_defers_its_news_across_a_restart,
     repetition_is_quiet_and_shows_the_true_state,
     installations_keep_their_own_members_and_text,
+    pagerduty_format_keeps_installations_apart,
     large_group_pages_only_for_a_new_member,
     long_alert_is_shortened_in_the_middle,
     unintelligible_webhook_is_rejected_and_counted,
@@ -131,6 +132,35 @@ fn installations_keep_their_own_members_and_text(world: &World) {
     notify(&f, "prod-0", prod("firing"));
     assert_eq!(f.sent(&hook), [format!("alert.resolved {remaining}")]);
     assert!(shown(&f).last().unwrap().starts_with("2 Resolved by "));
+}
+
+fn pagerduty_format_keeps_installations_apart(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let formats: [fn(&str) -> Value; 3] = [
+        |host| json!([member("firing", host, "info", 1)]),
+        |host| {
+            json!([member("firing", host, "info", 1)])
+                .to_string()
+                .into()
+        },
+        |host| format!("Labels:\n - host = {host}\nAnnotations:\nSource: \n").into(),
+    ];
+    for format in formats {
+        for (host, action, detail, state) in [
+            ("prod", "trigger", "firing", "open"),
+            ("staging", "trigger", "firing", "open"),
+            ("prod", "acknowledge", "firing", "acked"),
+            ("prod", "trigger", "firing", "acked"),
+            ("staging", "resolve", "resolved", "acked"),
+            ("prod", "resolve", "resolved", "resolved"),
+        ] {
+            let payload = json!({"summary": "Disk", "custom_details": {detail: format(host)}});
+            let event = json!({"event_action": action, "dedup_key": "k", "client_url": host, "payload": payload});
+            f.hub.http("POST /v1/pagerduty/ops", &[], event.to_string());
+            assert_eq!(f.alert("ops", "k")["state"], state, "{event}");
+            world.fast_forward(MINUTE);
+        }
+    }
 }
 
 fn large_group_pages_only_for_a_new_member(world: &World) {

@@ -10,7 +10,6 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, Value};
 use sha2::{Digest, Sha256};
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The number of alerts that are read, which bounds the time. Further ones are only counted.
@@ -19,10 +18,11 @@ const MAX_READ_ALERTS: usize = 50_000;
 const SMALL_BODY_BYTES: usize = 32 << 10;
 
 /// Returns a notification with only its most urgent and newest alerts, as if the sender had
-/// truncated it. Only one alert is parsed at a time. Any other body is returned as it is.
+/// truncated it. Resolved alerts are left out without being counted. Returns `None` if the body is
+/// small, or is not a notification.
 ///
 /// Fails with 413 if one alert, or the rest of the notification, has too many values.
-pub(crate) fn reduce(body: &[u8]) -> Result<Cow<'_, [u8]>, HttpError> {
+pub(crate) fn reduce(body: &[u8]) -> Result<Option<Value>, HttpError> {
     #[derive(Deserialize)]
     struct Outline<'a> {
         #[serde(borrow)]
@@ -32,7 +32,7 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Cow<'_, [u8]>, HttpError> {
     let source = json::repair(body);
     let alerts = match serde_json::from_str::<Outline<'_>>(&source) {
         Ok(Outline { alerts }) if body.len() > SMALL_BODY_BYTES => alerts.get(),
-        _ => return Ok(body.into()),
+        _ => return Ok(None),
     };
     let start = alerts.as_ptr().addr() - source.as_ptr().addr();
     let envelope = [&source[..start], "[]", &source[start + alerts.len()..]].concat();
@@ -40,11 +40,12 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Cow<'_, [u8]>, HttpError> {
     let (Ok(mut group @ Value::Object(_)), Some(mut rest)) =
         (serde_json::from_str(&envelope), alerts.strip_prefix('['))
     else {
-        return Ok(body.into());
+        return Ok(None);
     };
 
     let mut kept = BTreeMap::new();
     let mut tree_bytes = json_tree_bytes(envelope.as_bytes());
+    drop(envelope);
     let mut omitted = truncated_alerts(&group);
     let mut count = 0;
     while let Ok(raw) = <&RawValue>::deserialize(&mut Deserializer::from_str(rest)) {
@@ -52,7 +53,7 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Cow<'_, [u8]>, HttpError> {
         rest = rest.strip_prefix(',').unwrap_or(rest);
         count += 1;
         if count > MAX_READ_ALERTS {
-            omitted = omitted.saturating_add(1);
+            omitted = omitted.saturating_add(usize::from(!is_resolved(&group)));
             continue;
         }
 
@@ -68,21 +69,20 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Cow<'_, [u8]>, HttpError> {
         );
         let size = json_tree_bytes(bytes);
         tree_bytes += size;
-        tree_bytes -= kept.insert(rank, (raw, size)).map_or(0, |(_, size)| size);
+        tree_bytes -= kept.insert(rank, (alert, size)).map_or(0, |(_, size)| size);
 
         // The other half of the limit leaves room for the list itself.
         while kept.len() > MAX_ALERT_MEMBERS || kept.len() > 1 && tree_bytes > MAX_JSON_TREE / 2 {
             if let Some(((is_firing, ..), (_, size))) = kept.pop_first() {
                 tree_bytes -= size;
-                omitted = omitted.saturating_add(usize::from(is_firing || is_resolved(&group)));
+                omitted = omitted.saturating_add(usize::from(is_firing && !is_resolved(&group)));
             }
         }
     }
 
-    let kept: Vec<_> = kept.into_values().map(|(raw, _)| raw).collect();
-    group["alerts"] = serde_json::to_value(kept).unwrap_or_default();
+    group["alerts"] = kept.into_values().map(|(alert, _)| alert).collect();
     group["truncatedAlerts"] = omitted.into();
-    Ok(group.to_string().into_bytes().into())
+    Ok(Some(group))
 }
 
 /// Identifies an alert within its group.

@@ -43,14 +43,18 @@ impl RenderJob {
     /// Fails with 400 if the name is unknown, the data is not JSON, or a template is invalid or
     /// exceeds a limit, and with 413 if the data has too many values.
     pub(crate) fn render(self) -> Result<FieldValues, HttpError> {
-        let data = match self.name.as_str() {
-            "alertmanager" | "grafana" => alert_group::reduce(&self.data)?,
-            _ => self.data.as_slice().into(),
+        let parse = || {
+            check_json_size(&self.data)?;
+            json::parse(&self.data).map_err(|error| {
+                HttpError::new(40042, format!("templates require a JSON body: {error}"))
+            })
         };
-        check_json_size(&data)?;
-        let data = json::parse(&data).map_err(|error| {
-            HttpError::new(40042, format!("templates require a JSON body: {error}"))
-        })?;
+        let data = match self.name.as_str() {
+            "alertmanager" | "grafana" => {
+                alert_group::reduce(&self.data)?.map_or_else(parse, Ok)?
+            }
+            _ => parse()?,
+        };
         let mut rendered = match self.name.as_str() {
             "alertmanager" => webhooks::alertmanager(&data),
             "grafana" => webhooks::grafana(&data),

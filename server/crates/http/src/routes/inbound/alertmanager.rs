@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// The labels that conventionally name an installation. They separate Alertmanagers that have the
 /// same `externalURL`, as those deployed from one Helm chart do.
-const INSTALLATION_LABELS: [&str; 6] = [
+pub(super) const INSTALLATION_LABELS: [&str; 6] = [
     "cluster",
     "env",
     "environment",
@@ -21,7 +21,7 @@ const INSTALLATION_LABELS: [&str; 6] = [
 
 /// Converts a notification. Fails with 400 if the body is not one.
 pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
-    let group = parse_object(&alert_group::reduce(body)?)?;
+    let group = alert_group::reduce(body)?.map_or_else(|| parse_object(body), Ok)?;
     convert_group(&group, webhooks::alertmanager(&group))
 }
 
@@ -58,26 +58,17 @@ pub(super) fn convert_group(
         group_key => hash_key(group_key),
     };
 
-    let installation = INSTALLATION_LABELS.map(|name| &group["alerts"][0]["labels"][name]);
-    let mut report = GroupReport {
-        sender: hash_key(&json!([group["externalURL"], installation]).to_string()),
-        omitted: truncated_alerts(group).try_into().unwrap_or(u32::MAX),
-        ..GroupReport::default()
-    };
-    let mut priority = None;
-    for alert in list(&group["alerts"]) {
-        if !has_keys(&alert["labels"]) && text(&alert["fingerprint"]).is_empty() {
-            return invalid("an alert has neither labels nor a fingerprint");
-        }
-        let start_ms = time_ms(&alert["startsAt"]);
-        if state == AlertState::Resolved || is_resolved(alert) {
-            report.resolved.insert(member_id(alert), start_ms);
-            report.ended_ms = report.ended_ms.max(time_ms(&alert["endsAt"]));
-        } else {
-            report.firing.insert(member_id(alert), start_ms);
-            priority = priority.max(Some(alert_group::priority(alert)));
-        }
+    let alerts = list(&group["alerts"]);
+    let is_named =
+        |alert: &Value| has_keys(&alert["labels"]) || !text(&alert["fingerprint"]).is_empty();
+    if !alerts.iter().all(is_named) {
+        return invalid("an alert has neither labels nor a fingerprint");
     }
+    let (firing, resolved): (Vec<_>, Vec<_>) = alerts
+        .iter()
+        .partition(|alert| state == AlertState::Open && !is_resolved(alert));
+    let mut report = report(&group["externalURL"], &firing, &resolved);
+    report.omitted = truncated_alerts(group).try_into().unwrap_or(u32::MAX);
     if state == AlertState::Open && report.firing.is_empty() && report.omitted == 0 {
         return invalid("the group is firing, but none of its alerts is");
     }
@@ -85,10 +76,25 @@ pub(super) fn convert_group(
     Ok(Converted {
         message: Some(InboundMessage {
             alert: Some((state, key)),
-            priority,
+            priority: firing.into_iter().map(alert_group::priority).max(),
             members: json!(report).to_string(),
             ..InboundMessage::from_fields(fields)
         }),
         response: None,
     })
+}
+
+/// Describes the alerts of the Alertmanager at `url`.
+pub(super) fn report(url: &Value, firing: &[&Value], resolved: &[&Value]) -> GroupReport {
+    let first = firing.iter().chain(resolved).next();
+    let installation = first.map(|alert| INSTALLATION_LABELS.map(|name| &alert["labels"][name]));
+    let member = |alert: &&Value| (member_id(alert), time_ms(&alert["startsAt"]));
+    let ends = resolved.iter().map(|alert| time_ms(&alert["endsAt"]));
+    GroupReport {
+        sender: hash_key(&json!([url, installation]).to_string()),
+        firing: firing.iter().map(member).collect(),
+        omitted: 0,
+        resolved: resolved.iter().map(member).collect(),
+        ended_ms: ends.max().unwrap_or(0),
+    }
 }

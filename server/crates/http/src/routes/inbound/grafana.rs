@@ -13,7 +13,7 @@ const DEFAULT_MESSAGE_PREFIXES: [&str; 2] = ["**Firing**", "**Resolved**"];
 
 /// Converts a notification. Fails with 400 if the body is not one.
 pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
-    let mut json = parse_object(&alert_group::reduce(body)?)?;
+    let mut json = alert_group::reduce(body)?.map_or_else(|| parse_object(body), Ok)?;
     if json.get("alerts").is_none() && json.get("state").is_some() {
         return convert_legacy(&json);
     }

@@ -1,10 +1,12 @@
 //! PagerDuty's Events API v2. The `routing_key` in the body is a Hubbub token.
 
+use super::alertmanager::{self, INSTALLATION_LABELS};
 use super::{Converted, InboundMessage, parse_object, to_key};
 use crate::body::RequestBody;
 use crate::error::HttpError;
 use crate::ntfy::template::alert_group::{hash_key, priority_of};
-use crate::ntfy::template::webhooks::{first_non_empty, text};
+use crate::ntfy::template::webhooks::{first_non_empty, list, text};
+use crate::request::check_json_size;
 use crate::response::{self, Response, ResponseExt};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::shorten;
@@ -12,7 +14,8 @@ use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserializer, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value, json};
+use std::borrow::Cow;
 use std::fmt;
 
 /// How much of the body is searched for the routing key, in bytes. The sender is unauthenticated
@@ -24,8 +27,8 @@ const MAX_DEDUP_KEY_CHARS: usize = 255;
 const MAX_TEXT_BYTES: usize = 4000;
 /// The length in bytes below which a field is not shortened.
 const MIN_FIELD_BYTES: usize = 100;
-/// The maximum number of members in a message, whose header then has 170 kB.
-const MAX_LISTED_MEMBERS: usize = 10_000;
+/// The number of alerts that are read from a text, which bounds the memory.
+const MAX_TEXT_ALERTS: usize = 5_000;
 
 /// The response to a PagerDuty event.
 #[derive(Serialize, JsonSchema)]
@@ -104,7 +107,6 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
         AlertState::Open => InboundMessage {
             title: summary.to_owned(),
             text: details(payload),
-            members: members(payload),
             click: first_non_empty([&event["links"][0]["href"], &event["client_url"]]).to_owned(),
             priority: priority_of(text(&payload["severity"])),
             ..InboundMessage::default()
@@ -124,6 +126,7 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     Ok(Converted {
         message: Some(InboundMessage {
             alert: Some((state, key)),
+            members: members(&event),
             ..content
         }),
         response: Some(response::json(&accepted).with_status(StatusCode::ACCEPTED)),
@@ -159,18 +162,46 @@ fn details(payload: &Value) -> String {
     lines.concat()
 }
 
-/// Returns the members of a group that Alertmanager has sent in this format. Its default template
-/// lists the labels of each alert in the detail `firing`.
-fn members(payload: &Value) -> String {
-    let alerts = text(&payload["custom_details"]["firing"])
-        .split("Labels:\n")
-        .skip(1);
-    let labels = alerts.filter_map(|alert| alert.split("Annotations:").next());
-    labels
-        .map(hash_key)
-        .take(MAX_LISTED_MEMBERS)
-        .collect::<Vec<_>>()
-        .join(",")
+/// Returns the members of a group that Alertmanager has sent in this format, or `""` if there are
+/// none.
+fn members(event: &Value) -> String {
+    let details = &event["payload"]["custom_details"];
+    let details = ["firing", "resolved"].map(|name| alerts(&details[name]));
+    let [firing, resolved]: [Vec<_>; 2] = details.each_ref().map(|alerts| {
+        let has_labels = |alert: &&Value| alert["labels"].is_object();
+        list(alerts).iter().filter(has_labels).collect()
+    });
+    if firing.is_empty() && (resolved.is_empty() || event["event_action"] == "trigger") {
+        return String::new();
+    }
+    let report = alertmanager::report(&event["client_url"], &firing, &resolved);
+    json!(report).to_string()
+}
+
+/// Returns the array of alerts in a detail. Depending on its version, Alertmanager sends an array,
+/// a string that holds one, or a text without start times.
+fn alerts(detail: &Value) -> Cow<'_, Value> {
+    let Value::String(detail) = detail else {
+        return Cow::Borrowed(detail);
+    };
+    if check_json_size(detail.as_bytes()).is_ok()
+        && let Ok(array) = serde_json::from_str(detail)
+    {
+        return Cow::Owned(array);
+    }
+
+    let alerts = detail.split("Labels:\n").skip(1).take(MAX_TEXT_ALERTS);
+    let lists = alerts.filter_map(|alert| alert.split("Annotations:").next());
+    let alerts = lists.map(|lines| {
+        let labels: Map<_, _> = lines
+            .lines()
+            .filter_map(|line| line.strip_prefix(" - ")?.split_once(" = "))
+            .filter(|(name, _)| INSTALLATION_LABELS.contains(name))
+            .map(|(name, value)| (name.to_owned(), value.into()))
+            .collect();
+        json!({"fingerprint": hash_key(lines), "labels": labels})
+    });
+    Cow::Owned(alerts.collect())
 }
 
 /// Returns the top-level `routing_key` of a JSON object that may be truncated. Other values are
