@@ -131,7 +131,7 @@ impl Notifier for Device {
             .with_authorization("vapid", &credentials)
             .with_secret(&jwt);
 
-        let topic = slot(notification).map(|slot| self.topic(slot));
+        let topic = slot(notification).map(|slot| self.topic(&slot));
         let mut headers = vec![
             ("content-type", "application/octet-stream"),
             ("content-encoding", "aes128gcm"),
@@ -172,8 +172,8 @@ impl Device {
     /// Returns the topic under which a later push about an alert replaces an undelivered one. The
     /// hash is keyed so that the push service cannot correlate devices. Apple requires decodable
     /// Base64, and RFC 8030 at most 32 characters.
-    fn topic(&self, alert: u64) -> String {
-        let mac = hmac_sha256(&self.keys.auth, &[b"topic", &alert.to_be_bytes()]);
+    fn topic(&self, slot: &str) -> String {
+        let mac = hmac_sha256(&self.keys.auth, &[b"topic", slot.as_bytes()]);
         BASE64_URL_SAFE_NO_PAD.encode(&mac.as_ref()[..24])
     }
 }
@@ -288,11 +288,15 @@ fn options(notification: &OutboundMessage, hub_url: &str) -> serde_json::Value {
     options
 }
 
-/// Returns the number that the notifications about an alert share, so that each replaces the last.
-/// Bundles share 0, because the resolution of their first alert must not replace them.
-fn slot(notification: &OutboundMessage) -> Option<u64> {
-    let id = notification.alert()?.id;
-    Some(if notification.more > 0 { 0 } else { id })
+/// Returns the name that the notifications about an alert share, so that each replaces the last. A
+/// bundle has another, because the resolution of its first alert must not replace it.
+fn slot(notification: &OutboundMessage) -> Option<String> {
+    let kind = if notification.more > 0 {
+        "bundle"
+    } else {
+        "alert"
+    };
+    Some(format!("{kind}-{}", notification.alert()?.id))
 }
 
 /// Returns the tag by which a browser replaces an earlier notification.
@@ -302,7 +306,7 @@ fn tag(notification: &OutboundMessage) -> String {
         &notification.channel,
         notification.header("sequence"),
     ) {
-        (Some(slot), ..) => format!("alert-{slot}"),
+        (Some(slot), ..) => slot,
         (None, Some(channel), Some(sequence)) => format!("{channel}/{sequence}"),
         _ => notification
             .message_id
