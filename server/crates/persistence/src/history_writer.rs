@@ -479,11 +479,12 @@ impl HistoryWriter {
                 });
             attempts += 1;
             let may_succeed = match result.as_ref().map_err(|error| error.kind) {
+                _ if attempts == MAX_ATTEMPTS => false,
                 Err(ErrorKind::InUse) => clock::since(started) < MAX_RETRY_TIME,
                 Err(ErrorKind::Full) => self.database.release_reserve(),
                 _ => false,
             };
-            if attempts == MAX_ATTEMPTS || !may_succeed {
+            if !may_succeed {
                 break result;
             }
         };

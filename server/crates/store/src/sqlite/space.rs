@@ -137,7 +137,7 @@ impl SpaceLimit {
 
     /// Frees an eighth of the ballast if the last write was critical. Whatever has filled the disk
     /// would take the rest too. Returns `true` if it did.
-    pub(super) fn release_ballast(&mut self, files: &Files) -> io::Result<bool> {
+    pub(super) fn release_ballast(&self, files: &Files) -> io::Result<bool> {
         let path = files.companion(BALLAST_SUFFIX);
         let size = length(&path);
         if self.urgency != Urgency::Critical || size == 0 {
@@ -146,7 +146,6 @@ impl SpaceLimit {
         let step = self.reserve() / 16;
         let file = private_file_options().open(path)?;
         file.set_len(size.saturating_sub(step))?;
-        self.free += step;
         Ok(true)
     }
 
