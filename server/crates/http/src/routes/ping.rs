@@ -135,7 +135,12 @@ impl HttpSession {
         let server = self.shared.server.clone();
         let channel = validate_channel_name(channel)?;
         let signal = Signal::parse(signal)?;
-        let query = PingQuery::parse(request)?;
+        // A failure must be noticed even if its query is wrong or its output is incomplete.
+        let is_failure = matches!(signal, Signal::Fail | Signal::Exit(_));
+        let query = match PingQuery::parse(request) {
+            Err(_) if is_failure => PingQuery::default(),
+            query => query?,
+        };
         let mut headers = Headers::default();
         headers.append(alert::HEARTBEAT, signal.header());
         if let Some(id) = &query.run_id {
@@ -176,8 +181,7 @@ impl HttpSession {
         // Escaping can expand a byte to six, and the message must fit a small `--max-frame` too.
         let max_bytes = MAX_BODY_BYTES.min(server.hub.limits.max_message() / 8);
         let (output, upload) = read_end(body, max_bytes).await;
-        // A failure must be noticed even if its output is incomplete.
-        if !matches!(signal, Signal::Fail | Signal::Exit(_)) {
+        if !is_failure {
             upload.clone()?;
         }
         let has_key = matches!(credential, PingCredential::Key(_));
