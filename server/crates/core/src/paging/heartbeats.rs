@@ -149,17 +149,12 @@ pub(crate) fn check_reuse(
 async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     let kind = call.command().choice("kind", &["ping", "activity"])?;
-    let topic = match kind {
-        Some("ping") => None,
-        _ => topic_channel(&call.command())?,
+    let channel = match kind {
+        Some("ping") => arguments::channel(&call.command())?,
+        _ => monitored_channel(&call).await?,
     };
-    let (channel, counts_activity) = match topic {
-        Some(channel) => (channel, Some(true)),
-        None => (
-            arguments::channel(&call.command())?,
-            kind.map(|kind| kind == "activity"),
-        ),
-    };
+    let counts_activity = kind.map(|kind| kind == "activity");
+    let is_topic = call.command().required("channel")?.contains('/');
     call.authorize(Permission::Write, &channel)?;
     server.check_private_owner(caller, &channel)?;
     let requested = Monitor {
@@ -167,6 +162,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
         owner: stored_owner(&call),
         tenant: call.tenant().to_string(),
         ping_key: new_ping_key()?,
+        counts_activity: counts_activity.unwrap_or(is_topic),
         ..parse_schedule(&call.command())?
     };
 
@@ -290,7 +286,6 @@ fn write(
         // The new monitor takes over the alert of a deleted one, so that a heartbeat resolves it.
         let alert = alerts::latest(sql, &requested.channel, HEARTBEAT_KEY)?;
         let monitor = Monitor {
-            counts_activity: counts_activity.unwrap_or(false),
             created_ms: now_ms,
             armed_ms: now_ms,
             is_down: alert.is_some_and(|alert| alert.resolved_ms.is_none()),
@@ -321,7 +316,7 @@ fn write(
 
 /// Deletes a monitor. Its alert, if it has one, stays until somebody resolves it.
 async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
-    let channel = channel_to_delete(&call).await?;
+    let channel = monitored_channel(&call).await?;
     call.authorize(Permission::Write, &channel)?;
 
     let summary = format!("deleted the monitor of {channel}");
@@ -346,9 +341,9 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Done(Done { summary, warning }))
 }
 
-/// Returns the channel that `heartbeat delete` names. A name with a slash is an MQTT topic, unless a
+/// Returns the channel that a `heartbeat` command names. A name with a slash is an MQTT topic, unless a
 /// channel with that very name has a monitor.
-async fn channel_to_delete(call: &Arc<OwnedCall>) -> Result<String> {
+async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<String> {
     let literal = arguments::channel(&call.command());
     if let Ok(name) = literal.clone()
         && name.contains('/')

@@ -233,6 +233,8 @@ fn topic_needs_permission_on_its_channel(world: &World) {
 
     // With this option, the name is not a topic.
     device.call("heartbeat add office/door kind=ping").ok();
+    let again = device.call("heartbeat add office/door every=1h");
+    assert_eq!(again.json()["heartbeat"]["kind"], "ping");
     device.call("heartbeat delete office/door").ok();
 }
 
