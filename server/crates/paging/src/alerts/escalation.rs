@@ -12,12 +12,13 @@ use crate::delivery::{Path, Route, RouteTable, Wakeups};
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
 use hubbub_shared::protocol::limits::{MAX_HOPS, RESOLVED_ALERT_TTL};
 use hubbub_store::repository::alerts::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
+use hubbub_store::repository::monitors;
 use hubbub_store::repository::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql};
 use std::collections::{HashMap, HashSet};
@@ -376,7 +377,14 @@ impl<'a> Pager<'a> {
 
         self.wakeups.add_route(route, job.to_row().bytes(), true);
         // A bundle tells the senders of alerts apart. No account has such a name.
-        let owner = format!("$alerts/{}", alert.tenant);
+        let monitor = match alert.key.as_str() {
+            HEARTBEAT_KEY => monitors::get(self.sql, &alert.channel)?,
+            _ => None,
+        };
+        let tenant = monitor
+            .as_ref()
+            .map_or(&alert.tenant, |monitor| &monitor.tenant);
+        let owner = format!("$alerts/{tenant}");
         let row = NewJob {
             owner: Some(&owner),
             ..job.to_row()

@@ -6,7 +6,7 @@
 //! The bundled pages stay in the queue until the page that counts them is accepted.
 
 use crate::delivery::route::Route;
-use hubbub_store::repository::queue::{Job, Lease};
+use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::repository::routes;
 use hubbub_store::{Error, Sql};
 
@@ -19,23 +19,17 @@ const SHARED_REFILL_MS: i64 = 500;
 /// alert. With more, the last would wait too long.
 const MAX_SENDERS: usize = 6;
 
-/// What to do with a page that is about to be sent.
-pub(super) enum Admission {
-    /// Send it, on behalf of these other pages too.
-    Send(Vec<Lease>),
-    /// The next token is available after this many milliseconds.
-    Wait(i64),
-}
-
-/// Takes a token for a page with this priority, which has been claimed from a route's queue. If the
-/// tokens do not suffice for the other due pages, they are held.
+/// Takes a token for a page with this priority, which has been claimed from a route's queue. Returns
+/// the other pages that it must count, because the tokens do not suffice for them.
+///
+/// Returns `None` if there is no token. The page then waits in the queue, with the other due ones.
 pub(super) fn admit(
     sql: &mut dyn Sql,
     route: &Route,
     job: &Job,
     priority: u8,
     now_ms: i64,
-) -> Result<Admission, Error> {
+) -> Result<Option<Vec<Lease>>, Error> {
     let cost_ms = if route.person().is_none() && priority >= 4 {
         SHARED_REFILL_MS
     } else {
@@ -48,22 +42,23 @@ pub(super) fn admit(
 
     if left_ms < 0 {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms)?;
+        queue::release(sql, &[job.lease])?;
         routes::hold_pages(sql, route.id, priority, None, now_ms - left_ms)?;
-        return Ok(Admission::Wait(-left_ms));
+        return Ok(None);
     }
     routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
 
     // The last token also covers the lower priorities, which might otherwise never get one.
     let (competitors, senders) = routes::count_due_pages(sql, route.id, priority)?;
     if competitors.max(1) <= left_ms / cost_ms {
-        return Ok(Admission::Send(Vec::new()));
+        return Ok(Some(Vec::new()));
     }
     let owner = if senders <= MAX_SENDERS {
         job.owner.as_deref()
     } else {
         None
     };
-    routes::hold_pages(sql, route.id, priority, owner, now_ms + REFILL_MS).map(Admission::Send)
+    routes::hold_pages(sql, route.id, priority, owner, now_ms + REFILL_MS).map(Some)
 }
 
 /// Returns how much of the bucket a page may use: 4 tokens at priority 1, and 12 at priority 5.

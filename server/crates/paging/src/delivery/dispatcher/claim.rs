@@ -1,6 +1,6 @@
 //! Claims a route's due jobs, and checks that each should still be sent.
 
-use super::bundle::{self, Admission};
+use super::bundle;
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
 use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_key};
@@ -143,20 +143,18 @@ fn check_jobs(
             continue;
         }
 
-        let mut decision = match check_read_marker(recorder, routes, route, job, &delivery)? {
+        let decision = match check_read_marker(recorder, routes, route, job, &delivery)? {
             Decision::Send => decide(recorder, route, job, &delivery, &message)?,
             decision => decision,
         };
         if matches!(decision, Decision::Send) && attempt.is_page() && route.can_bundle() {
-            match bundle::admit(recorder.sql, route, job, attempt.priority, recorder.now_ms)? {
-                Admission::Send(bundled) => {
-                    delivery.more = bundled.len() as u64;
-                    attempt.bundled = bundled.into();
-                }
-                Admission::Wait(ms) => {
-                    decision = Decision::Postpone(Duration::from_millis(ms as u64))
-                }
-            }
+            let Some(bundled) =
+                bundle::admit(recorder.sql, route, job, attempt.priority, recorder.now_ms)?
+            else {
+                continue;
+            };
+            delivery.more = bundled.len() as u64;
+            attempt.bundled = bundled.into();
         }
         match decision {
             Decision::Postpone(delay) => drop(queue::postpone(recorder.sql, &[job.lease], delay)?),
@@ -263,7 +261,7 @@ fn decide(
         if is_obsolete {
             return Ok(Decision::Cancel(None));
         }
-        if await_predecessor(recorder, route, notice, priority)? {
+        if await_predecessor(recorder, route, notice, delivery.priority(&message.headers))? {
             return Ok(Decision::Postpone(RECHECK_INTERVAL));
         }
         if follow_up.is_some() && !alerts::wants_follow_up(recorder.sql, notice.alert, route.id)? {
@@ -314,7 +312,7 @@ fn find_path<'a, 'b: 'a>(
 /// Returns `true` if an earlier notification about any occurrence of the same alert is pending on
 /// the route. They are sent one at a time and in order, so that the last shows the true state.
 ///
-/// A page lends its `priority` to the one that is first in line, which is retried at once. Each
+/// A job lends its `priority` to the one that is first in line, which is retried at once. Each
 /// expedites the next when it is done.
 fn await_predecessor(
     recorder: &mut Recorder<'_>,
@@ -326,9 +324,7 @@ fn await_predecessor(
     for earlier in pending.iter().filter(|other| other.record < notice.record) {
         let key = alert_job_key(earlier.alert, earlier.reason);
         if queue::get(recorder.sql, route.id, &key)?.is_some() {
-            if notice.reason.is_page() {
-                recorder.expedite(route.id, &key, priority)?;
-            }
+            recorder.expedite(route.id, &key, priority)?;
             return Ok(true);
         }
     }

@@ -293,7 +293,7 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Returns a failed job to its queue, unless it is obsolete or a page is waiting for it.
+    /// Returns a failed job to its queue, unless it is obsolete or would hold up more recent news.
     fn retry(&mut self, attempt: &Attempt, delay: Duration, error: &str) -> Result<(), Error> {
         let Some(notice) = &attempt.alert else {
             return queue::nack(self.sql, &[attempt.lease], delay).map(drop);
@@ -312,7 +312,7 @@ impl<'a> Recorder<'a> {
         let mut later = pending.iter().filter(|other| other.record > notice.record);
         let is_obsolete =
             attempt.is_page() && !attempt.route.keeps_record() && !self.is_open(notice)?;
-        if is_obsolete || later.any(|other| other.reason.is_page()) {
+        if is_obsolete || later.any(|other| other.reason.is_page() || !attempt.is_page()) {
             return self.cancel(attempt, attempt.attempts, None);
         }
         queue::nack(self.sql, &[attempt.lease], delay).map(drop)
