@@ -309,6 +309,11 @@ impl Store {
         })
     }
 
+    /// Returns `true` while PostgreSQL waits for its replica. Only commits without an fsync succeed.
+    pub fn is_replica_down(&self) -> bool {
+        *self.shared.replication.lock() == Some(Replication::ReplicaDown)
+    }
+
     /// Records the replication state and logs it if it changed.
     pub fn set_replication(&self, replication: Replication) {
         let previous = self.shared.replication.lock().replace(replication);

@@ -8,7 +8,6 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
-use hubbub_store::Urgency;
 use hubbub_store::repository::queue::{ClaimLimits, Job};
 use hubbub_store::repository::{alerts, liveness, monitors};
 use std::future::Future;
@@ -71,11 +70,11 @@ async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
 
 /// Advances the hub's [`liveness`] stamp, for the last time when the server begins to drain.
 async fn keep_stamping(server: Arc<Server>) {
+    let mut was_down = false;
     while server.drain_timeout().is_none() {
         let next = clock::now() + liveness::STAMP_INTERVAL;
         rt::timeout_at(next, server.drain_requested()).await;
-        // A failure leaves a gap, which is how an outage of the database is recognized.
-        let _ = stamp(&server, false).await;
+        was_down = server.store.is_replica_down() || stamp(&server, was_down).await.is_err();
     }
 }
 
@@ -84,10 +83,7 @@ async fn stamp(server: &Server, was_down: bool) -> Result<()> {
     let is_needed = store.query(Tenant::default().id, |sql| liveness::is_needed(sql));
     if is_needed.await? {
         store
-            .transact_without_fsync(move |sql| {
-                sql.set_urgency(Urgency::Critical)?;
-                liveness::stamp(sql, was_down)
-            })
+            .transact_without_fsync(move |sql| liveness::stamp(sql, was_down))
             .await?;
     }
     Ok(())

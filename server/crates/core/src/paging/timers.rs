@@ -88,6 +88,10 @@ impl Server {
         &self,
         timers: Vec<Job>,
     ) -> Result<Vec<TimerMessage>> {
+        // Pings are being rejected. The timers fire again when their leases expire.
+        if self.store.is_replica_down() {
+            return Ok(Vec::new());
+        }
         let handle = self.store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
             // An outage that has just ended must be known before any deadline is judged.

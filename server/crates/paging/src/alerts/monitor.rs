@@ -114,7 +114,7 @@ pub fn catch_up(monitor: &mut Monitor, outages: &[Range<i64>], now_ms: i64) {
 }
 
 /// Excuses the runs whose reports were probably lost in one of the `outages`: it covers their due
-/// time, or most of their grace period. The monitor then expects the first run after that outage.
+/// time, or the end or most of their grace period. The monitor then expects the first run after that outage.
 ///
 /// Only one outage counts between two successes, so that frequent ones cannot hide a dead job.
 /// `outages` must be sorted.
@@ -133,7 +133,9 @@ pub fn excuse(monitor: &mut Monitor, outages: &[Range<i64>]) {
     let explains = |outage: &&Range<i64>| {
         let covered_ms = outage.end.min(first_ms + grace_ms) - outage.start.max(first_ms);
         let covers_due = (outage.start - jitter_ms..=outage.end + jitter_ms).contains(&due_ms);
-        covers_due || 2 * covered_ms > grace_ms
+        // A long job reports late in its grace period. A brief outage is unlikely to be the reason.
+        let covers_end = outage.end >= first_ms + grace_ms && 10 * covered_ms > grace_ms;
+        covers_due || covers_end || 2 * covered_ms > grace_ms
     };
     let Some(outage) = outages.iter().rfind(explains) else {
         return;

@@ -13,6 +13,9 @@ use std::time::Duration;
 pub const STAMP_INTERVAL: Duration = Duration::from_secs(2);
 /// The largest distance between two stamps that is neither an outage nor a step of the clock.
 const MAX_GAP_MS: i64 = 3_000;
+/// A gap below this may be a slow commit, which only delays pings. It is an outage only if a grace
+/// period is too short for such a delay.
+const MAX_STALL_MS: i64 = 15_000;
 /// The number of outages that are retained. An older one excuses nothing.
 const MAX_OUTAGES: usize = 100;
 
@@ -42,7 +45,7 @@ pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
     if alive_ms - now_ms > MAX_GAP_MS {
         log::warn!(seconds = (alive_ms - now_ms) / 1000; "the database clock was set back");
         rewind(sql, now_ms)?;
-    } else if was_down || now_ms - alive_ms > MAX_GAP_MS {
+    } else if was_down || is_outage(sql, now_ms - alive_ms)? {
         let insert = "INSERT INTO outage (start_ms, end_ms) VALUES ($1, $2) ON CONFLICT DO NOTHING";
         sql.execute(insert, &[&alive_ms, &now_ms])?;
         let trim = "DELETE FROM outage
@@ -50,6 +53,14 @@ pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
         sql.execute(trim, &[&MAX_OUTAGES])?;
     }
     Ok(now_ms)
+}
+
+fn is_outage(sql: &mut dyn Sql, gap_ms: i64) -> Result<bool, Error> {
+    if !(MAX_GAP_MS..MAX_STALL_MS).contains(&gap_ms) {
+        return Ok(gap_ms >= MAX_STALL_MS);
+    }
+    let select = "SELECT EXISTS (SELECT 1 FROM monitor WHERE grace_s * 1000 < $1)";
+    sql.query_one(select, &[&(2 * gap_ms)])?.get(0)
 }
 
 /// Returns the latest outages, oldest first, in milliseconds since the Unix epoch.
@@ -85,6 +96,9 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
             WHERE created_ms > $1 AND queue IN (SELECT queue FROM route)",
         "UPDATE route SET paused_until_ms = 0 WHERE paused_until_ms > $1",
         "UPDATE silence SET since_ms = $1, until_ms = until_ms - since_ms + $1 WHERE since_ms > $1",
+        "UPDATE alert SET acked_ms = $1, acked_until_ms = acked_until_ms - acked_ms + $1
+            WHERE resolved_ms IS NULL AND acked_ms > $1",
+        "UPDATE alert SET next_news_ms = $1 WHERE resolved_ms IS NULL AND next_news_ms > $1",
     ] {
         sql.execute(statement, &[&now_ms])?;
     }

@@ -12,6 +12,7 @@ simulate!(
     failing_resolution_does_not_block_the_next_page,
     page_that_may_have_arrived_gets_its_resolution,
     alert_says_whether_it_pages,
+    clock_that_is_set_back_does_not_extend_an_acknowledgment,
 );
 
 fn repeats_slow_down_but_never_end(world: &World) {
@@ -89,6 +90,18 @@ fn failing_resolution_does_not_block_the_next_page(world: &World) {
     world.advance(SECOND);
     let sent: Vec<_> = Receiver.take(&hook.path).iter().map(summary).collect();
     assert_eq!(sent, ["alert.resolved first", "alert.opened second"]);
+
+    // Nor does a failing acknowledgment block the resolution.
+    f.respond(&hook, Response::OK);
+    f.sent(&hook);
+    f.respond(&hook, Response::Status(400));
+    f.run("alert ack ops a");
+    world.fast_forward(HOUR);
+    Receiver.take(&hook.path);
+    f.run("alert resolve ops a");
+    world.advance(SECOND);
+    let sent: Vec<_> = Receiver.take(&hook.path).iter().map(summary).collect();
+    assert_eq!(sent, ["alert.acked second", "alert.resolved second"]);
 }
 
 fn page_that_may_have_arrived_gets_its_resolution(world: &World) {
@@ -147,4 +160,19 @@ fn alert_says_whether_it_pages(world: &World) {
         ["silenced", "ann"]
     );
     assert_eq!(f.run("alert ack b")["alert"]["paging"], json!(null));
+}
+
+fn clock_that_is_set_back_does_not_extend_an_acknowledgment(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let pager = f.webhook("ops", "pager", "after=0s");
+    f.run("alert open ops fire");
+    f.sent(&pager);
+    world.jump_clock(86_400);
+    f.run("alert ack ops for=30m");
+    world.advance(5 * SECOND);
+    world.jump_clock(-86_400);
+    f.sent(&pager);
+    world.advance(5 * SECOND);
+    world.fast_forward(31 * MINUTE);
+    assert_eq!(f.sent(&pager), ["alert.opened fire"]);
 }
