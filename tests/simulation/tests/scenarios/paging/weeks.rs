@@ -304,7 +304,7 @@ impl<'a> Week<'a> {
     fn inject_fault(&mut self) {
         let world = self.world;
         let duration = pick(&[SECOND, 12 * SECOND]);
-        let fault = fastrand::u8(..5);
+        let fault = fastrand::u8(..6);
         log::info!("fault {fault} for {duration:?}");
         match fault {
             0 => {
@@ -334,6 +334,18 @@ impl<'a> Week<'a> {
                 ];
                 world.set_database_fault(Some(pick(&faults)));
                 world.advance(duration);
+                world.set_database_fault(None);
+                world.advance(2 * SECOND);
+            }
+            4 => {
+                // The hub cannot page, and must say so without its database.
+                world.advance(11 * SECOND);
+                self.collect_notifications();
+                world.set_database_fault(Some(DatabaseFault::Down));
+                world.advance(21 * SECOND);
+                let notices = Receiver.take(ADMIN);
+                let is_notice = |event: Value| event["headers"]["title"] == "The hub cannot page";
+                assert!(notices.iter().any(|request| is_notice(request.json())));
                 world.set_database_fault(None);
                 world.advance(2 * SECOND);
             }
@@ -392,8 +404,13 @@ impl<'a> Week<'a> {
         let now = clock::now();
         for request in Receiver.take(ADMIN) {
             let event = request.json();
-            if event["type"] != "alert.resolved" && event["alert"].is_object() {
-                self.reported_at.insert(text(&event["alert"]["key"]), now);
+            let Some(key) = event["alert"]["key"].as_str() else {
+                continue;
+            };
+            if event["type"] == "alert.resolved" {
+                self.reported_at.remove(key);
+            } else {
+                self.reported_at.insert(key.to_owned(), now);
             }
         }
 
@@ -412,8 +429,16 @@ impl<'a> Week<'a> {
 
                 person.attempted.insert(key.clone());
                 if is_accepted {
-                    for (other, alert) in &mut self.alerts {
-                        if *other == key || event["more"].is_u64() {
+                    let mut keys = vec![key.clone()];
+                    if event["more"].is_u64() {
+                        keys.extend(self.world.sql(&format!(
+                            "SELECT key FROM alert JOIN alert_delivery ON alert = alert.id
+                            WHERE person = '{name}' AND state = 'bundled' AND alert.round = alert_delivery.round
+                                AND resolved_ms IS NULL"
+                        )));
+                    }
+                    for key in keys {
+                        if let Some(alert) = self.alerts.get_mut(&key) {
                             alert.paged_at.insert(name, now);
                         }
                     }
@@ -489,24 +514,32 @@ impl<'a> Week<'a> {
                 json!([null])
             } else if self.is_silenced(alert.channel) {
                 json!(["silenced"])
-            } else if has_route {
+            } else if has_route
+                && alert.priority < 5
+                && routes.iter().any(|(_, route)| route.has_hours)
+            {
                 json!(["active", "quiet-hours"])
+            } else if has_route {
+                json!(["active"])
             } else if !routes.is_empty() && alert.priority < 4 {
                 json!(["below-priority"])
             } else {
                 json!(["nobody"])
             };
-            // A silence may have ended during the latest step.
             let ended_ms = clock::unix_ms() - self.silences.get(alert.channel).unwrap_or(&0);
-            if (-1_000..REPEAT.as_millis() as i64).contains(&ended_ms) && !has_route {
-                continue;
-            }
             let is_expected = expected.as_array().unwrap().contains(&actual["paging"]);
             assert!(
                 is_expected || ended_ms.abs() < 3_000,
                 "not {expected}: {actual}"
             );
-            if actual["paging"] == "nobody" {
+            if actual["paging"] == "quiet-hours" {
+                assert!(
+                    text(&actual["next_page_at"]).contains("T08:00:00"),
+                    "{actual}"
+                );
+            }
+            // The report follows the end of a silence with the next periodic check.
+            if actual["paging"] == "nobody" && ended_ms > REACTION.as_millis() as i64 {
                 assert_reported("unpaged-alerts", alert.channel);
             }
 
@@ -522,7 +555,7 @@ impl<'a> Week<'a> {
                 if is_overdue && person.is_failing {
                     assert_reported(
                         "failing-routes",
-                        &format!("route {}", person.contact.unwrap()),
+                        &format!("route {} ", person.contact.unwrap()),
                     );
                 } else if clock::since(self.acted_at) >= patience {
                     assert!(!is_overdue, "{name} is not paged: {actual}");
