@@ -346,6 +346,7 @@ fn to_hash(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     /// Applies a report such as `a: x1 -y2`, in which the sender `a` says that `x` has been firing
