@@ -38,7 +38,9 @@ impl Original<'_> {
             let (_, message) = envelope::decode::<Map<String, Value>>(&job)?;
             // A copy may be shortened or have a link appended. Otherwise its text was withheld.
             let text = message.payload.get().to_text();
-            if text.starts_with(&*old) || shortened.get().as_bytes() == job.payload {
+            let is_shortened = shortened.get().as_bytes() == job.payload
+                || self.item.payload.as_bytes().starts_with(&job.payload);
+            if text.starts_with(&*old) || is_shortened {
                 let payload = fit_edit(new, job.payload.len());
                 replace_content(
                     sql,
