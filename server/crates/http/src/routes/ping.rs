@@ -87,9 +87,10 @@ struct PingQuery {
 
 impl PingQuery {
     /// Fails with 400 unless the whole URL is understood. What is not could be a failure that a
-    /// script has appended, as in `?create=1/3`, or an exit status that it has left empty.
-    fn parse(request: &HttpRequest<'_>) -> Result<PingQuery, HttpError> {
-        if request.has_trailing_slash {
+    /// script has appended, as in `?create=1/3`, or an exit status that it has left empty. For a
+    /// ping that `is_failure` anyway, it is ignored.
+    fn parse(request: &HttpRequest<'_>, is_failure: bool) -> Result<PingQuery, HttpError> {
+        if request.has_trailing_slash && !is_failure {
             let message = "a ping URL must not end with a slash; is the exit status missing?";
             return Err(HttpError::new(40000, message));
         }
@@ -108,6 +109,7 @@ impl PingQuery {
                 }
                 ("create", "0" | "no" | "false" | "off") => {}
                 ("create", value) if is_truthy(value) => query.should_create = true,
+                _ if is_failure => {}
                 _ => {
                     let message = format!(
                         "invalid parameter {}; a ping takes create=1 and a run ID such as rid=UUID, \
@@ -137,10 +139,7 @@ impl HttpSession {
         let signal = Signal::parse(signal)?;
         // A failure must be noticed even if its query is wrong or its output is incomplete.
         let is_failure = matches!(signal, Signal::Fail | Signal::Exit(_));
-        let query = match PingQuery::parse(request) {
-            Err(_) if is_failure => PingQuery::default(),
-            query => query?,
-        };
+        let query = PingQuery::parse(request, is_failure)?;
         let mut headers = Headers::default();
         headers.append(alert::HEARTBEAT, signal.header());
         if let Some(id) = &query.run_id {
