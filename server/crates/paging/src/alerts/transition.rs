@@ -434,9 +434,9 @@ fn acknowledge(
     if was_open || duration.is_some() {
         alert.acked_by = Some(message.author.to_owned());
         alert.acked_principal = message.principal.map(Principal::to_json);
+        alert.acked_ms = Some(pager.now_ms);
     }
     if was_open {
-        alert.acked_ms = Some(pager.now_ms);
         alert.announced_priority = alert.priority;
     }
     if let Some(time) = duration {
