@@ -397,13 +397,15 @@ pub fn excess_jobs(sql: &mut dyn Sql, route: RouteId, max_bytes: usize) -> Resul
 }
 
 /// Records that the targets of `routes` have accepted a delivery. If one had been failing, the
-/// pages that wait for a retry become due within a second.
+/// deliveries about alerts that wait for a retry become due within a second.
 pub fn record_success(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<(), Error> {
     let rows: Vec<_> = routes.iter().map(|id| vec![Param::Int(*id)]).collect();
-    // The delay bounds the retries of a page that fails while other deliveries succeed.
+    // The delay bounds the retries of a page that fails while other deliveries succeed. A follow-up
+    // that keeps failing returns to its backoff, so that it does not use up its attempts.
     let retry = "UPDATE job SET due_ms = now_ms() + 1000
         WHERE priority > 0 AND queue = (SELECT queue FROM route WHERE queue = $1 AND is_failing)
-            AND due_ms > now_ms() + 1000 AND attempts > 0 AND NOT is_leased AND key LIKE 'page-%'";
+            AND due_ms > now_ms() + 1000 AND attempts > 0 AND NOT is_leased
+            AND (key LIKE 'page-%' OR attempts < 15)";
     sql.execute_many(retry, &rows)?;
 
     let update = "UPDATE route SET success_ms = now_ms(), is_failing = false,

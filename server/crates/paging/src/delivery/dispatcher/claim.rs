@@ -312,8 +312,8 @@ fn find_path<'a, 'b: 'a>(
 /// Returns `true` if an earlier notification about any occurrence of the same alert is pending on
 /// the route. They are sent one at a time and in order, so that the last shows the true state.
 ///
-/// A job lends its `priority` to the one that is first in line, which is retried at once. Each
-/// expedites the next when it is done.
+/// A job lends its `priority` to the one that is first in line, which is retried at once, unless
+/// a follow-up waits for a page. Each expedites the next when it is done.
 fn await_predecessor(
     recorder: &mut Recorder<'_>,
     route: &Route,
@@ -324,7 +324,9 @@ fn await_predecessor(
     for earlier in pending.iter().filter(|other| other.record < notice.record) {
         let key = alert_job_key(earlier.alert, earlier.reason);
         if queue::get(recorder.sql, route.id, &key)?.is_some() {
-            recorder.expedite(route.id, &key, priority)?;
+            if notice.reason.is_page() || !earlier.reason.is_page() {
+                recorder.expedite(route.id, &key, priority)?;
+            }
             return Ok(true);
         }
     }
