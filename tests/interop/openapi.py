@@ -203,7 +203,7 @@ def alerting():
     key = command("heartbeat", action="add", channel="ops", cron="0 3 * * *", tz="UTC")["ping_url"].split("/")[-2]
     for id in ("heartbeat_ping_get", "heartbeat_signal", "heartbeat_signal_get"):
         assert call(id, path={"token": key, "signal": "start"}) == "OK"
-    assert query("heartbeats")["heartbeats"]
+    assert query("heartbeats", match="ops")["heartbeats"][0]["runs"]
     command("heartbeat", action="delete", channel="ops")
 
 
