@@ -11,6 +11,7 @@ simulate!(
     person_gets_the_worst_alert_at_once_and_the_rest_in_bundles,
     bundle_outlives_the_page_that_was_to_count_it,
     storm_does_not_hide_the_alert_of_another_sender,
+    stream_of_critical_alerts_does_not_starve_a_lower_priority,
     program_gets_every_page_in_the_order_of_priority,
     resolved_storm_stops_paging,
     last_notification_about_a_flapping_alert_is_true,
@@ -117,6 +118,28 @@ fn storm_does_not_hide_the_alert_of_another_sender(world: &World) {
     f.run("alert open ops priority=max outage");
     world.advance(25 * SECOND);
     assert!(f.sent(&phone).contains(&"alert.opened outage".to_owned()));
+}
+
+fn stream_of_critical_alerts_does_not_starve_a_lower_priority(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    for number in 0..15 {
+        pipeline(
+            &mut f.operator,
+            vec![change("open", &number.to_string(), 5)],
+        );
+        match number {
+            ..9 => world.advance(SECOND / 5),
+            9 => {
+                world.advance(3 * SECOND);
+                f.run("alert open ops error");
+            }
+            _ => world.advance(10 * SECOND),
+        }
+    }
+    let sent = Vec::from_iter(Receiver.take(&phone.path).iter().map(summary));
+    assert_eq!(sent.len(), 16, "{sent:?}");
+    assert!(sent.contains(&"alert.opened error".to_owned()));
 }
 
 fn program_gets_every_page_in_the_order_of_priority(world: &World) {

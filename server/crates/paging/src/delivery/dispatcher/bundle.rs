@@ -15,6 +15,9 @@ const REFILL_MS: i64 = 10_000;
 /// The same for a page of a high priority to a shared mailbox or chat, which may have to file each.
 const SHARED_REFILL_MS: i64 = 500;
 
+/// A page that has waited this long needs no token. More urgent pages may have taken them all.
+const MAX_WAIT_MS: i64 = 30_000;
+
 /// Up to this many senders get bundles of their own, so that one's storm does not hide another's
 /// alert. With more, the last would wait too long.
 const MAX_SENDERS: usize = 6;
@@ -40,15 +43,15 @@ pub(super) fn admit(
     let used_ms = (full_ms - now_ms).clamp(0, capacity_ms(5));
     let left_ms = capacity_ms(priority) - used_ms - cost_ms;
 
-    if left_ms < 0 {
+    if left_ms >= 0 {
+        routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
+    } else if now_ms - job.created_ms < MAX_WAIT_MS {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms)?;
         queue::release(sql, &[job.lease])?;
         routes::hold_pages(sql, route.id, priority, None, now_ms - left_ms)?;
         return Ok(None);
     }
-    routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
 
-    // The last token also covers the lower priorities, which might otherwise never get one.
     let (competitors, senders) = routes::count_due_pages(sql, route.id, priority)?;
     if competitors.max(1) <= left_ms / cost_ms {
         return Ok(Some(Vec::new()));
