@@ -14,7 +14,9 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS};
-use hubbub_shared::protocol::limits::{MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY};
+use hubbub_shared::protocol::limits::{
+    MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
+};
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::{peers, routes, usage};
 use hubbub_store::{DiskSpace, Sql};
@@ -94,10 +96,11 @@ impl Inspection<'_> {
     fn failing_routes(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let member = |(id, priority)| {
             let route = self.table.get(id)?;
+            // The name of a device is left out, because any member can choose one.
             let line = format!(
                 "route {id} from {} to {}",
                 route.source,
-                route.endpoint.masked()
+                route.endpoint.kind()
             );
             Some((line, priority))
         };
@@ -113,19 +116,26 @@ impl Inspection<'_> {
     }
 
     fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
-        let mut channels = alerts::unpaged_channels(sql, self.now_ms - UNPAGED_GRACE_MS)?;
+        let since_ms = self.now_ms - UNPAGED_GRACE_MS;
+        let mut channels = alerts::unpaged_channels(sql, since_ms)?;
         channels.retain(|(channel, _)| channel != HUB_ALERTS);
         // Any member can open such an alert, and must not override the admins' quiet hours.
         for (_, priority) in &mut channels {
             *priority = DEFAULT_ALERT_PRIORITY.min(*priority);
         }
-        Ok(Problem::group(
+        let Some(mut problem) = Problem::group(
             "unpaged-alerts",
             "Alerts page nobody",
             "Acknowledge the alerts in these channels, or add a route to somebody who has a device, \
              as in `hubbub route add CHANNEL person:NAME --alerts-only`.",
             channels,
-        ))
+        ) else {
+            return Ok(None);
+        };
+        // Each further alert is news, even in a channel that the admins have already heard of.
+        let ids = alerts::unpaged_ids(sql, since_ms, HUB_ALERTS, MAX_ALERT_MEMBERS)?;
+        problem.members = ids.iter().map(ToString::to_string).collect();
+        Ok(Some(problem))
     }
 
     fn low_disk(&self, unresolved: &[Alert]) -> Option<Problem> {

@@ -251,6 +251,7 @@ impl<'a> Pager<'a> {
                 plan.is_below_priority |= !path.only_forwards();
             } else {
                 match self.page_path(alert, path, &mut round)? {
+                    Some((PagingStatus::Nobody, at_ms)) => plan.wake_at(at_ms),
                     Some((_, at_ms)) if path.only_forwards() => plan.wake_at(at_ms),
                     Some((status, at_ms)) => plan.page_at(status, at_ms),
                     None => {}
@@ -270,6 +271,10 @@ impl<'a> Pager<'a> {
         let now_ms = self.now_ms;
         let step = path.after_s() as i64;
         let first_ms = round.since_ms + step * 1000;
+        // A distant escalation must not hide that nobody is being paged.
+        if first_ms - now_ms > MAX_REPEAT_MS {
+            return Ok(Some((PagingStatus::Nobody, first_ms - MAX_REPEAT_MS)));
+        }
         if now_ms < first_ms {
             return Ok(Some((PagingStatus::Active, first_ms)));
         }

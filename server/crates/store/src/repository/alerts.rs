@@ -274,6 +274,20 @@ pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String,
         .collect()
 }
 
+/// Returns the ids of the newest `limit` alerts that [`unpaged_channels`] counts, other than those
+/// in the channel `except`.
+pub fn unpaged_ids(
+    sql: &mut dyn Sql,
+    since_ms: i64,
+    except: &str,
+    limit: usize,
+) -> Result<Vec<AlertId>, Error> {
+    let select = "SELECT id FROM alert
+        WHERE paging_status = 'nobody' AND paging_status_ms <= $1 AND channel <> $2
+        ORDER BY id + 0 DESC LIMIT $3";
+    ids(&sql.query(select, &[&since_ms, &except, &limit])?)
+}
+
 /// Stores a new occurrence, and sets its id.
 pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
     let insert =

@@ -156,6 +156,13 @@ fn admins_hear_of_failing_routes_unpaged_alerts_and_quotas(world: &World) {
     f.run("alert open ops key=b flood");
     f.run(&format!("route delete {}", phone.id));
     expect(35, "alert.opened Alerts page nobody");
+    // Neither an acknowledgment nor a distant escalation hides the next alert in the channel.
+    f.run("alert ack $sys.alerts unpaged-alerts");
+    f.run("route add ops person:root after=2h");
+    world.advance(SECOND);
+    titles("root");
+    f.run("alert open ops key=c storm");
+    expect(30, "alert.opened Alerts page nobody");
 
     world.sql("UPDATE quota_usage SET used = 1000 WHERE resource = 'alerts'");
     expect(6, "alert.opened New alerts are being rejected");
