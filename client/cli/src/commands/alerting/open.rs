@@ -8,7 +8,7 @@ use crate::commands::runner::as_author;
 use crate::text_args::free_text;
 use clap::Args;
 use clap::builder::TypedValueParser;
-use hubbub_client::delivery::{AlertInfo, AlertReply};
+use hubbub_client::delivery::{AlertInfo, AlertReply, PagingStatus};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{print_error, print_notice, print_result};
@@ -30,8 +30,8 @@ Examples:
   hubbub alert ops 'disk full' --title db1 --priority max
   who=$(hubbub alert ops 'deploy failed' --wait 10m) || ./rollback.sh
 
-The default priority is high. Opening an unresolved alert again updates its text, and notifies \
-nobody. To list, acknowledge or resolve alerts, use hubbub alerts.")]
+The default priority is high. Opening an unresolved alert again updates its text, and pages again \
+only for news, such as a higher priority. To list, acknowledge or resolve alerts, use hubbub alerts.")]
 pub(crate) struct AlertArgs {
     /// Channel name
     channel: String,
@@ -122,8 +122,13 @@ fn warn_if_unnoticed(reply: &AlertReply) {
     let channel = escape_text(&reply.alert.channel);
     if reply.subscribers == 0 && reply.targets == 0 {
         print_error(&format!(
-            "warning: {channel} has no subscriber and no route to a target, so nobody is \
-             notified; see hubbub route add --help"
+            "warning: {channel} has no subscriber, and no route leads to a target at this \
+             priority, so nobody is notified; see hubbub routes and hubbub route add --help"
+        ));
+    } else if reply.targets > 0 && reply.alert.paging == Some(PagingStatus::Nobody) {
+        print_error(&format!(
+            "warning: the routes of {channel} page nobody for this alert; add one with \
+             --alerts-only"
         ));
     }
     if let Some(until) = &reply.alert.silenced_until {
