@@ -127,7 +127,7 @@ fn warn_if_unnoticed(reply: &AlertReply) {
         ));
     } else if reply.targets > 0 && reply.alert.paging == Some(PagingStatus::Nobody) {
         print_error(&format!(
-            "warning: the routes of {channel} page nobody for this alert; add one with \
+            "warning: the routes of {channel} page nobody within an hour; add one with \
              --alerts-only"
         ));
     }
