@@ -123,14 +123,14 @@ fn storm_does_not_hide_the_alert_of_another_sender(world: &World) {
 fn stream_of_critical_alerts_does_not_starve_a_lower_priority(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let phone = page_ann(&mut f);
-    for number in 0..15 {
+    for number in 0..23 {
         pipeline(
             &mut f.operator,
             vec![change("open", &number.to_string(), 5)],
         );
         match number {
-            ..9 => world.advance(SECOND / 5),
-            9 => {
+            ..17 => world.advance(SECOND / 5),
+            17 => {
                 world.advance(3 * SECOND);
                 f.run("alert open ops error");
             }
@@ -138,7 +138,7 @@ fn stream_of_critical_alerts_does_not_starve_a_lower_priority(world: &World) {
         }
     }
     let sent = Vec::from_iter(Receiver.take(&phone.path).iter().map(summary));
-    assert_eq!(sent.len(), 16, "{sent:?}");
+    assert_eq!(sent.len(), 24, "{sent:?}");
     assert!(sent.contains(&"alert.opened error".to_owned()));
 }
 

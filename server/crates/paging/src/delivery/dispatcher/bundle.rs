@@ -17,6 +17,8 @@ const SHARED_REFILL_MS: i64 = 500;
 
 /// A page that has waited this long needs no token. More urgent pages may have taken them all.
 const MAX_WAIT_MS: i64 = 30_000;
+/// Later attempts always need one, so that the retries of a storm do not multiply.
+const MAX_FREE_ATTEMPTS: u32 = 2;
 
 /// Up to this many senders get bundles of their own, so that one's storm does not hide another's
 /// alert. With more, the last would wait too long.
@@ -45,10 +47,12 @@ pub(super) fn admit(
 
     if left_ms >= 0 {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
-    } else if now_ms - job.created_ms < MAX_WAIT_MS {
+    } else if now_ms - job.created_ms < MAX_WAIT_MS || job.attempts > MAX_FREE_ATTEMPTS {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms)?;
         queue::release(sql, &[job.lease])?;
-        routes::hold_pages(sql, route.id, priority, None, now_ms - left_ms)?;
+        // The waiting pages wake up together, so that the oldest can count the others.
+        let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
+        routes::hold_pages(sql, route.id, priority, None, now_ms + wait_ms)?;
         return Ok(None);
     }
 
@@ -56,7 +60,8 @@ pub(super) fn admit(
     if competitors.max(1) <= left_ms / cost_ms {
         return Ok(Some(Vec::new()));
     }
-    let owner = if senders <= MAX_SENDERS {
+    // Only tokens limit the number of bundles, so one without a token counts every sender's pages.
+    let owner = if left_ms >= 0 && senders <= MAX_SENDERS {
         job.owner.as_deref()
     } else {
         None
@@ -64,7 +69,11 @@ pub(super) fn admit(
     routes::hold_pages(sql, route.id, priority, owner, now_ms + REFILL_MS).map(Some)
 }
 
-/// Returns how much of the bucket a page may use: 4 tokens at priority 1, and 12 at priority 5.
+/// Returns how much of the bucket a page with this priority may use.
 fn capacity_ms(priority: u8) -> i64 {
-    (2 * i64::from(priority) + 2) * REFILL_MS
+    let tokens = match priority {
+        ..5 => 2 * i64::from(priority) + 2,
+        _ => 20,
+    };
+    tokens * REFILL_MS
 }
