@@ -183,10 +183,13 @@ impl World {
     }
 
     /// Returns the time until a job needs a server. Jobs that were already due at `since_ms` do not
-    /// count, because they wait for something else, such as a worker.
+    /// count, because they wait for something else, such as a worker. The retry of a page counts two
+    /// seconds longer, because a server on which it has failed leaves it to the others first.
     fn idle_time(&self, since_ms: i64) -> Duration {
         let select = "SELECT min(at_ms) FROM (
                 SELECT CASE WHEN is_leased THEN 0 ELSE due_ms END AS at_ms FROM job WHERE due_ms > $1
+                UNION ALL SELECT due_ms FROM job
+                    WHERE priority > 0 AND attempts > 0 AND due_ms > $1 - 2200
                 UNION ALL SELECT paused_until_ms FROM route WHERE paused_until_ms > $1
                 UNION ALL SELECT error_ms + 60000 FROM route
                     WHERE paused_until_ms > $1 AND error_ms + 60000 > $1

@@ -87,10 +87,19 @@ struct Week<'a> {
     acted_at: Instant,
     /// When the admin was last paged about each of the hub's alerts, by key.
     reported_at: BTreeMap<String, Instant>,
+    /// The number of further alerts that each account's accepted pages have counted.
+    counted: BTreeMap<String, u64>,
+    /// The ids of the deliveries that were found to be bundled.
+    bundled: BTreeSet<String>,
 }
 
 fn pick<T: Copy>(choices: &[T]) -> T {
     choices[fastrand::usize(..choices.len())]
+}
+
+/// Returns the number of other alerts that a page counts.
+fn more(event: &Value) -> u64 {
+    event["more"].as_u64().unwrap_or(0)
 }
 
 impl<'a> Week<'a> {
@@ -108,6 +117,8 @@ impl<'a> Week<'a> {
             silences: BTreeMap::new(),
             acted_at: clock::now(),
             reported_at: BTreeMap::new(),
+            counted: BTreeMap::new(),
+            bundled: BTreeSet::new(),
         };
         week.run(&format!("account add {ADMIN} role=admin"));
         week.run(&format!("route add person:{ADMIN} {}", Receiver.url(ADMIN)));
@@ -411,6 +422,7 @@ impl<'a> Week<'a> {
                 self.reported_at.remove(key);
             } else {
                 self.reported_at.insert(key.to_owned(), now);
+                *self.counted.entry(ADMIN.to_owned()).or_default() += more(&event);
             }
         }
 
@@ -429,21 +441,40 @@ impl<'a> Week<'a> {
 
                 person.attempted.insert(key.clone());
                 if is_accepted {
-                    let mut keys = vec![key.clone()];
-                    if event["more"].is_u64() {
-                        keys.extend(self.world.sql(&format!(
-                            "SELECT key FROM alert JOIN alert_delivery ON alert = alert.id
-                            WHERE person = '{name}' AND state = 'bundled' AND alert.round = alert_delivery.round
-                                AND resolved_ms IS NULL"
-                        )));
-                    }
-                    for key in keys {
-                        if let Some(alert) = self.alerts.get_mut(&key) {
-                            alert.paged_at.insert(name, now);
-                        }
+                    *self.counted.entry((*name).to_owned()).or_default() += more(&event);
+                    if let Some(alert) = self.alerts.get_mut(&key) {
+                        alert.paged_at.insert(name, now);
                     }
                     person.paged_about.insert(key);
                 }
+            }
+        }
+        if self.counted.values().any(|count| *count > 0) {
+            self.collect_bundled_pages();
+        }
+    }
+
+    /// Finds out which alerts the bundles have counted. The hub records that after each response.
+    fn collect_bundled_pages(&mut self) {
+        let now = clock::now();
+        let select = "SELECT alert_delivery.id || ' ' || person || ' ' ||
+                CASE WHEN alert.round = alert_delivery.round AND resolved_ms IS NULL
+                    THEN key ELSE 'obsolete' END
+            FROM alert JOIN alert_delivery ON alert = alert.id WHERE state = 'bundled'";
+        for row in self.world.sql(select) {
+            let [id, name, key] = Vec::from_iter(row.split(' '))[..] else {
+                panic!("{row}");
+            };
+            if !self.bundled.insert(id.to_owned()) {
+                continue;
+            }
+            let count = self.counted.entry(name.to_owned()).or_default();
+            *count = count.checked_sub(1).expect("no page has counted it");
+            if name == ADMIN {
+                self.reported_at.insert(key.to_owned(), now);
+            } else if let Some(alert) = self.alerts.get_mut(key) {
+                let name = PEOPLE.into_iter().find(|person| *person == name);
+                alert.paged_at.insert(name.unwrap(), now);
             }
         }
     }
