@@ -18,7 +18,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
 use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::{peers, routes, usage};
+use hubbub_store::repository::{liveness, peers, routes, usage};
 use hubbub_store::{DiskSpace, Sql};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -116,7 +116,7 @@ impl Inspection<'_> {
     }
 
     fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
-        let since_ms = self.now_ms - UNPAGED_GRACE_MS;
+        let since_ms = self.now_ms.max(liveness::last_stamp_ms(sql)?) - UNPAGED_GRACE_MS;
         let mut channels = alerts::unpaged_channels(sql, since_ms)?;
         channels.retain(|(channel, _)| channel != HUB_ALERTS);
         // Any member can open such an alert, and must not override the admins' quiet hours.

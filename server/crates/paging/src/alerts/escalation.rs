@@ -83,7 +83,7 @@ impl Plan {
             None => PagingStatus::Nobody,
         };
         match alert.paging {
-            Some((previous, since_ms)) if previous == status => (status, since_ms.min(now_ms)),
+            Some((previous, since_ms)) if previous == status => (status, since_ms),
             _ => (status, now_ms),
         }
     }
@@ -222,12 +222,8 @@ impl<'a> Pager<'a> {
             Some(_) => alerts::page_summaries(self.sql, alert)?,
             None => HashMap::new(),
         };
-        // After a silence, the first recipient gets the usual time before the alert escalates. A
-        // start in the future means that the clock has been set back.
-        if alert
-            .paging_since_ms
-            .is_none_or(|since_ms| since_ms > now_ms)
-        {
+        // After a silence, the first recipient gets the usual time before the alert escalates.
+        if alert.paging_since_ms.is_none() {
             alert.paging_since_ms = Some(now_ms);
             alerts::update(self.sql, alert)?;
         }

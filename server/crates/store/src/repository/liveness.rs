@@ -44,7 +44,7 @@ pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
     }
     if alive_ms - now_ms > MAX_GAP_MS {
         log::warn!(seconds = (alive_ms - now_ms) / 1000; "the database clock was set back");
-        rewind(sql, now_ms)?;
+        rewind(sql, now_ms, alive_ms - now_ms)?;
     } else if was_down || is_outage(sql, now_ms - alive_ms)? {
         let insert = "INSERT INTO outage (start_ms, end_ms) VALUES ($1, $2) ON CONFLICT DO NOTHING";
         sql.execute(insert, &[&alive_ms, &now_ms])?;
@@ -53,6 +53,12 @@ pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
         sql.execute(trim, &[&MAX_OUTAGES])?;
     }
     Ok(now_ms)
+}
+
+/// Returns the time of the latest [`stamp`], in milliseconds since the Unix epoch. If it is in the
+/// future, the stored times have yet to be corrected for a clock that was set back.
+pub fn last_stamp_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
+    sql.query_one("SELECT alive_ms FROM hub", &[])?.get(0)
 }
 
 fn is_outage(sql: &mut dyn Sql, gap_ms: i64) -> Result<bool, Error> {
@@ -71,9 +77,15 @@ pub fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<i64>>, Error> {
         .collect()
 }
 
-/// Brings back what was postponed by a clock that was ahead. Timers fire now, so that their alerts
-/// and monitors set them anew.
-fn rewind(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
+/// Brings back what was postponed by a clock that was `step_ms` ahead. Timers fire now, so that
+/// their alerts and monitors set them anew.
+fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
+    let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
+        WHERE paging_status = 'nobody'";
+    sql.execute(unpaged, &[&step_ms])?;
+    let escalations = "UPDATE alert SET paging_since_ms = paging_since_ms - $2
+        WHERE resolved_ms IS NULL AND paging_since_ms > $1";
+    sql.execute(escalations, &[&now_ms, &step_ms])?;
     let timers = "UPDATE job SET due_ms = $1, created_ms = $1
         WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3))";
     sql.execute(
@@ -95,6 +107,7 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
         "UPDATE job SET created_ms = $1
             WHERE created_ms > $1 AND queue IN (SELECT queue FROM route)",
         "UPDATE route SET paused_until_ms = 0 WHERE paused_until_ms > $1",
+        "UPDATE route SET bucket_full_ms = 0 WHERE bucket_full_ms > $1",
         "UPDATE silence SET since_ms = $1, until_ms = until_ms - since_ms + $1 WHERE since_ms > $1",
         "UPDATE alert SET acked_ms = $1, acked_until_ms = acked_until_ms - acked_ms + $1
             WHERE resolved_ms IS NULL AND acked_ms > $1",

@@ -13,6 +13,7 @@ simulate!(
     page_that_may_have_arrived_gets_its_resolution,
     alert_says_whether_it_pages,
     clock_that_is_set_back_does_not_extend_an_acknowledgment,
+    clock_that_is_set_back_delays_no_page_and_resolves_no_problem,
 );
 
 fn repeats_slow_down_but_never_end(world: &World) {
@@ -175,4 +176,32 @@ fn clock_that_is_set_back_does_not_extend_an_acknowledgment(world: &World) {
     world.advance(5 * SECOND);
     world.fast_forward(31 * MINUTE);
     assert_eq!(f.sent(&pager), ["alert.opened fire"]);
+}
+
+fn clock_that_is_set_back_delays_no_page_and_resolves_no_problem(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = f.webhook("person:root", "phone", "");
+    let backup = f.webhook("ops", "backup", "after=1m");
+    f.run("route add db person:root after=0s");
+    f.run("alert open ops fire");
+    f.run("alert open unrouted smoke");
+    world.advance(30 * SECOND);
+    assert_eq!(f.sent(&phone).len(), 1);
+    let report = f.alert("$sys.alerts", "unpaged-alerts")["id"].clone();
+
+    world.jump_clock(-3_600);
+    world.advance(5 * SECOND);
+    Receiver.take(&phone.path);
+    f.run("alert open db flood");
+    world.advance(SECOND);
+    let sent = Vec::from_iter(Receiver.take(&phone.path).iter().map(summary));
+    assert_eq!(sent, ["alert.opened flood"]);
+
+    world.advance(27 * SECOND);
+    assert_eq!(f.sent(&backup), ["alert.escalated fire"]);
+    let current = f.alert("$sys.alerts", "unpaged-alerts");
+    assert_eq!(
+        (&current["id"], &current["state"]),
+        (&report, &"open".into())
+    );
 }

@@ -41,14 +41,12 @@ pub(super) fn admit(
         REFILL_MS
     };
     let full_ms = routes::bucket_full_ms(sql, route.id)?;
-    // The upper bound matters only after the clock has been set back.
-    let used_ms = (full_ms - now_ms).clamp(0, capacity_ms(5));
+    let used_ms = (full_ms - now_ms).max(0);
     let left_ms = capacity_ms(priority) - used_ms - cost_ms;
 
     if left_ms >= 0 {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
     } else if now_ms - job.created_ms < MAX_WAIT_MS || job.attempts > MAX_FREE_ATTEMPTS {
-        routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms)?;
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can count the others.
         let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
