@@ -340,6 +340,12 @@ pub fn count_due_pages(
     Ok((row.get(0)?, row.get(1)?))
 }
 
+/// Returns `true` if the latest attempt of a route has failed.
+pub fn is_failing(sql: &mut dyn Sql, route: RouteId) -> Result<bool, Error> {
+    let select = "SELECT is_failing FROM route WHERE queue = $1";
+    sql.query_one(select, &[&route])?.get(0)
+}
+
 /// Returns when a route's token bucket for pages is full again, in milliseconds since the Unix
 /// epoch.
 pub fn bucket_full_ms(sql: &mut dyn Sql, route: RouteId) -> Result<i64, Error> {

@@ -12,6 +12,7 @@ simulate!(
     bundle_outlives_the_page_that_was_to_count_it,
     storm_does_not_hide_the_alert_of_another_sender,
     stream_of_critical_alerts_does_not_starve_a_lower_priority,
+    stream_of_critical_alerts_does_not_starve_a_retry,
     program_gets_every_page_in_the_order_of_priority,
     resolved_storm_stops_paging,
     last_notification_about_a_flapping_alert_is_true,
@@ -140,6 +141,25 @@ fn stream_of_critical_alerts_does_not_starve_a_lower_priority(world: &World) {
     let sent = Vec::from_iter(Receiver.take(&phone.path).iter().map(summary));
     assert_eq!(sent.len(), 24, "{sent:?}");
     assert!(sent.contains(&"alert.opened error".to_owned()));
+}
+
+fn stream_of_critical_alerts_does_not_starve_a_retry(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    f.respond(&phone, Response::Status(500));
+    f.run("alert open ops key=error error");
+    world.advance(25 * SECOND);
+    f.respond(&phone, Response::OK);
+
+    pipeline(&mut f.operator, storm("open", 19, 5));
+    for number in 0..5 {
+        world.advance(10 * SECOND);
+        f.run(&format!("alert open ops priority=5 critical {number}"));
+    }
+    assert_eq!(
+        f.alert("ops", "error")["deliveries"][0]["state"],
+        "accepted"
+    );
 }
 
 fn program_gets_every_page_in_the_order_of_priority(world: &World) {

@@ -15,10 +15,9 @@ const REFILL_MS: i64 = 10_000;
 /// The same for a page of a high priority to a shared mailbox or chat, which may have to file each.
 const SHARED_REFILL_MS: i64 = 500;
 
-/// A page that has waited this long needs no token. More urgent pages may have taken them all.
+/// A page that has waited this long needs no token, because more urgent pages may take them all.
+/// On a failing route it always needs one, so that the retries of a storm do not multiply.
 const MAX_WAIT_MS: i64 = 30_000;
-/// Later attempts always need one, so that the retries of a storm do not multiply.
-const MAX_FREE_ATTEMPTS: u32 = 2;
 
 /// Up to this many senders get bundles of their own, so that one's storm does not hide another's
 /// alert. With more, the last would wait too long.
@@ -46,7 +45,7 @@ pub(super) fn admit(
 
     if left_ms >= 0 {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
-    } else if now_ms - job.created_ms < MAX_WAIT_MS || job.attempts > MAX_FREE_ATTEMPTS {
+    } else if now_ms - job.created_ms < MAX_WAIT_MS || routes::is_failing(sql, route.id)? {
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can count the others.
         let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
