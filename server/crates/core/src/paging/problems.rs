@@ -118,7 +118,6 @@ impl Inspection<'_> {
     fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let since_ms = self.now_ms.max(liveness::last_stamp_ms(sql)?) - UNPAGED_GRACE_MS;
         let mut channels = alerts::unpaged_channels(sql, since_ms)?;
-        channels.retain(|(channel, _)| channel != HUB_ALERTS);
         // Any member can open such an alert, and must not override the admins' quiet hours.
         for (_, priority) in &mut channels {
             *priority = DEFAULT_ALERT_PRIORITY.min(*priority);
@@ -133,7 +132,7 @@ impl Inspection<'_> {
             return Ok(None);
         };
         // Each further alert is news, even in a channel that the admins have already heard of.
-        let ids = alerts::unpaged_ids(sql, since_ms, HUB_ALERTS, MAX_ALERT_MEMBERS)?;
+        let ids = alerts::unpaged_ids(sql, since_ms, MAX_ALERT_MEMBERS)?;
         problem.members = ids.iter().map(ToString::to_string).collect();
         Ok(Some(problem))
     }

@@ -45,7 +45,7 @@ pub fn check_progress(
     let is_heard =
         |channel: &str, priority| table.alert_target_count(channel, priority, access, now_ms) > 0;
     let mut unpaged = alerts::unpaged_channels(sql, before_ms)?;
-    unpaged.retain(|(channel, priority)| channel != HUB_ALERTS && !is_heard(channel, *priority));
+    unpaged.retain(|(channel, priority)| !is_heard(channel, *priority));
     if !unpaged.is_empty() && !is_heard(HUB_ALERTS, DEFAULT_ALERT_PRIORITY) {
         return Ok(Err(
             "an alert has no route, and no admin has a device or an address",

@@ -6,7 +6,7 @@
 use super::queue::{self, NewJob, QueueId};
 use crate::{Error, ErrorKind, Row, Sql};
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
 use serde::de::{DeserializeOwned, IntoDeserializer, value};
 use std::collections::HashMap;
@@ -168,6 +168,13 @@ macro_rules! select_thread {
     };
 }
 
+/// The condition that an alert, outside the channel `$2`, has paged nobody since the time `$1`.
+macro_rules! is_unpaged {
+    () => {
+        "paging_status = 'nobody' AND paging_status_ms <= $1 AND channel <> $2"
+    };
+}
+
 /// Returns the occurrence with this id.
 pub fn get(sql: &mut dyn Sql, id: AlertId) -> Result<Option<Alert>, Error> {
     let row = sql.query_opt(select!("id = $1"), &[&id])?;
@@ -262,30 +269,27 @@ pub fn first_author(sql: &mut dyn Sql, tenant: &str) -> Result<Option<String>, E
 }
 
 /// Returns the channels whose open alerts have paged nobody since `since_ms` or longer, each with
-/// the highest priority of those alerts. The time is in milliseconds since the Unix epoch.
+/// the highest priority of those alerts. The hub's own alerts do not count. The time is in
+/// milliseconds since the Unix epoch.
 pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String, u8)>, Error> {
-    let select = r#"SELECT channel, max(priority) FROM alert
-        WHERE paging_status = 'nobody' AND paging_status_ms <= $1
-        GROUP BY channel ORDER BY channel COLLATE "C""#;
+    let select = concat!(
+        "SELECT channel, max(priority) FROM alert WHERE ",
+        is_unpaged!(),
+        r#" GROUP BY channel ORDER BY channel COLLATE "C""#
+    );
     let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
-    sql.query(select, &[&since_ms])?
-        .iter()
-        .map(decode)
-        .collect()
+    let rows = sql.query(select, &[&since_ms, &HUB_ALERTS])?;
+    rows.iter().map(decode).collect()
 }
 
-/// Returns the ids of the newest `limit` alerts that [`unpaged_channels`] counts, other than those
-/// in the channel `except`.
-pub fn unpaged_ids(
-    sql: &mut dyn Sql,
-    since_ms: i64,
-    except: &str,
-    limit: usize,
-) -> Result<Vec<AlertId>, Error> {
-    let select = "SELECT id FROM alert
-        WHERE paging_status = 'nobody' AND paging_status_ms <= $1 AND channel <> $2
-        ORDER BY id + 0 DESC LIMIT $3";
-    ids(&sql.query(select, &[&since_ms, &except, &limit])?)
+/// Returns the ids of the newest `limit` alerts that [`unpaged_channels`] counts.
+pub fn unpaged_ids(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec<AlertId>, Error> {
+    let select = concat!(
+        "SELECT id FROM alert WHERE ",
+        is_unpaged!(),
+        " ORDER BY id + 0 DESC LIMIT $3"
+    );
+    ids(&sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])?)
 }
 
 /// Stores a new occurrence, and sets its id.

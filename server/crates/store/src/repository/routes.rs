@@ -19,6 +19,10 @@ pub const PURGE_QUEUE: &str = "route-purges";
 /// How long the deliveries of a crashed server stay claimed.
 pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 
+/// The longest time for which a failing route delays the next attempt of an urgent page.
+pub const MAX_PAGE_PAUSE: Duration = Duration::from_secs(60);
+const MAX_PAGE_PAUSE_MS: i64 = MAX_PAGE_PAUSE.as_millis() as i64;
+
 const FEED: &str = "routes";
 
 /// The id of a route, which is also the id of its queue.
@@ -91,11 +95,12 @@ macro_rules! due_pages {
     };
 }
 
-/// The condition that a route may send. A pause holds its pages back for at most a minute.
+/// The condition that a route may send. A pause holds its pages back for at most [`MAX_PAGE_PAUSE`]
+/// after the error, which must be the parameter `$1` in milliseconds.
 macro_rules! may_send {
     () => {
         concat!(
-            "(paused_until_ms <= now_ms() OR error_ms + 60000 <= now_ms()
+            "(paused_until_ms <= now_ms() OR error_ms + $1 <= now_ms()
                 AND EXISTS (SELECT 1 FROM job WHERE ",
             due_pages!("route.queue"),
             "))"
@@ -311,7 +316,7 @@ pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(RouteId, bool)>, Error> {
         WHERE (SELECT min(due_ms) FROM job WHERE job.queue = route.queue) <= now_ms() AND ",
         may_send!()
     );
-    let rows = sql.query(select, &[])?;
+    let rows = sql.query(select, &[&MAX_PAGE_PAUSE_MS])?;
     rows.iter()
         .map(|row| Ok((row.get(0)?, row.get(1)?)))
         .collect()
@@ -320,10 +325,10 @@ pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(RouteId, bool)>, Error> {
 /// Returns the subset of `routes` that exist and are not paused.
 pub fn active(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<Vec<RouteId>, Error> {
     let select = concat!(
-        "SELECT queue FROM route WHERE queue = ANY($1) AND ",
+        "SELECT queue FROM route WHERE queue = ANY($2) AND ",
         may_send!()
     );
-    ids(&sql.query(select, &[&routes])?)
+    ids(&sql.query(select, &[&MAX_PAGE_PAUSE_MS, &routes])?)
 }
 
 /// Returns the number of a route's due pages that have exactly this priority, and of their owners.
@@ -405,14 +410,16 @@ pub fn excess_jobs(sql: &mut dyn Sql, route: RouteId, max_bytes: usize) -> Resul
 /// Records that the targets of `routes` have accepted a delivery. If one had been failing, the
 /// deliveries about alerts that wait for a retry become due within a second.
 pub fn record_success(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<(), Error> {
-    let rows: Vec<_> = routes.iter().map(|id| vec![Param::Int(*id)]).collect();
-    // The delay bounds the retries of a page that fails while other deliveries succeed. A follow-up
-    // that keeps failing returns to its backoff, so that it does not use up its attempts.
+    /// After this many attempts, a follow-up returns to its backoff, so that it keeps the rest.
+    const MAX_EARLY_ATTEMPTS: i64 = 15;
+
+    // The delay bounds the retries of a page that fails while other deliveries succeed.
     let retry = "UPDATE job SET due_ms = now_ms() + 1000
         WHERE priority > 0 AND queue = (SELECT queue FROM route WHERE queue = $1 AND is_failing)
             AND due_ms > now_ms() + 1000 AND attempts > 0 AND NOT is_leased
-            AND (key LIKE 'page-%' OR attempts < 15)";
-    sql.execute_many(retry, &rows)?;
+            AND (key LIKE 'page-%' OR attempts < $2)";
+    let params = |id: &RouteId| vec![Param::Int(*id), Param::Int(MAX_EARLY_ATTEMPTS)];
+    sql.execute_many(retry, &Vec::from_iter(routes.iter().map(params)))?;
 
     let update = "UPDATE route SET success_ms = now_ms(), is_failing = false,
             is_failure_reported = false,
@@ -420,6 +427,7 @@ pub fn record_success(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<(), Error
                 WHERE route = $1 AND state IN ('queued', 'retrying') AND attempts > 0 AND step >= 0
             ) THEN failed_priority ELSE 0 END
         WHERE queue = $1";
+    let rows: Vec<_> = routes.iter().map(|id| vec![Param::Int(*id)]).collect();
     sql.execute_many(update, &rows).map(drop)
 }
 

@@ -15,7 +15,7 @@ use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::protocol::delivery::DeliveryState;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
 use hubbub_store::repository::queue::{self, Job, Lease};
-use hubbub_store::repository::routes::{self, Definition, PURGE_QUEUE, RouteId};
+use hubbub_store::repository::routes::{self, Definition, MAX_PAGE_PAUSE, PURGE_QUEUE, RouteId};
 use hubbub_store::repository::{self, alerts, envelope};
 use hubbub_store::{Error, Transaction};
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ use std::time::Duration;
 /// The delays after the first failed attempts, in seconds. The last one repeats.
 const BACKOFF_S: [u64; 5] = [5, 30, 120, 600, 3_600];
 /// The same for a page with at least [`FAST_RETRY_PRIORITY`].
-const FAST_BACKOFF_S: [u64; 4] = [5, 15, 30, 60];
+const FAST_BACKOFF_S: [u64; 4] = [5, 15, 30, MAX_PAGE_PAUSE.as_secs()];
 const FAST_RETRY_PRIORITY: u8 = 4;
 /// The admins are told of a route that will delay a page by at least this long.
 const OVERDUE: Duration = Duration::from_secs(30);
@@ -89,7 +89,7 @@ impl Attempt {
         if pause.is_zero() {
             delay(self.attempts.saturating_sub(1) as usize)
         } else if is_fast {
-            pause.min(delay(usize::MAX))
+            pause.min(MAX_PAGE_PAUSE)
         } else {
             pause
         }
@@ -287,14 +287,22 @@ impl<'a> Recorder<'a> {
         match outcome.verdict {
             Verdict::Gone => self.end_route(attempt, error),
             _ if must_arrive || is_worth_retrying && !is_expired => {
-                self.retry(attempt, delay, error)
+                let is_obsolete =
+                    attempt.is_page() && !must_arrive && !attempt.route.keeps_record();
+                self.retry(attempt, delay, error, is_obsolete)
             }
             _ => self.fail(attempt, error),
         }
     }
 
-    /// Returns a failed job to its queue, unless it is obsolete or would hold up more recent news.
-    fn retry(&mut self, attempt: &Attempt, delay: Duration, error: &str) -> Result<(), Error> {
+    /// Returns a failed job to its queue, unless it `is_obsolete` or would hold up more recent news.
+    fn retry(
+        &mut self,
+        attempt: &Attempt,
+        delay: Duration,
+        error: &str,
+        is_obsolete: bool,
+    ) -> Result<(), Error> {
         let Some(notice) = &attempt.alert else {
             return queue::nack(self.sql, &[attempt.lease], delay).map(drop);
         };
@@ -310,8 +318,6 @@ impl<'a> Recorder<'a> {
 
         let pending = alerts::pending_notices(self.sql, notice.alert, attempt.route.id)?;
         let mut later = pending.iter().filter(|other| other.record > notice.record);
-        let is_obsolete =
-            attempt.is_page() && !attempt.route.keeps_record() && !self.is_open(notice)?;
         if is_obsolete || later.any(|other| other.reason.is_page() || !attempt.is_page()) {
             return self.cancel(attempt, attempt.attempts, None);
         }
