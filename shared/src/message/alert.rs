@@ -52,7 +52,7 @@ pub const DEFAULT_ALERT_PRIORITY: u8 = 4;
 /// the Unix epoch. An unknown time is 0.
 pub type Members = BTreeMap<String, i64>;
 
-/// What one sender, such as an Alertmanager, knows about an alert group.
+/// The members of an alert group, as one sender such as an Alertmanager reports them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct GroupReport {
     /// Identifies the sender. Its replicas may use different values.

@@ -198,7 +198,7 @@ pub struct AlertInfo {
     pub deliveries: Vec<DeliveryInfo>,
 }
 
-/// What happens to an alert that nobody has acknowledged.
+/// Whether an alert that nobody has acknowledged will page somebody, or why not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]

@@ -50,7 +50,7 @@ struct Problem {
     members: Vec<String>,
 }
 
-/// What the checks examine besides the database.
+/// The inputs of the checks, besides the database.
 pub(super) struct Inspection<'a> {
     pub server: &'a Server,
     pub table: &'a RouteTable,

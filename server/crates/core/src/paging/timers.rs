@@ -1,4 +1,4 @@
-//! What the hub does when the timer of an alert or a heartbeat monitor fires.
+//! The handlers for the timers of alerts and heartbeat monitors.
 //!
 //! A first transaction handles the timers that need no message. Each of the others stays leased
 //! until the transaction of its message, which checks the state again and sets the timer anew.

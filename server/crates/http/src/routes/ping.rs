@@ -23,7 +23,7 @@ const MAX_RUN_ID_BYTES: usize = 64;
 /// The options of a monitor that a ping creates. The schedule is that of Healthchecks.
 const DEFAULT_OPTIONS: [(&str, &str); 3] = [("kind", "ping"), ("every", "1d"), ("grace", "1h")];
 
-/// What a ping reports.
+/// The event in a job that a ping reports.
 #[derive(Debug, Clone, Copy)]
 enum Signal {
     Success,

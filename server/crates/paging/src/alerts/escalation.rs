@@ -50,7 +50,7 @@ pub struct Pager<'a> {
     pub wakeups: &'a mut Wakeups,
 }
 
-/// What an open alert is waiting for.
+/// The next page and the next timer of an open alert.
 #[derive(Default)]
 struct Plan {
     /// The next page on a path that does not only forward: its time, and what holds it until then.

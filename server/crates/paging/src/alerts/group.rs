@@ -28,7 +28,7 @@ const TRUNCATION_NOTE: &str = "\n\nThese alerts are resolved, but the sender has
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Group(Vec<Sender>);
 
-/// What a report says about its members.
+/// The priority and the text with which a report describes its members.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Content {
     pub priority: u8,

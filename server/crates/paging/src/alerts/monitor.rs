@@ -36,7 +36,7 @@ pub enum Source {
     Other,
 }
 
-/// What a monitor must do next.
+/// The next action of a monitor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Open the alert, with this text.

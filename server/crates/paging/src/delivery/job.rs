@@ -34,7 +34,7 @@ pub struct RouteJob {
     pub more: u64,
 }
 
-/// What a delivery is about.
+/// The subject of a delivery.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JobSubject {

@@ -55,7 +55,7 @@ pub struct Alert {
     /// The time from which this round's escalations and repeats are measured. `None` while a
     /// silence has covered the whole round.
     pub paging_since_ms: Option<i64>,
-    /// What happens while the alert is open. It comes with the time of the next page if one is
+    /// The paging status while the alert is open. It comes with the time of the next page if one is
     /// planned, and otherwise with the time since which it has applied.
     pub paging: Option<(PagingStatus, i64)>,
     pub acked_by: Option<String>,

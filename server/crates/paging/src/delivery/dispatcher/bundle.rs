@@ -12,7 +12,7 @@ use hubbub_store::{Error, Sql};
 
 /// The interval at which a bucket regains one page.
 const REFILL_MS: i64 = 10_000;
-/// The same for a page of a high priority to a shared mailbox or chat, which may have to file each.
+/// The refill interval for a high priority on a shared mailbox or chat, which may have to file each page.
 const SHARED_REFILL_MS: i64 = 500;
 
 /// A page that has waited this long needs no token, because more urgent pages may take them all.

@@ -41,7 +41,7 @@ pub(super) struct Claim {
     pub has_more: bool,
 }
 
-/// What to do with a claimed job.
+/// The disposition of a claimed job.
 enum Decision {
     Send,
     /// Return it to the queue for this long, without counting an attempt.

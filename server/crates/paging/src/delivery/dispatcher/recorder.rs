@@ -24,7 +24,7 @@ use std::time::Duration;
 
 /// The delays after the first failed attempts, in seconds. The last one repeats.
 const BACKOFF_S: [u64; 5] = [5, 30, 120, 600, 3_600];
-/// The same for a page with at least [`FAST_RETRY_PRIORITY`].
+/// The delays for a page with at least [`FAST_RETRY_PRIORITY`].
 const FAST_BACKOFF_S: [u64; 4] = [5, 15, 30, MAX_PAGE_PAUSE.as_secs()];
 const FAST_RETRY_PRIORITY: u8 = 4;
 /// The admins are told of a route that will delay a page by at least this long.

@@ -100,7 +100,7 @@ impl Threads {
     }
 }
 
-/// What is known about a destination before the first send.
+/// The properties of a destination that are known before the first send.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Profile {
     pub max_concurrency: usize,
