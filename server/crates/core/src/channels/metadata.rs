@@ -8,6 +8,7 @@ use crate::context::{
     Caller, OwnedCall, Result, Server, SqlResult, no_such_channel, validate_short_text,
 };
 use crate::conversations::derived::{AmendedContent, Cascade};
+use crate::paging::alerts::resolve_all;
 use futures::TryFutureExt;
 use hubbub_engine::channel_sync::ChannelChange;
 use hubbub_hub::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
@@ -25,7 +26,6 @@ use hubbub_shared::protocol::reply::{CreateReply, Done, Reply, TopicReply};
 use hubbub_store::Sql;
 use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata};
 use hubbub_store::repository::{alerts, monitors, usage};
-use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -148,8 +148,6 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let is_in_memory = server.hub.channels.find(&name).is_some();
     let tenant = call.tenant();
 
-    let losses = Arc::new(Mutex::new(None));
-    let found_losses = losses.clone();
     let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
         let name = &stored.name;
         if !is_in_memory && !stored.is_used() {
@@ -171,7 +169,6 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
                 format!("{name} has unresolved alerts from others, so only an admin can delete it");
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }
-        *found_losses.lock() = describe_paging(sql, name)?;
         Ok(Ok(ChannelChange::Delete))
     };
     let engine = &server.engine;
@@ -184,15 +181,22 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let channel = name.clone();
     let check = call.query(move |sql, _| {
         let stored = channels::get(sql, &channel)?;
-        dry_run(sql, &stored)
+        let paging = (
+            describe_paging(sql, &channel)?,
+            alerts::paged_in(sql, &channel)?,
+        );
+        Ok(dry_run(sql, &stored)?.map(|_| paging))
     });
-    check.await??;
+    let (losses, paged) = check.await??;
 
+    // Whoever was paged must learn that it is over. A full disk must not prevent the deletion.
+    if let Err(error) = resolve_all(&call, &paged).await {
+        log::warn!(channel = name.as_str(); "cannot resolve the alerts: {}", error.message);
+    }
     // The dead letters go first, so that the command can be repeated after a crash.
     call.wait(cascade.clone().run(engine, tenant.id)).await??;
     let sync = server.channel_sync.clone();
     sync.commit(tenant.id, name.clone(), plan).await?;
-    let losses = losses.lock().take();
     let change = losses
         .as_ref()
         .map(|losses| format!("deleted with {losses}"));

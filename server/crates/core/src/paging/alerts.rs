@@ -7,6 +7,7 @@ use super::{arguments, lists};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use crate::publish::effects::AlertAuthor;
 use crate::publish::{PublishFuture, parse_headers};
+use futures::future::try_join_all;
 use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
@@ -248,7 +249,6 @@ fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a
 
 /// Acknowledges or resolves an alert.
 async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Result<Reply> {
-    let OwnedCall { server, caller, .. } = &*call;
     let command = &call.command();
     let authorize = |permission| call.authorize(permission, &channel);
     // A reader may acknowledge an alert that is assigned to them, which is checked below.
@@ -285,15 +285,29 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
     if may_write.is_err() && ack_for_s.is_some() {
         charge_snooze(&call, &alert)?;
     }
-    let change = AlertChange {
-        tenant: call.tenant(),
-        state,
-        ack_for_s,
-        from: caller.name.clone(),
-        by: caller.actor(),
-    };
-    let published = call.turn(|turn| server.change_alert(&alert, change, turn))?;
+    let change = AlertChange::new(&call, state, ack_for_s);
+    let published = call.turn(|turn| call.server.change_alert(&alert, change, turn))?;
     reply_after(&call, published, AlertRef::Id(alert.id)).await
+}
+
+/// Resolves the alerts with these `ids` on behalf of a caller who may delete their channel.
+///
+/// # Errors
+/// `storage` if the database fails. Some of the alerts may have been resolved.
+pub(crate) async fn resolve_all(call: &Arc<OwnedCall>, ids: &[AlertId]) -> Result<()> {
+    const BATCH: usize = 100;
+    for ids in ids.chunks(BATCH).map(<[_]>::to_vec) {
+        let alerts = call.query(move |sql, _| alerts::load(sql, &ids)).await?;
+        let published: Result<Vec<_>> = call.turn(|turn| {
+            let resolve = |alert| {
+                let change = AlertChange::new(call, AlertState::Resolved, None);
+                call.server.change_alert(alert, change, turn)
+            };
+            alerts.iter().map(resolve).collect()
+        });
+        try_join_all(published?).await?;
+    }
+    Ok(())
 }
 
 /// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
@@ -369,6 +383,18 @@ pub(super) struct AlertChange {
     pub from: ClientName,
     /// The author that the alert and the audit log record.
     pub by: Actor,
+}
+
+impl AlertChange {
+    fn new(call: &OwnedCall, state: AlertState, ack_for_s: Option<u64>) -> AlertChange {
+        AlertChange {
+            tenant: call.tenant(),
+            state,
+            ack_for_s,
+            from: call.caller.name.clone(),
+            by: call.caller.actor(),
+        }
+    }
 }
 
 impl Server {

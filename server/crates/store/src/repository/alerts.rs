@@ -418,6 +418,23 @@ pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result
     delete(sql, &ids(&rows)?)
 }
 
+/// Returns the ids of a channel's unresolved alerts of which a page may have reached a target.
+pub fn paged_in(sql: &mut dyn Sql, channel: &str) -> Result<Vec<AlertId>, Error> {
+    let select = "SELECT id FROM alert WHERE channel = $1 AND resolved_ms IS NULL
+        AND EXISTS (SELECT 1 FROM alert_delivery
+            WHERE alert = alert.id AND (state = 'accepted' OR is_unconfirmed))";
+    ids(&sql.query(select, &[&channel])?)
+}
+
+/// Returns the ids of the jobs that tell a target of the resolution of one of a channel's alerts,
+/// after a page may have reached it.
+pub(super) fn pending_resolutions(sql: &mut dyn Sql, channel: &str) -> Result<Vec<i64>, Error> {
+    let select = "SELECT DISTINCT job.id FROM alert JOIN alert_delivery ON alert = alert.id
+        JOIN job ON job.queue = route AND job.key = 'alert-' || alert.id || '-resolved'
+        WHERE alert.channel = $1 AND step >= 0 AND (state = 'accepted' OR is_unconfirmed)";
+    ids(&sql.query(select, &[&channel])?)
+}
+
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     let rows = sql.query("SELECT id FROM alert WHERE channel = $1", &[&channel])?;
     delete(sql, &ids(&rows)?)

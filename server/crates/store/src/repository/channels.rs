@@ -340,6 +340,8 @@ pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
 
 /// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
 /// monitor. If the name is used again, sequence numbers continue from the deleted channel's last one.
+///
+/// Only the jobs remain that tell a paged target of a resolution.
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     // This takes the hub lock, which must precede the locks on the usage counters.
     let version = feed::advance(sql, FEED)?;
@@ -352,7 +354,8 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
 
     retained::delete(sql, name)?;
     session_queue::release_channel_usage(sql, name)?;
-    queue::delete_by_channel(sql, name)?;
+    let resolutions = alerts::pending_resolutions(sql, name)?;
+    queue::delete_by_channel(sql, name, &resolutions)?;
     alerts::delete_by_channel(sql, name)?;
     monitors::delete(sql, name)?;
     super::amendments::delete_by_channel(sql, name)?;

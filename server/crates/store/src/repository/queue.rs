@@ -500,8 +500,14 @@ pub fn set_content(
         .map(drop)
 }
 
-pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
-    sql.execute("DELETE FROM job WHERE channel = $1", &[&channel])
+/// Deletes a channel's jobs in all queues, other than those with the ids in `except`.
+pub(super) fn delete_by_channel(
+    sql: &mut dyn Sql,
+    channel: &str,
+    except: &[i64],
+) -> Result<u64, Error> {
+    let delete = "DELETE FROM job WHERE channel = $1 AND NOT (id = ANY($2))";
+    sql.execute(delete, &[&channel, &except])
 }
 
 fn by_fence(leases: &[Lease]) -> BTreeMap<i64, Vec<i64>> {

@@ -1,7 +1,7 @@
 //! Heartbeat monitors.
 
 use crate::fixture::{Fixture, NOTHING, Webhook, summary, text};
-use hubbub_simulation::{DAY, DatabaseFault, HOUR, Hub, MINUTE, SECOND, World, simulate};
+use hubbub_simulation::{DAY, DatabaseFault, HOUR, Hub, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Encoding;
 use hubbub_tests::client::brokers::{self, Connect};
 use hubbub_tests::environment::receiver::Response;
@@ -16,6 +16,7 @@ simulate!(
     alert_shows_the_end_of_the_output,
     stuck_run_is_not_hidden_by_another,
     deleting_a_channel_deletes_its_alerts_monitor_and_deliveries,
+    deleting_a_channel_tells_whoever_was_paged,
     every_kind_of_outage_excuses_one_run,
     second_outage_does_not_hide_a_dead_job,
     restart_at_another_time_changes_no_deadline,
@@ -151,6 +152,42 @@ fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(world: &World) {
     f.run(&format!("route retry {}", hook.id));
     f.run("alert open ops key=a anew");
     assert_eq!(f.sent(&hook), ["alert.opened anew"]);
+}
+
+fn deleting_a_channel_tells_whoever_was_paged(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let paged = f.webhook("ops", "paged", "after=0s");
+    let broken = f.webhook("ops", "broken", "after=0s");
+    let unreached = f.webhook("ops", "unreached", "");
+    f.respond(&unreached, Response::Status(500));
+    for key in ["earlier", "open"] {
+        f.run(&format!("alert open ops key={key} {key}"));
+    }
+    for target in [&paged, &broken] {
+        assert_eq!(f.sent(target).len(), 2);
+        f.respond(target, Response::Status(500));
+    }
+    f.run("alert resolve ops earlier");
+    f.run("delete ops");
+    world.advance(SECOND);
+    f.hub.kill();
+
+    for target in [&paged, &unreached] {
+        Receiver.take(&target.path);
+        Receiver.respond(&target.path, Response::OK);
+    }
+    let mut f = Fixture::start(world.hub());
+    assert_eq!(
+        f.sent(&paged),
+        ["alert.resolved earlier", "alert.resolved open"]
+    );
+    assert_eq!(f.sent(&unreached), NOTHING);
+
+    // No dead letter brings the channel's content back.
+    world.fast_forward(2 * DAY);
+    f.wait_for_route(broken.id, "waiting", 0);
+    let copies = world.sql("SELECT count(*) FROM channel WHERE name LIKE '%dead%'");
+    assert_eq!(copies, ["0"]);
 }
 
 fn ping_monitor_counts_only_its_url(world: &World) {

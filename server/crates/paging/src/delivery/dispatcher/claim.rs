@@ -8,6 +8,7 @@ use crate::delivery::route::{Path, Route, authorize_ack};
 use crate::delivery::{Routes, watchdog};
 use hubbub_notify::{OutboundKind, OutboundMessage};
 use hubbub_shared::message::ItemBuf;
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::overlap;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
@@ -252,7 +253,8 @@ fn decide(
     };
 
     if let Some(notice) = delivery.alert() {
-        let is_open = recorder.is_open(notice)?;
+        let state = recorder.alert_state(notice)?;
+        let is_open = state == Some(AlertState::Open);
         let is_obsolete = match notice.reason {
             DeliveryReason::Acked => is_open,
             DeliveryReason::Resolved => false,
@@ -264,7 +266,11 @@ fn decide(
         if await_predecessor(recorder, route, notice, delivery.priority(&message.headers))? {
             return Ok(Decision::Postpone(RECHECK_INTERVAL));
         }
-        if follow_up.is_some() && !alerts::wants_follow_up(recorder.sql, notice.alert, route.id)? {
+        // The deletion of a channel leaves only the resolutions that are wanted.
+        if follow_up.is_some()
+            && state.is_some()
+            && !alerts::wants_follow_up(recorder.sql, notice.alert, route.id)?
+        {
             return Ok(Decision::Cancel(None));
         }
     }

@@ -172,10 +172,12 @@ impl<'a> Recorder<'a> {
         self.expedite_successor(attempt, notice)
     }
 
-    /// Returns `true` if nobody has acknowledged or resolved the alert of a notification.
-    pub(super) fn is_open(&mut self, notice: &AlertNotice) -> Result<bool, Error> {
-        let alert = alerts::get(self.sql, notice.alert)?;
-        Ok(alert.is_some_and(|alert| alert.state() == AlertState::Open))
+    /// Returns the state of a notification's alert, or `None` if it was deleted with its channel.
+    pub(super) fn alert_state(
+        &mut self,
+        notice: &AlertNotice,
+    ) -> Result<Option<AlertState>, Error> {
+        Ok(alerts::get(self.sql, notice.alert)?.map(|alert| alert.state()))
     }
 
     /// Makes a route's job with this key the next of at least `priority`.
@@ -195,7 +197,7 @@ impl<'a> Recorder<'a> {
     /// last worked.
     ///
     /// The job of a route from a channel becomes a dead letter. What is addressed to a person does
-    /// not, because admins can read dead letters.
+    /// not, because admins can read dead letters, and neither does a job of a deleted channel.
     pub(super) fn fail(&mut self, attempt: &Attempt, reason: &str) -> Result<(), Error> {
         let Some((metadata, _)) = groups::lock_job(self.sql, attempt.lease)? else {
             return Ok(());
@@ -216,8 +218,13 @@ impl<'a> Recorder<'a> {
         let dead_letter = envelope::update(&metadata, |envelope: &mut Envelope| {
             envelope.failure = Some(failure.clone());
         });
+        let has_channel = match &attempt.alert {
+            Some(notice) => self.alert_state(notice)?.is_some(),
+            None => true,
+        };
         if let Some(metadata) = dead_letter
             && route.person().is_none()
+            && has_channel
         {
             groups::dead_letter(self.sql, attempt.lease.job, &metadata)?;
             self.wakeups.add_queue(DEAD_LETTER_QUEUE);
@@ -326,7 +333,9 @@ impl<'a> Recorder<'a> {
 
     fn is_page_of_open_alert(&mut self, attempt: &Attempt) -> Result<bool, Error> {
         match &attempt.alert {
-            Some(notice) if notice.reason.is_page() => self.is_open(notice),
+            Some(notice) if notice.reason.is_page() => {
+                Ok(self.alert_state(notice)? == Some(AlertState::Open))
+            }
             _ => Ok(false),
         }
     }
