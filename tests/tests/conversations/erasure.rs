@@ -69,7 +69,7 @@ fn deletion_reaches_the_messages_of_an_alert(storage: &Storage) {
     assert_eq!(texts(&team.run("history titled 1")), ["on it"]);
     assert_eq!(
         texts(&team.run("history cron"))[..5],
-        ["", "", "", "failed", "The job failed: failed"]
+        ["", "", "", "failed", "The job failed"]
     );
     assert_eq!(team.run("alerts snoozed")["alerts"][0]["state"], "open");
 }

@@ -174,10 +174,15 @@ impl OutboundMessage {
             footer += &format!("\nand {} more", self.more);
         }
 
-        BodyText {
-            text: self.text(),
-            footer,
+        let mut text = self.text();
+        if self
+            .alert()
+            .is_some_and(|alert| alert.reason == DeliveryReason::Resolved)
+            && !text.is_empty()
+        {
+            text.insert_str(0, "The alert was: ");
         }
+        BodyText { text, footer }
     }
 
     /// Returns the title, the body and the link as one text. The body is truncated to fit into
@@ -187,7 +192,8 @@ impl OutboundMessage {
         let link = self.link(hub_url);
         let mut body = self.body();
         // The title of an untitled alert already contains a short text.
-        if self.alert().is_some() && self.header("title").is_none() && title.contains(&body.text) {
+        if self.alert().is_some() && self.header("title").is_none() && title.contains(&self.text())
+        {
             body.text.clear();
         }
 
@@ -342,6 +348,13 @@ mod tests {
         ] {
             assert_eq!(alert(reason).title(), title);
         }
+    }
+
+    #[test]
+    fn resolution_puts_the_problem_in_the_past() {
+        let page = alert(DeliveryReason::Opened).body().fit(100);
+        let resolution = alert(DeliveryReason::Resolved).body().fit(100);
+        assert_eq!(resolution, format!("The alert was: {page}"));
     }
 
     #[test]

@@ -195,7 +195,10 @@ pub fn reported_failure(item: &Item<'_>) -> Option<String> {
 
 /// Returns the text of the alert for a [`reported_failure`].
 pub fn failure_alert_text(failure: &str) -> String {
-    format!("The job failed: {failure}")
+    match failure {
+        "" | "failed" => "The job failed".to_owned(),
+        _ => format!("The job failed: {failure}"),
+    }
 }
 
 /// Sets a monitor's timer to the time of its next step.

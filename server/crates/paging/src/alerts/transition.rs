@@ -470,12 +470,31 @@ fn resolve(
     alert.members = group.encode();
     alerts::update(pager.sql, alert)?;
 
-    pager.follow_up(alert, DeliveryReason::Resolved, message.id, message.author)?;
+    let shown = with_recovery_title(alert, message);
+    pager.follow_up(&shown, DeliveryReason::Resolved, message.id, message.author)?;
     pager.advance(alert)?;
     if alert.key == header::HEARTBEAT_KEY {
         monitor::rearm(pager.sql, &alert.channel, pager.now_ms, pager.wakeups)?;
     }
     alerts::trim_resolved(pager.sql, &alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
+}
+
+/// Returns an alert as the notifications about its resolution show it. The titles of monitors and
+/// of alert groups state a condition, as in `backup is down`, so the resolution's replaces them.
+fn with_recovery_title(alert: &Alert, resolution: &AlertMessage<'_>) -> Alert {
+    let mut shown = alert.clone();
+    let recovery = Headers::trusted(resolution.item.headers);
+    if let Some(title) = recovery.get("title")
+        && (resolution.tenant.is_none() || recovery.get(header::MEMBERS).is_some())
+    {
+        let mut headers = Headers::trusted(alert.headers.as_deref());
+        headers.set(
+            "title",
+            &title[..title.floor_char_boundary(MAX_SHORT_TEXT_BYTES)],
+        );
+        shown.headers = headers.as_json().map(str::to_owned);
+    }
+    shown
 }
 
 /// Identifies who reports an alert. Trusted clients count as one reporter. So do anonymous clients,

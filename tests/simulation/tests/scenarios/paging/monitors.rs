@@ -79,7 +79,7 @@ fn monitor_follows_its_job(world: &World) {
     );
     assert_eq!(f.monitor("backup")["state"], "down");
     ping(&f.hub, &path, "");
-    expect(&mut f, &hook, "alert.resolved");
+    assert_eq!(f.next(&hook).json()["headers"]["title"], "backup is up");
     assert_eq!(f.monitor("backup")["state"], "up");
 
     f.publish("backup", "disk full", json!({"heartbeat": "fail"}));

@@ -185,6 +185,8 @@ fn large_group_pages_only_for_a_new_member(world: &World) {
     notify(&f, "a", members);
     assert!(f.sent(&hook)[0].contains("newcomer"));
     notify(&f, "a", group("resolved"));
+    let title = text(&f.next(&hook).json()["headers"]["title"]);
+    assert!(title.ends_with(" resolved: DiskFull"), "{title}");
     assert_eq!(f.run("alerts")["alerts"], json!([]));
 }
 
