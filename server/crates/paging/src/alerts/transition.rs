@@ -18,6 +18,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ALERT_TIME, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
 };
 use hubbub_store::repository::alerts::{self, Alert};
+use hubbub_store::repository::monitors;
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::time::Duration;
@@ -475,6 +476,14 @@ fn resolve(
     pager.advance(alert)?;
     if alert.key == header::HEARTBEAT_KEY {
         monitor::rearm(pager.sql, &alert.channel, pager.now_ms, pager.wakeups)?;
+        // It displaces the history of whoever has resolved it, or else of the monitor's owner.
+        let owner = monitors::get(pager.sql, &alert.channel)?.map(|monitor| monitor.tenant);
+        if let Some(tenant) = message.tenant.map(|tenant| tenant.to_string()).or(owner)
+            && alert.tenant == HUB_TENANT
+        {
+            alerts::transfer_resolved(pager.sql, alert.id, &tenant)?;
+            alert.tenant = tenant;
+        }
     }
     alerts::trim_resolved(pager.sql, &alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
 }

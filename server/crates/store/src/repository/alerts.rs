@@ -405,6 +405,12 @@ pub fn delete(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<(), Error> {
         .map(drop)
 }
 
+/// Makes a resolved alert count toward the history of `tenant`.
+pub fn transfer_resolved(sql: &mut dyn Sql, id: AlertId, tenant: &str) -> Result<(), Error> {
+    let update = "UPDATE alert SET tenant = $2 WHERE id = $1 AND resolved_ms IS NOT NULL";
+    sql.execute(update, &[&id, &tenant]).map(drop)
+}
+
 /// Deletes a tenant's resolved alerts, except for the `retained` that were resolved last and for
 /// those with pending notifications.
 pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result<(), Error> {

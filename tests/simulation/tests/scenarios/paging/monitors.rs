@@ -15,6 +15,7 @@ simulate!(
     ambiguous_ping_url_is_rejected,
     alert_shows_the_end_of_the_output,
     stuck_run_is_not_hidden_by_another,
+    resolved_alert_counts_toward_the_history_of_the_monitors_owner,
     deleting_a_channel_deletes_its_alerts_monitor_and_deliveries,
     deleting_a_channel_tells_whoever_was_paged,
     every_kind_of_outage_excuses_one_run,
@@ -122,6 +123,23 @@ fn monitor_follows_its_job(world: &World) {
     assert_eq!(f.run("heartbeat add nightly every=1d")["created"], false);
     f.run("heartbeat delete nightly");
     f.run("create nightly keep=none");
+}
+
+fn resolved_alert_counts_toward_the_history_of_the_monitors_owner(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    let path = ping_path(ann.call("heartbeat add backup").json());
+    let owner = world.sql("SELECT tenant FROM monitor");
+    for signal in ["/1", "/0", "/1"] {
+        ping(&f.hub, &path, signal);
+        world.advance(SECOND);
+    }
+    ann.call("heartbeat delete backup").ok();
+    ann.call("alert resolve backup heartbeat").ok();
+
+    assert_eq!(world.sql("SELECT DISTINCT tenant FROM alert"), owner);
+    let charged = "SELECT count(*) FROM quota_usage WHERE resource = 'alerts' AND used <> 0";
+    assert_eq!(world.sql(charged), ["0"]);
 }
 
 fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(world: &World) {
