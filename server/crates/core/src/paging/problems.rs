@@ -99,7 +99,7 @@ impl Inspection<'_> {
             // The name of a device is left out, because any member can choose one.
             let line = format!(
                 "route {id} from {} to {}",
-                route.source,
+                self.public_name(&route.definition.source),
                 route.endpoint.kind()
             );
             Some((line, priority))
@@ -118,8 +118,9 @@ impl Inspection<'_> {
     fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let since_ms = self.now_ms.max(liveness::last_stamp_ms(sql)?) - UNPAGED_GRACE_MS;
         let mut channels = alerts::unpaged_channels(sql, since_ms)?;
-        // Any member can open such an alert, and must not override the admins' quiet hours.
-        for (_, priority) in &mut channels {
+        for (channel, priority) in &mut channels {
+            *channel = self.public_name(channel).to_owned();
+            // Any member can open such an alert, and must not override the admins' quiet hours.
             *priority = DEFAULT_ALERT_PRIORITY.min(*priority);
         }
         let Some(mut problem) = Problem::group(
@@ -181,6 +182,15 @@ impl Inspection<'_> {
             priority,
             members: Vec::new(),
         })
+    }
+
+    /// Hides the name of a private channel, because the hub's alerts may be routed to outsiders.
+    fn public_name<'a>(&self, channel: &'a str) -> &'a str {
+        if self.server.access.is_private(channel) {
+            "a private channel"
+        } else {
+            channel
+        }
     }
 
     /// Returns `true` if an alert is about another server that is still running. The registry

@@ -14,6 +14,7 @@ simulate!(
     only_admins_see_and_handle_own_alerts_and_nobody_forges_them,
     certificate_alert_ends_with_its_server,
     admins_hear_of_failing_routes_unpaged_alerts_and_quotas,
+    own_alerts_do_not_name_private_channels,
     each_database_outage_is_announced_once,
     hanging_database_is_an_outage,
     only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy,
@@ -167,6 +168,24 @@ fn admins_hear_of_failing_routes_unpaged_alerts_and_quotas(world: &World) {
     world.sql("UPDATE quota_usage SET used = 1000 WHERE resource = 'alerts'");
     expect(6, "alert.opened New alerts are being rejected");
     assert!(text(&f.alert("$sys.alerts", "alert-quota")["text"]).starts_with("bob\n"));
+}
+
+fn own_alerts_do_not_name_private_channels(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "role=member");
+    for channel in ["merger", "layoffs"] {
+        bob.call(&format!("private create {channel}")).ok();
+        bob.call(&format!("alert open {channel} fire")).ok();
+    }
+    let pager = f.webhook("merger", "pager", "after=0s");
+    f.respond(&pager, Response::Status(500));
+    world.advance(MINUTE);
+
+    for key in ["failing-routes", "unpaged-alerts"] {
+        let report = text(&f.alert("$sys.alerts", key)["text"]);
+        assert!(report.contains("a private channel"), "{report}");
+        assert!(!report.contains("merger") && !report.contains("layoffs"));
+    }
 }
 
 fn certificate_alert_ends_with_its_server(world: &World) {
