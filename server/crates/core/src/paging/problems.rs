@@ -9,7 +9,7 @@ use hubbub_auth::digest;
 use hubbub_hub::Timestamp;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::{quota, transition};
-use hubbub_paging::delivery::RouteTable;
+use hubbub_paging::delivery::{RouteTable, watchdog};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -87,6 +87,7 @@ impl Inspection<'_> {
             self.failing_routes(sql)?,
             self.unpaged_alerts(sql)?,
             exhausted_quotas(sql)?,
+            self.failing_watchdog(sql)?,
             self.low_disk(unresolved),
             self.expiring_certificate(),
         ];
@@ -136,6 +137,20 @@ impl Inspection<'_> {
         let ids = alerts::unpaged_ids(sql, since_ms, MAX_ALERT_MEMBERS)?;
         problem.members = ids.iter().map(ToString::to_string).collect();
         Ok(Some(problem))
+    }
+
+    fn failing_watchdog(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+        let route = watchdog::failing_route(sql, self.table, self.now_ms)?;
+        Ok(route.map(|id| Problem {
+            key: "watchdog".to_owned(),
+            title: "Pings to the watchdog fail".to_owned(),
+            text: format!(
+                "If the hub fails, nobody may notice. `hubbub routes` shows the error of route \
+                 {id}. Check the URL in the setting `watchdog`."
+            ),
+            priority: DEFAULT_ALERT_PRIORITY,
+            members: Vec::new(),
+        }))
     }
 
     fn low_disk(&self, unresolved: &[Alert]) -> Option<Problem> {

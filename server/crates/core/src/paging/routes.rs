@@ -7,7 +7,9 @@ use hubbub_engine::Hint;
 use hubbub_hub::{Login, Principal, is_server_local};
 use hubbub_notify::{Network, new_signing_secret};
 use hubbub_paging::delivery::hours::{Hours, time_zone};
-use hubbub_paging::delivery::{Route, RouteSource, RouteTable, RouteTarget, SigningKeys, Wakeups};
+use hubbub_paging::delivery::{
+    Route, RouteSource, RouteTable, RouteTarget, SigningKeys, Wakeups, watchdog,
+};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::direct::is_personal_channel;
@@ -608,6 +610,11 @@ fn warning(route: &Route, table: &RouteTable, access: &AccessControl) -> Option<
 
 async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let mut found = find(&call)?;
+    if found[0].definition.source == watchdog::SOURCE {
+        return Err(ProtocolError::bad_argument(
+            "the hub manages this route; remove the setting watchdog, and restart the servers",
+        ));
+    }
     // An on-call rotation deletes routes by name, and must not remove a step of the escalation.
     if call.command().text("target")?.is_some() {
         let after_s = arguments::seconds(&call.command(), "after", Duration::ZERO)?.unwrap_or(0);

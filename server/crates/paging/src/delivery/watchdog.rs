@@ -3,6 +3,7 @@
 //! A ping is a job on an ordinary webhook route, so it takes the same way as a page: through the
 //! database, the route's queue and a dispatcher. All servers with the same URL share that route.
 
+use super::RouteTable;
 use super::job::{JobSubject, RouteJob};
 use super::wakeups::Wakeups;
 use hubbub_engine::Envelope;
@@ -13,17 +14,19 @@ use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::HUB_SENDER;
 use hubbub_store::repository::queue::{self, Job, NewJob};
-use hubbub_store::repository::routes::{self, Definition, StoredRoute};
+use hubbub_store::repository::routes::{self, Definition, RouteId, StoredRoute};
 use hubbub_store::{Error, Sql, repository};
 use std::fmt;
 use std::str::FromStr;
 
 /// The source of the route. No command can add a route from it, or silence it.
-const SOURCE: &str = "$sys.watchdog";
+pub const SOURCE: &str = "$sys.watchdog";
 /// The key of the job, so that a ping replaces the previous one.
 const JOB_KEY: &str = "ping";
 /// The age at which a ping is replaced. The self-check notices that within the minute.
 const INTERVAL_MS: u64 = 54_000;
+/// How long the outside monitor may reject the pings before the admins are told.
+const MAX_FAILURE_MS: u64 = 120_000;
 
 /// The ping URL of an outside monitor. It is displayed without its secrets.
 #[derive(Clone)]
@@ -149,6 +152,27 @@ pub fn delete_other_routes(sql: &mut dyn Sql, current: Option<&Watchdog>) -> Res
         .map(|route| route.id)
         .collect();
     routes::delete(sql, &others)
+}
+
+/// Returns the id of a watchdog's route whose pings have been failing for two minutes at `now_ms`,
+/// in milliseconds since the Unix epoch.
+pub fn failing_route(
+    sql: &mut dyn Sql,
+    table: &RouteTable,
+    now_ms: i64,
+) -> Result<Option<RouteId>, Error> {
+    let watchdogs = table
+        .routes()
+        .filter(|route| route.definition.source == SOURCE);
+    let ids: Vec<_> = watchdogs.map(|route| route.id).collect();
+    if ids.is_empty() {
+        return Ok(None);
+    }
+    let failing = routes::load(sql, &ids)?.into_iter().find(|route| {
+        let since_ms = route.status.success_ms.unwrap_or(route.created_ms);
+        route.status.is_failing && now_ms.abs_diff(since_ms) >= MAX_FAILURE_MS
+    });
+    Ok(failing.map(|route| route.id))
 }
 
 /// Returns `true` for a ping that has waited for too long to prove anything.

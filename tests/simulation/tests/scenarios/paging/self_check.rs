@@ -20,6 +20,7 @@ simulate!(
     only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy,
     watchdog_is_pinged_only_while_the_hub_can_page,
     watchdog_gets_no_stale_ping_and_its_route_ends_with_the_option,
+    admins_hear_of_a_watchdog_that_gets_no_pings,
 );
 
 const DATABASE_DOWN: &str = "the database does not accept alerts";
@@ -357,4 +358,26 @@ fn watchdog_gets_no_stale_ping_and_its_route_ends_with_the_option(world: &World)
     let mut f = Fixture::start(world.hub());
     world.advance(SECOND);
     assert_eq!(f.run("routes $sys.>")["routes"], json!([]));
+}
+
+fn admins_hear_of_a_watchdog_that_gets_no_pings(world: &World) {
+    Receiver.respond("dog", Response::Status(404));
+    let mut f = Fixture::new(start_with_watchdog(world, "alpha"));
+    f.run("account add root role=admin");
+    f.webhook("person:root", "root", "");
+    world.advance(100 * SECOND);
+    assert!(f.alert("$sys.alerts", "watchdog").is_null());
+    Receiver.take("root");
+    world.advance(30 * SECOND);
+    assert_eq!(titles("root"), ["alert.opened Pings to the watchdog fail"]);
+
+    let id = f.run("routes $sys.>")["routes"][0]["id"].clone();
+    let deleted = f.operator.call(&format!("route delete {id}"));
+    assert_eq!(deleted.code(), "bad-argument");
+    Receiver.respond("dog", Response::OK);
+    world.advance(MINUTE);
+    assert_eq!(
+        titles("root"),
+        ["alert.resolved Pings to the watchdog fail"]
+    );
 }
