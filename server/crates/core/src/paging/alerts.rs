@@ -11,6 +11,7 @@ use futures::future::try_join_all;
 use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
+use hubbub_paging::delivery::job::alert_job_key;
 use hubbub_paging::delivery::{RouteTable, authorize_ack, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
@@ -21,12 +22,13 @@ use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
-    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus,
+    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, DeliveryReason, DeliveryState, PagingStatus,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Sql;
 use hubbub_store::repository::alerts::{self, Alert, AlertId};
+use hubbub_store::repository::queue;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,6 +65,15 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
 
     for delivery in alerts::deliveries(sql, alert.id, TIMELINE_ROWS)? {
         let details = delivery.details;
+        if delivery.state == DeliveryState::Retrying
+            && info.paging == Some(PagingStatus::Active)
+            && let key = alert_job_key(alert.id, DeliveryReason::Opened)
+            && let Some(retry) = queue::get(sql, details.route, &key)?
+        {
+            // Times in this format sort like text.
+            let at = lists::time(retry.due_ms.max(delivery.updated_ms));
+            info.next_page_at = info.next_page_at.min(Some(at));
+        }
         let person = details.person.as_deref();
         let shows_error = call.is_admin() || person.is_some_and(|name| call.is_own_account(name));
         info.deliveries.push(DeliveryInfo {
@@ -93,7 +104,16 @@ pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize)
         Some(silence) => (PagingStatus::Silenced, silence.until_ms),
         None => paging,
     });
-    let next_page = paging.filter(|(status, _)| status.has_next_page());
+    let news_ms = transition::deferred_news_ms(alert);
+    let next_page_ms = match paging {
+        Some((PagingStatus::Active, at_ms)) => Some(at_ms.min(news_ms.unwrap_or(at_ms))),
+        Some((status, at_ms)) if status.has_next_page() => Some(at_ms),
+        _ => None,
+    };
+    let reopening_ms = match alert.state() {
+        AlertState::Acked => alert.acked_until_ms.into_iter().chain(news_ms).min(),
+        _ => None,
+    };
     AlertInfo {
         id: alert.id as u64,
         channel: alert.channel.clone(),
@@ -113,13 +133,13 @@ pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize)
         opened_at: lists::time(alert.opened_ms),
         acked_by: alert.acked_by.clone(),
         acked_at: alert.acked_ms.map(lists::time),
-        acked_until: alert.acked_until_ms.map(lists::time),
+        acked_until: reopening_ms.map(lists::time),
         resolved_by: alert.resolved_by.clone(),
         resolved_at: alert.resolved_ms.map(lists::time),
         silenced_until: silence.map(|silence| lists::time(silence.until_ms)),
         silenced_by: silence.map(|silence| silence.author.clone()),
         paging: paging.map(|(status, _)| status),
-        next_page_at: next_page.map(|(_, at_ms)| lists::time(at_ms)),
+        next_page_at: next_page_ms.map(lists::time),
         deliveries: Vec::new(),
     }
 }

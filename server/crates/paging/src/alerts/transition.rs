@@ -222,8 +222,9 @@ pub fn is_reopening_due(alert: &Alert, now_ms: i64) -> bool {
         || deferred_news_ms(alert).is_some_and(is_due)
 }
 
-/// Returns when an alert pages again for members that have joined it too soon after others.
-pub(super) fn deferred_news_ms(alert: &Alert) -> Option<i64> {
+/// Returns when an alert pages again for members that have joined it too soon after others, in
+/// milliseconds since the Unix epoch.
+pub fn deferred_news_ms(alert: &Alert) -> Option<i64> {
     alert.has_deferred_news.then_some(alert.next_news_ms)
 }
 

@@ -45,6 +45,8 @@ fn growing_group_defers_its_news_across_a_restart(world: &World) {
     assert_eq!(report(&mut f, "a,b"), ["alert.opened a,b"]);
     assert_eq!(report(&mut f, "a,b,c"), NOTHING);
     assert_eq!(report(&mut f, "a,b,c,d"), NOTHING);
+    let next_page = text(&f.alert("ops", "disk")["next_page_at"]);
+    assert!(next_page.contains("T00:00:3"), "{next_page}");
     f.hub.kill();
 
     let mut f = Fixture::start(world.hub());
@@ -57,7 +59,7 @@ fn growing_group_defers_its_news_across_a_restart(world: &World) {
 
     // An acknowledgment does not cover a member that nobody was told of.
     assert_eq!(report(&mut f, "f"), NOTHING);
-    f.run("alert ack ops disk");
+    assert!(f.run("alert ack ops disk")["alert"]["acked_until"].is_string());
     world.fast_forward(2 * MINUTE);
     assert_eq!(f.sent(&hook), ["alert.opened f"]);
     assert_eq!(f.alert("ops", "disk")["count"], 6);

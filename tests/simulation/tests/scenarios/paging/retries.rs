@@ -12,6 +12,7 @@ simulate!(
     failing_resolution_does_not_block_the_next_page,
     page_that_may_have_arrived_gets_its_resolution,
     alert_says_whether_it_pages,
+    next_page_is_the_retry_of_a_failed_one,
     clock_that_is_set_back_does_not_extend_an_acknowledgment,
     clock_that_is_set_back_delays_no_page_and_resolves_no_problem,
 );
@@ -161,6 +162,16 @@ fn alert_says_whether_it_pages(world: &World) {
         ["silenced", "ann"]
     );
     assert_eq!(f.run("alert ack b")["alert"]["paging"], json!(null));
+}
+
+fn next_page_is_the_retry_of_a_failed_one(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let pager = f.webhook("ops", "pager", "after=0s");
+    f.respond(&pager, Response::Status(500));
+    f.run("alert open ops key=a fire");
+    world.advance(SECOND);
+    let next_page = f.alert("ops", "a")["next_page_at"].to_string();
+    assert!(next_page.contains("T00:00:05"), "{next_page}");
 }
 
 fn clock_that_is_set_back_does_not_extend_an_acknowledgment(world: &World) {
