@@ -297,6 +297,10 @@ pub enum DeliveryState {
 pub struct AlertReply {
     /// The alert after the command.
     pub alert: AlertInfo,
+    /// Whether the command was no news: it has repeated a report without paging again, or the alert
+    /// had been acknowledged or resolved already.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub duplicate: bool,
     /// The number of subscribers that the alert's message was queued to.
     pub subscribers: u64,
     /// The number of targets that the channel's routes lead to, now or by escalation. If this and

@@ -157,13 +157,13 @@ async fn only_unresolved_key(client: &Client, channel: &str) -> Result<String, F
     let list = client
         .alerts(Some(channel), AlertFilter::Unresolved)
         .await?;
-    if let [alert] = list.alerts.as_slice() {
-        return Ok(alert.key.clone());
-    }
-    let message = format!(
-        "{channel} has {} unresolved alerts, so pass a KEY; see hubbub alerts --all",
-        list.alerts.len()
-    );
+    let count = match list.alerts.as_slice() {
+        [alert] => return Ok(alert.key.clone()),
+        [] => "no",
+        _ => "several",
+    };
+    let message =
+        format!("{channel} has {count} unresolved alerts; pass a KEY from hubbub alerts --all");
     Err(Failure::new(Exit::Rejected, escape_text(&message)))
 }
 
@@ -227,7 +227,8 @@ fn timeline(deliveries: &[DeliveryInfo], style: Style) -> String {
 fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     let alert = &reply.alert;
     let (state, by) = last_change(alert);
-    let mut line = format!("alert {} in {} {state}", alert.key, alert.channel);
+    let already = if reply.duplicate { "was already " } else { "" };
+    let mut line = format!("alert {} in {} {already}{state}", alert.key, alert.channel);
     if let Some(by) = by {
         line += &format!(" by {by}");
     }

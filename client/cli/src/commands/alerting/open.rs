@@ -146,7 +146,8 @@ fn confirmation(reply: &AlertReply) -> String {
         (Some(by), count) if alert.state == AlertState::Acked => {
             format!("{name} is already acknowledged by {by} (count {count})")
         }
-        (_, count @ 2..) => format!("{name} is already open (count {count})"),
+        (_, count) if reply.duplicate => format!("{name} is already open (count {count})"),
+        (_, count @ 2..) => format!("reported news about {name} (count {count})"),
         _ => format!(
             "opened {name}, {}, {}",
             pluralize(reply.subscribers, "subscriber"),

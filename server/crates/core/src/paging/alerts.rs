@@ -246,7 +246,7 @@ async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     let published =
         call.turn(|turn| server.publish_message(caller, &channel, &message, None, turn))?;
-    reply_after(&call, published, selector).await
+    reply_after(&call, published, selector, AlertState::Open).await
 }
 
 fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a>> {
@@ -307,7 +307,7 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
     }
     let change = AlertChange::new(&call, state, ack_for_s);
     let published = call.turn(|turn| call.server.change_alert(&alert, change, turn))?;
-    reply_after(&call, published, AlertRef::Id(alert.id)).await
+    reply_after(&call, published, AlertRef::Id(alert.id), state).await
 }
 
 /// Resolves the alerts with these `ids` on behalf of a caller who may delete their channel.
@@ -367,13 +367,15 @@ fn find_to_change(
     ))))
 }
 
-/// Replies with the state of an alert, once the message that changes it is committed.
+/// Replies with the state of an alert, once the message that requests `state` is committed.
 async fn reply_after(
     call: &Arc<OwnedCall>,
     published: PublishFuture,
     selector: AlertRef,
+    state: AlertState,
 ) -> Result<Reply> {
     let published = call.commit(published).await?;
+    let message_id = published.map(|published| published.first_id.to_string());
     let receivers = published.map_or(0, |published| published.receivers);
     let read = call.query(move |sql, call| {
         let Some(alert) = selector.find(sql)? else {
@@ -382,7 +384,11 @@ async fn reply_after(
         let table = call.server.routes.table();
         let access = &call.server.access;
         let now_ms = clock::unix_ms();
+        // An open alert remembers the message that has last paged.
+        let has_changed =
+            message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id);
         Ok(Some(AlertReply {
+            duplicate: !has_changed,
             targets: table.alert_target_count(&alert.channel, alert.priority, access, now_ms),
             subscribers: receivers,
             alert: describe_fully(sql, call, &alert)?,

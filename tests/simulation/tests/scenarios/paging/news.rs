@@ -20,14 +20,17 @@ fn higher_priority_pages_again_but_flapping_does_not(world: &World) {
     let mut f = Fixture::start(world.hub());
     let hook = f.webhook("ops", "hook", "after=0s");
     let report = |f: &mut Fixture, priority: u8| {
-        f.run(&format!("alert open ops key=a priority={priority} disk"));
-        f.sent(&hook).len()
+        let reply = f.run(&format!("alert open ops key=a priority={priority} disk"));
+        let pages = f.sent(&hook).len();
+        assert_eq!(reply["duplicate"] == true, pages == 0, "{reply}");
+        pages
     };
 
     assert_eq!([2, 4, 2, 4, 2].map(|p| report(&mut f, p)), [1, 1, 0, 0, 0]);
     f.run("alert ack ops a");
     assert_eq!([2, 4].map(|p| report(&mut f, p)), [0, 1]);
-    f.run("alert ack ops a");
+    let acks = [(); 2].map(|()| f.run("alert ack ops a")["duplicate"] == true);
+    assert_eq!(acks, [false, true]);
     assert_eq!([2, 4, 5].map(|p| report(&mut f, p)), [0, 0, 1]);
 }
 
