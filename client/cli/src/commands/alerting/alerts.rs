@@ -125,10 +125,20 @@ async fn list(globals: &Globals, client: &Client, args: &AlertsArgs) -> Result<(
         .left("PRIORITY", |alert| priority_name(alert.priority))
         .right("COUNT", |alert| alert.count)
         .left("OPENED", |alert| format_timestamp(&alert.opened_at))
-        .left("TEXT", alert_summary);
+        .left("TEXT", text_cell);
     print_result(globals.json, &list, |out| {
         print_list(out, &table, empty_notice, list.truncated, &[])
     })
+}
+
+/// Returns the start of an alert's title and text. `hubbub alerts show` prints all of it.
+fn text_cell(alert: &AlertInfo) -> String {
+    const MAX_CHARS: usize = 80;
+    let summary = alert_summary(alert);
+    match summary.char_indices().nth(MAX_CHARS) {
+        Some((end, _)) => format!("{}…", &summary[..end]),
+        None => summary,
+    }
 }
 
 async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Result<(), Failure> {
