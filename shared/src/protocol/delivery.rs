@@ -460,8 +460,8 @@ pub struct HeartbeatReply {
     pub created: bool,
     /// The URL that reports a sign of life. It contains a secret that permits nothing else.
     pub ping_url: String,
-    /// The number of targets that the channel's routes lead to. If it is 0, only connected
-    /// subscribers see the monitor's alert.
+    /// The number of targets that the monitor's alert would page within an hour. Routes that only
+    /// forward do not count.
     pub targets: u64,
 }
 

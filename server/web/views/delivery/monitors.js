@@ -70,7 +70,7 @@ function renderCreated({ heartbeat, created, ping_url, targets }) {
       el(
         "p",
         { class: "warning" },
-        "This channel has no route, so its alert reaches only connected clients. ",
+        "This channel has no route that pages somebody within an hour. ",
         el("a", { href: "/?routes" }, "Add a route"),
       ),
   );

@@ -7,7 +7,8 @@ use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, DeliveryInfo, HeartbeatInfo, HeartbeatReply,
-    HeartbeatsReply, RouteConditions, RouteReply, RouteTestReply, RoutesReply, SilencesReply,
+    HeartbeatsReply, PagingStatus, RouteConditions, RouteReply, RouteTestReply, RoutesReply,
+    SilencesReply,
 };
 use std::time::Duration;
 
@@ -139,6 +140,8 @@ pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
 
     if reply.subscribers == 0 && reply.targets == 0 {
         rows.row("warning: the channel has no route and no subscriber, so nobody is notified");
+    } else if reply.targets > 0 && alert.paging == Some(PagingStatus::Nobody) {
+        rows.row("warning: the channel has no route that pages somebody within an hour");
     } else if let Some(until) = &alert.silenced_until {
         rows.row(&format!("warning: routes are silenced until {until}"));
     }
@@ -209,7 +212,7 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
 pub(super) fn heartbeat(reply: &HeartbeatReply, rows: &mut RowWriter<'_>) -> String {
     rows.row(&format!("ping URL: {}", reply.ping_url));
     if reply.targets == 0 {
-        rows.row("warning: the channel has no route, so only subscribers will see the alert");
+        rows.row("warning: the channel has no route that pages somebody within an hour");
     }
     format!(
         "{} heartbeat {}",

@@ -159,8 +159,8 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         if reply.targets == 0 {
             out.flush()?;
             print_error(&format!(
-                "warning: {} has no route to a target, so only subscribers will see its \
-                 alert; see hubbub route add --help",
+                "warning: {} has no route that pages somebody within an hour; add one with \
+                 hubbub route add --alerts-only",
                 escape_text(&monitor.channel)
             ));
         }

@@ -389,7 +389,13 @@ async fn reply_after(
             message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id);
         Ok(Some(AlertReply {
             duplicate: !has_changed,
-            targets: table.alert_target_count(&alert.channel, alert.priority, access, now_ms),
+            targets: table.alert_target_count(
+                &alert.channel,
+                alert.priority,
+                access,
+                now_ms,
+                |_| true,
+            ),
             subscribers: receivers,
             alert: describe_fully(sql, call, &alert)?,
         }))

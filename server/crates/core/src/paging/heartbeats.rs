@@ -309,7 +309,13 @@ fn write(
     Ok(Ok(HeartbeatReply {
         created: is_new,
         ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
-        targets: table.alert_target_count(&monitor.channel, monitor.priority, access, now_ms),
+        targets: table.alert_target_count(
+            &monitor.channel,
+            monitor.priority,
+            access,
+            now_ms,
+            |path| path.pages_soon(),
+        ),
         heartbeat: describe(monitor, &liveness::outages(sql)?, false, now_ms),
     }))
 }

@@ -8,7 +8,7 @@ use super::transition;
 use crate::delivery::job::{
     self, AlertNotice, FOLLOW_UP_JOB_PRIORITY, JobSubject, RouteJob, alert_job_key,
 };
-use crate::delivery::{Path, Route, RouteTable, Wakeups};
+use crate::delivery::{MAX_PAGE_DELAY_MS, Path, Route, RouteTable, Wakeups};
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
@@ -268,8 +268,8 @@ impl<'a> Pager<'a> {
         let step = path.after_s() as i64;
         let first_ms = round.since_ms + step * 1000;
         // A distant escalation must not hide that nobody is being paged.
-        if first_ms - now_ms > MAX_REPEAT_MS {
-            return Ok(Some((PagingStatus::Nobody, first_ms - MAX_REPEAT_MS)));
+        if first_ms - now_ms > MAX_PAGE_DELAY_MS {
+            return Ok(Some((PagingStatus::Nobody, first_ms - MAX_PAGE_DELAY_MS)));
         }
         if now_ms < first_ms {
             return Ok(Some((PagingStatus::Active, first_ms)));

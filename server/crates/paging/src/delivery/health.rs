@@ -42,8 +42,9 @@ pub fn check_progress(
         }
     }
 
-    let is_heard =
-        |channel: &str, priority| table.alert_target_count(channel, priority, access, now_ms) > 0;
+    let is_heard = |channel: &str, priority| {
+        table.alert_target_count(channel, priority, access, now_ms, |_| true) > 0
+    };
     let mut unpaged = alerts::unpaged_channels(sql, before_ms)?;
     unpaged.retain(|(channel, priority)| !is_heard(channel, *priority));
     if !unpaged.is_empty() && !is_heard(HUB_ALERTS, DEFAULT_ALERT_PRIORITY) {

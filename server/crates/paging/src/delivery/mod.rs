@@ -23,6 +23,7 @@ pub use enqueue::{
     DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
     fit_payload,
 };
+pub(crate) use route::MAX_PAGE_DELAY_MS;
 pub use route::{Path, Route, RouteSource, RouteTarget, authorize_ack, respond_permission};
 pub use sending::send;
 pub use table::{RouteTable, SigningKeys};

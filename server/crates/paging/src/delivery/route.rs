@@ -15,6 +15,8 @@ use std::fmt;
 
 /// The priority that ignores quiet hours.
 const URGENT_PRIORITY: u8 = 5;
+/// The longest wait for a page during which an alert counts as paging somebody.
+pub(crate) const MAX_PAGE_DELAY_MS: i64 = 3_600_000;
 
 /// Where a route's messages come from.
 #[derive(Debug, Clone, PartialEq)]
@@ -402,6 +404,11 @@ impl<'a> Path<'a> {
             && self.takes_ordinary_messages()
             && self.repeat_s().is_none()
             && target.is_some_and(|target| !target.is_private() && !target.needs_channel())
+    }
+
+    /// Returns `true` if the path pages somebody within an hour of an alert's opening.
+    pub fn pages_soon(&self) -> bool {
+        !self.only_forwards() && self.after_s() as i64 * 1000 <= MAX_PAGE_DELAY_MS
     }
 
     /// Returns the configured interval of an alert's repeats and how long they continue, in

@@ -283,18 +283,19 @@ impl RouteTable {
     }
 
     /// Returns the number of destinations that an alert with this priority reaches, at once or by
-    /// escalation.
+    /// escalation, on the paths that pass `accept`.
     pub fn alert_target_count(
         &self,
         channel: &str,
         priority: u8,
         access: &AccessControl,
         now_ms: i64,
+        accept: impl Fn(&Path<'_>) -> bool,
     ) -> u64 {
         let paths = self.authorized_paths(channel, access, now_ms);
         let destinations: HashSet<_> = paths
             .iter()
-            .filter(|path| priority >= path.min_priority())
+            .filter(|path| priority >= path.min_priority() && accept(path))
             .map(|path| &path.last.definition.fingerprint)
             .collect();
         destinations.len() as u64

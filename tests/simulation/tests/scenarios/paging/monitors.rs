@@ -61,6 +61,8 @@ fn expect(f: &mut Fixture, webhook: &Webhook, prefix: &str) {
 fn monitor_follows_its_job(world: &World) {
     let mut f = Fixture::start(world.hub());
     let hook = f.webhook("backup", "hook", "after=0s");
+    f.webhook("backup", "log", "");
+    f.webhook("backup", "distant", "after=2h");
     let added = f.run("heartbeat add backup every=1h grace=1s");
     assert_eq!(
         (&added["heartbeat"]["state"], &added["targets"]),
