@@ -135,11 +135,9 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
         self.exceeds_max_text = body.is_none();
     }
 
-    /// Sets the sequence id from the request's path. Fails with 400 if it is invalid.
-    pub(crate) fn set_sequence_id(&mut self, id: &str) -> Result<(), HttpError> {
-        self.overrides
-            .insert("sequence_id", check_sequence_id(id)?.to_owned());
-        Ok(())
+    /// Sets the sequence id from the request's path.
+    pub(crate) fn set_sequence_id(&mut self, id: &str) {
+        self.overrides.insert("sequence_id", id.to_owned());
     }
 
     /// Creates a draft from a JSON object, whose `message` field is treated as the body.
@@ -376,7 +374,11 @@ fn build<'a>(
         set("content-type", "text/markdown");
     }
     if let Some(sequence_id) = get("sequence_id") {
-        set("sequence", check_sequence_id(&sequence_id)?);
+        // An alert's key may be any text, such as a host name. A schedule needs an id that cancels it.
+        if get("alert").is_none() || get("delay").is_some() {
+            check_sequence_id(&sequence_id)?;
+        }
+        set("sequence", &sequence_id);
     }
 
     publication.is_transient = get("cache").is_some_and(|text| !is_truthy(&text));

@@ -174,7 +174,7 @@ impl HttpSession {
         };
         draft.set_body(bytes.as_deref());
         if let Some(sequence_id) = sequence_id {
-            draft.set_sequence_id(sequence_id)?;
+            draft.set_sequence_id(sequence_id);
         }
         let publication = self.finish_draft(draft).await?;
         self.publish(publication, request, body).await

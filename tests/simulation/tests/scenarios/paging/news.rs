@@ -201,8 +201,13 @@ fn long_alert_is_shortened_in_the_middle(world: &World) {
     let log = format!("start\n{}error", "copying\n".repeat(150_000));
     let title = format!("Title: {}", "x".repeat(2000));
     f.hub
-        .http("POST /ops/a", &["Alert: open", &title], log)
+        .http(
+            "POST /ops/db1.example.org:disk",
+            &["Alert: open", &title],
+            log,
+        )
         .ok();
+    assert_eq!(f.alert("ops", "db1.example.org:disk")["state"], "open");
 
     let page = &f.sent(&hook)[0];
     assert!(
