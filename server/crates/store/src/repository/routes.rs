@@ -345,10 +345,12 @@ pub fn count_due_pages(
     Ok((row.get(0)?, row.get(1)?))
 }
 
-/// Returns `true` if the latest attempt of a route has failed.
-pub fn is_failing(sql: &mut dyn Sql, route: RouteId) -> Result<bool, Error> {
-    let select = "SELECT is_failing FROM route WHERE queue = $1";
-    sql.query_one(select, &[&route])?.get(0)
+/// Returns `true` if the latest attempt of a route has failed, at `since_ms` or later. The time is
+/// in milliseconds since the Unix epoch.
+pub fn has_failed_since(sql: &mut dyn Sql, route: RouteId, since_ms: i64) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM route
+        WHERE queue = $1 AND is_failing AND error_ms BETWEEN $2 AND now_ms())";
+    sql.query_one(select, &[&route, &since_ms])?.get(0)
 }
 
 /// Returns when a route's token bucket for pages is full again, in milliseconds since the Unix

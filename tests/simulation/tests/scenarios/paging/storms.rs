@@ -13,6 +13,7 @@ simulate!(
     storm_does_not_hide_the_alert_of_another_sender,
     stream_of_critical_alerts_does_not_starve_a_lower_priority,
     stream_of_critical_alerts_does_not_starve_a_retry,
+    one_failure_after_a_storm_holds_no_page_for_long,
     program_gets_every_page_in_the_order_of_priority,
     resolved_storm_stops_paging,
     last_notification_about_a_flapping_alert_is_true,
@@ -156,6 +157,27 @@ fn stream_of_critical_alerts_does_not_starve_a_retry(world: &World) {
         world.advance(10 * SECOND);
         f.run(&format!("alert open ops priority=5 critical {number}"));
     }
+    assert_eq!(
+        f.alert("ops", "error")["deliveries"][0]["state"],
+        "accepted"
+    );
+}
+
+fn one_failure_after_a_storm_holds_no_page_for_long(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    for number in 0..19 {
+        f.run(&format!("alert open ops priority=5 critical {number}"));
+        f.sent(&phone);
+    }
+    f.respond(&phone, Response::Status(500));
+    f.run("alert open ops key=blip priority=5 blip");
+    f.wait_for_route(phone.id, "state", "failing");
+    f.run("alert ack ops blip");
+    f.respond(&phone, Response::OK);
+
+    f.run("alert open ops key=error error");
+    world.advance(42 * SECOND);
     assert_eq!(
         f.alert("ops", "error")["deliveries"][0]["state"],
         "accepted"

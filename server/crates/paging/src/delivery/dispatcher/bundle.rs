@@ -16,7 +16,7 @@ const REFILL_MS: i64 = 10_000;
 const SHARED_REFILL_MS: i64 = 500;
 
 /// A page that has waited this long needs no token, because more urgent pages may take them all.
-/// On a failing route it always needs one, so that the retries of a storm do not multiply.
+/// The wait starts again when the route fails, so that the retries of a storm do not multiply.
 const MAX_WAIT_MS: i64 = 30_000;
 
 /// Up to this many senders get bundles of their own, so that one's storm does not hide another's
@@ -40,12 +40,17 @@ pub(super) fn admit(
         REFILL_MS
     };
     let full_ms = routes::bucket_full_ms(sql, route.id)?;
-    let used_ms = (full_ms - now_ms).max(0);
+    let used_ms = match full_ms - now_ms {
+        // The clock has been set back.
+        used_ms if used_ms > capacity_ms(5) => 0,
+        used_ms => used_ms.max(0),
+    };
     let left_ms = capacity_ms(priority) - used_ms - cost_ms;
 
+    let since_ms = now_ms - MAX_WAIT_MS;
     if left_ms >= 0 {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
-    } else if now_ms - job.created_ms < MAX_WAIT_MS || routes::is_failing(sql, route.id)? {
+    } else if job.created_ms > since_ms || routes::has_failed_since(sql, route.id, since_ms)? {
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can count the others.
         let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
