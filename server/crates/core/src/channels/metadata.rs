@@ -189,12 +189,12 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     });
     let (losses, paged) = check.await??;
 
+    // The dead letters go first, so that the command can be repeated after a crash.
+    call.wait(cascade.clone().run(engine, tenant.id)).await??;
     // Whoever was paged must learn that it is over. A full disk must not prevent the deletion.
     if let Err(error) = resolve_all(&call, &paged).await {
         log::warn!(channel = name.as_str(); "cannot resolve the alerts: {}", error.message);
     }
-    // The dead letters go first, so that the command can be repeated after a crash.
-    call.wait(cascade.clone().run(engine, tenant.id)).await??;
     let sync = server.channel_sync.clone();
     sync.commit(tenant.id, name.clone(), plan).await?;
     let change = losses

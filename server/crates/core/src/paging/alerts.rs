@@ -305,7 +305,13 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
     if may_write.is_err() && ack_for_s.is_some() {
         charge_snooze(&call, &alert)?;
     }
-    let change = AlertChange::new(&call, state, ack_for_s);
+    let change = AlertChange {
+        tenant: call.tenant(),
+        state,
+        ack_for_s,
+        from: call.caller.name.clone(),
+        by: call.caller.actor(),
+    };
     let published = call.turn(|turn| call.server.change_alert(&alert, change, turn))?;
     reply_after(&call, published, AlertRef::Id(alert.id), state).await
 }
@@ -319,15 +325,47 @@ pub(crate) async fn resolve_all(call: &Arc<OwnedCall>, ids: &[AlertId]) -> Resul
     for ids in ids.chunks(BATCH).map(<[_]>::to_vec) {
         let alerts = call.query(move |sql, _| alerts::load(sql, &ids)).await?;
         let published: Result<Vec<_>> = call.turn(|turn| {
-            let resolve = |alert| {
-                let change = AlertChange::new(call, AlertState::Resolved, None);
-                call.server.change_alert(alert, change, turn)
-            };
+            let resolve = |alert| resolve_for_deletion(call, alert, turn);
             alerts.iter().map(resolve).collect()
         });
         try_join_all(published?).await?;
     }
     Ok(())
+}
+
+fn resolve_for_deletion(
+    call: &OwnedCall,
+    alert: &Alert,
+    turn: &mut TurnContext,
+) -> Result<PublishFuture> {
+    let mut headers = Headers::default();
+    headers.set(header::STATE, AlertState::Resolved.as_str());
+    headers.set(header::KEY, &alert.key);
+    headers.set("title", "the channel is being deleted");
+    let message = ItemBuf {
+        payload: Payload::Text("Resolved, because the channel is being deleted").into(),
+        headers,
+        reply: None,
+    };
+
+    let reload = transition::reloader(alert);
+    let author = AlertAuthor {
+        tenant: None,
+        actor: Some(call.caller.actor()),
+        precondition: Some(Arc::new(move |sql| {
+            Ok(reload(sql)?.is_some_and(|alert| alert.resolved_ms.is_none()))
+        })),
+    };
+    let server = &call.server;
+    let channel = server.hub.channels.open(&alert.channel, turn.now)?;
+    server.publish_authorized(
+        &channel,
+        &ClientName::hub(),
+        message.item(),
+        author,
+        None,
+        turn,
+    )
 }
 
 /// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
@@ -415,18 +453,6 @@ pub(super) struct AlertChange {
     pub from: ClientName,
     /// The author that the alert and the audit log record.
     pub by: Actor,
-}
-
-impl AlertChange {
-    fn new(call: &OwnedCall, state: AlertState, ack_for_s: Option<u64>) -> AlertChange {
-        AlertChange {
-            tenant: call.tenant(),
-            state,
-            ack_for_s,
-            from: call.caller.name.clone(),
-            by: call.caller.actor(),
-        }
-    }
 }
 
 impl Server {

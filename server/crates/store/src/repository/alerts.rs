@@ -175,6 +175,14 @@ macro_rules! is_unpaged {
     };
 }
 
+/// The condition that a row of `alert_delivery` is a page that may reach its target or has done so.
+macro_rules! may_have_paged {
+    () => {
+        "step >= 0 AND (state = 'accepted' OR is_unconfirmed OR EXISTS (SELECT 1 FROM job AS page
+            WHERE page.queue = route AND page.key = 'page-' || alert.id AND page.is_leased))"
+    };
+}
+
 /// Returns the occurrence with this id.
 pub fn get(sql: &mut dyn Sql, id: AlertId) -> Result<Option<Alert>, Error> {
     let row = sql.query_opt(select!("id = $1"), &[&id])?;
@@ -426,18 +434,24 @@ pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result
 
 /// Returns the ids of a channel's unresolved alerts of which a page may have reached a target.
 pub fn paged_in(sql: &mut dyn Sql, channel: &str) -> Result<Vec<AlertId>, Error> {
-    let select = "SELECT id FROM alert WHERE channel = $1 AND resolved_ms IS NULL
-        AND EXISTS (SELECT 1 FROM alert_delivery
-            WHERE alert = alert.id AND (state = 'accepted' OR is_unconfirmed))";
+    let select = concat!(
+        "SELECT id FROM alert WHERE channel = $1 AND resolved_ms IS NULL
+            AND EXISTS (SELECT 1 FROM alert_delivery WHERE alert = alert.id AND ",
+        may_have_paged!(),
+        ")"
+    );
     ids(&sql.query(select, &[&channel])?)
 }
 
 /// Returns the ids of the jobs that tell a target of the resolution of one of a channel's alerts,
 /// after a page may have reached it.
 pub(super) fn pending_resolutions(sql: &mut dyn Sql, channel: &str) -> Result<Vec<i64>, Error> {
-    let select = "SELECT DISTINCT job.id FROM alert JOIN alert_delivery ON alert = alert.id
-        JOIN job ON job.queue = route AND job.key = 'alert-' || alert.id || '-resolved'
-        WHERE alert.channel = $1 AND step >= 0 AND (state = 'accepted' OR is_unconfirmed)";
+    let select = concat!(
+        "SELECT DISTINCT job.id FROM alert JOIN alert_delivery ON alert = alert.id
+            JOIN job ON job.queue = route AND job.key = 'alert-' || alert.id || '-resolved'
+        WHERE alert.channel = $1 AND ",
+        may_have_paged!()
+    );
     ids(&sql.query(select, &[&channel])?)
 }
 

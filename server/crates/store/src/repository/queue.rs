@@ -24,7 +24,7 @@ pub struct NewJob<'a> {
     pub key: Option<&'a str>,
     /// The account or tenant that the job is charged to.
     pub owner: Option<&'a str>,
-    /// The associated channel. Deleting it also deletes the job.
+    /// The associated channel. Deleting it also deletes the job, unless that resolves a page.
     pub channel: Option<&'a str>,
     /// The due time in milliseconds since the Unix epoch, or `None` for now.
     pub due_ms: Option<i64>,

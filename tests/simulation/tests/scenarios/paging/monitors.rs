@@ -18,6 +18,7 @@ simulate!(
     resolved_alert_counts_toward_the_history_of_the_monitors_owner,
     deleting_a_channel_deletes_its_alerts_monitor_and_deliveries,
     deleting_a_channel_tells_whoever_was_paged,
+    resolution_of_a_deleted_channel_does_not_follow_a_new_page,
     every_kind_of_outage_excuses_one_run,
     second_outage_does_not_hide_a_dead_job,
     restart_at_another_time_changes_no_deadline,
@@ -179,7 +180,7 @@ fn deleting_a_channel_tells_whoever_was_paged(world: &World) {
     let paged = f.webhook("ops", "paged", "after=0s");
     let broken = f.webhook("ops", "broken", "after=0s");
     let unreached = f.webhook("ops", "unreached", "");
-    f.respond(&unreached, Response::Status(500));
+    f.respond(&unreached, Response::RetryAfter(20));
     for key in ["earlier", "open"] {
         f.run(&format!("alert open ops key={key} {key}"));
     }
@@ -187,6 +188,7 @@ fn deleting_a_channel_tells_whoever_was_paged(world: &World) {
         assert_eq!(f.sent(target).len(), 2);
         f.respond(target, Response::Status(500));
     }
+    world.advance(SECOND);
     f.run("alert resolve ops earlier");
     f.run("delete ops");
     world.advance(SECOND);
@@ -208,6 +210,21 @@ fn deleting_a_channel_tells_whoever_was_paged(world: &World) {
     f.wait_for_route(broken.id, "waiting", 0);
     let copies = world.sql("SELECT count(*) FROM channel WHERE name LIKE '%dead%'");
     assert_eq!(copies, ["0"]);
+}
+
+fn resolution_of_a_deleted_channel_does_not_follow_a_new_page(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "hook", "after=0s");
+    f.run("alert open ops key=a old");
+    f.sent(&hook);
+    f.respond(&hook, Response::Status(500));
+    f.run("delete ops");
+    let title = &f.next(&hook).json()["headers"]["title"];
+    assert_eq!(title, "the channel is being deleted");
+
+    f.respond(&hook, Response::OK);
+    f.run("alert open ops key=a new");
+    assert_eq!(f.sent(&hook), ["alert.opened new"]);
 }
 
 fn ping_monitor_counts_only_its_url(world: &World) {

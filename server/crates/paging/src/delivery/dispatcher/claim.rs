@@ -257,6 +257,12 @@ fn decide(
         let is_open = state == Some(AlertState::Open);
         let is_obsolete = match notice.reason {
             DeliveryReason::Acked => is_open,
+            // The channel was deleted. If it has this alert again, that must have the last word.
+            DeliveryReason::Resolved if state.is_none() => {
+                let latest =
+                    alerts::latest(recorder.sql, channel.unwrap_or_default(), &notice.key)?;
+                latest.is_some_and(|alert| alert.resolved_ms.is_none())
+            }
             DeliveryReason::Resolved => false,
             _ => !is_open && (held_until.is_some() || !route.keeps_record()),
         };
