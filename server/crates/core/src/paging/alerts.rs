@@ -12,7 +12,7 @@ use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
 use hubbub_paging::delivery::job::alert_job_key;
-use hubbub_paging::delivery::{RouteTable, authorize_ack, respond_permission};
+use hubbub_paging::delivery::{Path, RouteTable, authorize_ack, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -57,7 +57,8 @@ impl AlertRef {
 /// Describes an alert with its timeline. A caller who may only publish to the channel learns
 /// its state, but not its content or its recipients.
 fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
-    let mut info = describe(alert, &call.server.routes.table(), usize::MAX);
+    let table = call.server.routes.table();
+    let mut info = describe(alert, &table, usize::MAX);
     if !call.may(Permission::Read, &alert.channel) {
         (info.title, info.text) = (None, String::new());
         return Ok(info);
@@ -67,6 +68,8 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
         let details = delivery.details;
         if delivery.state == DeliveryState::Retrying
             && info.paging == Some(PagingStatus::Active)
+            && let Some((first, last)) = table.get(details.via).zip(table.get(details.route))
+            && !(Path { first, last }).only_forwards()
             && let key = alert_job_key(alert.id, DeliveryReason::Opened)
             && let Some(retry) = queue::get(sql, details.route, &key)?
         {

@@ -398,7 +398,7 @@ impl<'a> Path<'a> {
 
     /// Returns `true` if the path copies a channel to a shared target, such as a team's chat. It
     /// reports every change of an alert once. All other paths page until an acknowledgment.
-    pub(crate) fn only_forwards(&self) -> bool {
+    pub fn only_forwards(&self) -> bool {
         let target = self.last.endpoint.target();
         self.last.person().is_none()
             && self.takes_ordinary_messages()

@@ -172,6 +172,12 @@ fn next_page_is_the_retry_of_a_failed_one(world: &World) {
     world.advance(SECOND);
     let next_page = f.alert("ops", "a")["next_page_at"].to_string();
     assert!(next_page.contains("T00:00:05"), "{next_page}");
+
+    f.respond(&pager, Response::OK);
+    world.advance(10 * SECOND);
+    let repeat = f.alert("ops", "a")["next_page_at"].to_string();
+    let seconds = ["T00:05:05", "T00:05:06"];
+    assert!(seconds.iter().any(|at| repeat.contains(at)), "{repeat}");
 }
 
 fn clock_that_is_set_back_does_not_extend_an_acknowledgment(world: &World) {

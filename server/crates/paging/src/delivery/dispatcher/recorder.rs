@@ -397,6 +397,10 @@ impl<'a> Recorder<'a> {
             return Ok(());
         };
         alerts::update_delivery(self.sql, notice.record, state, error)?;
+        if attempt.is_page() && attempt.attempts > 1 {
+            // The next page is planned anew, because it counts from this one.
+            alerts::set_timer(self.sql, notice.alert, attempt.priority, self.now_ms)?;
+        }
         self.expedite_successor(attempt, notice)
     }
 
