@@ -213,12 +213,14 @@ fn deleting_a_channel_tells_whoever_was_paged(world: &World) {
 }
 
 fn resolution_of_a_deleted_channel_does_not_follow_a_new_page(world: &World) {
-    let mut f = Fixture::start(world.hub());
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    ann.call("create ops").ok();
     let hook = f.webhook("ops", "hook", "after=0s");
-    f.run("alert open ops key=a old");
+    ann.call("alert open ops key=a old").ok();
     f.sent(&hook);
     f.respond(&hook, Response::Status(500));
-    f.run("delete ops");
+    ann.call("delete ops").ok();
     let title = &f.next(&hook).json()["headers"]["title"];
     assert_eq!(title, "the channel is being deleted");
 
