@@ -378,14 +378,11 @@ impl<'a> Pager<'a> {
 
         self.wakeups.add_route(route, job.to_row().bytes(), true);
         // A bundle tells the senders of alerts apart. No account has such a name.
-        let monitor = match alert.key.as_str() {
-            HEARTBEAT_KEY => monitors::get(self.sql, &alert.channel)?,
-            _ => None,
+        let sender = match alert.key.as_str() {
+            HEARTBEAT_KEY => monitors::get(self.sql, &alert.channel)?.map(|monitor| monitor.tenant),
+            _ => Some(alert.tenant.clone()),
         };
-        let tenant = monitor
-            .as_ref()
-            .map_or(&alert.tenant, |monitor| &monitor.tenant);
-        let owner = format!("$alerts/{tenant}");
+        let owner = format!("$alerts/{}", sender.unwrap_or_default());
         let row = NewJob {
             owner: Some(&owner),
             ..job.to_row()

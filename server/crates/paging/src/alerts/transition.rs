@@ -44,8 +44,8 @@ const QUIET_PRIORITY: u8 = 2;
 /// The bounds of the interval at which a growing group pages. Within them, it is the alert's age.
 const MIN_NEWS_INTERVAL_MS: i64 = 30_000;
 const MAX_NEWS_INTERVAL_MS: i64 = 300_000;
-/// The value that is stored as the tenant of alerts that the hub opens itself. The quota of
-/// monitors bounds them.
+/// The value that is stored as the tenant of alerts that the hub opens itself. Apart from its own
+/// few, it has one for each channel with a monitor, so the quota of channels bounds them.
 pub(super) const HUB_TENANT: &str = "hub";
 
 /// A message with the `alert` header.

@@ -331,14 +331,16 @@ pub fn active(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<Vec<RouteId>, Err
     ids(&sql.query(select, &[&MAX_PAGE_PAUSE_MS, &routes])?)
 }
 
-/// Returns the number of a route's due pages that have exactly this priority, and of their owners.
+/// Returns the number of a route's due pages that have exactly this priority, and the number of
+/// owners of those that have at most this priority.
 pub fn count_due_pages(
     sql: &mut dyn Sql,
     route: RouteId,
     priority: u8,
 ) -> Result<(i64, usize), Error> {
     let select = concat!(
-        "SELECT count(*), count(DISTINCT owner) FROM job WHERE priority = $2 AND ",
+        "SELECT count(CASE WHEN priority = $2 THEN 1 END), count(DISTINCT owner)
+        FROM job WHERE priority <= $2 AND ",
         due_pages!("$1")
     );
     let row = sql.query_one(select, &[&route, &u16::from(priority)])?;
@@ -367,7 +369,7 @@ pub fn set_bucket_full_ms(sql: &mut dyn Sql, route: RouteId, full_ms: i64) -> Re
 }
 
 /// Postpones a route's due pages of at most this priority to `until_ms`, in milliseconds since the
-/// Unix epoch. Among those with exactly this priority, `owner` selects one sender's.
+/// Unix epoch. `owner` selects one sender's.
 ///
 /// Returns leases on them, which last until they are claimed, held again or replaced.
 pub fn hold_pages(
@@ -379,8 +381,7 @@ pub fn hold_pages(
 ) -> Result<Vec<Lease>, Error> {
     let update = concat!(
         "UPDATE job SET due_ms = $3, fence = fence + 1
-        WHERE priority <= $2 AND (priority < $2 OR owner = coalesce($4, owner))
-            AND NOT is_leased AND ",
+        WHERE priority <= $2 AND owner = coalesce($4, owner) AND NOT is_leased AND ",
         due_pages!("$1"),
         " RETURNING id, fence"
     );

@@ -120,6 +120,18 @@ fn storm_does_not_hide_the_alert_of_another_sender(world: &World) {
     f.run("alert open ops priority=max outage");
     world.advance(25 * SECOND);
     assert!(f.sent(&phone).contains(&"alert.opened outage".to_owned()));
+
+    // Neither does it hide a lower priority, at which it has older pages, or the repeat of that.
+    pipeline(&mut noisy, storm("open", 30, 4));
+    pipeline(
+        &mut noisy,
+        (0..30).map(|n| change("open", &n.to_string(), 5)).collect(),
+    );
+    f.run("alert open ops error");
+    world.advance(45 * SECOND);
+    assert!(f.sent(&phone).contains(&"alert.opened error".to_owned()));
+    world.fast_forward(6 * MINUTE);
+    assert!(f.sent(&phone).contains(&"alert.repeated error".to_owned()));
 }
 
 fn stream_of_critical_alerts_does_not_starve_a_lower_priority(world: &World) {

@@ -20,8 +20,8 @@ const SHARED_REFILL_MS: i64 = 500;
 const MAX_WAIT_MS: i64 = 30_000;
 
 /// Up to this many senders get bundles of their own, so that one's storm does not hide another's
-/// alert. With more, the last would wait too long.
-const MAX_SENDERS: usize = 6;
+/// alert. More would ring too often.
+const MAX_SENDERS: usize = 4;
 
 /// Takes a token for a page with this priority, which has been claimed from a route's queue. Returns
 /// the other pages that it must count, because the tokens do not suffice for them.
@@ -62,8 +62,7 @@ pub(super) fn admit(
     if competitors.max(1) <= left_ms / cost_ms {
         return Ok(Some(Vec::new()));
     }
-    // Only tokens limit the number of bundles, so one without a token counts every sender's pages.
-    let owner = if left_ms >= 0 && senders <= MAX_SENDERS {
+    let owner = if senders <= MAX_SENDERS {
         job.owner.as_deref()
     } else {
         None
