@@ -107,6 +107,7 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
         "UPDATE job SET created_ms = $1
             WHERE created_ms > $1 AND queue IN (SELECT queue FROM route)",
         "UPDATE route SET paused_until_ms = 0 WHERE paused_until_ms > $1",
+        "UPDATE route SET bucket_full_ms = 0 WHERE bucket_full_ms > $1",
         "UPDATE silence SET since_ms = $1, until_ms = until_ms - since_ms + $1 WHERE since_ms > $1",
         "UPDATE alert SET acked_ms = $1, acked_until_ms = acked_until_ms - acked_ms + $1
             WHERE resolved_ms IS NULL AND acked_ms > $1",

@@ -331,16 +331,14 @@ pub fn active(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<Vec<RouteId>, Err
     ids(&sql.query(select, &[&MAX_PAGE_PAUSE_MS, &routes])?)
 }
 
-/// Returns the number of a route's due pages that have exactly this priority, and the number of
-/// owners of those that have at most this priority.
+/// Returns the number of a route's due pages that have exactly this priority, and of their owners.
 pub fn count_due_pages(
     sql: &mut dyn Sql,
     route: RouteId,
     priority: u8,
 ) -> Result<(i64, usize), Error> {
     let select = concat!(
-        "SELECT count(CASE WHEN priority = $2 THEN 1 END), count(DISTINCT owner)
-        FROM job WHERE priority <= $2 AND ",
+        "SELECT count(*), count(DISTINCT owner) FROM job WHERE priority = $2 AND ",
         due_pages!("$1")
     );
     let row = sql.query_one(select, &[&route, &u16::from(priority)])?;

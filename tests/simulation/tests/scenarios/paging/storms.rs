@@ -13,6 +13,7 @@ simulate!(
     storm_does_not_hide_the_alert_of_another_sender,
     stream_of_critical_alerts_does_not_starve_a_lower_priority,
     stream_of_critical_alerts_does_not_starve_a_retry,
+    streams_of_several_senders_do_not_starve_another,
     one_failure_after_a_storm_holds_no_page_for_long,
     program_gets_every_page_in_the_order_of_priority,
     resolved_storm_stops_paging,
@@ -194,6 +195,24 @@ fn one_failure_after_a_storm_holds_no_page_for_long(world: &World) {
         f.alert("ops", "error")["deliveries"][0]["state"],
         "accepted"
     );
+}
+
+fn streams_of_several_senders_do_not_starve_another(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    let mut senders = ["a", "b"].map(|name| f.account(name, "can=write=ops"));
+    pipeline(&mut senders[0], storm("open", 25, 5));
+    for second in 0..55 {
+        if second == 10 {
+            f.run("alert open ops error");
+        }
+        let key = format!("stream-{second}");
+        pipeline(&mut senders[second % 2], vec![change("open", &key, 5)]);
+        world.advance(SECOND);
+    }
+    let sent = Vec::from_iter(Receiver.take(&phone.path).iter().map(summary));
+    assert!(sent.contains(&"alert.opened error".to_owned()), "{sent:?}");
+    assert!(sent.len() < 30, "{sent:?}");
 }
 
 fn program_gets_every_page_in_the_order_of_priority(world: &World) {

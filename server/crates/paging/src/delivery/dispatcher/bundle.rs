@@ -19,14 +19,15 @@ const SHARED_REFILL_MS: i64 = 500;
 /// The wait starts again when the route fails, so that the retries of a storm do not multiply.
 const MAX_WAIT_MS: i64 = 30_000;
 
-/// Up to this many senders get bundles of their own, so that one's storm does not hide another's
-/// alert. More would ring too often.
+/// Up to this many senders of one priority get bundles of their own, so that one's storm does not
+/// hide another's alert. More would ring too often.
 const MAX_SENDERS: usize = 4;
 
 /// Takes a token for a page with this priority, which has been claimed from a route's queue. Returns
 /// the other pages that it must count, because the tokens do not suffice for them.
 ///
-/// Returns `None` if there is no token. The page then waits in the queue, with the other due ones.
+/// Returns `None` if there is no token. The page then waits in the queue, with exactly the pages that
+/// it would count. It thus holds up no page that it does not take along later.
 pub(super) fn admit(
     sql: &mut dyn Sql,
     route: &Route,
@@ -39,13 +40,18 @@ pub(super) fn admit(
     } else {
         REFILL_MS
     };
-    let full_ms = routes::bucket_full_ms(sql, route.id)?;
-    let used_ms = match full_ms - now_ms {
-        // The clock has been set back.
+    let used_ms = match routes::bucket_full_ms(sql, route.id)? - now_ms {
+        // The clock was set back while the hub had no deadline, so nothing has reset the bucket.
         used_ms if used_ms > capacity_ms(5) => 0,
         used_ms => used_ms.max(0),
     };
     let left_ms = capacity_ms(priority) - used_ms - cost_ms;
+    let (competitors, senders) = routes::count_due_pages(sql, route.id, priority)?;
+    let owner = if senders <= MAX_SENDERS {
+        job.owner.as_deref()
+    } else {
+        None
+    };
 
     let since_ms = now_ms - MAX_WAIT_MS;
     if left_ms >= 0 {
@@ -54,19 +60,13 @@ pub(super) fn admit(
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can count the others.
         let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
-        routes::hold_pages(sql, route.id, priority, None, now_ms + wait_ms)?;
+        routes::hold_pages(sql, route.id, priority, owner, now_ms + wait_ms)?;
         return Ok(None);
     }
 
-    let (competitors, senders) = routes::count_due_pages(sql, route.id, priority)?;
     if competitors.max(1) <= left_ms / cost_ms {
         return Ok(Some(Vec::new()));
     }
-    let owner = if senders <= MAX_SENDERS {
-        job.owner.as_deref()
-    } else {
-        None
-    };
     routes::hold_pages(sql, route.id, priority, owner, now_ms + REFILL_MS).map(Some)
 }
 
