@@ -344,7 +344,11 @@ fn resolve_for_deletion(
     let mut headers = Headers::default();
     headers.set(header::STATE, AlertState::Resolved.as_str());
     headers.set(header::KEY, &alert.key);
-    headers.set("title", "the channel is being deleted");
+    let mut title = "the channel is being deleted".to_owned();
+    if let Some(own) = Headers::trusted(alert.headers.as_deref()).get("title") {
+        title += &format!(": {own}");
+    }
+    headers.set("title", &title);
     let message = ItemBuf {
         payload: Payload::Text("Resolved, because the channel is being deleted").into(),
         headers,

@@ -6,7 +6,7 @@ use super::recorder::{Attempt, Recorder};
 use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_key};
 use crate::delivery::route::{Path, Route, authorize_ack};
 use crate::delivery::{Routes, watchdog};
-use hubbub_notify::{OutboundKind, OutboundMessage};
+use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::overlap;
@@ -257,11 +257,8 @@ fn decide(
         let is_open = state == Some(AlertState::Open);
         let is_obsolete = match notice.reason {
             DeliveryReason::Acked => is_open,
-            // The channel was deleted. If it has this alert again, that must have the last word.
             DeliveryReason::Resolved if state.is_none() => {
-                let latest =
-                    alerts::latest(recorder.sql, channel.unwrap_or_default(), &notice.key)?;
-                latest.is_some_and(|alert| alert.resolved_ms.is_none())
+                return decide_orphan(recorder, route, job, notice);
             }
             DeliveryReason::Resolved => false,
             _ => !is_open && (held_until.is_some() || !route.keeps_record()),
@@ -272,11 +269,7 @@ fn decide(
         if await_predecessor(recorder, route, notice, delivery.priority(&message.headers))? {
             return Ok(Decision::Postpone(RECHECK_INTERVAL));
         }
-        // The deletion of a channel leaves only the resolutions that are wanted.
-        if follow_up.is_some()
-            && state.is_some()
-            && !alerts::wants_follow_up(recorder.sql, notice.alert, route.id)?
-        {
+        if follow_up.is_some() && !alerts::wants_follow_up(recorder.sql, notice.alert, route.id)? {
             return Ok(Decision::Cancel(None));
         }
     }
@@ -285,6 +278,32 @@ fn decide(
         let remaining = Duration::from_millis((until_ms - now_ms).max(1) as u64);
         Decision::Postpone(remaining.min(RECHECK_INTERVAL))
     }))
+}
+
+/// Decides on the resolution of an alert that was deleted with its channel. No record of its pages
+/// is left to keep them in order.
+fn decide_orphan(
+    recorder: &mut Recorder<'_>,
+    route: &Route,
+    job: &Job,
+    notice: &AlertNotice,
+) -> Result<Decision, Error> {
+    // A page may still be on its way.
+    let age = Duration::from_millis(recorder.now_ms.abs_diff(job.created_ms));
+    if age < SEND_TIMEOUT {
+        return Ok(Decision::Postpone(SEND_TIMEOUT - age));
+    }
+    // If the alert is back and has a page for this route, that must have the last word.
+    let channel = job.channel.as_deref().unwrap_or_default();
+    if let Some(alert) = alerts::latest(recorder.sql, channel, &notice.key)?
+        && alert.resolved_ms.is_none()
+        && alerts::recipients(recorder.sql, alert.id)?
+            .iter()
+            .any(|paged| paged.route == route.id)
+    {
+        return Ok(Decision::Cancel(None));
+    }
+    Ok(Decision::Send)
 }
 
 /// Returns an authorized path to `route`: the one through `first`, or else another that would have
