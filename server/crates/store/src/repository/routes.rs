@@ -345,6 +345,23 @@ pub fn count_due_pages(
     Ok((row.get(0)?, row.get(1)?))
 }
 
+/// Returns when the oldest of the pages that [`hold_pages`] would select was created, in
+/// milliseconds since the Unix epoch.
+pub fn oldest_due_page_ms(
+    sql: &mut dyn Sql,
+    route: RouteId,
+    priority: u8,
+    owner: Option<&str>,
+) -> Result<Option<i64>, Error> {
+    let select = concat!(
+        "SELECT min(created_ms) FROM job
+        WHERE priority <= $2 AND owner = coalesce($3, owner) AND NOT is_leased AND ",
+        due_pages!("$1")
+    );
+    sql.query_one(select, &[&route, &u16::from(priority), &owner])?
+        .get(0)
+}
+
 /// Returns `true` if the latest attempt of a route has failed, at `since_ms` or later. The time is
 /// in milliseconds since the Unix epoch.
 pub fn has_failed_since(sql: &mut dyn Sql, route: RouteId, since_ms: i64) -> Result<bool, Error> {

@@ -2,9 +2,9 @@
 
 use crate::fixture::{Fixture, NOTHING, Webhook, summary};
 use hubbub_shared::protocol::limits::{MAX_ALERTS_PER_TENANT, RESERVED_ALERTS_PER_PRIORITY};
-use hubbub_simulation::{MINUTE, Receiver, SECOND, World, simulate};
-use hubbub_tests::Client;
+use hubbub_simulation::{MINUTE, Receiver, SECOND, World, seeds, simulate};
 use hubbub_tests::environment::receiver::Response;
+use hubbub_tests::{Backend, Client};
 use serde_json::{Value, json};
 
 simulate!(
@@ -213,6 +213,39 @@ fn streams_of_several_senders_do_not_starve_another(world: &World) {
     let sent = Vec::from_iter(Receiver.take(&phone.path).iter().map(summary));
     assert!(sent.contains(&"alert.opened error".to_owned()), "{sent:?}");
     assert!(sent.len() < 30, "{sent:?}");
+}
+
+#[test]
+fn random_storms_ring_rarely_and_hold_no_page_for_long() {
+    for seed in seeds(3) {
+        World::run(Backend::Sqlite, seed, |world| {
+            let mut f = Fixture::with_accounts(world.hub());
+            let phone = page_ann(&mut f);
+            let names = (0..fastrand::u8(1..8)).map(|number| format!("s{number}"));
+            let mut senders = Vec::from_iter(names.map(|name| f.account(&name, "can=write=ops")));
+            let max_priority = fastrand::u8(3..=5);
+
+            let mut count = 0;
+            for _ in 0..60 {
+                for _ in 0..fastrand::u8(..4) {
+                    count += 1;
+                    let sender = fastrand::choice(&mut senders).unwrap();
+                    let priority =
+                        max_priority - fastrand::u8(..3).saturating_sub(fastrand::u8(..2));
+                    pipeline(sender, vec![change("open", &count.to_string(), priority)]);
+                }
+                world.advance(SECOND);
+            }
+            let (early, early_pages) = count_pages(&phone);
+            let limit = if max_priority == 3 { 20 } else { 35 };
+            assert!(early < limit, "{early} notifications");
+
+            world.advance(MINUTE);
+            assert_eq!(early_pages + count_pages(&phone).1, count);
+            let late = "SELECT updated_ms - queued_ms FROM alert_delivery WHERE updated_ms - queued_ms > 45000";
+            assert_eq!(world.sql(late), NOTHING);
+        });
+    }
 }
 
 fn program_gets_every_page_in_the_order_of_priority(world: &World) {

@@ -53,10 +53,9 @@ pub(super) fn admit(
         None
     };
 
-    let since_ms = now_ms - MAX_WAIT_MS;
     if left_ms >= 0 {
         routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
-    } else if job.created_ms > since_ms || routes::has_failed_since(sql, route.id, since_ms)? {
+    } else if !is_overdue(sql, route, job, priority, owner, now_ms)? {
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can count the others.
         let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
@@ -68,6 +67,21 @@ pub(super) fn admit(
         return Ok(Some(Vec::new()));
     }
     routes::hold_pages(sql, route.id, priority, owner, now_ms + REFILL_MS).map(Some)
+}
+
+/// Returns `true` if a page, or one that it would count, has waited for [`MAX_WAIT_MS`].
+fn is_overdue(
+    sql: &mut dyn Sql,
+    route: &Route,
+    job: &Job,
+    priority: u8,
+    owner: Option<&str>,
+    now_ms: i64,
+) -> Result<bool, Error> {
+    let since_ms = now_ms - MAX_WAIT_MS;
+    let oldest_ms = routes::oldest_due_page_ms(sql, route.id, priority, owner)?;
+    let has_waited = job.created_ms <= since_ms || oldest_ms.is_some_and(|at_ms| at_ms <= since_ms);
+    Ok(has_waited && !routes::has_failed_since(sql, route.id, since_ms)?)
 }
 
 /// Returns how much of the bucket a page with this priority may use.
