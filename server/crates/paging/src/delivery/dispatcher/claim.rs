@@ -3,6 +3,7 @@
 use super::bundle;
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
+use super::scheduler::MAX_WAIT;
 use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_key};
 use crate::delivery::route::{Path, Route, authorize_ack};
 use crate::delivery::{Routes, watchdog};
@@ -288,22 +289,25 @@ fn decide_orphan(
     job: &Job,
     notice: &AlertNotice,
 ) -> Result<Decision, Error> {
-    // A page may still be on its way.
+    // A page that was claimed before the resolution may still be on its way.
     let age = Duration::from_millis(recorder.now_ms.abs_diff(job.created_ms));
-    if age < SEND_TIMEOUT {
-        return Ok(Decision::Postpone(SEND_TIMEOUT - age));
+    let remaining = (MAX_WAIT + SEND_TIMEOUT).saturating_sub(age);
+    if !remaining.is_zero() {
+        return Ok(Decision::Postpone(remaining));
     }
-    // If the alert is back and has a page for this route, that must have the last word.
+
+    // If the alert is back, its page must have the last word.
     let channel = job.channel.as_deref().unwrap_or_default();
-    if let Some(alert) = alerts::latest(recorder.sql, channel, &notice.key)?
-        && alert.resolved_ms.is_none()
-        && alerts::recipients(recorder.sql, alert.id)?
-            .iter()
-            .any(|paged| paged.route == route.id)
-    {
-        return Ok(Decision::Cancel(None));
+    let Some(alert) = alerts::latest(recorder.sql, channel, &notice.key)? else {
+        return Ok(Decision::Send);
+    };
+    if !alerts::pending_notices(recorder.sql, alert.id, route.id)?.is_empty() {
+        Ok(Decision::Postpone(SEND_TIMEOUT))
+    } else if alerts::wants_follow_up(recorder.sql, alert.id, route.id)? {
+        Ok(Decision::Cancel(None))
+    } else {
+        Ok(Decision::Send)
     }
-    Ok(Decision::Send)
 }
 
 /// Returns an authorized path to `route`: the one through `first`, or else another that would have

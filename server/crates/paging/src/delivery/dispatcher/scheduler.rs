@@ -17,7 +17,7 @@ const SLOW_PERIOD: Duration = Duration::from_secs(300);
 pub(super) const PARALLEL_AFTER: Duration = Duration::from_millis(100);
 /// A claimed job that has waited this long returns to its queue, because the checks that were made
 /// when it was claimed may be out of date.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 /// How long a server that [should yield](Profile::should_yield) leaves due jobs to the others. They
 /// poll every second.
 const YIELD_TIME: Duration = Duration::from_secs(2);
