@@ -26,8 +26,8 @@ const MAX_SENDERS: usize = 4;
 /// Takes a token for a page with this priority, which has been claimed from a route's queue. Returns
 /// the other pages that it must count, because the tokens do not suffice for them.
 ///
-/// Returns `None` if there is no token. The page then waits in the queue, with exactly the pages that
-/// it would count. It thus holds up no page that it does not take along later.
+/// Returns `None` if there is no token. The page then waits in the queue, with the pages that it
+/// would count.
 pub(super) fn admit(
     sql: &mut dyn Sql,
     route: &Route,
