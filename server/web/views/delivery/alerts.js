@@ -59,17 +59,24 @@ function actionsFor(alert, delivery) {
   ];
 }
 
+/**
+ * Shortens a text to one line, in which its own lines stay apart.
+ * @param {string} text
+ */
+const preview = (text) => singleLine(text.trim().replace(/\n+/g, " · "), MAX_PREVIEW_LENGTH);
+
 /** @param {Alert} alert */
 function factsOf(alert) {
   const { state, count, acked_until, resolved_at } = alert;
   const until = acked_until ? ` until ${formatDateTime(acked_until)}` : "";
+  const paging = describePaging(alert);
   return [
     channelLink(alert.channel),
     timedFact("Opened", alert.opened_at),
     count > 1 && `Reported ${pluralize(count, "time")}`,
     state === "acked" && `Acknowledged by ${alert.acked_by}${until}`,
     resolved_at && timedFact("Resolved", resolved_at, ` by ${alert.resolved_by}`),
-    describePaging(alert),
+    paging && (alert.paging === "nobody" ? el("strong", { class: "error" }, paging) : paging),
   ];
 }
 
@@ -82,10 +89,8 @@ function factsOf(alert) {
 function alertRecord(alert, delivery, { isExpanded }) {
   const { id, key, state, title, text } = alert;
   const priority = state !== "resolved" && PRIORITY_ICONS.get(alert.priority);
-  const heading = singleLine(title || text || key, MAX_PREVIEW_LENGTH);
-  const body = isExpanded
-    ? truncate(text, MAX_PAYLOAD_LENGTH)
-    : singleLine(text, MAX_PREVIEW_LENGTH);
+  const heading = preview(title || text || key);
+  const body = isExpanded ? truncate(text, MAX_PAYLOAD_LENGTH) : preview(text);
   const content = [
     el(
       "p",
