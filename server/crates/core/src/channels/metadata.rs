@@ -181,11 +181,11 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let channel = name.clone();
     let check = call.query(move |sql, _| {
         let stored = channels::get(sql, &channel)?;
-        let paging = (
-            describe_paging(sql, &channel)?,
-            alerts::paged_in(sql, &channel)?,
-        );
-        Ok(dry_run(sql, &stored)?.map(|_| paging))
+        if let Err(error) = dry_run(sql, &stored)? {
+            return Ok(Err(error));
+        }
+        let losses = describe_paging(sql, &channel)?;
+        Ok(Ok((losses, alerts::paged_in(sql, &channel)?)))
     });
     let (losses, paged) = check.await??;
 
