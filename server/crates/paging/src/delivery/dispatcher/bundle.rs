@@ -12,7 +12,7 @@ use hubbub_store::{Error, Sql};
 
 /// The interval at which a bucket regains one page.
 const REFILL_MS: i64 = 10_000;
-/// The refill interval for a high priority on a shared mailbox or chat, which may have to file each page.
+/// The refill interval for a high priority on a shared mailbox or chat, which may file each page.
 const SHARED_REFILL_MS: i64 = 500;
 
 /// A page that has waited this long needs no token, because more urgent pages may take them all.
