@@ -17,6 +17,7 @@ simulate!(
     one_failure_after_a_storm_holds_no_page_for_long,
     program_gets_every_page_in_the_order_of_priority,
     resolved_storm_stops_paging,
+    resolution_of_a_deleted_alert_waits_for_its_bundled_successor,
     last_notification_about_a_flapping_alert_is_true,
     quota_has_room_for_higher_priorities_and_spares_other_messages,
 );
@@ -297,6 +298,27 @@ fn resolved_storm_stops_paging(world: &World) {
     f.respond(&phone, Response::OK);
     f.run("alert resolve ops blip");
     assert_eq!(f.sent(&phone), NOTHING);
+}
+
+fn resolution_of_a_deleted_alert_waits_for_its_bundled_successor(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    f.run("alert open ops key=p4-29 old");
+    f.sent(&phone);
+    f.respond(&phone, Response::Status(500));
+    f.run("delete ops");
+    f.next(&phone);
+    f.respond(&phone, Response::OK);
+
+    pipeline(&mut f.operator, storm("open", 30, 4));
+    world.advance(MINUTE);
+    assert_eq!(f.alert("ops", "p4-29")["deliveries"][0]["state"], "bundled");
+    let sent = Vec::from_iter(Receiver.take(&phone.path).iter().map(summary));
+    assert!(sent.iter().all(|event| event.starts_with("alert.opened")));
+
+    f.run("alert resolve ops p4-29");
+    world.advance(MINUTE);
+    assert_eq!(f.sent(&phone), ["alert.resolved old"]);
 }
 
 fn last_notification_about_a_flapping_alert_is_true(world: &World) {

@@ -301,10 +301,13 @@ fn decide_orphan(
     let Some(alert) = alerts::latest(recorder.sql, channel, &notice.key)? else {
         return Ok(Decision::Send);
     };
-    if !alerts::pending_notices(recorder.sql, alert.id, route.id)?.is_empty() {
-        Ok(Decision::Postpone(SEND_TIMEOUT))
-    } else if alerts::wants_follow_up(recorder.sql, alert.id, route.id)? {
+    let recipients = alerts::recipients(recorder.sql, alert.id)?;
+    let is_recipient = recipients.iter().any(|paged| paged.route == route.id);
+    if alerts::wants_follow_up(recorder.sql, alert.id, route.id)? {
         Ok(Decision::Cancel(None))
+    } else if is_recipient && alert.resolved_ms.is_none() {
+        // That page is still waiting or was bundled, so it may get no resolution of its own.
+        Ok(Decision::Postpone(RECHECK_INTERVAL))
     } else {
         Ok(Decision::Send)
     }
