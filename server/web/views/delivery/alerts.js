@@ -63,7 +63,7 @@ function actionsFor(alert, delivery) {
  * Shortens a text to one line, in which its own lines stay apart.
  * @param {string} text
  */
-const preview = (text) => singleLine(text.trim().replace(/\n+/g, " · "), MAX_PREVIEW_LENGTH);
+const preview = (text) => singleLine(text.trim().replace(/\n\s*/g, " · "), MAX_PREVIEW_LENGTH);
 
 /** @param {Alert} alert */
 function factsOf(alert) {
