@@ -11,7 +11,6 @@ use futures::future::try_join_all;
 use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
-use hubbub_paging::delivery::job::alert_job_key;
 use hubbub_paging::delivery::{Path, RouteTable, authorize_ack, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
@@ -22,13 +21,13 @@ use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
-    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, DeliveryReason, DeliveryState, PagingStatus,
+    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Sql;
 use hubbub_store::repository::alerts::{self, Alert, AlertId};
-use hubbub_store::repository::queue;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,7 +57,8 @@ impl AlertRef {
 /// its state, but not its content or its recipients.
 fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
     let table = call.server.routes.table();
-    let mut info = describe(alert, &table, usize::MAX);
+    let retries = next_retries(sql, &table, &[alert.id])?;
+    let mut info = describe(alert, &table, &retries, usize::MAX);
     if !call.may(Permission::Read, &alert.channel) {
         (info.title, info.text) = (None, String::new());
         return Ok(info);
@@ -66,17 +66,6 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
 
     for delivery in alerts::deliveries(sql, alert.id, TIMELINE_ROWS)? {
         let details = delivery.details;
-        if delivery.state == DeliveryState::Retrying
-            && info.paging == Some(PagingStatus::Active)
-            && let Some((first, last)) = table.get(details.via).zip(table.get(details.route))
-            && !(Path { first, last }).only_forwards()
-            && let key = alert_job_key(alert.id, DeliveryReason::Opened)
-            && let Some(retry) = queue::get(sql, details.route, &key)?
-        {
-            // Times in this format sort like text.
-            let at = lists::time(retry.due_ms.max(delivery.updated_ms));
-            info.next_page_at = info.next_page_at.min(Some(at));
-        }
         let person = details.person.as_deref();
         let shows_error = call.is_admin() || person.is_some_and(|name| call.is_own_account(name));
         info.deliveries.push(DeliveryInfo {
@@ -94,8 +83,32 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
     Ok(info)
 }
 
+/// Returns when a failed page about each of these alerts is next attempted, in milliseconds since the
+/// Unix epoch.
+pub(super) fn next_retries(
+    sql: &mut dyn Sql,
+    table: &RouteTable,
+    ids: &[AlertId],
+) -> SqlResult<HashMap<AlertId, i64>> {
+    let mut retries = HashMap::new();
+    for (alert, via, route, at_ms) in alerts::page_retries(sql, ids)? {
+        if let Some((first, last)) = table.get(via).zip(table.get(route))
+            && !(Path { first, last }).only_forwards()
+        {
+            let next_ms = retries.entry(alert).or_insert(at_ms);
+            *next_ms = at_ms.min(*next_ms);
+        }
+    }
+    Ok(retries)
+}
+
 /// Describes an alert without its timeline. The text is shortened to `max_text_bytes`.
-pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize) -> AlertInfo {
+pub(super) fn describe(
+    alert: &Alert,
+    table: &RouteTable,
+    retries: &HashMap<AlertId, i64>,
+    max_text_bytes: usize,
+) -> AlertInfo {
     let text = transition::payload(alert).to_text();
     let end = text.floor_char_boundary(max_text_bytes);
     let silence = match alert.resolved_ms {
@@ -109,7 +122,10 @@ pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize)
     });
     let news_ms = transition::deferred_news_ms(alert);
     let next_page_ms = match paging {
-        Some((PagingStatus::Active, at_ms)) => Some(at_ms.min(news_ms.unwrap_or(at_ms))),
+        Some((PagingStatus::Active, at_ms)) => {
+            let retry_ms = retries.get(&alert.id).copied();
+            [Some(at_ms), news_ms, retry_ms].into_iter().flatten().min()
+        }
         Some((status, at_ms)) if status.has_next_page() => Some(at_ms),
         _ => None,
     };
@@ -229,9 +245,10 @@ fn list(
 
     let table = call.server.routes.table();
     let alerts = alerts::load(sql, &ids)?;
+    let retries = next_retries(sql, &table, &ids)?;
     Ok(alerts
         .iter()
-        .map(|alert| describe(alert, &table, LIST_TEXT_BYTES))
+        .map(|alert| describe(alert, &table, &retries, LIST_TEXT_BYTES))
         .collect())
 }
 

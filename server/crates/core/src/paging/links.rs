@@ -3,7 +3,7 @@
 //! A link's token names one occurrence of an alert and the route that the page took. It is valid
 //! for as long as both exist and the route may send the alert's channel.
 
-use super::alerts::{AlertChange, describe};
+use super::alerts::{AlertChange, describe, next_retries};
 use crate::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_hub::Login;
 use hubbub_notify::LinkKey;
@@ -66,8 +66,9 @@ impl Server {
                         .and_then(|target| target.mail_address()),
                 };
                 let allowed = authorize_ack(sql, &access, Some(&login), &row.channel, row.id)?;
+                let retries = next_retries(sql, &table, &[row.id])?;
                 Ok(recipient.map(|recipient| LinkedAlert {
-                    alert: describe(&row, &table, usize::MAX),
+                    alert: describe(&row, &table, &retries, usize::MAX),
                     recipient,
                     row,
                     actor: allowed.map(|()| login),

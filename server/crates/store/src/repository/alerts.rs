@@ -444,13 +444,16 @@ pub fn paged_in(sql: &mut dyn Sql, channel: &str) -> Result<Vec<AlertId>, Error>
 }
 
 /// Returns the ids of the jobs that tell a target of the resolution of one of a channel's alerts,
-/// after a page may have reached it.
+/// after a page may have reached it. That includes the jobs that an earlier deletion has left.
 pub(super) fn pending_resolutions(sql: &mut dyn Sql, channel: &str) -> Result<Vec<i64>, Error> {
     let select = concat!(
         "SELECT DISTINCT job.id FROM alert JOIN alert_delivery ON alert = alert.id
             JOIN job ON job.queue = route AND job.key = 'alert-' || alert.id || '-resolved'
         WHERE alert.channel = $1 AND ",
-        may_have_paged!()
+        may_have_paged!(),
+        " UNION SELECT id FROM job JOIN route ON route.queue = job.queue
+        WHERE channel = $1 AND key LIKE 'alert-%-resolved'
+            AND key NOT IN (SELECT 'alert-' || id || '-resolved' FROM alert WHERE channel = $1)"
     );
     ids(&sql.query(select, &[&channel])?)
 }
@@ -659,6 +662,20 @@ pub fn overdue_pages(
         .iter()
         .map(decode)
         .collect()
+}
+
+/// Returns the pages about `alerts` that are being retried: the alert, the first and the last route,
+/// and the time of the next attempt, in milliseconds since the Unix epoch.
+pub fn page_retries(
+    sql: &mut dyn Sql,
+    alerts: &[AlertId],
+) -> Result<Vec<(AlertId, QueueId, QueueId, i64)>, Error> {
+    let select =
+        "SELECT alert, via, route, CASE WHEN due_ms > updated_ms THEN due_ms ELSE updated_ms END
+        FROM alert_delivery JOIN job ON job.queue = route AND job.key = 'page-' || alert
+        WHERE alert = ANY($1) AND state = 'retrying'";
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?));
+    sql.query(select, &[&alerts])?.iter().map(decode).collect()
 }
 
 /// Returns the latest `limit` notifications about an alert, oldest first.

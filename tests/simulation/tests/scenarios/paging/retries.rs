@@ -172,6 +172,8 @@ fn next_page_is_the_retry_of_a_failed_one(world: &World) {
     world.advance(SECOND);
     let next_page = f.alert("ops", "a")["next_page_at"].to_string();
     assert!(next_page.contains("T00:00:05"), "{next_page}");
+    let listed = &f.run("alerts")["alerts"][0];
+    assert_eq!(listed["next_page_at"].to_string(), next_page);
 
     f.respond(&pager, Response::OK);
     world.advance(10 * SECOND);

@@ -18,6 +18,7 @@ simulate!(
     program_gets_every_page_in_the_order_of_priority,
     resolved_storm_stops_paging,
     resolution_of_a_deleted_alert_waits_for_its_bundled_successor,
+    resolution_survives_a_second_deletion,
     last_notification_about_a_flapping_alert_is_true,
     quota_has_room_for_higher_priorities_and_spares_other_messages,
 );
@@ -319,6 +320,18 @@ fn resolution_of_a_deleted_alert_waits_for_its_bundled_successor(world: &World) 
     f.run("alert resolve ops p4-29");
     world.advance(MINUTE);
     assert_eq!(f.sent(&phone), ["alert.resolved old"]);
+}
+
+fn resolution_survives_a_second_deletion(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    f.run("alert open ops key=disk full");
+    f.sent(&phone);
+    f.run("delete ops");
+    f.run("create ops");
+    f.run("delete ops");
+    world.advance(MINUTE);
+    assert_eq!(f.sent(&phone), ["alert.resolved full"]);
 }
 
 fn last_notification_about_a_flapping_alert_is_true(world: &World) {
