@@ -191,7 +191,7 @@ fn large_group_pages_only_for_a_new_member(world: &World) {
     assert!(f.sent(&hook)[0].contains("newcomer"));
     notify(&f, "a", group("resolved"));
     let title = text(&f.next(&hook).json()["headers"]["title"]);
-    assert!(title.ends_with(" resolved: DiskFull"), "{title}");
+    assert_eq!(title, "✅ 1200 resolved: DiskFull");
     assert_eq!(f.run("alerts")["alerts"], json!([]));
 }
 

@@ -16,10 +16,12 @@ use std::collections::BTreeMap;
 const MAX_READ_ALERTS: usize = 50_000;
 /// A body of this size in bytes is too short to hold more than [`MAX_ALERT_MEMBERS`] real alerts.
 const SMALL_BODY_BYTES: usize = 32 << 10;
+/// The field that [`reduce`] adds to a notification.
+pub(super) const OMITTED_RESOLVED: &str = "omittedResolvedAlerts";
 
 /// Returns a notification with only its most urgent and newest alerts, as if the sender had
-/// truncated it. Resolved alerts are left out without being counted. Returns `None` if the body is
-/// small, or is not a notification.
+/// truncated it. The resolved alerts that are left out are counted separately, in the field
+/// [`OMITTED_RESOLVED`]. Returns `None` if the body is small, or is not a notification.
 ///
 /// Fails with 413 if one alert, or the rest of the notification, has too many values.
 pub(crate) fn reduce(body: &[u8]) -> Result<Option<Value>, HttpError> {
@@ -46,14 +48,23 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Option<Value>, HttpError> {
     let mut kept = BTreeMap::new();
     let mut tree_bytes = json_tree_bytes(envelope.as_bytes());
     drop(envelope);
+    let is_group_firing = !is_resolved(&group);
     let mut omitted = truncated_alerts(&group);
+    let mut omitted_resolved = 0;
+    let mut omit = |is_firing: bool| {
+        if is_firing && is_group_firing {
+            omitted = omitted.saturating_add(1);
+        } else {
+            omitted_resolved += 1;
+        }
+    };
     let mut count = 0;
     while let Ok(raw) = <&RawValue>::deserialize(&mut Deserializer::from_str(rest)) {
         rest = rest.trim_start()[raw.get().len()..].trim_start();
         rest = rest.strip_prefix(',').unwrap_or(rest);
         count += 1;
         if count > MAX_READ_ALERTS {
-            omitted = omitted.saturating_add(usize::from(!is_resolved(&group)));
+            omit(true);
             continue;
         }
 
@@ -75,13 +86,14 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Option<Value>, HttpError> {
         while kept.len() > MAX_ALERT_MEMBERS || kept.len() > 1 && tree_bytes > MAX_JSON_TREE / 2 {
             if let Some(((is_firing, ..), (_, size))) = kept.pop_first() {
                 tree_bytes -= size;
-                omitted = omitted.saturating_add(usize::from(is_firing && !is_resolved(&group)));
+                omit(is_firing);
             }
         }
     }
 
     group["alerts"] = kept.into_values().map(|(alert, _)| alert).collect();
     group["truncatedAlerts"] = omitted.into();
+    group[OMITTED_RESOLVED] = omitted_resolved.into();
     Ok(Some(group))
 }
 

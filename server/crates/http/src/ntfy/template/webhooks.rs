@@ -2,7 +2,7 @@
 //! middle, and a large group of alerts is listed compactly.
 
 use super::FieldValues;
-use super::alert_group::{priority, time_ms};
+use super::alert_group::{OMITTED_RESOLVED, priority, time_ms};
 use crate::ntfy::publication::MAX_TITLE;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::shorten;
@@ -47,7 +47,11 @@ pub(crate) fn alertmanager(json: &Value) -> FieldValues {
     names.dedup();
 
     let resolved = alerts.iter().filter(|alert| is_resolved(alert)).count();
-    let total = alerts.len().saturating_add(truncated_alerts(json));
+    let resolved = resolved.saturating_add(omitted_resolved(json));
+    let total = alerts
+        .len()
+        .saturating_add(truncated_alerts(json))
+        .saturating_add(omitted_resolved(json));
     let state = match (is_resolved(json), total) {
         (true, 0 | 1) => "✅ Resolved".to_owned(),
         (true, _) => format!("✅ {total} resolved"),
@@ -283,7 +287,11 @@ fn format_alerts(json: &Value) -> String {
         return entries.concat();
     }
     alerts.retain(|alert| is_resolved(json) || !is_resolved(alert));
-    let summary = summarize(&alerts, truncated_alerts(json));
+    let mut omitted = truncated_alerts(json);
+    if is_resolved(json) {
+        omitted = omitted.saturating_add(omitted_resolved(json));
+    }
+    let summary = summarize(&alerts, omitted);
     let room = MAX_MESSAGE.saturating_sub(summary.len());
     let mut out = String::new();
     for entry in &entries {
@@ -368,10 +376,16 @@ fn pairs(object: &Value) -> impl Iterator<Item = (&str, String)> {
 
 /// Returns the number of alerts that the sender omitted because of its `max_alerts` setting.
 pub(crate) fn truncated_alerts(json: &Value) -> usize {
-    json["truncatedAlerts"]
-        .as_u64()
-        .and_then(|count| count.try_into().ok())
-        .unwrap_or(0)
+    count(&json["truncatedAlerts"])
+}
+
+fn omitted_resolved(json: &Value) -> usize {
+    count(&json[OMITTED_RESOLVED])
+}
+
+fn count(value: &Value) -> usize {
+    let count = value.as_u64().and_then(|count| count.try_into().ok());
+    count.unwrap_or(0)
 }
 
 /// Returns `true` if an alert, or a whole alert group, is resolved.
