@@ -83,7 +83,10 @@ fn monitor_follows_its_job(world: &World) {
     );
     assert_eq!(f.monitor("backup")["state"], "down");
     ping(&f.hub, &path, "");
-    assert_eq!(f.next(&hook).json()["headers"]["title"], "backup is up");
+    let resolution = f.next(&hook).json();
+    assert_eq!(resolution["type"], "alert.resolved");
+    assert_eq!(resolution["headers"]["title"], "backup is up");
+    assert_eq!(f.sent(&hook), NOTHING);
     assert_eq!(f.monitor("backup")["state"], "up");
 
     f.publish("backup", "disk full", json!({"heartbeat": "fail"}));
