@@ -86,5 +86,5 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} heartbeat monitors are down"
-          description: "Check that the jobs can reach the hub. Run hubbub heartbeats to list the monitors."
+          summary: "{{ $value }} monitors are down"
+          description: "Check that the jobs can reach the hub. Run hubbub monitors to list the monitors."

@@ -70,9 +70,9 @@ class Features:
 
     def check_monitor(self):
         schedule = ["--cron", "0 6 * * *", "--tz", "Asia/Kathmandu", "--grace", "1h"]
-        monitor = self.query("heartbeat", "add", "backups", *schedule)
+        monitor = self.query("monitor", "add", "backups", *schedule)
         # Kathmandu is 5:45 ahead of UTC all year.
-        deadline = datetime.fromisoformat(monitor["heartbeat"]["deadline"])
+        deadline = datetime.fromisoformat(monitor["monitor"]["deadline"])
         self.assertEqual((deadline.hour, deadline.minute), (1, 15))
 
         self.request("GET", monitor["ping_url"] + "/fail")

@@ -85,7 +85,7 @@ class DocumentationTests:
             self.assertTrue((self.manuals / f"{program}.1.gz").exists())
 
         for pattern in self.completions:
-            self.assertIn("heartbeat", Path(str(pattern).format("hubbub")).read_text())
+            self.assertIn("monitor", Path(str(pattern).format("hubbub")).read_text())
             self.assertIn("smtp-from", Path(str(pattern).format("hubbubd")).read_text())
 
         reference = (REPOSITORY / "docs/reference/configuration.md").read_text()

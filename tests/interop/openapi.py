@@ -200,11 +200,11 @@ def alerting():
         call(id, status=404, path={"token": "forged"})
 
     call("heartbeat_ping", status=201, path={"token": TOKEN}, params={"create": "1"})
-    key = command("heartbeat", action="add", channel="ops", cron="0 3 * * *", tz="UTC")["ping_url"].split("/")[-2]
+    key = command("monitor", action="add", channel="ops", cron="0 3 * * *", tz="UTC")["ping_url"].split("/")[-2]
     for id in ("heartbeat_ping_get", "heartbeat_signal", "heartbeat_signal_get"):
         assert call(id, path={"token": key, "signal": "start"}) == "OK"
-    assert query("heartbeats", match="ops")["heartbeats"][0]["runs"]
-    command("heartbeat", action="delete", channel="ops")
+    assert query("monitors", match="ops")["monitors"][0]["runs"]
+    command("monitor", action="delete", channel="ops")
 
 
 def inbound_webhooks():

@@ -47,7 +47,7 @@ const SPECS = [
   spec("alerts", "[PATTERN [KEY]] [state=unresolved|resolved|all]", "match key state alert_id"),
   spec("silence", "CHANNEL TIME|off [REASON…]", "channel for reason"),
   spec(
-    "heartbeat",
+    "monitor",
     "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]",
     "action channel every cron tz grace priority",
   ),
@@ -149,8 +149,8 @@ test("same name is an option in one command and positional in another", () => {
     target: "https://a.example/?b=c",
     repeat: "5m",
   });
-  assertParses('heartbeat add db cron="30 2 * * *"', {
-    op: "heartbeat",
+  assertParses('monitor add db cron="30 2 * * *"', {
+    op: "monitor",
     action: "add",
     channel: "db",
     cron: "30 2 * * *",

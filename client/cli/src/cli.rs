@@ -1,7 +1,7 @@
 //! Command-line definition, parsing and dispatch.
 
 use crate::commands::admin::{access, accounts, drain, mqtt};
-use crate::commands::alerting::{alerts, heartbeats, open, routes, silences};
+use crate::commands::alerting::{alerts, monitors, open, routes, silences};
 use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
 use crate::commands::people::{directory, invite, private, signup};
@@ -108,12 +108,12 @@ Examples:
         subcommand,
         after_help = "\
 Examples:
-  hubbub heartbeat add backups.db --every 1d --grace 1h
-  hubbub heartbeat delete backups.db"
+  hubbub monitor add backups.db --every 1d --grace 1h
+  hubbub monitor delete backups.db"
     )]
-    Heartbeat(heartbeats::HeartbeatCommand),
-    /// List heartbeat monitors
-    Heartbeats(heartbeats::HeartbeatsArgs),
+    Monitor(monitors::MonitorCommand),
+    /// List monitors
+    Monitors(monitors::MonitorsArgs),
     /// List clients
     Clients(lists::ClientsArgs),
     /// List the subscribers of a channel
@@ -309,7 +309,7 @@ const COMBINED_ROWS: [(&str, &str); 23] = [
     ),
     ("silence, silences", "Pause the routes of some channels"),
     (
-        "heartbeat, heartbeats",
+        "monitor, monitors",
         "Open an alert when a channel falls silent",
     ),
     (
@@ -415,8 +415,8 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Routes(args) => routes::routes(globals, args).await,
         CliCommand::Silence(args) => silences::silence(globals, args).await,
         CliCommand::Silences(args) => silences::silences(globals, args).await,
-        CliCommand::Heartbeat(command) => heartbeats::heartbeat(globals, command).await,
-        CliCommand::Heartbeats(args) => heartbeats::heartbeats(globals, args).await,
+        CliCommand::Monitor(command) => monitors::monitor(globals, command).await,
+        CliCommand::Monitors(args) => monitors::monitors(globals, args).await,
         CliCommand::Clients(args) | CliCommand::List(List::Clients(args)) => {
             lists::clients(globals, args).await
         }

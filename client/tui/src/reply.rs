@@ -101,7 +101,7 @@ fn confirmation(command: &HubCommand) -> String {
         Op::Route if arg("action").eq_ignore_ascii_case("retry") => "retrying the route".into(),
         Op::Route => "deleted the route".into(),
         Op::Silence => format!("ended the silence of {channel}"),
-        Op::Heartbeat => format!("deleted the monitor of {channel}"),
+        Op::Monitor => format!("deleted the monitor of {channel}"),
         Op::Discard => format!("discarded session {}", arg("session_id")),
         Op::Delete => format!("deleted {channel}"),
         Op::Cancel => format!("canceled {}{}", arg("schedule_id"), arg("key")),

@@ -47,7 +47,7 @@ const OPTIONS = [
 const OPTIONS_BY_COMMAND = new Map([
   ["alert", ["key", "for", "title", "priority"]],
   ["alerts", ["state", "alert_id"]],
-  ["heartbeat", ["every", "cron", "tz", "grace", "priority", "kind"]],
+  ["monitor", ["every", "cron", "tz", "grace", "priority", "kind"]],
   ["invite", ["expires", "channels"]],
   ["profile", ["account"]],
   ["route", ["priority", "hours", "tz", "after", "repeat", "until"]],

@@ -226,7 +226,7 @@
  * } SilenceInfo
  */
 /**
- * @typedef {object} HeartbeatInfo
+ * @typedef {object} MonitorInfo
  * @property {string} channel
  * @property {"ping" | "activity"} kind
  * @property {"new" | "up" | "running" | "late" | "down"} state
@@ -246,8 +246,8 @@
  * @property {number} [duration_ms]
  */
 /**
- * @typedef {{ heartbeat: HeartbeatInfo, created: boolean, ping_url: string, targets: number }
- * } HeartbeatReply
+ * @typedef {{ monitor: MonitorInfo, created: boolean, ping_url: string, targets: number }
+ * } MonitorReply
  */
 
 // Commands
@@ -272,7 +272,7 @@
 /**
  * @typedef {{
  *   channel?: string, kind?: string, every?: string, cron?: string, tz?: string, grace?: string
- * }} HeartbeatArgs
+ * }} MonitorArgs
  */
 /**
  * @typedef {{
@@ -309,9 +309,9 @@
  * } conversations
  * @property {Command<NoArgs>} drain
  * @property {Command<{ channel: string, message_id: string, data: string }>} edit
- * @property {Command<HeartbeatArgs & { action: "add" | "delete" }, HeartbeatReply>} heartbeat
- * @property {Command<{ match?: string }, { heartbeats: HeartbeatInfo[], truncated?: boolean }>
- * } heartbeats
+ * @property {Command<MonitorArgs & { action: "add" | "delete" }, MonitorReply>} monitor
+ * @property {Command<{ match?: string }, { monitors: MonitorInfo[], truncated?: boolean }>
+ * } monitors
  * @property {Command<Credentials & { client: string, ids: boolean }, HelloResult>} hello
  * @property {Command<NoArgs, { commands: CommandSpec[] }>} help
  * @property {Command<

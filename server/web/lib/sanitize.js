@@ -22,7 +22,7 @@ import { singleLine, truncate } from "./text.js";
  * @property {boolean} isEdited
  * @property {string} deletedBy Who deleted the message, if only its tombstone remains.
  * @property {AlertHeader | null} alert
- * @property {boolean} isHeartbeat Whether the message is a ping to a heartbeat monitor.
+ * @property {boolean} isHeartbeat Whether the message is a ping to a monitor.
  */
 /** @typedef {"open" | "acked" | "resolved"} AlertState */
 /**

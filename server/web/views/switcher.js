@@ -19,7 +19,7 @@ const PAGES = [
   { label: "All channels", hint: "browse, with retained values", url: "/?channels" },
   { label: "Dashboard", hint: "servers, clients, accounts", url: "/?hub" },
   { label: "Alerts", hint: "acknowledge, resolve, silence", url: "/?alerts" },
-  { label: "Monitors", hint: "heartbeats of jobs", url: "/?monitors" },
+  { label: "Monitors", hint: "monitors of jobs", url: "/?monitors" },
   { label: "Routes", hint: "devices, webhooks, e-mail", url: "/?routes" },
   { label: "Invitations", hint: "add a person", url: "/?hub#invitations", isForAdmins: true },
 ];

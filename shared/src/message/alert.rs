@@ -1,4 +1,4 @@
-//! The headers that make a message part of an alert, or a signal to a heartbeat monitor.
+//! The headers that make a message part of an alert, or a signal to a monitor.
 //!
 //! An alert is identified by its channel and its key, which is the `sequence` header.
 
@@ -37,7 +37,7 @@ pub const COMBINED: &str = "alert-combined";
 pub const HEARTBEAT: &str = "heartbeat";
 /// The header that holds the ID of the run that a ping is about.
 pub const RUN_ID: &str = "heartbeat-rid";
-/// The key of the alert that a heartbeat monitor opens.
+/// The key of the alert that a monitor opens.
 pub const HEARTBEAT_KEY: &str = "heartbeat";
 
 /// The header that counts how many routes a message has passed through. It ends routing loops.

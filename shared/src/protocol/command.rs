@@ -337,16 +337,16 @@ commands! {
         -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences in effect" [] AnyPermission
         -> Silences, ReadOnly;
-    Heartbeat "heartbeat" [] "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
+    Monitor "monitor" [] "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
         "open an alert whenever a job or a device does not report in time; put a cron expression in \
          double quotes; add also takes tz=, priority= and kind="
         [req("action", Choice(&["add", "delete"])), req("channel", Word), opt("every", Flag),
          opt("cron", Flag), opt("tz", Flag), opt("grace", Flag), opt("priority", Flag),
          opt("kind", Flag)]
-        AnyPermission -> Heartbeat | Done;
-    Heartbeats "heartbeats" ["list heartbeats"] "[PATTERN]"
-        "list heartbeat monitors; with a channel, also show its latest runs"
-        [opt("match", Word)] AnyPermission -> Heartbeats, ReadOnly;
+        AnyPermission -> Monitor | Done;
+    Monitors "monitors" ["list monitors"] "[PATTERN]"
+        "list monitors; with a channel, also show its latest runs"
+        [opt("match", Word)] AnyPermission -> Monitors, ReadOnly;
     Request "request" ["call"] "SERVICE TEXT…"
         "send a request to a service and wait for the response"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),

@@ -1,4 +1,4 @@
-//! The replies to the commands for routes, alerts, silences and heartbeat monitors.
+//! The replies to the commands for routes, alerts, silences and monitors.
 
 use crate::message::alert::AlertState;
 use serde::{Deserialize, Serialize};
@@ -349,16 +349,16 @@ pub struct SilencesReply {
     pub truncated: bool,
 }
 
-/// A heartbeat monitor, which opens an alert if its channel receives no message in time.
+/// A monitor, which opens an alert if its channel receives no message in time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct HeartbeatInfo {
+pub struct MonitorInfo {
     /// The monitored channel.
     pub channel: String,
     /// What counts as a sign of life.
-    pub kind: HeartbeatKind,
+    pub kind: MonitorKind,
     /// The current state.
-    pub state: HeartbeatState,
+    pub state: MonitorState,
     /// The expected interval between messages, in seconds. Absent if `cron` is present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every_s: Option<u64>,
@@ -384,16 +384,16 @@ pub struct HeartbeatInfo {
     pub deadline: Option<String>,
     /// When the monitor was created (RFC 3339).
     pub created_at: String,
-    /// The latest runs, newest first. Present only if `heartbeats` names a single channel.
+    /// The latest runs, newest first. Present only if `monitors` names a single channel.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<RunInfo>,
 }
 
-/// What a heartbeat monitor counts as a sign of life.
+/// What a monitor counts as a sign of life.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum HeartbeatKind {
+pub enum MonitorKind {
     /// Only requests to its ping URL.
     #[default]
     Ping,
@@ -433,11 +433,11 @@ pub enum RunStatus {
     Excused,
 }
 
-/// The state of a heartbeat monitor.
+/// The state of a monitor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum HeartbeatState {
+pub enum MonitorState {
     /// No message has arrived, and none is due yet.
     New,
     /// The last message arrived in time.
@@ -450,12 +450,12 @@ pub enum HeartbeatState {
     Down,
 }
 
-/// The reply to `heartbeat add`.
+/// The reply to `monitor add`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct HeartbeatReply {
+pub struct MonitorReply {
     /// The monitor.
-    pub heartbeat: HeartbeatInfo,
+    pub monitor: MonitorInfo,
     /// Whether the monitor is new. Otherwise, the schedule of an existing monitor was replaced.
     pub created: bool,
     /// The URL that reports a sign of life. It contains a secret that permits nothing else.
@@ -465,12 +465,12 @@ pub struct HeartbeatReply {
     pub targets: u64,
 }
 
-/// The reply to `heartbeats`.
+/// The reply to `monitors`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct HeartbeatsReply {
+pub struct MonitorsReply {
     /// The monitors: first those that are down, then the others, each sorted by channel.
-    pub heartbeats: Vec<HeartbeatInfo>,
+    pub monitors: Vec<MonitorInfo>,
     /// Whether the list was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
@@ -492,7 +492,7 @@ display_as_json_name!(
     PagingStatus,
     DeliveryReason,
     DeliveryState,
-    HeartbeatKind,
-    HeartbeatState,
+    MonitorKind,
+    MonitorState,
     RunStatus
 );

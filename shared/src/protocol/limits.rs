@@ -228,7 +228,7 @@ pub const MAX_PERSON_BACKLOG_BYTES: usize = 4 << 20;
 pub const MAX_HOPS: u8 = 3;
 /// The shortest interval at which a route repeats an alert.
 pub const MIN_ALERT_REPEAT: Duration = Duration::from_secs(30);
-/// The maximum number of unresolved alerts in a hub, not counting those of heartbeat monitors.
+/// The maximum number of unresolved alerts in a hub, not counting those of monitors.
 /// Further alerts are rejected with `too-many`.
 pub const MAX_ALERTS: usize = 20_000;
 /// The maximum number of unresolved alerts that a non-admin account or an address has opened.
@@ -256,12 +256,12 @@ pub const MAX_SILENCES: usize = 1_000;
 pub const MAX_SILENCES_PER_TENANT: usize = 100;
 /// The longest silence, escalation delay, heartbeat interval or grace period.
 pub const MAX_ALERT_TIME: Duration = Duration::from_secs(366 * 86_400);
-/// The maximum number of heartbeat monitors in a hub. Further monitors are rejected with
+/// The maximum number of monitors in a hub. Further monitors are rejected with
 /// `too-many`.
 pub const MAX_MONITORS: usize = 50_000;
-/// The maximum number of heartbeat monitors of a non-admin account or an address.
+/// The maximum number of monitors of a non-admin account or an address.
 pub const MAX_MONITORS_PER_TENANT: usize = 10_000;
-/// The number of finished runs that a heartbeat monitor retains.
+/// The number of finished runs that a monitor retains.
 pub const MAX_FINISHED_RUNS: usize = 30;
 /// The maximum number of a monitored job's runs in progress. A further start counts as a failure.
 pub const MAX_CONCURRENT_RUNS: usize = 50;

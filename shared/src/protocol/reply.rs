@@ -9,8 +9,8 @@ use crate::message::id::{MessageId, Seq};
 use crate::protocol::access::{Access, Rule};
 use crate::protocol::conversation::ConversationsReply;
 use crate::protocol::delivery::{
-    AlertReply, AlertsReply, HeartbeatReply, HeartbeatsReply, PushKeyReply, RouteReply,
-    RouteTestReply, RoutesReply, SilencesReply,
+    AlertReply, AlertsReply, MonitorReply, MonitorsReply, PushKeyReply, RouteReply, RouteTestReply,
+    RoutesReply, SilencesReply,
 };
 use crate::protocol::event::{Message, StoredDirect};
 use crate::protocol::limits::Limits;
@@ -88,8 +88,8 @@ replies! {
     Alert(Box<AlertReply>),
     Alerts(AlertsReply),
     Silences(SilencesReply),
-    Heartbeat(Box<HeartbeatReply>),
-    Heartbeats(HeartbeatsReply),
+    Monitor(Box<MonitorReply>),
+    Monitors(MonitorsReply),
     Retained(RetainedReply),
     Sessions(SessionsReply),
     Access(Box<AccessReply>),

@@ -1,4 +1,4 @@
-//! Benchmarks routes, alerts and heartbeat monitors against a real `hubbubd`.
+//! Benchmarks routes, alerts and monitors against a real `hubbubd`.
 //!
 //! ```text
 //! cargo build --release && cargo bench -p hubbub-tests --bench delivery -- [OPTIONS]
@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Benchmark webhooks, alerts and heartbeat monitors. Fails if a target is missed.
+/// Benchmark webhooks, alerts and monitors. Fails if a target is missed.
 #[derive(Parser)]
 #[command(
     name = "delivery",
@@ -42,7 +42,7 @@ struct Options {
     /// Messages per second in the paced part of the throughput scenario.
     #[arg(long, default_value_t = 1_200, value_parser = value_parser!(u32).range(10..=100_000))]
     rate: u32,
-    /// Number of heartbeat monitors.
+    /// Number of monitors.
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..))]
     monitors: u32,
     /// Run everything on PostgreSQL as well as on SQLite.

@@ -1,4 +1,4 @@
-//! The cost of many heartbeat monitors: while they are idle, and when all miss their deadline. Also
+//! The cost of many monitors: while they are idle, and when all miss their deadline. Also
 //! counts the false alarms after downtime.
 
 use crate::connection::Connection;
@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 const TARGET_IDLE_PERCENT: f64 = 1.0;
-/// The number of `heartbeat add` commands that are pipelined.
+/// The number of `monitor add` commands that are pipelined.
 const BATCH: u32 = 50;
 /// The time after the last command at which a server counts as idle.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ const MAX_RUNNING_JOBS: u32 = 1_000;
 
 pub(crate) fn measure(options: &Options, backend: Backend, report: &mut Report) -> Result<()> {
     let count = options.monitors;
-    report.section(backend, &format!("{count} heartbeat monitors"));
+    report.section(backend, &format!("{count} monitors"));
     let server = Server::start(backend)?;
     let baseline = Server::start(backend)?;
 
@@ -71,7 +71,7 @@ fn measure_downtime(backend: Backend, count: u32, report: &mut Report) -> Result
     for turn in 0..count {
         sleep_until(due(turn));
         jobs.call(json!({
-            "op": "heartbeat", "action": "add", "channel": channel(turn), "kind": "activity",
+            "op": "monitor", "action": "add", "channel": channel(turn), "kind": "activity",
             "every": format!("{}s", JOB_INTERVAL.as_secs()), "grace": "3s",
         }))?;
     }
@@ -103,7 +103,7 @@ fn add_monitors(hub: &Hub, count: u32, schedule: impl Fn(u32) -> Result<Value>) 
         let mut commands = Vec::new();
         for index in first..count.min(first + BATCH) {
             let mut command = schedule(index)?;
-            command["op"] = "heartbeat".into();
+            command["op"] = "monitor".into();
             command["action"] = "add".into();
             command["channel"] = format!("jobs.{index}").into();
             commands.push(command);

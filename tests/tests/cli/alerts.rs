@@ -1,4 +1,4 @@
-//! Alerts, routes, silences and heartbeat monitors.
+//! Alerts, routes, silences and monitors.
 
 use crate::cli::{EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
 use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub};
@@ -161,18 +161,18 @@ fn routes_are_managed_without_login_on_local_hub() {
 #[test]
 fn heartbeat_monitor_is_added_and_deleted() {
     let hub = Hub::start();
-    run(&hub, "heartbeat add backups").failed(EXIT_USAGE);
+    run(&hub, "monitor add backups").failed(EXIT_USAGE);
     assert!(
-        run(&hub, "heartbeat add backups --every 1d --grace 1h")
+        run(&hub, "monitor add backups --every 1d --grace 1h")
             .ok()
             .contains("/v1/ping/hb_")
     );
-    assert!(run(&hub, "heartbeats").ok().contains(" every 1d "));
-    run(&hub, "heartbeat add backups --every 1d --kind activity").ok();
+    assert!(run(&hub, "monitors").ok().contains(" every 1d "));
+    run(&hub, "monitor add backups --every 1d --kind activity").ok();
     run(&hub, "publish backups done").ok();
-    assert!(run(&hub, "heartbeats backups").ok().contains(" success "));
-    run(&hub, "heartbeat delete backups").ok();
-    assert_eq!(run(&hub, "heartbeats").ok(), "");
+    assert!(run(&hub, "monitors backups").ok().contains(" success "));
+    run(&hub, "monitor delete backups").ok();
+    assert_eq!(run(&hub, "monitors").ok(), "");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn operator_is_named_even_if_no_login_is_required() {
     assert!(!run("alerts --json").ok().contains("anon-"));
 
     // The ping URL of an anonymous owner would stop working with the first account.
-    let monitor = run("heartbeat add backups --every 1d --json").json();
+    let monitor = run("monitor add backups --every 1d --json").json();
     let url = monitor[0]["ping_url"].as_str().unwrap();
     hub.operator().call("account add ann role=admin").ok();
     let ping = format!("POST {}", &url[url.find("/v1/").unwrap()..]);

@@ -46,14 +46,14 @@ fn deletion_reaches_the_messages_of_an_alert(storage: &Storage) {
     // The hub gives up on the page once its alert is over.
     team.run("alert resolve paged");
     wait_for_history(&mut team, &dead_letters, 1);
-    team.run("heartbeat add job");
+    team.run("monitor add job");
     commands.push(send("job", SECRET, json!({"heartbeat": "fail"})));
     wait_for_history(&mut team, "job", 2);
     team.run("alert ack job");
     wait_for_history(&mut team, "snoozed", 3);
 
     // Another occurrence with the same text is not a copy.
-    team.run("heartbeat add cron");
+    team.run("monitor add cron");
     let [first, _] = [2, 5].map(|count| {
         let command = send("cron", "failed", json!({"heartbeat": "fail"}));
         wait_for_history(&mut team, "cron", count);

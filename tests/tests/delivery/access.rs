@@ -147,7 +147,7 @@ fn deleted_account_leaves_shared_routes_to_the_operator(storage: &Storage) {
         add_route(&mut ann, "logs person:ann"),
         add_device(&mut ann, "phone"),
     ];
-    let ping_url = ann.call("heartbeat add backup every=1h").json()["ping_url"].clone();
+    let ping_url = ann.call("monitor add backup every=1h").json()["ping_url"].clone();
     assert_eq!(f.monitor("backup")["owner"], "ann");
 
     f.run("account delete ann");
@@ -168,7 +168,7 @@ fn deleted_account_leaves_shared_routes_to_the_operator(storage: &Storage) {
 
     f.run("publish ops still working");
     assert_eq!(f.receiver.next("chat").json()["data"], "still working");
-    assert_ne!(f.run("heartbeat add backup every=1h")["ping_url"], ping_url);
+    assert_ne!(f.run("monitor add backup every=1h")["ping_url"], ping_url);
 
     // A former admin's route must not regain its permissions.
     let mut bob = f.account("bob", "role=admin");
@@ -188,7 +188,7 @@ fn secrets_appear_in_neither_lists_nor_logs() {
     f.receiver.respond(path, Response::Status(400));
     let added = f.run(&format!("route add ops {}", f.receiver.url(path)));
     let id = added["route"]["id"].as_u64().unwrap();
-    let ping_url = text(&f.run("heartbeat add ops every=1h")["ping_url"]);
+    let ping_url = text(&f.run("monitor add ops every=1h")["ping_url"]);
     let ping_path = &ping_url[ping_url.find("/v1/ping/").unwrap()..];
     let mut dead = f.subscriber(&format!("$dead.route-{id}"));
 
@@ -198,7 +198,7 @@ fn secrets_appear_in_neither_lists_nor_logs() {
     let mut output = dead.message().json.to_string();
     for command in [
         "routes",
-        "heartbeats",
+        "monitors",
         "alerts ops a",
         &format!("route test {id}"),
     ] {

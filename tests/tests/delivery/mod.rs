@@ -1,4 +1,4 @@
-//! Routes, alerts, silences and heartbeat monitors, as seen by a webhook receiver.
+//! Routes, alerts, silences and monitors, as seen by a webhook receiver.
 //!
 //! A publish is acknowledged only after its deliveries are queued. So once a route's queue is
 //! empty, its target has received everything that it ever will, which is how the tests prove that

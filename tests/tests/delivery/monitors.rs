@@ -1,4 +1,4 @@
-//! Heartbeat monitors.
+//! Monitors.
 
 use crate::delivery::fixture::{Fixture, NOTHING, Webhook, summary};
 use hubbub_tests::{Storage, on_every_store, wait};
@@ -15,7 +15,7 @@ fn expect(f: &mut Fixture, webhook: &Webhook, prefix: &str) {
 
 fn monitor_cannot_be_acknowledged_in_advance(storage: &Storage) {
     let mut f = Fixture::start(storage.hub());
-    f.run("heartbeat add backup every=1h");
+    f.run("monitor add backup every=1h");
     f.run("alert open backup key=heartbeat decoy");
     f.run("alert ack backup heartbeat");
 

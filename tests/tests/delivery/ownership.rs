@@ -41,7 +41,7 @@ fn private_channel_is_not_adopted() {
     for command in [
         "private create hr root",
         "create hr keep=1d",
-        "heartbeat add hr",
+        "monitor add hr",
     ] {
         assert_owned_by_eve(&mut f, command);
     }
@@ -60,17 +60,17 @@ fn private_channel_is_not_adopted() {
 fn monitor_is_neither_adopted_nor_unplugged() {
     let (mut f, mut eve) = start();
     eve.call("create backup").ok();
-    eve.call("heartbeat add backup").ok();
-    assert_owned_by_eve(&mut f, "heartbeat add backup every=1h");
+    eve.call("monitor add backup").ok();
+    assert_owned_by_eve(&mut f, "monitor add backup every=1h");
     let ping = format!("GET /v1/ping/{}/backup?create=1", f.token("root"));
     assert_eq!(f.hub.http(&ping, &[], "").status, 403);
 
-    f.run("heartbeat delete backup");
-    f.run("heartbeat add backup every=1h");
+    f.run("monitor delete backup");
+    f.run("monitor add backup every=1h");
     for command in [
         "private create backup",
         "delete backup",
-        "heartbeat add backup",
+        "monitor add backup",
     ] {
         assert_eq!(eve.call(command).code(), "not-allowed", "{command}");
     }
@@ -81,7 +81,7 @@ fn takeover_adopts_no_monitor_or_silence() {
     let (mut f, mut eve) = start();
     eve.call("create db").ok();
     for (claim, remedy) in [
-        ("heartbeat add db", "heartbeat delete db"),
+        ("monitor add db", "monitor delete db"),
         ("silence db 300d", "silence db off"),
     ] {
         eve.call(claim).ok();

@@ -18,17 +18,10 @@ fn migration_carries_routes_alerts_and_monitors() {
     let alert = f.run("alert open ops key=a fire")["alert"]["id"].clone();
     let attempt = f.next(&hook);
     f.wait_for_route(hook.id, "state", "failing");
-    f.run("heartbeat add backup every=1h grace=1s kind=activity");
+    f.run("monitor add backup every=1h grace=1s kind=activity");
     f.run("silence quiet 1d");
     let lists = |f: &mut Fixture| {
-        [
-            "routes",
-            "alerts ops a",
-            "heartbeats",
-            "silences",
-            "pushkey",
-        ]
-        .map(|list| f.run(list))
+        ["routes", "alerts ops a", "monitors", "silences", "pushkey"].map(|list| f.run(list))
     };
     let before = lists(&mut f);
 
@@ -68,7 +61,7 @@ fn cluster_without_a_database_refuses_routes_and_alerts() {
         "route add ops https://example.org/hook",
         "alert open ops fire",
         "silence ops 1h",
-        "heartbeat add ops every=1h",
+        "monitor add ops every=1h",
     ] {
         let (_, message) = operator.call(command).error();
         assert!(message.contains("database"), "{command}: {message}");

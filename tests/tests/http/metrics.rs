@@ -12,7 +12,7 @@ fn protocols_logins_queues_and_commits_are_counted() {
     hub.http("POST /ops", &["In: 1h"], "later").ok();
     for request_line in [
         "POST /v1/alert?action=open&channel=db&text=full",
-        "POST /v1/heartbeat?action=add&channel=backups&every=1d",
+        "POST /v1/monitor?action=add&channel=backups&every=1d",
         "POST /v1/route?action=add&source=quiet&target=http://127.0.0.1:9/",
     ] {
         as_operator(&hub, request_line);

@@ -1,4 +1,4 @@
-//! The ping URLs of heartbeat monitors.
+//! The ping URLs of monitors.
 
 use crate::http::alerts::{FOREIGN_HOST, add_ann, alerts, as_operator, last_message};
 use hubbub_tests::client::http::request_on;
@@ -6,7 +6,7 @@ use hubbub_tests::{Hub, wait};
 
 /// Creates a monitor as the holder of `token`, and returns the path of its ping URL.
 fn add_monitor(hub: &Hub, token: &str, channel: &str) -> String {
-    let request_line = format!("POST /v1/heartbeat?action=add&channel={channel}&every=1h");
+    let request_line = format!("POST /v1/monitor?action=add&channel={channel}&every=1h");
     let login = format!("Authorization: Bearer {token}");
     let reply = hub.http(&request_line, &[&login], "").ok();
     let url = reply["ping_url"].as_str().unwrap();
@@ -104,8 +104,8 @@ fn token_creates_a_monitor_once() {
         [201, 200]
     );
 
-    let reply = as_operator(&hub, "GET /v1/heartbeats");
-    let monitor = &reply["heartbeats"][0];
+    let reply = as_operator(&hub, "GET /v1/monitors");
+    let monitor = &reply["monitors"][0];
     assert_eq!([&monitor["every_s"], &monitor["grace_s"]], [86_400, 3600]);
     assert_eq!([&monitor["owner"], &monitor["state"]], ["ann", "up"]);
 }

@@ -11,7 +11,7 @@ fn hub_pages_when_the_database_of_the_hub_that_it_watches_is_stopped() {
     let receiver = Receiver::start();
     let watcher = Hub::start();
     let mut operator = watcher.operator();
-    let monitor = operator.call("heartbeat add hubs.main every=5s grace=5s");
+    let monitor = operator.call("monitor add hubs.main every=5s grace=5s");
     let ping_url = monitor.json()["ping_url"].as_str().unwrap().to_owned();
     let mut pings = watcher.operator();
     pings.call("subscribe hubs.main").ok();

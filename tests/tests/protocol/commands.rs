@@ -37,7 +37,7 @@ fn valid_arguments(command: &str) -> &'static str {
         "schedules" => "ops",
         "alert" => "open paged fire",
         "silence" => "paged 1h",
-        "heartbeat" => "add backup every=1d",
+        "monitor" => "add backup every=1d",
         "request" => "reverse abc",
         "serve" => "echo2 repeats its input",
         "reverse" => "abc",

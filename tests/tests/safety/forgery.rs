@@ -84,7 +84,7 @@ fn hub_publishes_under_a_name_that_no_client_can_take(storage: &Storage) {
 
     let mut eve = alpha.named(Encoding::Json, "eve");
     assert_eq!(eve.call("name $hub").code(), "bad-name");
-    eve.call("heartbeat add backup kind=activity").ok();
+    eve.call("monitor add backup kind=activity").ok();
     let headers = json!({"heartbeat": "fail"});
     eve.call_json(json!({"op": "publish", "channel": "backup", "data": "", "headers": headers}))
         .ok();

@@ -51,7 +51,7 @@ fn contents(hub: &Hub) -> [Value; 5] {
         ("history chat", "messages"),
         ("schedules", "schedules"),
         ("alerts", "alerts"),
-        ("heartbeats", "heartbeats"),
+        ("monitors", "monitors"),
     ]
     .map(|(command, key)| {
         let rows = operator.call(command).json()[key].clone();
@@ -73,7 +73,7 @@ fn server_continues_on_a_copy_of_its_database() {
         "publish chat hello",
         "publish jobs resize",
         "alert open ops fire",
-        "heartbeat add backup every=1d",
+        "monitor add backup every=1d",
     ] {
         operator.call(command).ok();
     }

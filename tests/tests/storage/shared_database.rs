@@ -643,7 +643,7 @@ fn memory_store_supports_stateful_commands_only_when_standalone() {
         "cancel 1",
         "conversations",
         "group delete jobs workers",
-        "heartbeat add backup",
+        "monitor add backup",
         "history chat before=1h",
         "members chat",
         "private create leads ann",
@@ -660,14 +660,7 @@ fn memory_store_supports_stateful_commands_only_when_standalone() {
         );
     }
     for list in [
-        "access",
-        "alerts",
-        "channels",
-        "groups",
-        "heartbeats",
-        "retained",
-        "routes",
-        "sessions",
+        "access", "alerts", "channels", "groups", "monitors", "retained", "routes", "sessions",
         "silences",
     ] {
         cluster.hub(0).operator().call(list).ok();

@@ -31,7 +31,7 @@ pub fn random_secret() -> Result<String, ProtocolError> {
         .collect())
 }
 
-/// Generates the secret of a heartbeat monitor's ping URL. Fails like [`random_secret`].
+/// Generates the secret of a monitor's ping URL. Fails like [`random_secret`].
 pub fn new_ping_key() -> Result<String, ProtocolError> {
     Ok(format!("hb_{}", random_secret()?))
 }

@@ -93,9 +93,9 @@ impl Visibility {
             Reply::Silences(list) => {
                 self.redact_names(list.silences.iter_mut().map(|row| &mut row.by))
             }
-            Reply::Heartbeat(reply) => self.redact_names(&mut reply.heartbeat.owner),
-            Reply::Heartbeats(list) => {
-                self.redact_names(list.heartbeats.iter_mut().flat_map(|row| &mut row.owner))
+            Reply::Monitor(reply) => self.redact_names(&mut reply.monitor.owner),
+            Reply::Monitors(list) => {
+                self.redact_names(list.monitors.iter_mut().flat_map(|row| &mut row.owner))
             }
             Reply::Servers(list) if !self.includes_totals() => {
                 for server in &mut list.servers {

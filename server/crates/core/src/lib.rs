@@ -152,8 +152,8 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Alerts => call.queue(|call| call.spawn(paging::alerts::alerts)),
         Op::Silence => call.spawn(paging::silences::silence),
         Op::Silences => paging::silences::silences(call),
-        Op::Heartbeat => call.spawn(paging::heartbeats::heartbeat),
-        Op::Heartbeats => call.spawn(paging::heartbeats::heartbeats),
+        Op::Monitor => call.spawn(paging::monitors::monitor),
+        Op::Monitors => call.spawn(paging::monitors::monitors),
 
         Op::Request => services::request(call),
         Op::Serve => services::serve(call),
@@ -185,7 +185,7 @@ fn needs_shared_database(op: Op) -> bool {
             | Op::PushKey
             | Op::Alert
             | Op::Silence
-            | Op::Heartbeat
+            | Op::Monitor
     )
 }
 
@@ -216,7 +216,7 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
         Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
         Op::Edit | Op::Redact | Op::Conversation | Op::Private => true,
         Op::Profile => command.value("display_name").is_some(),
-        Op::Route | Op::Alert | Op::Silence | Op::Heartbeat => true,
+        Op::Route | Op::Alert | Op::Silence | Op::Monitor => true,
         Op::Topic => command.value("topic").is_some(),
         Op::Welcome => command.value("text").is_some(),
         Op::Name => command.value("name").is_some(),

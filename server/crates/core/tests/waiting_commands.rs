@@ -158,7 +158,7 @@ fn read_is_authorized_again() {
 #[test]
 fn transaction_is_authorized_again() {
     let add_monitor =
-        |channel| revoke_during("heartbeat", &[("action", "add"), ("channel", channel)]);
+        |channel| revoke_during("monitor", &[("action", "add"), ("channel", channel)]);
     assert_eq!(add_monitor("other"), None);
     assert_eq!(add_monitor("ops"), Some(Code::NotAllowed));
 }

@@ -5,7 +5,7 @@
 
 use super::request::HttpRequest;
 
-/// The prefix of a heartbeat monitor's own key.
+/// The prefix of a monitor's own key.
 const PING_KEY_PREFIX: &str = "hb_";
 
 /// The format of an inbound webhook.

@@ -141,7 +141,7 @@ pub struct ChannelState {
     pub has_durable_seq: bool,
     /// Whether the channel has stored retention limits.
     pub is_durable: bool,
-    /// Whether the channel has a heartbeat monitor.
+    /// Whether the channel has a monitor.
     pub is_monitored: bool,
     /// The version of the channel metadata at which the channel was last deleted, or 0 if it never
     /// was.

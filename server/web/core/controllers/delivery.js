@@ -1,8 +1,8 @@
-// Polls the hub for alerts, silences, heartbeat monitors and routes, and runs their commands.
+// Polls the hub for alerts, silences, monitors and routes, and runs their commands.
 
 /** @import { Connection } from "../connection.js" */
 /** @import { Level } from "../notifications.js" */
-/** @import { AlertInfo, HeartbeatArgs, HeartbeatInfo, HubEvent } from "../protocol.js" */
+/** @import { AlertInfo, MonitorArgs, MonitorInfo, HubEvent } from "../protocol.js" */
 /** @import { Request, RouteArgs, RouteInfo, SilenceInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
@@ -26,7 +26,7 @@ import { levelOf, personalRoutes } from "../notifications.js";
  * @property {Listing<AlertInfo>} resolved
  * @property {Listing<AlertInfo>} selected The alert in the URL, with its deliveries.
  * @property {Listing<SilenceInfo>} silences
- * @property {Listing<HeartbeatInfo>} monitors
+ * @property {Listing<MonitorInfo>} monitors
  * @property {Listing<RouteInfo>} routes
  */
 
@@ -135,9 +135,9 @@ export class DeliveryController {
     await this.#execute("silence", { channel, for: "off" });
   }
 
-  /** @param {HeartbeatArgs} monitor */
+  /** @param {MonitorArgs} monitor */
   addMonitor(monitor) {
-    return this.#execute("heartbeat", { ...monitor, action: "add" });
+    return this.#execute("monitor", { ...monitor, action: "add" });
   }
 
   /**
@@ -145,13 +145,13 @@ export class DeliveryController {
    * @param {string} channel
    */
   async fetchRuns(channel) {
-    const { heartbeats } = await this.#connection.request("heartbeats", { match: channel });
-    return heartbeats.find((monitor) => monitor.channel === channel)?.runs ?? [];
+    const { monitors } = await this.#connection.request("monitors", { match: channel });
+    return monitors.find((monitor) => monitor.channel === channel)?.runs ?? [];
   }
 
   /** @param {string} channel */
   async deleteMonitor(channel) {
-    await this.#execute("heartbeat", { action: "delete", channel });
+    await this.#execute("monitor", { action: "delete", channel });
   }
 
   /** @param {RouteArgs} route */
@@ -232,7 +232,7 @@ export class DeliveryController {
         requests.push(load(delivery.resolved, "alerts", request("alerts", { state: "resolved" })));
       }
     } else if (page === "monitors") {
-      requests.push(load(delivery.monitors, "heartbeats", request("heartbeats")));
+      requests.push(load(delivery.monitors, "monitors", request("monitors")));
     }
     if (page === "routes" || this.#needsRoutes) requests.push(this.#fetchRoutes());
     return requests;

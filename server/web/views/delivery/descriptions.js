@@ -1,6 +1,6 @@
 // The wording for alerts, deliveries, monitors and routes. Needs no DOM.
 
-/** @import { AlertInfo, DeliveryInfo, HeartbeatInfo, RouteInfo } from "../../core/protocol.js" */
+/** @import { AlertInfo, DeliveryInfo, MonitorInfo, RouteInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
 import { formatDateTime, formatInterval, pluralize } from "../../lib/format.js";
@@ -96,7 +96,7 @@ export function timelineOf(alert) {
 
 /**
  * Describes a monitor's schedule: "Every 1 d, with 1 h of grace".
- * @param {DeepReadonly<HeartbeatInfo>} monitor
+ * @param {DeepReadonly<MonitorInfo>} monitor
  */
 export function describeSchedule({ every_s = 0, cron, tz, grace_s }) {
   const schedule = cron

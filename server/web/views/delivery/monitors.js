@@ -1,7 +1,7 @@
-// The page of heartbeat monitors.
+// The page of monitors.
 
 /** @import { Actions, ViewContext } from "../../core/app.js" */
-/** @import { HeartbeatInfo, HeartbeatReply, RunInfo } from "../../core/protocol.js" */
+/** @import { MonitorInfo, MonitorReply, RunInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Field } from "../dashboard/edit-form.js" */
 /** @import { Badge } from "./descriptions.js" */
@@ -23,7 +23,7 @@ import {
 } from "./parts.js";
 import { confirmedAction, RecordList } from "./record-list.js";
 
-/** @type {Record<HeartbeatInfo["state"], Badge>} */
+/** @type {Record<MonitorInfo["state"], Badge>} */
 const BADGES = {
   new: { label: "New", tone: "neutral" },
   up: { label: "Up", tone: "good" },
@@ -54,13 +54,13 @@ const FIELDS = [
   { name: "grace", label: "Grace period", placeholder: "1h" },
 ];
 
-/** @param {HeartbeatReply} reply */
-function renderCreated({ heartbeat, created, ping_url, targets }) {
+/** @param {MonitorReply} reply */
+function renderCreated({ monitor, created, ping_url, targets }) {
   const outcome = created ? "The monitor is running." : "The schedule was changed.";
   const advice =
-    heartbeat.kind === "ping"
+    monitor.kind === "ping"
       ? "Have the job request this URL when it succeeds, and keep it secret:"
-      : `It counts what devices and programs publish to ${heartbeat.channel}, and this secret URL:`;
+      : `It counts what devices and programs publish to ${monitor.channel}, and this secret URL:`;
   return el(
     "div",
     { class: "result" },
@@ -99,7 +99,7 @@ function renderRuns(runs) {
 }
 
 /**
- * @param {DeepReadonly<HeartbeatInfo>} monitor
+ * @param {DeepReadonly<MonitorInfo>} monitor
  * @param {Actions["delivery"]} delivery
  * @returns {RecordData}
  */
@@ -146,7 +146,7 @@ export function monitorsPage({ state, actions: { delivery } }) {
         "No monitors yet",
         "A monitor opens an alert when a job, such as a backup, does not report in time. " +
           "Choose New, or run:",
-        "hubbub heartbeat add backups.db --every 1d --grace 1h",
+        "hubbub monitor add backups.db --every 1d --grace 1h",
       ),
     );
   const section = renderSection("Monitors", linkButton("New", add), formContainer, list.element);

@@ -18,13 +18,13 @@ const COLUMNS_BY_LIST = new Map([
   ["commands", ["name", "usage", "description"]],
   ["alerts", ["id", "state", "channel", "key", "title", "text", "count", "opened_at", "acked_by"]],
   [
-    "heartbeats",
+    "monitors",
     ["channel", "state", "kind", "every", "cron", "grace", "last_success_at", "deadline"],
   ],
   ["routes", ["id", "state", "source", "target", "waiting", "last_success_at", "last_error"]],
 ]);
 /** The keys under which a reply nests the record that the command changed. */
-const NESTED_RECORDS = ["alert", "heartbeat", "route"];
+const NESTED_RECORDS = ["alert", "monitor", "route"];
 const INTERVAL_KEY = /^(every|grace|after|repeat|until)_s$/;
 const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;

@@ -1,4 +1,4 @@
-//! The text form of the replies about routes, alerts, silences and heartbeat monitors.
+//! The text form of the replies about routes, alerts, silences and monitors.
 //!
 //! Each private function writes the rows of one reply and returns the summary for its `ok` line.
 
@@ -6,9 +6,8 @@ use super::rows::{RowWriter, field, list_summary, pluralize, quoted, remark};
 use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
-    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, HeartbeatInfo, HeartbeatReply,
-    HeartbeatsReply, PagingStatus, RouteConditions, RouteReply, RouteTestReply, RoutesReply,
-    SilencesReply,
+    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, MonitorInfo, MonitorReply, MonitorsReply,
+    PagingStatus, RouteConditions, RouteReply, RouteTestReply, RoutesReply, SilencesReply,
 };
 use std::time::Duration;
 
@@ -209,43 +208,43 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
     list_summary(&list.silences, "silence", list.truncated, &[])
 }
 
-pub(super) fn heartbeat(reply: &HeartbeatReply, rows: &mut RowWriter<'_>) -> String {
+pub(super) fn monitor(reply: &MonitorReply, rows: &mut RowWriter<'_>) -> String {
     rows.row(&format!("ping URL: {}", reply.ping_url));
     if reply.targets == 0 {
         rows.row("warning: the channel has no route that pages somebody within an hour");
     }
     format!(
-        "{} heartbeat {}",
+        "{} monitor {}",
         if reply.created { "added" } else { "updated" },
-        heartbeat_row(&reply.heartbeat)
+        monitor_row(&reply.monitor)
     )
 }
 
-pub(super) fn heartbeats(list: &HeartbeatsReply, rows: &mut RowWriter<'_>) -> String {
-    for heartbeat in &list.heartbeats {
-        rows.row(&heartbeat_row(heartbeat));
-        for run in &heartbeat.runs {
+pub(super) fn monitors(list: &MonitorsReply, rows: &mut RowWriter<'_>) -> String {
+    for monitor in &list.monitors {
+        rows.row(&monitor_row(monitor));
+        for run in &monitor.runs {
             let duration = field("duration", run.duration_ms.map(format_millis));
             rows.row(&format!("run {} {}{duration}", run.at, run.status));
         }
     }
-    list_summary(&list.heartbeats, "heartbeat", list.truncated, &[])
+    list_summary(&list.monitors, "monitor", list.truncated, &[])
 }
 
-fn heartbeat_row(heartbeat: &HeartbeatInfo) -> String {
+fn monitor_row(monitor: &MonitorInfo) -> String {
     let details = [
-        field("every", heartbeat.every_s.map(format_seconds)),
-        field("cron", heartbeat.cron.as_deref().map(quoted)),
-        field("tz", heartbeat.tz.as_ref()),
-        field("grace", Some(format_seconds(heartbeat.grace_s))),
-        field("kind", Some(heartbeat.kind)),
-        field("success", heartbeat.last_success_at.as_ref()),
-        field("deadline", heartbeat.deadline.as_ref()),
+        field("every", monitor.every_s.map(format_seconds)),
+        field("cron", monitor.cron.as_deref().map(quoted)),
+        field("tz", monitor.tz.as_ref()),
+        field("grace", Some(format_seconds(monitor.grace_s))),
+        field("kind", Some(monitor.kind)),
+        field("success", monitor.last_success_at.as_ref()),
+        field("deadline", monitor.deadline.as_ref()),
     ];
     format!(
         "{} {}{}",
-        quoted(&heartbeat.channel),
-        heartbeat.state,
+        quoted(&monitor.channel),
+        monitor.state,
         details.concat()
     )
 }

@@ -572,8 +572,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Alert(reply) => delivery::alert(reply, &mut rows),
         Reply::Alerts(list) => delivery::alerts(list, &mut rows),
         Reply::Silences(list) => delivery::silences(list, &mut rows),
-        Reply::Heartbeat(reply) => delivery::heartbeat(reply, &mut rows),
-        Reply::Heartbeats(list) => delivery::heartbeats(list, &mut rows),
+        Reply::Monitor(reply) => delivery::monitor(reply, &mut rows),
+        Reply::Monitors(list) => delivery::monitors(list, &mut rows),
         Reply::Import(import) => {
             format!("imported {}", pluralize(import.added, "message"))
         }

@@ -1,4 +1,4 @@
-//! Routes to a webhook receiver that sometimes fails, alerts, and heartbeat monitors.
+//! Routes to a webhook receiver that sometimes fails, alerts, and monitors.
 
 use super::{Spawner, Tokens, array, string};
 use crate::ledger::{Promise, find_tag, tag};
@@ -36,7 +36,7 @@ pub(super) fn start(spawner: &mut Spawner<'_>, operator: &mut Client) {
             .ok();
     }
     let mut add_monitor = |channel: &str, every: &str| {
-        let reply = operator.call(&format!("heartbeat add {channel} every={every}"));
+        let reply = operator.call(&format!("monitor add {channel} every={every}"));
         let url = string(&reply.json()["ping_url"]);
         url[url.find("/v1/ping/").expect("unexpected ping URL")..].to_owned()
     };

@@ -144,7 +144,7 @@ impl Fixture {
     /// Returns a channel's monitor, or null.
     #[track_caller]
     pub(crate) fn monitor(&mut self, channel: &str) -> Value {
-        self.run(&format!("heartbeats {channel}"))["heartbeats"][0].clone()
+        self.run(&format!("monitors {channel}"))["monitors"][0].clone()
     }
 }
 

@@ -41,7 +41,7 @@ fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
         "create kept keep=forever",
         "private create hidden",
         "alert open alerted x",
-        "heartbeat add monitored",
+        "monitor add monitored",
         "create ruled keep=forever",
         "create lifted keep=forever",
     ] {

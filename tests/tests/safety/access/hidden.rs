@@ -82,7 +82,7 @@ fn lists_name_only_people_whom_the_caller_may_look_up() {
     for line in [
         "alerts",
         "clients",
-        "heartbeats",
+        "monitors",
         "members ops.db",
         "people",
         "schedules",
@@ -128,7 +128,7 @@ fn errors_reveal_no_hidden_account() {
 fn hub_and_operator_are_never_hidden() {
     let mut team = Team::start(Hub::start(), |_| {});
     team.operator.call("deny mia person:>").ok();
-    team.operator.call("heartbeat add job").ok();
+    team.operator.call("monitor add job").ok();
     let headers = json!({"heartbeat": "fail"});
     let ping = json!({"op": "publish", "channel": "job", "data": "x", "headers": headers});
     team.operator.call_json(ping).ok();
@@ -213,7 +213,7 @@ impl Team {
             "subscribe ops.jobs group=workers ack=on",
             "schedule ops.db 1h later",
             "silence ops.chat 1h",
-            "heartbeat add ops.backup",
+            "monitor add ops.backup",
             "route add ops.jobs person:rita",
             "alert open ops.db key=disk over budget",
             "publish ops.chat the budget",
@@ -293,7 +293,7 @@ fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
         _ if spec.required_access == RequiredAccess::Admin => &[],
         "publish" | "hello" | "create" | "delete" | "unsubscribe" | "ack" | "nack" | "working"
         | "group" | "msg" | "edit" | "redact" | "conversation" | "read" | "private"
-        | "schedule" | "cancel" | "route" | "alert" | "silence" | "heartbeat" | "request"
+        | "schedule" | "cancel" | "route" | "alert" | "silence" | "monitor" | "request"
         | "serve" | "unserve" | "respond" | "quiet" | "close" | "login" | "signup" | "password"
         | "token" => &[],
         "search" => &[

@@ -129,7 +129,7 @@ fn wrong_url_secrets_are_throttled_without_blocking_right_ones() {
     let hub = Hub::start();
     let mut operator = add_admin(&hub);
     operator.call(&format!("account add bob {PASSWORD}")).ok();
-    let monitor = operator.call("heartbeat add ops every=1h");
+    let monitor = operator.call("monitor add ops every=1h");
     let url = monitor.json()["ping_url"].as_str().unwrap();
     let status = |path: &str| hub.http(&format!("POST {path}"), &[], "").status;
 

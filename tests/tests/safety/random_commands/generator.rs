@@ -35,7 +35,7 @@ pub(super) fn valid_commands() -> Vec<Value> {
         json!({"op": "alert", "action": "open", "channel": "lobby.a", "key": "disk", "text": "x"}),
         json!({"op": "alert", "action": "ack", "channel": "lobby.a", "key": "disk"}),
         json!({"op": "silence", "channel": "lobby.silent", "for": "1h"}),
-        json!({"op": "heartbeat", "action": "add", "channel": "lobby.b", "every": "1h"}),
+        json!({"op": "monitor", "action": "add", "channel": "lobby.b", "every": "1h"}),
     ]
 }
 

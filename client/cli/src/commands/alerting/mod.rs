@@ -1,7 +1,7 @@
-//! Subcommands for alerts, routes, silences and heartbeat monitors.
+//! Subcommands for alerts, routes, silences and monitors.
 
 pub(crate) mod alerts;
-pub(crate) mod heartbeats;
+pub(crate) mod monitors;
 pub(crate) mod open;
 pub(crate) mod routes;
 pub(crate) mod silences;

@@ -4,7 +4,7 @@
 //! users: deleting a channel's history, and consuming the messages of a shared group.
 
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
-use crate::paging::heartbeats::check_reuse;
+use crate::paging::monitors::check_reuse;
 use hubbub_auth::{AccessControl, digest};
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::history::{HistoryPage, latest_cached};

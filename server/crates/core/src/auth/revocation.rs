@@ -282,7 +282,7 @@ fn describe_departures(
             let ids = routes::transferable(sql, key, &owner)?;
             list("routes", ids.iter().map(ToString::to_string).collect());
             let monitors = monitors::owned_by(sql, &owner)?;
-            list("heartbeat monitors, with new ping URLs,", monitors);
+            list("monitors, with new ping URLs,", monitors);
         }
         let mut authored = acl::authors(sql)?;
         authored.retain(|_, author| *author == account.name);

@@ -217,7 +217,7 @@ fn describe_paging(sql: &mut dyn Sql, channel: &str) -> SqlResult<Option<String>
     const MAX_KEYS: usize = 10;
     let mut parts = Vec::new();
     if monitors::get(sql, channel)?.is_some() {
-        parts.push("its heartbeat monitor".to_owned());
+        parts.push("its monitor".to_owned());
     }
 
     let unresolved = alerts::unresolved_in(sql, channel, MAX_KEYS + 1)?;
@@ -348,7 +348,7 @@ impl UpdatePlan {
             && monitors::get(sql, &stored.name)?.is_some()
         {
             let message = format!(
-                "{} must stay durable while it has a heartbeat monitor; delete the monitor first",
+                "{} must stay durable while it has a monitor; delete the monitor first",
                 stored.name
             );
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));

@@ -8,7 +8,7 @@ use super::derived::{AlertContent, AmendedContent, Cascade, tombstone, tombstone
 use super::parse_id;
 use crate::clients::direct::charge_storage;
 use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
-use crate::paging::heartbeats::stored_owner;
+use crate::paging::monitors::stored_owner;
 use hubbub_engine::{Engine, Hint, attachments};
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Now, Principal, Timestamp, check_size};

@@ -1,8 +1,8 @@
-//! Commands for routes, alerts, silences and heartbeat monitors.
+//! Commands for routes, alerts, silences and monitors.
 
 pub(crate) mod alerts;
-pub(crate) mod heartbeats;
 pub(crate) mod links;
+pub(crate) mod monitors;
 pub(crate) mod pings;
 pub(crate) mod route_test;
 pub(crate) mod routes;

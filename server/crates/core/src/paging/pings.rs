@@ -1,9 +1,9 @@
-//! Authenticates and publishes the pings of heartbeat monitors, and tells the messages of programs
+//! Authenticates and publishes the pings of monitors, and tells the messages of programs
 //! from those of people.
 //!
 //! A ping is an ordinary message. The monitor changes when that message is committed.
 
-use super::heartbeats::check_reuse;
+use super::monitors::check_reuse;
 use crate::context::{Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_auth::records::Role;
 use hubbub_hub::{AccountId, Login, Principal};

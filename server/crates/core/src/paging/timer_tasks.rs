@@ -1,4 +1,4 @@
-//! Tasks that claim the due timers of alerts and heartbeat monitors, and that show that the hub is
+//! Tasks that claim the due timers of alerts and monitors, and that show that the hub is
 //! available. They run on every server.
 
 use super::timers::TimerMessage;

@@ -1,4 +1,4 @@
-//! The handlers for the timers of alerts and heartbeat monitors.
+//! The handlers for the timers of alerts and monitors.
 //!
 //! A first transaction handles the timers that need no message. Each of the others stays leased
 //! until the transaction of its message, which checks the state again and sets the timer anew.

@@ -39,7 +39,7 @@ struct PrivacyChange {
 struct StoredUse {
     /// Whether the caller is the channel's owner or an admin.
     is_owner: bool,
-    /// The owner of the channel's heartbeat monitor, as JSON.
+    /// The owner of the channel's monitor, as JSON.
     monitor_owner: Option<String>,
     /// Whether anybody but the caller has reported an unresolved alert.
     has_other_alerts: bool,

@@ -1,5 +1,5 @@
 //! The effects of a durable batch besides storing its messages: changes to alerts, the signals of a
-//! heartbeat monitor, and deliveries on routes. All are written in the batch's transaction.
+//! monitor, and deliveries on routes. All are written in the batch's transaction.
 
 use hubbub_engine::Envelope;
 use hubbub_engine::channel_sync::ChannelSync;

@@ -296,11 +296,7 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     for (name, help, values) in [
         ("routes", "Routes in the cluster", counts.routes),
         ("alerts", "Unresolved alerts in the cluster", counts.alerts),
-        (
-            "monitors",
-            "Heartbeat monitors in the cluster",
-            counts.monitors,
-        ),
+        ("monitors", "Monitors in the cluster", counts.monitors),
     ] {
         registry.register(name, help, gauges("state", values));
     }

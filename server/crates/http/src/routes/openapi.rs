@@ -356,15 +356,11 @@ impl Builder {
         let run_id = parameter("query", "rid", "Identifies the run, if runs can overlap.");
 
         for (suffix, id, summary) in [
-            (
-                "",
-                "heartbeat_ping",
-                "report a success to a heartbeat monitor",
-            ),
+            ("", "heartbeat_ping", "report a success to a monitor"),
             (
                 "/{signal}",
                 "heartbeat_signal",
-                "report start, fail, log or an exit status to a heartbeat monitor",
+                "report start, fail, log or an exit status to a monitor",
             ),
         ] {
             let path = format!("/v1/ping/{{token}}/{{channel}}{suffix}");

@@ -1,4 +1,4 @@
-//! The ping URLs of heartbeat monitors, which follow the ping API of Healthchecks.
+//! The ping URLs of monitors, which follow the ping API of Healthchecks.
 
 use super::build_command;
 use crate::body::RequestBody;
@@ -224,7 +224,7 @@ impl HttpSession {
             .chain(DEFAULT_OPTIONS)
             .map(|(name, value)| (name, Some(Value::Text(value))))
             .collect();
-        let command = &build_command(Op::Heartbeat, None, &arguments);
+        let command = &build_command(Op::Monitor, None, &arguments);
         let created = self.execute(None, |server, caller, turn| {
             hubbub_core::run(Call {
                 server,
@@ -271,6 +271,6 @@ pub(super) fn error_response(error: &HttpError) -> Response {
 fn not_found() -> HttpError {
     HttpError::new(
         40401,
-        "no such monitor, or wrong key; create a monitor with `hubbub heartbeat add`",
+        "no such monitor, or wrong key; create a monitor with `hubbub monitor add`",
     )
 }

@@ -1,4 +1,4 @@
-//! Alerts and heartbeat monitors.
+//! Alerts and monitors.
 //!
 //! An alert changes state only through a message with the `alert` header, in the transaction that
 //! stores that message ([`transition`]). The same transaction creates the notifications that are

@@ -1,4 +1,4 @@
-//! The state machine of a heartbeat monitor.
+//! The state machine of a monitor.
 //!
 //! The transaction that stores a message on a monitored channel also records it in the monitor's
 //! row. A success does not move the monitor's timer. When the timer fires, [`catch_up`] accounts for
@@ -11,7 +11,7 @@ use crate::delivery::hours::time_zone;
 use hubbub_hub::{Item, Timestamp};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};
-use hubbub_shared::protocol::delivery::{HeartbeatState, RunStatus};
+use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
 use hubbub_shared::protocol::limits::{
     MAX_CONCURRENT_RUNS, MAX_FINISHED_RUNS, MAX_SHORT_TEXT_BYTES,
 };
@@ -239,17 +239,17 @@ pub fn deadline_ms(monitor: &Monitor) -> Option<i64> {
 }
 
 /// Returns the state that lists show.
-pub fn state(monitor: &Monitor, now_ms: i64) -> HeartbeatState {
+pub fn state(monitor: &Monitor, now_ms: i64) -> MonitorState {
     if monitor.is_down {
-        HeartbeatState::Down
+        MonitorState::Down
     } else if started_ms(monitor).is_some() {
-        HeartbeatState::Running
+        MonitorState::Running
     } else if expected_ms(monitor).is_some_and(|at_ms| at_ms <= now_ms) {
-        HeartbeatState::Late
+        MonitorState::Late
     } else if monitor.is_passing {
-        HeartbeatState::Up
+        MonitorState::Up
     } else {
-        HeartbeatState::New
+        MonitorState::New
     }
 }
 

@@ -1,4 +1,4 @@
-//! Heartbeat monitors. A channel has at most one, and each has one timer in [`TIMER_QUEUE`].
+//! Monitors. A channel has at most one, and each has one timer in [`TIMER_QUEUE`].
 //!
 //! Functions that write require [`super::lock_hub`].
 

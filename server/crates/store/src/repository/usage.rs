@@ -9,7 +9,7 @@ use crate::{Error, Sql};
 /// Something that is counted for each tenant.
 #[derive(Debug, Clone, Copy)]
 pub enum StoredResource {
-    /// The number of heartbeat monitors.
+    /// The number of monitors.
     Monitors,
     /// The number of unresolved alerts.
     Alerts,

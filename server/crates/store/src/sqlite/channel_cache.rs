@@ -20,7 +20,7 @@ pub(crate) struct CachedChannel {
     pub durable_seq: Seq,
     /// Whether the channel is stored as durable.
     pub is_durable: bool,
-    /// Whether the channel has a heartbeat monitor.
+    /// Whether the channel has a monitor.
     pub is_monitored: bool,
     /// The version of the channel metadata at which the channel was last deleted, or 0 if it never
     /// was.

@@ -92,12 +92,12 @@ fn old_resolution_never_follows_a_new_occurrence(world: &World) {
 fn new_monitor_takes_over_an_open_alert(world: &World) {
     let mut f = Fixture::start(world.hub());
     let hook = f.webhook("backup", "hook", "after=0s");
-    f.run("heartbeat add backup every=1h");
+    f.run("monitor add backup every=1h");
     f.publish("backup", "disk full", json!({"heartbeat": "fail"}));
     assert_eq!(f.next(&hook).json()["type"], "alert.opened");
 
-    assert!(f.run("heartbeat delete backup")["warning"].is_string());
-    f.run("heartbeat add backup every=1h kind=activity");
+    assert!(f.run("monitor delete backup")["warning"].is_string());
+    f.run("monitor add backup every=1h kind=activity");
     assert_eq!(f.monitor("backup")["state"], "down");
     f.run("publish backup done");
     assert_eq!(f.next(&hook).json()["type"], "alert.resolved");

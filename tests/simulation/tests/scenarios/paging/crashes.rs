@@ -92,7 +92,7 @@ fn stage(f: &mut Fixture) -> Vec<Pending> {
             f,
             "backup",
             "",
-            &["heartbeat add backup every=30s grace=1s"],
+            &["monitor add backup every=30s grace=1s"],
             &["alert.opened No heartbeat"],
         ),
     ];
@@ -195,7 +195,7 @@ fn restarted_server_resumes_every_step(world: &World) {
             .args(["--base-url", "https://hub.example.org"])
     };
     let mut f = Fixture::with_accounts(builder());
-    f.run("heartbeat add patient every=10m grace=30m");
+    f.run("monitor add patient every=10m grace=30m");
     let steps = stage(&mut f);
 
     kill(f, &steps);

@@ -1,4 +1,4 @@
-//! Routes, alerts, silences and heartbeat monitors, as seen by a webhook receiver.
+//! Routes, alerts, silences and monitors, as seen by a webhook receiver.
 
 mod alerts;
 mod changes;

@@ -1,4 +1,4 @@
-//! Heartbeat monitors.
+//! Monitors.
 
 use crate::fixture::{Fixture, NOTHING, Webhook, summary, text};
 use hubbub_simulation::{DAY, DatabaseFault, HOUR, Hub, MINUTE, Receiver, SECOND, World, simulate};
@@ -31,7 +31,7 @@ simulate!(
 /// Adds a monitor, and returns the path of its ping URL.
 #[track_caller]
 fn add(f: &mut Fixture, arguments: &str) -> String {
-    ping_path(&f.run(&format!("heartbeat add {arguments}")))
+    ping_path(&f.run(&format!("monitor add {arguments}")))
 }
 
 fn ping_path(reply: &Value) -> String {
@@ -64,9 +64,9 @@ fn monitor_follows_its_job(world: &World) {
     let hook = f.webhook("backup", "hook", "after=0s");
     f.webhook("backup", "log", "");
     f.webhook("backup", "distant", "after=2h");
-    let added = f.run("heartbeat add backup every=1h grace=1s");
+    let added = f.run("monitor add backup every=1h grace=1s");
     assert_eq!(
-        (&added["heartbeat"]["state"], &added["targets"]),
+        (&added["monitor"]["state"], &added["targets"]),
         (&json!("new"), &json!(1))
     );
     let path = ping_path(&added);
@@ -101,10 +101,10 @@ fn monitor_follows_its_job(world: &World) {
     expect(&mut f, &hook, "alert.resolved");
 
     // After a start, the grace period limits the run time.
-    f.run("heartbeat add backup every=1h grace=10m");
+    f.run("monitor add backup every=1h grace=10m");
     ping(&f.hub, &path, "/start");
     assert_eq!(f.monitor("backup")["state"], "running");
-    f.run("heartbeat add backup every=1h grace=1s");
+    f.run("monitor add backup every=1h grace=1s");
     expect(&mut f, &hook, "alert.opened The job started");
     assert_eq!(
         statuses(&mut f, "backup"),
@@ -118,29 +118,27 @@ fn monitor_follows_its_job(world: &World) {
         r#"cron="0 0 * * *" tz=Mars/Olympus"#,
         r#"cron="0 0 * * *" every=1h"#,
     ] {
-        let reply = f
-            .operator
-            .call(&format!("heartbeat add nightly {schedule}"));
+        let reply = f.operator.call(&format!("monitor add nightly {schedule}"));
         assert_eq!(reply.code(), "bad-argument");
     }
-    f.run(r#"heartbeat add nightly cron="30 2 * * *" grace=1m tz=UTC"#);
+    f.run(r#"monitor add nightly cron="30 2 * * *" grace=1m tz=UTC"#);
     let deadline = f.monitor("nightly")["deadline"].to_string();
     assert!(deadline.contains("T02:31:00"), "{deadline}");
-    assert_eq!(f.run("heartbeat add nightly every=1d")["created"], false);
-    f.run("heartbeat delete nightly");
+    assert_eq!(f.run("monitor add nightly every=1d")["created"], false);
+    f.run("monitor delete nightly");
     f.run("create nightly keep=none");
 }
 
 fn resolved_alert_counts_toward_the_history_of_the_monitors_owner(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut ann = f.account("ann", "role=member");
-    let path = ping_path(ann.call("heartbeat add backup").json());
+    let path = ping_path(ann.call("monitor add backup").json());
     let owner = world.sql("SELECT tenant FROM monitor");
     for signal in ["/1", "/0", "/1"] {
         ping(&f.hub, &path, signal);
         world.advance(SECOND);
     }
-    ann.call("heartbeat delete backup").ok();
+    ann.call("monitor delete backup").ok();
     ann.call("alert resolve backup heartbeat").ok();
 
     assert_eq!(world.sql("SELECT DISTINCT tenant FROM alert"), owner);
@@ -152,7 +150,7 @@ fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(world: &World) {
     let mut f = Fixture::start(world.hub());
     let hook = f.webhook("ops", "hook", "");
     f.respond(&hook, Response::RetryAfter(3_600));
-    f.run("heartbeat add ops every=1h");
+    f.run("monitor add ops every=1h");
     f.run("alert open ops key=a fire");
     f.next(&hook);
     f.wait_for_route(hook.id, "state", "failing");
@@ -160,7 +158,7 @@ fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(world: &World) {
 
     assert_eq!(
         f.run("delete ops")["warning"],
-        "this also deleted its heartbeat monitor and its unresolved alerts (a)"
+        "this also deleted its monitor and its unresolved alerts (a)"
     );
     assert!(f.alert("ops", "a").is_null() && f.monitor("ops").is_null());
     for table in ["job", "alert_delivery"] {
@@ -236,7 +234,7 @@ fn ping_monitor_counts_only_its_url(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut ann = f.account("ann", "role=member");
     let mut bob = f.account("bob", "role=member");
-    let path = ping_path(ann.call("heartbeat add backup").json());
+    let path = ping_path(ann.call("monitor add backup").json());
     ping(&f.hub, &path, "/1");
 
     bob.call("publish backup why did this fail?").ok();
@@ -255,7 +253,7 @@ fn ping_monitor_counts_only_its_url(world: &World) {
 
 fn activity_monitor_counts_devices_but_not_people(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let added = f.run("heartbeat add home/cellar/temp every=5m")["heartbeat"].clone();
+    let added = f.run("monitor add home/cellar/temp every=5m")["monitor"].clone();
     assert_eq!(
         [&added["channel"], &added["kind"]],
         ["home.cellar.temp", "activity"]
@@ -292,9 +290,9 @@ fn activity_monitor_counts_devices_but_not_people(world: &World) {
     drop(mqtt);
     world.advance(3 * SECOND);
     assert_eq!(f.monitor("home.cellar.temp"), alive);
-    f.run("heartbeat delete home/cellar/temp");
+    f.run("monitor delete home/cellar/temp");
     assert_eq!(
-        f.operator.call("heartbeat add home/+/temp").code(),
+        f.operator.call("monitor add home/+/temp").code(),
         "bad-channel"
     );
 }
@@ -304,17 +302,14 @@ fn topic_needs_permission_on_its_channel(world: &World) {
     let mut device = f.account("device", "");
     f.run("allow device home.> write");
     f.run("allow device office/door write");
-    device.call("heartbeat add home/door").ok();
-    assert_eq!(
-        device.call("heartbeat add office/door").code(),
-        "not-allowed"
-    );
+    device.call("monitor add home/door").ok();
+    assert_eq!(device.call("monitor add office/door").code(), "not-allowed");
 
     // With this option, the name is not a topic.
-    device.call("heartbeat add office/door kind=ping").ok();
-    let again = device.call("heartbeat add office/door every=1h");
-    assert_eq!(again.json()["heartbeat"]["kind"], "ping");
-    device.call("heartbeat delete office/door").ok();
+    device.call("monitor add office/door kind=ping").ok();
+    let again = device.call("monitor add office/door every=1h");
+    assert_eq!(again.json()["monitor"]["kind"], "ping");
+    device.call("monitor delete office/door").ok();
 }
 
 fn ambiguous_ping_url_is_rejected(world: &World) {

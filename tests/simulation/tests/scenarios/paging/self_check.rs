@@ -105,7 +105,7 @@ fn only_admins_see_and_handle_own_alerts_and_nobody_forges_them(world: &World) {
     for command in [
         "alert open $sys.alerts forged",
         "publish $sys.alerts forged",
-        "heartbeat add $sys.alerts every=1h",
+        "monitor add $sys.alerts every=1h",
     ] {
         assert_eq!(ann.call(command).code(), "not-allowed", "{command}");
     }
@@ -289,7 +289,7 @@ fn stuck_timer_makes_the_hub_unhealthy() {
     for statement in ["UPDATE ON job", "INSERT ON alert"] {
         World::run(Backend::Sqlite, 0, |world| {
             let mut f = Fixture::start(world.hub());
-            f.run("heartbeat add backup every=10s grace=10s");
+            f.run("monitor add backup every=10s grace=10s");
             world.advance(SECOND);
             world.sql(&format!(
                 "CREATE TRIGGER stuck BEFORE {statement} BEGIN SELECT RAISE(ABORT, ''); END"

@@ -15,8 +15,8 @@ pub(super) fn start(world: &World, run: &Rc<Run>) -> Check {
         &format!("route add ops {}", Receiver.url("primary")),
         &format!("route add ops {} after=90m", Receiver.url("backup")),
         &format!("route add cron.* {} after=0s", Receiver.url("monitors")),
-        "heartbeat add cron.dead every=20s grace=5s",
-        "heartbeat add cron.alive every=4h kind=activity",
+        "monitor add cron.dead every=20s grace=5s",
+        "monitor add cron.alive every=4h kind=activity",
     ] {
         operator.call(command).ok();
     }

@@ -1,4 +1,4 @@
-//! The `heartbeat` and `heartbeats` commands.
+//! The `monitor` and `monitors` commands.
 
 use super::{arguments, lists};
 use crate::auth::ownership::{already_owned, outranks};
@@ -18,7 +18,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
-    HeartbeatInfo, HeartbeatKind, HeartbeatReply, HeartbeatsReply, RunInfo,
+    MonitorInfo, MonitorKind, MonitorReply, MonitorsReply, RunInfo,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
@@ -44,7 +44,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-pub(crate) async fn heartbeat(call: Arc<OwnedCall>) -> Result<Reply> {
+pub(crate) async fn monitor(call: Arc<OwnedCall>) -> Result<Reply> {
     match call.command().choice("action", &["add", "delete"])? {
         Some("add") => add(call).await,
         _ => delete(call).await,
@@ -52,7 +52,7 @@ pub(crate) async fn heartbeat(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// Lists the monitors of the channels that the caller may read.
-pub(crate) async fn heartbeats(call: Arc<OwnedCall>) -> Result<Reply> {
+pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     let patterns = match call.command().text("match")? {
         Some(text) if text.contains('/') => {
@@ -84,18 +84,18 @@ pub(crate) async fn heartbeats(call: Arc<OwnedCall>) -> Result<Reply> {
             .map(|monitor| (monitor.channel.clone(), monitor))
             .collect();
 
-        let mut heartbeats = channels
+        let mut monitors = channels
             .iter()
             .filter_map(|name| by_channel.remove(name))
             .map(|monitor| describe(monitor, &outages, has_runs, now_ms))
             .collect();
-        let truncated = lists::truncate(&mut heartbeats, max_bytes);
-        Ok(HeartbeatsReply {
-            heartbeats,
+        let truncated = lists::truncate(&mut monitors, max_bytes);
+        Ok(MonitorsReply {
+            monitors,
             truncated,
         })
     });
-    read.await.map(Reply::Heartbeats)
+    read.await.map(Reply::Monitors)
 }
 
 /// Returns the channel of the `channel` argument if that is written as an MQTT topic. Fails with
@@ -142,7 +142,7 @@ pub(crate) fn check_reuse(
     Err(already_owned(
         &format!("the monitor of {}", existing.channel),
         &owner.to_string(),
-        "to replace it, use heartbeat delete first",
+        "to replace it, use monitor delete first",
     ))
 }
 
@@ -177,7 +177,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     });
     let reply = write.await??;
     let change = if reply.created { "added" } else { "set" };
-    call.audit(&format!("monitor/{}", reply.heartbeat.channel), change);
+    call.audit(&format!("monitor/{}", reply.monitor.channel), change);
 
     engine
         .hints
@@ -187,10 +187,10 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     if reply.created {
         server.channel_sync.propagate().await?;
     }
-    Ok(Reply::Heartbeat(Box::new(reply)))
+    Ok(Reply::Monitor(Box::new(reply)))
 }
 
-/// Returns a monitor with the schedule and priority of `heartbeat add`. A cron expression is not
+/// Returns a monitor with the schedule and priority of `monitor add`. A cron expression is not
 /// validated yet.
 fn parse_schedule(command: &Command<'_>) -> Result<Monitor> {
     let second = Duration::from_secs(1);
@@ -236,7 +236,7 @@ fn write(
     call: &OwnedCall,
     requested: &Monitor,
     counts_activity: Option<bool>,
-) -> SqlResult<Result<HeartbeatReply>> {
+) -> SqlResult<Result<MonitorReply>> {
     let server = &call.server;
     let access = &server.access;
     if let Err(error) = call.authorize(Permission::Write, &requested.channel) {
@@ -278,12 +278,12 @@ fn write(
             || call.tenant().is_limited() && own >= MAX_MONITORS_PER_TENANT
             || !call.tenant().may_hold(own + 1, total, MAX_MONITORS)
         {
-            return Ok(Err(exceeded("heartbeat monitors")));
+            return Ok(Err(exceeded("monitors")));
         }
         if let Err(error) = make_durable(sql, &server.hub, &requested.channel, call.tenant())? {
             return Ok(Err(error));
         }
-        // The new monitor takes over the alert of a deleted one, so that a heartbeat resolves it.
+        // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
         let alert = alerts::latest(sql, &requested.channel, HEARTBEAT_KEY)?;
         let monitor = Monitor {
             created_ms: now_ms,
@@ -306,7 +306,7 @@ fn write(
     let hub_url = server.routes.sender.hub_url();
     let slug = utf8_percent_encode(&monitor.channel, RESERVED);
     let table = server.routes.table();
-    Ok(Ok(HeartbeatReply {
+    Ok(Ok(MonitorReply {
         created: is_new,
         ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
         targets: table.alert_target_count(
@@ -316,7 +316,7 @@ fn write(
             now_ms,
             |path| path.pages_soon(),
         ),
-        heartbeat: describe(monitor, &liveness::outages(sql)?, false, now_ms),
+        monitor: describe(monitor, &liveness::outages(sql)?, false, now_ms),
     }))
 }
 
@@ -333,7 +333,7 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
         }
         lock_hub(sql)?;
         let Some(monitor) = monitors::get(sql, &channel)? else {
-            let message = format!("{channel} has no monitor; the heartbeats command lists them");
+            let message = format!("{channel} has no monitor; the monitors command lists them");
             return Ok(Err(ProtocolError::bad_argument(message)));
         };
         if let Err(error) = check_owner(call, &monitor) {
@@ -347,7 +347,7 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Done(Done { summary, warning }))
 }
 
-/// Returns the channel that a `heartbeat` command names. A name with a slash is an MQTT topic, unless a
+/// Returns the channel that a `monitor` command names. A name with a slash is an MQTT topic, unless a
 /// channel with that very name has a monitor.
 async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<String> {
     let literal = arguments::channel(&call.command());
@@ -369,7 +369,7 @@ fn describe(
     outages: &[Range<i64>],
     has_runs: bool,
     now_ms: i64,
-) -> HeartbeatInfo {
+) -> MonitorInfo {
     // The timer will excuse the same run at its deadline.
     monitor::excuse(&mut monitor, outages);
     let describe_run = |run: &Run| RunInfo {
@@ -378,12 +378,12 @@ fn describe(
         duration_ms: run.duration_ms,
     };
     let runs = if has_runs { &monitor.runs[..] } else { &[] };
-    HeartbeatInfo {
+    MonitorInfo {
         channel: monitor.channel.clone(),
         kind: if monitor.counts_activity {
-            HeartbeatKind::Activity
+            MonitorKind::Activity
         } else {
-            HeartbeatKind::Ping
+            MonitorKind::Ping
         },
         state: monitor::state(&monitor, now_ms),
         every_s: monitor.every_s,

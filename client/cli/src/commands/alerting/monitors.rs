@@ -1,4 +1,4 @@
-//! `hubbub heartbeat` and `hubbub heartbeats`: manage the monitors that open an alert when a
+//! `hubbub monitor` and `hubbub monitors`: manage the monitors that open an alert when a
 //! job or a device does not report in time.
 
 use super::{duration_argument, time_cell};
@@ -7,7 +7,7 @@ use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
 use clap::{ArgGroup, Args, Subcommand};
-use hubbub_client::delivery::{HeartbeatInfo, HeartbeatKind, HeartbeatReply, HeartbeatsReply};
+use hubbub_client::delivery::{MonitorInfo, MonitorKind, MonitorReply, MonitorsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_error};
@@ -20,11 +20,11 @@ use serde_json::json;
 use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum HeartbeatCommand {
+pub(crate) enum MonitorCommand {
     /// Add a monitor and print its ping URL, or replace the schedule of an existing one
     Add(AddMonitorArgs),
     /// Delete a monitor
-    #[command(after_help = "Example:\n  hubbub heartbeat delete backups.db")]
+    #[command(after_help = "Example:\n  hubbub monitor delete backups.db")]
     Delete {
         /// Channel name
         channel: String,
@@ -35,10 +35,10 @@ pub(crate) enum HeartbeatCommand {
 #[command(group(ArgGroup::new("schedule").required(true)))]
 #[command(after_help = "\
 Examples:
-  hubbub heartbeat add backups.db --every 1d --grace 1h
-  hubbub heartbeat add backups.db --cron '30 2 * * *' --tz Europe/Berlin
+  hubbub monitor add backups.db --every 1d --grace 1h
+  hubbub monitor add backups.db --cron '30 2 * * *' --tz Europe/Berlin
   ./backup.sh; curl PING_URL/$?      (reports success or failure)
-  hubbub heartbeat add home/cellar/temperature --every 5m
+  hubbub monitor add home/cellar/temperature --every 5m
 
 A missed deadline or a reported failure opens an alert in the channel, and the next success \
 resolves it.")]
@@ -66,40 +66,40 @@ pub(crate) struct AddMonitorArgs {
     priority: Option<String>,
 }
 
-/// List heartbeat monitors
+/// List monitors
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  hubbub heartbeats
-  hubbub heartbeats 'backups.>'
-  hubbub heartbeats backups.db      (also shows the latest runs)")]
-pub(crate) struct HeartbeatsArgs {
+  hubbub monitors
+  hubbub monitors 'backups.>'
+  hubbub monitors backups.db      (also shows the latest runs)")]
+pub(crate) struct MonitorsArgs {
     /// List only channels that match this pattern
     pattern: Option<String>,
 }
 
-/// Runs `hubbub heartbeat`.
-pub(crate) async fn heartbeat(globals: &Globals, command: HeartbeatCommand) -> Result<(), Failure> {
+/// Runs `hubbub monitor`.
+pub(crate) async fn monitor(globals: &Globals, command: MonitorCommand) -> Result<(), Failure> {
     match command {
-        HeartbeatCommand::Add(args) => add(globals, args).await,
-        HeartbeatCommand::Delete { channel } => {
+        MonitorCommand::Add(args) => add(globals, args).await,
+        MonitorCommand::Delete { channel } => {
             let hub = Runner::connect(globals, TokenUse::Author).await?;
             let params = json!({ "action": "delete", "channel": channel });
             let message = format!("deleted the monitor of {channel}");
-            hub.confirm(Op::Heartbeat, params, &message).await
+            hub.confirm(Op::Monitor, params, &message).await
         }
     }
 }
 
-/// Runs `hubbub heartbeats`.
-pub(crate) async fn heartbeats(globals: &Globals, args: HeartbeatsArgs) -> Result<(), Failure> {
+/// Runs `hubbub monitors`.
+pub(crate) async fn monitors(globals: &Globals, args: MonitorsArgs) -> Result<(), Failure> {
     let params = json!({ "match": args.pattern });
     let hub = Runner::connect(globals, TokenUse::User).await?;
-    hub.print(Op::Heartbeats, params, print_monitors).await
+    hub.print(Op::Monitors, params, print_monitors).await
 }
 
-fn print_monitors(list: &HeartbeatsReply, out: &mut Output) -> Result<(), Failure> {
-    let table = Table::new(&list.heartbeats)
+fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.monitors)
         .left("CHANNEL", |monitor| &monitor.channel)
         .left("STATE", |monitor| monitor.state)
         .left("KIND", |monitor| monitor.kind)
@@ -109,9 +109,9 @@ fn print_monitors(list: &HeartbeatsReply, out: &mut Output) -> Result<(), Failur
             time_cell(&monitor.last_success_at)
         })
         .left("DEADLINE", |monitor| time_cell(&monitor.deadline));
-    print_list(out, &table, "no heartbeat monitors", list.truncated, &[])?;
+    print_list(out, &table, "no monitors", list.truncated, &[])?;
 
-    for monitor in list.heartbeats.iter().filter(|row| !row.runs.is_empty()) {
+    for monitor in list.monitors.iter().filter(|row| !row.runs.is_empty()) {
         let runs = Table::new(&monitor.runs)
             .left("RUN", |run| format_timestamp(&run.at))
             .left("STATUS", |run| run.status)
@@ -136,14 +136,14 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         "priority": args.priority,
     });
     let hub = Runner::connect(globals, TokenUse::Author).await?;
-    hub.print(Op::Heartbeat, params, |reply: &HeartbeatReply, out| {
-        let monitor = &reply.heartbeat;
+    hub.print(Op::Monitor, params, |reply: &MonitorReply, out| {
+        let monitor = &reply.monitor;
         let verb = if reply.created { "added" } else { "updated" };
         out.line(&format!("{verb} the monitor of {}", monitor.channel))?;
 
         let kind = match monitor.kind {
-            HeartbeatKind::Ping => "ping: only the ping URL counts; see --kind",
-            HeartbeatKind::Activity => "activity: messages from devices and programs count",
+            MonitorKind::Ping => "ping: only the ping URL counts; see --kind",
+            MonitorKind::Activity => "activity: messages from devices and programs count",
         };
         let mut details = vec![
             ("kind", kind.to_owned()),
@@ -169,7 +169,7 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
     .await
 }
 
-fn schedule(monitor: &HeartbeatInfo) -> String {
+fn schedule(monitor: &MonitorInfo) -> String {
     match (monitor.every_s, &monitor.cron, &monitor.tz) {
         (Some(seconds), ..) => format!("every {}", format_seconds(seconds)),
         (_, Some(cron), Some(tz)) => format!("{cron} ({tz})"),
