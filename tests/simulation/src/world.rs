@@ -190,8 +190,8 @@ impl World {
                 SELECT CASE WHEN is_leased THEN 0 ELSE due_ms END AS at_ms FROM job WHERE due_ms > $1
                 UNION ALL SELECT due_ms FROM job
                     WHERE priority > 0 AND attempts > 0 AND due_ms > $1 - 2200
-                UNION ALL SELECT paused_until_ms FROM route WHERE paused_until_ms > $1
-                UNION ALL SELECT error_ms + 60000 FROM route
+                UNION ALL SELECT paused_until_ms FROM destination WHERE paused_until_ms > $1
+                UNION ALL SELECT error_ms + 60000 FROM destination
                     WHERE paused_until_ms > $1 AND error_ms + 60000 > $1
             ) AS events";
         let row = self.reader.borrow_mut().query_one(select, &[&since_ms]);

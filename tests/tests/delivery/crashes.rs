@@ -16,7 +16,7 @@ fn draining_server_returns_its_leases(storage: &Storage) {
     f.hub.terminate();
     assert!(f.hub.wait_exit().success());
 
-    let jobs = "SELECT count(*) FROM job JOIN route USING (queue) WHERE NOT is_leased";
+    let jobs = "SELECT count(*) FROM job JOIN destination USING (queue) WHERE NOT is_leased";
     assert_eq!(storage.sql(jobs), ["1"]);
     f.respond(&hook, Response::OK);
     f.switch_to(storage.hub().start());

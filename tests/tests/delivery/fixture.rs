@@ -193,7 +193,7 @@ pub(crate) fn advance_time(storage: &Storage, minutes: u64) {
     for (table, columns, condition) in [
         ("alert", &["paging_since_ms", "acked_until_ms"][..], "true"),
         ("monitor", &["armed_ms", "success_ms", "excused_ms"], "true"),
-        ("route", &["paused_until_ms"], "true"),
+        ("destination", &["paused_until_ms"], "true"),
         ("job", &["due_ms"], "NOT is_leased AND due_ms > 0"),
     ] {
         let assignments: Vec<_> = columns

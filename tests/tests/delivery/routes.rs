@@ -114,7 +114,7 @@ fn cache_reads_only_changed_routes_unless_the_log_has_a_gap(storage: &Storage) {
     let wide = f.webhook("b.*", "wide", "");
 
     // This edit bypasses the log, so it takes effect only when all routes are read again.
-    storage.sql("UPDATE route SET source = 'a.edited' WHERE source = 'a.old'");
+    storage.sql("UPDATE destination SET source = 'a.edited' WHERE source = 'a.old'");
     let new = f.webhook("*.old", "new", "");
     f.run(&format!("route delete {}", wide.id));
     f.run("silence other 1h");

@@ -181,7 +181,7 @@ fn link_is_invalid_once_its_ids_are_reused() {
     for (change, status) in [
         ("UPDATE alert SET opened_ms = opened_ms + 1", 404),
         ("UPDATE alert SET opened_ms = opened_ms - 1", 200),
-        ("UPDATE route SET fingerprint = 'other'", 404),
+        ("UPDATE destination SET fingerprint = 'other'", 404),
     ] {
         storage.sql(change);
         let hub = storage.hub().args(options).start();

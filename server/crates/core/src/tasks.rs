@@ -56,7 +56,7 @@ impl Tasks {
         }
         server.acl.start(writer);
         server.conversations.start().await?;
-        server.routes.start().await?;
+        server.delivery.start().await?;
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
 
         let (guard, routes_stopped) = oneshot::channel();
@@ -73,7 +73,7 @@ impl Tasks {
     pub async fn refresh_caches(&self) {
         let server = &self.server;
         let _ = server.channel_sync.refresh().await;
-        let _ = server.routes.refresh().await;
+        let _ = server.delivery.refresh().await;
     }
 
     /// Starts the tasks that publish messages, and pings `watchdog` while the hub can page. Call
@@ -101,11 +101,11 @@ impl Tasks {
 
 /// Sends the routes' deliveries until the server drains, and then drops `_guard`.
 async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
-    let routes = server.routes.clone();
+    let delivery = server.delivery.clone();
     let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(server.hub.limits.max_job_bytes);
     let engine = server.engine.clone();
     let stop = async move { server.drain_requested().await };
-    delivery::dispatcher::run(routes, engine, max_backlog_bytes, stop).await;
+    delivery::dispatcher::run(delivery, engine, max_backlog_bytes, stop).await;
 }
 
 /// Closes provisional connections, which have not logged in yet, when their login timeout expires.

@@ -10,7 +10,7 @@ use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::{AccessControl, AclCache, new_ping_key};
 use hubbub_hub::Principal;
 use hubbub_shared::names::fold_case;
-use hubbub_store::repository::{self, feed, inbox, lock_hub, monitors, queue, routes};
+use hubbub_store::repository::{self, destinations, feed, inbox, lock_hub, monitors, queue};
 use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, ToParam};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -458,7 +458,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
             .check_not_banned(key, repository::now_ms(sql)?)
             .is_err();
         let was_admin = account.role == Role::Admin && !is_banned;
-        routes::remove_account(sql, key, &owner, &operator, was_admin)?;
+        destinations::remove_account(sql, key, &owner, &operator, was_admin)?;
         for channel in monitors::owned_by(sql, &owner)? {
             // The former owner knows the old ping key.
             let ping_key =
@@ -512,13 +512,13 @@ fn delete_logged_out_devices(
         .filter(|id| !changes.pruned_tokens.contains(id))
         .collect();
     if !ended.is_empty() {
-        routes::delete_devices_of_tokens(sql, &ended)?;
+        destinations::delete_devices_of_tokens(sql, &ended)?;
     }
 
     for (key, account) in upserted(&changes.accounts) {
         let previous = cache.account(key);
         if previous.is_some_and(|previous| previous.password_version != account.password_version) {
-            routes::delete_devices_without_token(sql, key)?;
+            destinations::delete_devices_without_token(sql, key)?;
         }
     }
     Ok(())

@@ -321,8 +321,8 @@ CREATE TABLE signing_key (
     secret TEXT NOT NULL
 );
 
-CREATE TABLE route (
-    queue BIGINT PRIMARY KEY REFERENCES queue ON DELETE CASCADE, -- also the route's id
+CREATE TABLE destination (
+    queue BIGINT PRIMARY KEY REFERENCES queue ON DELETE CASCADE, -- also the destination's id
     owner TEXT NOT NULL, -- a principal, as JSON
     source TEXT NOT NULL,
     target TEXT NOT NULL, -- a secret
@@ -343,10 +343,10 @@ CREATE TABLE route (
     error TEXT,
     error_ms BIGINT
 );
-CREATE INDEX route_fingerprint ON route (fingerprint);
-CREATE INDEX route_owner ON route (owner);
-CREATE INDEX route_person ON route (person) WHERE person IS NOT NULL;
-CREATE INDEX route_token ON route (token) WHERE token IS NOT NULL;
+CREATE INDEX destination_fingerprint ON destination (fingerprint);
+CREATE INDEX destination_owner ON destination (owner);
+CREATE INDEX destination_person ON destination (person) WHERE person IS NOT NULL;
+CREATE INDEX destination_token ON destination (token) WHERE token IS NOT NULL;
 
 CREATE TABLE silence (
     pattern TEXT PRIMARY KEY,
@@ -403,7 +403,7 @@ CREATE TABLE alert_delivery (
     round BIGINT NOT NULL,
     step BIGINT NOT NULL,
     fingerprint TEXT NOT NULL,
-    route BIGINT NOT NULL, -- no foreign key: the timeline outlives the route
+    destination BIGINT NOT NULL, -- no foreign key: the timeline outlives the destination
     via BIGINT NOT NULL,
     kind TEXT NOT NULL,
     person TEXT,
@@ -417,8 +417,8 @@ CREATE TABLE alert_delivery (
     assigners TEXT NOT NULL DEFAULT '', -- the principals that assigned the alert to `person`, one line of JSON each
     UNIQUE (alert, round, step, fingerprint)
 );
-CREATE INDEX alert_delivery_thread ON alert_delivery (route, thread, id);
-CREATE INDEX alert_delivery_pending ON alert_delivery (route, thread, id) WHERE state IN ('queued', 'retrying');
+CREATE INDEX alert_delivery_thread ON alert_delivery (destination, thread, id);
+CREATE INDEX alert_delivery_pending ON alert_delivery (destination, thread, id) WHERE state IN ('queued', 'retrying');
 
 CREATE TABLE monitor (
     channel TEXT PRIMARY KEY,

@@ -60,7 +60,7 @@ pub(crate) const TABLES: &[&str] = &[
     "mqtt_usage",
     "eviction_watermark",
     "signing_key",
-    "route",
+    "destination",
     "silence",
     "alert",
     "alert_delivery",

@@ -40,7 +40,7 @@ impl OwnedCall {
         };
         let call = self.clone();
         let write = move |sql: &mut dyn Transaction, changes: &AclChanges| {
-            revocation::write(sql, &call.server.routes, changes, call.caller.principal())
+            revocation::write(sql, &call.server.delivery, changes, call.caller.principal())
         };
         let on_commit = |changes: &AclChanges, consequences: &Consequences| {
             audit(&self.caller.actor(), &server.access.cache(), changes);
@@ -53,9 +53,9 @@ impl OwnedCall {
         let commit = server.acl.commit(validate, write, on_commit);
         let consequences = self.commit(commit).await?;
         if !consequences.audit_entries.is_empty() {
-            server.routes.propagate().await;
+            server.delivery.propagate().await;
         }
-        server.routes.wake(consequences.wakeups);
+        server.delivery.wake(consequences.wakeups);
         Ok(consequences.warning)
     }
 }

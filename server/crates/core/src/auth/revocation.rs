@@ -8,12 +8,12 @@ use hubbub_auth::records::{Account, AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_paging::delivery::{
-    Route, RouteTable, Routes, Wakeups, enqueue_report, respond_permission,
+    DeliveryService, DeliveryTable, Destination, Wakeups, enqueue_report, respond_permission,
 };
 use hubbub_persistence::acl;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::Permission;
-use hubbub_store::repository::{self, alerts, channels, monitors, routes, silences};
+use hubbub_store::repository::{self, alerts, channels, destinations, monitors, silences};
 use hubbub_store::{Error, Sql, Transaction};
 use std::cell::OnceCell;
 
@@ -40,11 +40,11 @@ pub(crate) fn silence_permissions(pattern: &Pattern) -> [Permission; 2] {
 /// and an up-to-date ACL cache.
 pub(super) fn write(
     sql: &mut dyn Transaction,
-    routes: &Routes,
+    delivery: &DeliveryService,
     changes: &AclChanges,
     author: &Principal,
 ) -> Result<(i64, Consequences), Error> {
-    let cache = routes.access.cache();
+    let cache = delivery.access.cache();
     let mut consequences = Consequences::default();
     if !changes.affects_acl() && !changes.revokes_token() {
         return Ok((acl::write(sql, &cache, changes)?, consequences));
@@ -52,13 +52,13 @@ pub(super) fn write(
 
     let mut report = describe_departures(sql, &cache, changes)?;
     report.extend(describe_revoked_tokens(&cache, changes));
-    let old_table = routes.current_table(sql)?;
+    let old_table = delivery.current_table(sql)?;
     let version = acl::write(sql, &cache, changes)?;
     acl::write_authors(sql, changes, author)?;
-    let table = routes.current_table(sql)?;
+    let table = delivery.current_table(sql)?;
 
     let comparison = Comparison {
-        before: &routes.access,
+        before: &delivery.access,
         after: OnceCell::new(),
         changes,
         author,
@@ -148,7 +148,7 @@ impl Comparison<'_> {
     fn resume_paging(
         &self,
         sql: &mut dyn Sql,
-        table: &RouteTable,
+        table: &DeliveryTable,
         consequences: &mut Consequences,
     ) -> Result<Vec<String>, Error> {
         let is_by_admin = self.is_by_admin();
@@ -200,8 +200,8 @@ impl Comparison<'_> {
     }
 
     /// Returns audit entries for the routes that end, or that worked and now stop or lose their admin.
-    fn impaired_routes(&self, old: &RouteTable, new: &RouteTable) -> Vec<(String, String)> {
-        let problem = |route: &Route| {
+    fn impaired_routes(&self, old: &DeliveryTable, new: &DeliveryTable) -> Vec<(String, String)> {
+        let problem = |route: &Destination| {
             let Some(current) = new.get(route.id).filter(|new| !new.definition.is_ended) else {
                 return Some("has ended".to_owned());
             };
@@ -216,7 +216,7 @@ impl Comparison<'_> {
         };
 
         let mut entries = Vec::new();
-        for route in old.routes() {
+        for route in old.destinations() {
             if !route.definition.is_ended
                 && !is_preference(route)
                 && !self.is_own_change(&route.owner.principal)
@@ -245,7 +245,7 @@ impl Comparison<'_> {
 }
 
 /// Returns `true` if a route concerns only its owner, and is not a step of an escalation.
-fn is_preference(route: &Route) -> bool {
+fn is_preference(route: &Destination) -> bool {
     let conditions = &route.conditions;
     route.is_for(&route.owner.principal) && conditions.after_s.or(conditions.repeat_s).is_none()
 }
@@ -279,7 +279,7 @@ fn describe_departures(
             let channel_owner = acl::channel_owner(&account.password_principal());
             list("channels", channels::owned_by(sql, &channel_owner)?);
             let owner = acl::stored_owner(account);
-            let ids = routes::transferable(sql, key, &owner)?;
+            let ids = destinations::transferable(sql, key, &owner)?;
             list("routes", ids.iter().map(ToString::to_string).collect());
             let monitors = monitors::owned_by(sql, &owner)?;
             list("monitors, with new ping URLs,", monitors);

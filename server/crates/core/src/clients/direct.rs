@@ -171,15 +171,15 @@ fn send_to_recipient(ctx: RequestContext<'_>, direct: OutgoingDirect) -> Result<
         Some(routed) if server.store.has_capacity(direct.payload.get().len()) => routed,
         _ => return send_to_connections(ctx, connections, direct),
     };
-    let routes = server.routes.clone();
+    let delivery = server.delivery.clone();
     let enqueue = server.store.transact(move |sql| {
         let mut wakeups = Wakeups::default();
-        enqueue_direct(sql, &routes.table(), &routed, None, &mut wakeups).map(|()| wakeups)
+        enqueue_direct(sql, &delivery.table(), &routed, None, &mut wakeups).map(|()| wakeups)
     });
-    let routes = server.routes.clone();
+    let delivery = server.delivery.clone();
     // If the wait ends first, the transaction still runs, and a poll finds its jobs.
     let enqueued = rt::timeout_at(ctx.turn.now.instant + MAX_ENQUEUE_WAIT, async move {
-        enqueue.await.map(|wakeups| routes.wake(wakeups))
+        enqueue.await.map(|wakeups| delivery.wake(wakeups))
     });
     spawn_then(ctx, enqueued, move |ctx, _| {
         match resolve_name(ctx.server, &direct.to) {
@@ -198,7 +198,7 @@ fn routed_copy(ctx: &RequestContext<'_>, direct: &OutgoingDirect) -> Option<Dire
     let now = ctx.turn.now;
     let key = direct.idempotency_key.as_deref();
     if direct.stored.is_some()
-        || ctx.server.routes.table().routes_of(&to).is_empty()
+        || ctx.server.delivery.table().routes_of(&to).is_empty()
         || key.is_some_and(|key| hub.has_direct_key(key, now.instant))
     {
         return None;

@@ -82,8 +82,8 @@ pub(super) fn store(
     };
     let name = to.to_owned();
     let bytes = payload.len();
-    let routes = server.routes.clone();
-    let table = routes.table();
+    let delivery = server.delivery.clone();
+    let table = delivery.table();
     let transaction = engine.store.transact(move |sql| {
         let mut wakeups = Wakeups::default();
         lock_hub(sql)?;
@@ -120,7 +120,7 @@ pub(super) fn store(
     // recipient has logged in meanwhile.
     let hint = Hint::Inbox(fold_case(to).into());
     let stored = async move {
-        routes.wake(transaction.await??);
+        delivery.wake(transaction.await??);
         if let Some(key) = idempotency_key {
             hub.record_direct_key(&key, clock::now());
         }

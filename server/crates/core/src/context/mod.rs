@@ -33,7 +33,7 @@ use hubbub_hub::{
     random_name,
 };
 use hubbub_net::writer::Writer;
-use hubbub_paging::delivery::Routes;
+use hubbub_paging::delivery::DeliveryService;
 use hubbub_paging::delivery::health::PagingHealth;
 use hubbub_persistence::{RetentionPolicy, Store};
 use hubbub_runtime::files::data_dir::Marker;
@@ -137,7 +137,7 @@ pub struct Server {
     /// Flushes unsaved messages on request, and applies edits and deletions.
     pub conversations: Arc<Conversations>,
     /// The routes that take messages to targets outside the hub.
-    pub routes: Arc<Routes>,
+    pub delivery: Arc<DeliveryService>,
     /// The result of the latest self-check. See [`Server::paging_health`].
     pub(crate) paging_health: Mutex<PagingHealth>,
     /// The components that a durable publish updates in its transaction.
@@ -219,8 +219,8 @@ impl Server {
             conversations.clone(),
             quotas.clone(),
         ));
-        let routes = Routes::new(&cluster, engine.clone(), &writer, config.delivery);
-        let routes = Arc::new(routes);
+        let delivery = DeliveryService::new(&cluster, engine.clone(), &writer, config.delivery);
+        let delivery = Arc::new(delivery);
         Ok(Server {
             pre_login_limits: Limits {
                 max_line: hub.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
@@ -229,11 +229,11 @@ impl Server {
                 ..hub.limits.clone()
             },
             effects: Arc::new(EffectContext {
-                routes: routes.clone(),
+                delivery: delivery.clone(),
                 channel_sync: channel_sync.clone(),
                 quotas: quotas.clone(),
             }),
-            routes,
+            delivery,
             paging_health: Mutex::new(Err("the server is starting")),
             route_test_quota: WindowQuota::new(
                 MAX_ROUTE_TESTS_PER_HOUR,

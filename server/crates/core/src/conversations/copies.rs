@@ -4,7 +4,7 @@
 use hubbub_paging::alerts::monitor;
 use hubbub_paging::alerts::transition::{self, DELETED_TEXT, is_combined, is_report, stored_text};
 use hubbub_paging::delivery::fit_payload;
-use hubbub_paging::delivery::job::{RouteJob, alert_job_key, message_job_key, truncate};
+use hubbub_paging::delivery::job::{DeliveryJob, alert_job_key, message_job_key, truncate};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert;
 use hubbub_shared::message::id::MessageId;
@@ -104,7 +104,7 @@ impl Original<'_> {
     /// Deletes the copies that wait in routes, inboxes, consumer groups and MQTT sessions.
     pub(super) fn delete_jobs(&self, sql: &mut dyn Sql) -> Result<(), Error> {
         for job in self.jobs(sql)? {
-            if RouteJob::of(&job).is_some_and(|delivery| delivery.more > 0) {
+            if DeliveryJob::of(&job).is_some_and(|delivery| delivery.more > 0) {
                 // The notification also stands for other messages.
                 clear_content(sql, &job)?;
             } else {

@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
-use hubbub_paging::delivery::{Path, RouteTable, authorize_ack, respond_permission};
+use hubbub_paging::delivery::{DeliveryTable, Path, authorize_ack, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -56,7 +56,7 @@ impl AlertRef {
 /// Describes an alert with its timeline. A caller who may only publish to the channel learns
 /// its state, but not its content or its recipients.
 fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
-    let table = call.server.routes.table();
+    let table = call.server.delivery.table();
     let retries = next_retries(sql, &table, &[alert.id])?;
     let mut info = describe(alert, &table, &retries, usize::MAX);
     if !call.may(Permission::Read, &alert.channel) {
@@ -69,7 +69,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
         let person = details.person.as_deref();
         let shows_error = call.is_admin() || person.is_some_and(|name| call.is_own_account(name));
         info.deliveries.push(DeliveryInfo {
-            route: details.route as u64,
+            route: details.destination as u64,
             kind: details.kind,
             reason: details.reason,
             state: delivery.state,
@@ -87,7 +87,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
 /// Unix epoch.
 pub(super) fn next_retries(
     sql: &mut dyn Sql,
-    table: &RouteTable,
+    table: &DeliveryTable,
     ids: &[AlertId],
 ) -> SqlResult<HashMap<AlertId, i64>> {
     let mut retries = HashMap::new();
@@ -105,7 +105,7 @@ pub(super) fn next_retries(
 /// Describes an alert without its timeline. The text is shortened to `max_text_bytes`.
 pub(super) fn describe(
     alert: &Alert,
-    table: &RouteTable,
+    table: &DeliveryTable,
     retries: &HashMap<AlertId, i64>,
     max_text_bytes: usize,
 ) -> AlertInfo {
@@ -243,7 +243,7 @@ fn list(
         ids.extend(alerts::newest(sql, *is_resolved, room, accept)?);
     }
 
-    let table = call.server.routes.table();
+    let table = call.server.delivery.table();
     let alerts = alerts::load(sql, &ids)?;
     let retries = next_retries(sql, &table, &ids)?;
     Ok(alerts
@@ -443,7 +443,7 @@ async fn reply_after(
         let Some(alert) = selector.find(sql)? else {
             return Ok(None);
         };
-        let table = call.server.routes.table();
+        let table = call.server.delivery.table();
         let access = &call.server.access;
         let now_ms = clock::unix_ms();
         // An open alert remembers the message that has last paged.

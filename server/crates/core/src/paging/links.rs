@@ -36,7 +36,7 @@ impl Server {
         token: &str,
         tenant: u64,
     ) -> impl Future<Output = Result<Option<LinkedAlert>>> + Send + use<> {
-        let table = self.routes.table();
+        let table = self.delivery.table();
         let access = self.access.clone();
         let ids = LinkKey::unverified_ids(token);
         let token = token.to_owned();

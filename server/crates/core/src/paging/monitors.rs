@@ -303,9 +303,9 @@ fn write(
     } else {
         &monitor.ping_key
     };
-    let hub_url = server.routes.sender.hub_url();
+    let hub_url = server.delivery.sender.hub_url();
     let slug = utf8_percent_encode(&monitor.channel, RESERVED);
-    let table = server.routes.table();
+    let table = server.delivery.table();
     Ok(Ok(MonitorReply {
         created: is_new,
         ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),

@@ -9,7 +9,7 @@ use hubbub_auth::digest;
 use hubbub_hub::Timestamp;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::{quota, transition};
-use hubbub_paging::delivery::{RouteTable, watchdog};
+use hubbub_paging::delivery::{DeliveryTable, watchdog};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -18,7 +18,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
 use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::{liveness, peers, routes, usage};
+use hubbub_store::repository::{destinations, liveness, peers, usage};
 use hubbub_store::{DiskSpace, Sql};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -53,7 +53,7 @@ struct Problem {
 /// The inputs of the checks, besides the database.
 pub(super) struct Inspection<'a> {
     pub server: &'a Server,
-    pub table: &'a RouteTable,
+    pub table: &'a DeliveryTable,
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     pub disk: Option<DiskSpace>,
@@ -110,7 +110,7 @@ impl Inspection<'_> {
             "Pages do not arrive",
             "`hubbub routes` shows the errors. Once a target is repaired, `hubbub route test ID` \
              ends this alert.",
-            routes::with_failed_pages(sql)?
+            destinations::with_failed_pages(sql)?
                 .into_iter()
                 .filter_map(member),
         ))

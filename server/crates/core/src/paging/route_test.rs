@@ -5,7 +5,7 @@ use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::Resource;
 use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
-use hubbub_paging::delivery::{self, Route, Routes};
+use hubbub_paging::delivery::{self, DeliveryService, Destination};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -13,15 +13,15 @@ use hubbub_shared::protocol::delivery::{RouteTestReply, RouteTestResult};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ROUTE_TESTS_PER_HOUR;
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::{lock_hub, routes};
+use hubbub_store::repository::{destinations, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Tests a route, or each route of the person that it leads to. Conditions and silences are
 /// ignored.
-pub(super) async fn run(call: Arc<OwnedCall>, route: Arc<Route>) -> Result<Reply> {
+pub(super) async fn run(call: Arc<OwnedCall>, route: Arc<Destination>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
-    let table = server.routes.table();
+    let table = server.delivery.table();
     let is_admin = call.is_admin();
     if !is_admin && route.person().is_some() && !route.is_for(caller.principal()) {
         let message = "only an admin can test a route to another person";
@@ -65,7 +65,7 @@ pub(super) async fn run(call: Arc<OwnedCall>, route: Arc<Route>) -> Result<Reply
         more: 0,
         hops: 1,
     };
-    let send = |route: Arc<Route>| send(server.routes.clone(), route, notification.clone());
+    let send = |route: Arc<Destination>| send(server.delivery.clone(), route, notification.clone());
     let results = join_all(targets.into_iter().map(send)).await;
     drop(threads);
 
@@ -75,9 +75,9 @@ pub(super) async fn run(call: Arc<OwnedCall>, route: Arc<Route>) -> Result<Reply
         stored.iter().try_for_each(|result| {
             let route = result.route as i64;
             if result.accepted {
-                routes::record_success(sql, &[route])
+                destinations::record_success(sql, &[route])
             } else {
-                routes::record_error(sql, route, &result.response, Duration::ZERO)
+                destinations::record_error(sql, route, &result.response, Duration::ZERO)
             }
         })
     });
@@ -87,8 +87,8 @@ pub(super) async fn run(call: Arc<OwnedCall>, route: Arc<Route>) -> Result<Reply
 }
 
 async fn send(
-    cache: Arc<Routes>,
-    route: Arc<Route>,
+    cache: Arc<DeliveryService>,
+    route: Arc<Destination>,
     notification: OutboundMessage,
 ) -> RouteTestResult {
     rt::unblock(move || {

@@ -8,7 +8,7 @@ use hubbub_hub::{Login, Principal, is_server_local};
 use hubbub_notify::{Network, new_signing_secret};
 use hubbub_paging::delivery::hours::{Hours, time_zone};
 use hubbub_paging::delivery::{
-    Route, RouteSource, RouteTable, RouteTarget, SigningKeys, Wakeups, watchdog,
+    DeliveryTable, Destination, RouteSource, RouteTarget, SigningKeys, Wakeups, watchdog,
 };
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -26,7 +26,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Sql;
-use hubbub_store::repository::routes::{self, Definition, RouteId, StoredRoute};
+use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
 use hubbub_store::repository::{alerts, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,10 +56,10 @@ pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let max_bytes = lists::max_bytes(caller)?;
     let read = call.query(move |sql, call| {
-        let cache = &call.server.routes;
+        let cache = &call.server.delivery;
         let table = cache.current_table(sql)?;
         let ids: Vec<_> = table
-            .routes()
+            .destinations()
             .filter(|route| can_manage(&cache.access, call.login(), route))
             .filter(|route| filter.as_ref().is_none_or(|filter| matches(route, filter)))
             .map(|route| route.id)
@@ -74,7 +74,7 @@ pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Returns the hub's VAPID public key, and generates it on first use.
 pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
-    let cache = &call.server.routes;
+    let cache = &call.server.delivery;
     if cache.table().vapid_key.is_none() {
         let keys = rt::unblock(SigningKeys::generate).await;
         let store = call.transact(move |sql, _| {
@@ -108,7 +108,7 @@ fn require_manager(server: &Server, caller: &Caller) -> Result<()> {
     Ok(())
 }
 
-fn can_manage(access: &AccessControl, login: Option<&Login>, route: &Route) -> bool {
+fn can_manage(access: &AccessControl, login: Option<&Login>, route: &Destination) -> bool {
     let is_involved = |Login { principal, .. }: &Login| {
         route.is_for(principal) || route.owner.principal.namespace() == principal.namespace()
     };
@@ -116,7 +116,7 @@ fn can_manage(access: &AccessControl, login: Option<&Login>, route: &Route) -> b
 }
 
 /// Returns `true` if a route's source overlaps `filter`, or the route names the same person.
-fn matches(route: &Route, filter: &RouteSource) -> bool {
+fn matches(route: &Destination, filter: &RouteSource) -> bool {
     match (filter, &route.source) {
         (RouteSource::Person(name), _) => route.person() == Some(name),
         (RouteSource::Channels(filter), RouteSource::Channels(source)) => {
@@ -127,12 +127,12 @@ fn matches(route: &Route, filter: &RouteSource) -> bool {
 }
 
 /// Returns the routes that a command names, by id or by source and target. There is at least one.
-fn find(call: &OwnedCall) -> Result<Vec<Arc<Route>>> {
+fn find(call: &OwnedCall) -> Result<Vec<Arc<Destination>>> {
     let command = &call.command();
-    let table = call.server.routes.table();
+    let table = call.server.delivery.table();
     let source = command.text("source")?;
     let target = command.text("target")?;
-    let id = command.number("route_id")?.map(|id| id as RouteId);
+    let id = command.number("route_id")?.map(|id| id as DestinationId);
 
     let mut found: Vec<_> = match (
         id.or_else(|| source.as_deref()?.parse().ok()),
@@ -142,10 +142,10 @@ fn find(call: &OwnedCall) -> Result<Vec<Arc<Route>>> {
         (_, Some(source), Some(target)) => {
             let source = RouteSource::parse(source)?.to_string();
             let fingerprint = RouteTarget::parse(target)?.fingerprint();
-            let is_named = |route: &&Arc<Route>| {
+            let is_named = |route: &&Arc<Destination>| {
                 route.definition.source == source && route.definition.fingerprint == fingerprint
             };
-            table.routes().filter(is_named).cloned().collect()
+            table.destinations().filter(is_named).cloned().collect()
         }
         (Some(id), ..) => table.get(id).cloned().into_iter().collect(),
         _ => {
@@ -166,12 +166,12 @@ fn find(call: &OwnedCall) -> Result<Vec<Arc<Route>>> {
 
 fn describe(
     sql: &mut dyn Sql,
-    table: &RouteTable,
+    table: &DeliveryTable,
     access: &AccessControl,
-    ids: &[RouteId],
+    ids: &[DestinationId],
 ) -> SqlResult<Vec<RouteInfo>> {
     let mut rows = Vec::new();
-    for stored in routes::load(sql, ids)? {
+    for stored in destinations::load(sql, ids)? {
         let Some(route) = table.get(stored.id) else {
             continue;
         };
@@ -191,7 +191,7 @@ fn describe(
             target: route.endpoint.masked(),
             owner: lists::owner_name(&stored.definition.owner),
             conditions: route.conditions.clone(),
-            waiting: routes::count_jobs(sql, route.id)?,
+            waiting: destinations::count_jobs(sql, route.id)?,
             last_success_at: status.success_ms.map(lists::time),
             last_error: status.error,
             last_error_at: status.error_ms.map(lists::time),
@@ -322,7 +322,7 @@ fn authorize_add(
         } else {
             Network::Public
         };
-        let checked = server.routes.sender.check(target, network);
+        let checked = server.delivery.sender.check(target, network);
         checked.map_err(|error| ProtocolError::bad_argument(error.0))?;
     }
     let find_account = |name: &str| {
@@ -399,13 +399,13 @@ impl NewRoute {
         let (id, created) = write.await??;
         let verb = if created { "added" } else { "set" };
         call.audit(&format!("route/{id}"), &format!("{verb} {summary}"));
-        call.server.routes.propagate().await;
+        call.server.delivery.propagate().await;
         engine
             .hints
             .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
 
         let read = call.query(move |sql, call| {
-            let cache = &call.server.routes;
+            let cache = &call.server.delivery;
             let table = cache.current_table(sql)?;
             let info = describe(sql, &table, &cache.access, &[id])?.pop();
             let warning = table
@@ -452,24 +452,24 @@ impl NewRoute {
         definition: &Definition,
         keys: &SigningKeys,
         call: &OwnedCall,
-    ) -> SqlResult<Result<(RouteId, bool)>> {
+    ) -> SqlResult<Result<(DestinationId, bool)>> {
         lock_hub(sql)?;
         // A revocation may have committed while this transaction waited for the lock.
         if let Err(error) = call.reauthorize() {
             return Ok(Err(error));
         }
         if let Some((name, serial)) = &self.person
-            && !routes::account_exists(sql, name, *serial)?
+            && !destinations::account_exists(sql, name, *serial)?
         {
             return Ok(Err(no_such_account(name)));
         }
 
         let (same, others): (Vec<_>, Vec<_>) =
-            routes::with_fingerprint(sql, &definition.fingerprint)?
+            destinations::with_fingerprint(sql, &definition.fingerprint)?
                 .into_iter()
                 .partition(|stored| self.replaces(stored, definition));
         if !call.is_admin() && is_timed(&self.conditions) {
-            let mut timed = routes::owned_by(sql, &definition.owner)?;
+            let mut timed = destinations::owned_by(sql, &definition.owner)?;
             timed.retain(|route| {
                 is_timed(&stored_conditions(&route.definition))
                     && same.iter().all(|replaced| replaced.id != route.id)
@@ -493,7 +493,7 @@ impl NewRoute {
                 if updated == existing.definition {
                     return Ok(Ok((existing.id, false)));
                 }
-                routes::update(sql, existing.id, &updated)?;
+                destinations::update(sql, existing.id, &updated)?;
                 (existing.id, false)
             }
             None => {
@@ -501,14 +501,14 @@ impl NewRoute {
                     return Ok(Err(error));
                 }
                 keys.store(sql)?;
-                (routes::create(sql, definition)?, true)
+                (destinations::create(sql, definition)?, true)
             }
         };
 
         if definition.is_device {
             // A browser that somebody else has logged in to must not receive the previous person's
             // messages.
-            routes::delete(
+            destinations::delete(
                 sql,
                 &others.iter().map(|other| other.id).collect::<Vec<_>>(),
             )?;
@@ -519,7 +519,7 @@ impl NewRoute {
 
     /// Returns `true` if this route takes the place of a stored one with the same destination. The
     /// steps of an escalation are distinct routes.
-    fn replaces(&self, stored: &StoredRoute, definition: &Definition) -> bool {
+    fn replaces(&self, stored: &StoredDestination, definition: &Definition) -> bool {
         let stored = &stored.definition;
         let is_same_step = stored_conditions(stored).after_s == self.conditions.after_s;
         stored.source == definition.source
@@ -538,14 +538,14 @@ impl NewRoute {
         } else {
             MAX_ROUTES / 10 * 9
         };
-        let message = if routes::count(sql)? >= capacity {
+        let message = if destinations::count(sql)? >= capacity {
             format!("the hub has reached its limit of {capacity} routes")
         } else if !is_admin
-            && routes::count_owned(sql, &definition.owner)? >= MAX_ROUTES_PER_ACCOUNT
+            && destinations::count_owned(sql, &definition.owner)? >= MAX_ROUTES_PER_ACCOUNT
         {
             format!("an account may own at most {MAX_ROUTES_PER_ACCOUNT} routes")
         } else if matches!(self.source, RouteSource::Person(_))
-            && routes::count_from_person(sql, definition)? >= MAX_ROUTES_PER_PERSON
+            && destinations::count_from_person(sql, definition)? >= MAX_ROUTES_PER_PERSON
         {
             format!("a person may have at most {MAX_ROUTES_PER_PERSON} devices and other targets")
         } else {
@@ -564,7 +564,7 @@ fn page_open_alerts(sql: &mut dyn Sql, source: &RouteSource) -> SqlResult<()> {
         RouteSource::Channels(pattern) => vec![pattern.clone()],
         RouteSource::Person(name) => {
             let to_person = RouteTarget::Person(name.clone()).fingerprint();
-            routes::with_fingerprint(sql, &to_person)?
+            destinations::with_fingerprint(sql, &to_person)?
                 .iter()
                 .filter_map(|route| Pattern::parse(&route.definition.source).ok())
                 .chain(Pattern::parse(HUB_ALERTS))
@@ -584,7 +584,7 @@ fn is_timed(conditions: &RouteConditions) -> bool {
 }
 
 /// Explains why a new route cannot reach anyone yet.
-fn warning(route: &Route, table: &RouteTable, access: &AccessControl) -> Option<String> {
+fn warning(route: &Destination, table: &DeliveryTable, access: &AccessControl) -> Option<String> {
     if let Err(reason) = route.authorize_source(access, clock::unix_ms()) {
         return Some(format!("{reason}, so the route sends nothing"));
     }
@@ -635,7 +635,7 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let delete = call.transact(move |sql, _| {
         lock_hub(sql)?;
-        routes::delete(sql, &ids)
+        destinations::delete(sql, &ids)
     });
     delete.await?;
     for route in found {
@@ -646,7 +646,7 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
         );
         call.audit(&format!("route/{}", route.id), &change);
     }
-    call.server.routes.propagate().await;
+    call.server.delivery.propagate().await;
     Ok(text_reply(format!("deleted route {names}")))
 }
 
@@ -665,24 +665,25 @@ async fn retry(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let write = call.transact(move |sql, _| {
         lock_hub(sql)?;
-        if let Some(StoredRoute { mut definition, .. }) = routes::load(sql, &[id])?.pop()
+        if let Some(StoredDestination { mut definition, .. }) =
+            destinations::load(sql, &[id])?.pop()
             && std::mem::take(&mut definition.is_ended)
         {
-            routes::update(sql, id, &definition)?;
+            destinations::update(sql, id, &definition)?;
         }
-        routes::retry_now(sql, id)?;
+        destinations::retry_now(sql, id)?;
         alerts::reset_failed_deliveries(sql, id)?;
         page_open_alerts(sql, &route.source)?;
-        routes::count_jobs(sql, id)
+        destinations::count_jobs(sql, id)
     });
     let waiting = write.await?;
     call.audit(&format!("route/{id}"), "retried");
-    call.server.routes.propagate().await;
+    call.server.delivery.propagate().await;
 
     let mut wakeups = Wakeups::default();
-    wakeups.add_route(id, 0, false);
+    wakeups.add_destination(id, 0, false);
     wakeups.add_queue(alerts::TIMER_QUEUE);
-    call.server.routes.wake(wakeups);
+    call.server.delivery.wake(wakeups);
     Ok(text_reply(format!(
         "retrying route {id}: {waiting} waiting"
     )))

@@ -53,7 +53,7 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
         Some(url) => Some(Arc::new(rt::unblock(|| Watchdog::new(url)).await)),
         None => None,
     };
-    if !server.routes.table().is_empty() {
+    if !server.delivery.table().is_empty() {
         let current = watchdog.clone();
         // If this fails, an unused route remains until the next start.
         drop(server.store.transact_without_fsync(move |sql| {
@@ -83,7 +83,10 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
 async fn follow_configuration(server: Arc<Server>) {
     let mut applied = None;
     while !server.hub.is_draining() {
-        let current = Some((server.routes.table().version, server.access.rules_version()));
+        let current = Some((
+            server.delivery.table().version,
+            server.access.rules_version(),
+        ));
         let mut pause = INTERVAL;
         if current != applied
             && let Ok(count) = expedite_alerts(&server).await
@@ -123,7 +126,7 @@ async fn check(
     let read = server.store.query(Tenant::default().id, move |sql| {
         let inspection = Inspection {
             server: &this,
-            table: &*this.routes.current_table(sql)?,
+            table: &*this.delivery.current_table(sql)?,
             now_ms: repository::now_ms(sql)?,
             disk,
         };
@@ -152,7 +155,7 @@ async fn check(
             lock_hub(sql)?;
             watchdog.ping(sql)
         });
-        server.routes.wake(ping.await?);
+        server.delivery.wake(ping.await?);
     }
     Ok(health)
 }
@@ -196,10 +199,10 @@ struct OutageDetector {
 impl OutageDetector {
     fn new(server: Arc<Server>) -> OutageDetector {
         let (notices, pending) = async_channel::unbounded();
-        let routes = server.routes.clone();
+        let delivery = server.delivery.clone();
         rt::spawn(async move {
             while let Ok(notice) = pending.recv().await {
-                health::send_notice(&routes, notice).await;
+                health::send_notice(&delivery, notice).await;
             }
         });
         OutageDetector {

@@ -84,7 +84,7 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
         Visibility::new(&server.access, caller.login.clone()).redact_names([&mut replaced.author]);
     }
     call.audit(&format!("silence/{name}"), &change);
-    server.routes.propagate().await;
+    server.delivery.propagate().await;
     engine
         .hints
         .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
@@ -105,7 +105,7 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
 pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
     let access = &call.server.access;
     let login = call.caller.login.as_deref();
-    let table = call.server.routes.table();
+    let table = call.server.delivery.table();
     let mut silences: Vec<_> = table
         .silences(call.turn.now.unix_ms)
         .filter(|(pattern, _)| access.may_read_some_channels(login, pattern.as_str()))

@@ -40,18 +40,18 @@ impl Server {
     /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
     pub(super) async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
         let store = &self.store;
-        let routes = self.routes.clone();
+        let delivery = self.delivery.clone();
         let may_expire = store.may_expire();
         let handle = store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
             lock_hub(sql)?;
-            let table = routes.current_table(sql)?;
+            let table = delivery.current_table(sql)?;
             let mut wakeups = Wakeups::default();
             let mut pager = Pager {
                 now_ms: repository::now_ms(sql)?,
                 sql,
                 table: &table,
-                access: &routes.access,
+                access: &delivery.access,
                 wakeups: &mut wakeups,
             };
 
@@ -78,7 +78,7 @@ impl Server {
         });
 
         let (messages, wakeups) = handle.await?;
-        self.routes.wake(wakeups);
+        self.delivery.wake(wakeups);
         Ok(messages)
     }
 

@@ -412,7 +412,7 @@ impl PrivacyChange {
         let channel = self.channel.as_str();
         let is_member = |name: &str| self.names.contains(&*fold_case(name));
         let groups = hub.groups.all();
-        let table = server.routes.table();
+        let table = server.delivery.table();
         // A pattern that starts with a wildcard expects no particular channel.
         let expects =
             |pattern: &str| !pattern.starts_with(['*', '>']) && overlap(pattern, channel).is_some();
@@ -429,7 +429,7 @@ impl PrivacyChange {
                 })
         };
         groups.iter().any(|group| expects(group.pattern().as_str()))
-            || table.routes().any(|route| is_source(&route.source))
+            || table.destinations().any(|route| is_source(&route.source))
             || cache
                 .accounts()
                 .any(|account| !is_member(&account.name) && is_publisher(account))

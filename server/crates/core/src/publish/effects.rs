@@ -8,7 +8,7 @@ use hubbub_hub::{Channel, Hub, Item, RecordBuffer};
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, AlertMessage};
 use hubbub_paging::alerts::{make_durable, monitor, quota};
-use hubbub_paging::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
+use hubbub_paging::delivery::{DeliveryService, Wakeups, enqueue_messages, enqueue_stored_direct};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{ACK_FOR, AlertState};
@@ -50,7 +50,7 @@ impl AlertAuthor {
 
 /// The components of a server that the effects of a batch involve.
 pub struct EffectContext {
-    pub(crate) routes: Arc<Routes>,
+    pub(crate) delivery: Arc<DeliveryService>,
     pub(crate) channel_sync: Arc<ChannelSync>,
     pub(crate) quotas: Arc<Quotas>,
 }
@@ -123,7 +123,7 @@ impl BatchEffects {
             context: context.clone(),
             source: monitor::Source::Other,
             is_routed: is_direct_channel(&channel.name)
-                || context.routes.jobs_per_message(channel, items) > 0,
+                || context.delivery.jobs_per_message(channel, items) > 0,
             alert_count,
             alerts: (alert_count > 0).then(|| {
                 Box::new((
@@ -217,13 +217,13 @@ impl BatchEffects {
             return Ok(None);
         };
 
-        let routes = &self.context.routes;
-        let table = routes.current_table(transaction)?;
+        let delivery = &self.context.delivery;
+        let table = delivery.current_table(transaction)?;
         let mut pager = Pager {
             now_ms: repository::now_ms(transaction)?,
             sql: transaction,
             table: &table,
-            access: &routes.access,
+            access: &delivery.access,
             wakeups: &mut self.wakeups,
         };
         let mut published = Vec::new();
@@ -299,21 +299,21 @@ impl BatchEffects {
             let items = messages.iter().map(|(_, item)| item);
             monitor::record_messages(transaction, channel, self.source, items, &mut self.wakeups)?;
         }
-        let routes = &self.context.routes;
+        let delivery = &self.context.delivery;
         if is_direct_channel(channel) {
             conversations::open_direct(transaction, channel)?;
-            let table = routes.table();
+            let table = delivery.table();
             let wakeups = &mut self.wakeups;
             enqueue_stored_direct(transaction, &table, channel, messages, wakeups)?;
         } else if self.is_routed {
-            enqueue_messages(transaction, routes, channel, messages, &mut self.wakeups)?;
+            enqueue_messages(transaction, delivery, channel, messages, &mut self.wakeups)?;
         }
         Ok(())
     }
 
     /// Returns the number of routes on which the transaction has queued a notification.
     pub(super) fn route_count(&self) -> u64 {
-        self.wakeups.route_count()
+        self.wakeups.destination_count()
     }
 
     /// Writes the audit log, charges the author, updates the caches and wakes the tasks. Call it
@@ -333,6 +333,6 @@ impl BatchEffects {
         if let Some(settings) = &self.new_settings {
             self.context.channel_sync.announce((**settings).clone());
         }
-        self.context.routes.wake(self.wakeups.clone());
+        self.context.delivery.wake(self.wakeups.clone());
     }
 }

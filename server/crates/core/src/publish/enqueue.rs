@@ -9,7 +9,7 @@ use hubbub_engine::{Envelope, GroupJob};
 use hubbub_hub::dedup::PublishReceipt;
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::{Hub, PublishOutcome, TurnContext};
-use hubbub_paging::delivery::{Routes, Wakeups, enqueue_messages};
+use hubbub_paging::delivery::{DeliveryService, Wakeups, enqueue_messages};
 use hubbub_persistence::{WriteOp, to_stored_record};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
@@ -56,7 +56,7 @@ pub(super) struct EnqueueJobs {
     queue_count: usize,
     groups: Vec<GroupId>,
     /// `None` if the hub had no routes when it accepted the batch.
-    routes: Option<Arc<Routes>>,
+    delivery: Option<Arc<DeliveryService>>,
     wakeups: Wakeups,
 }
 
@@ -66,7 +66,7 @@ impl EnqueueJobs {
         batch: Submission,
         published: PublishOutcome,
         queue_count: usize,
-        routes: &Arc<Routes>,
+        delivery: &Arc<DeliveryService>,
     ) -> EnqueueJobs {
         EnqueueJobs {
             batch,
@@ -77,7 +77,7 @@ impl EnqueueJobs {
             first_id: published.first_id,
             queue_count,
             groups: Vec::new(),
-            routes: (!routes.table().is_empty()).then(|| routes.clone()),
+            delivery: (!delivery.table().is_empty()).then(|| delivery.clone()),
             wakeups: Wakeups::default(),
         }
     }
@@ -134,8 +134,8 @@ impl WriteOp for EnqueueJobs {
         }
 
         self.wakeups = Wakeups::default();
-        if let Some(routes) = &self.routes {
-            enqueue_messages(transaction, routes, channel, &new, &mut self.wakeups)?;
+        if let Some(delivery) = &self.delivery {
+            enqueue_messages(transaction, delivery, channel, &new, &mut self.wakeups)?;
         }
         if self.groups.is_empty() {
             return Ok(());
@@ -159,10 +159,10 @@ impl WriteOp for EnqueueJobs {
         }
 
         let mut published = self.receipt.published;
-        published.receivers += self.wakeups.route_count();
+        published.receivers += self.wakeups.destination_count();
         hub.groups.notify_new_jobs(&self.groups);
-        if let Some(routes) = self.routes {
-            routes.wake(self.wakeups);
+        if let Some(delivery) = self.delivery {
+            delivery.wake(self.wakeups);
         }
         let origin = self.receipt.origin.as_deref().unwrap_or(&hub.origin);
         batch.acknowledge(&(0..batch.messages.len()), published, origin, hub, turn);

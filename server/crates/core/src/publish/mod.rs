@@ -211,7 +211,7 @@ impl Server {
         // size of the input is no guide, because it can expand greatly: an MQTT publish with a
         // topic alias is only eight bytes.
         let outbox_limit = self.hub.limits.max_queue.div_ceil(4 * MAX_ENVELOPE_BYTES);
-        let route_limit = match self.routes.target_count(&grant.channel) {
+        let route_limit = match self.delivery.target_count(&grant.channel) {
             0 => usize::MAX,
             targets => MAX_ROUTE_JOBS.div_ceil(targets),
         };
@@ -271,7 +271,7 @@ impl Server {
                 } else {
                     let is_private = self.access.is_private(&channel.name);
                     self.hub.groups.matching(&channel.name, is_private).0.len()
-                        + self.routes.jobs_per_message(channel, messages.items)
+                        + self.delivery.jobs_per_message(channel, messages.items)
                 };
                 if queue_count == 0 {
                     return (range, Ok(Some(receipt)));
@@ -299,7 +299,7 @@ impl Server {
                         let batch =
                             Submission::new(channel, &publisher, messages.items, acks(&range), at);
                         let jobs =
-                            EnqueueJobs::new(batch, receipt.published, queue_count, &self.routes);
+                            EnqueueJobs::new(batch, receipt.published, queue_count, &self.delivery);
                         submit(jobs.retry_of(receipt, &self.hub), self)
                     });
                 return (range, submitted.map(|()| None));
@@ -479,12 +479,12 @@ impl Server {
             }));
         }
 
-        turn.matched_queues = self.routes.jobs_per_message(channel, &items);
+        turn.matched_queues = self.delivery.jobs_per_message(channel, &items);
         let published = publish_authorized(&self.hub, channel, &publisher, &items, turn)?;
         if turn.matched_queues > 0 {
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
             return Ok(batch.submit_and_wait(job, self, |batch| {
-                EnqueueJobs::new(batch, published, turn.matched_queues, &self.routes)
+                EnqueueJobs::new(batch, published, turn.matched_queues, &self.delivery)
             }));
         }
         Ok(self.ack_job(Some(published), job))
@@ -657,7 +657,7 @@ impl Server {
         turn.matched_queues = if is_transient {
             0
         } else {
-            self.routes.jobs_per_message(&grant.channel, items)
+            self.delivery.jobs_per_message(&grant.channel, items)
         };
         let reopened;
         let channel = if has_alert || grant.channel.needs_slow_path() {
@@ -695,7 +695,7 @@ impl Server {
         }
 
         let batch = Submission::new(channel, &publisher, items, acks(), turn.timestamp);
-        let jobs = EnqueueJobs::new(batch, published, turn.matched_queues, &self.routes);
+        let jobs = EnqueueJobs::new(batch, published, turn.matched_queues, &self.delivery);
         submit(jobs, self)?;
         Ok(PublishState::Enqueuing(published))
     }

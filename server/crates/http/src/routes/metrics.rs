@@ -7,7 +7,7 @@ use hubbub_runtime::logging::audit;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::reply::StatsReply;
-use hubbub_store::repository::{alerts, monitors, queue, routes, schedule};
+use hubbub_store::repository::{alerts, destinations, monitors, queue, schedule};
 use hubbub_store::{Error, Sql};
 use parking_lot::Mutex;
 use prometheus_client::encoding::text;
@@ -320,7 +320,7 @@ impl StoredCounts {
             .map(depth)
             .collect::<Result<_, Error>>()?;
 
-        let [ok, failing, ended] = routes::count_by_state(sql)?.map(|count| count as i64);
+        let [ok, failing, ended] = destinations::count_by_state(sql)?.map(|count| count as i64);
         let [open, acked] = alerts::count_unresolved(sql)?.map(|count| count as i64);
         let [up, down] = monitors::count_by_state(sql)?.map(|count| count as i64);
         Ok(StoredCounts {

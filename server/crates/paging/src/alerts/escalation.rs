@@ -1,14 +1,14 @@
 //! Creates the notifications about an alert: first pages, escalations, repeats and follow-ups.
 //!
-//! The pages that are due are a function of the time, the current routes and the earlier pages. The
+//! The pages that are due are a function of the time, the current destinations and the earlier pages. The
 //! database rejects a page that a destination already has, so [`Pager::advance`] can run at any time
 //! and on any server.
 
 use super::transition;
 use crate::delivery::job::{
-    self, AlertNotice, FOLLOW_UP_JOB_PRIORITY, JobSubject, RouteJob, alert_job_key,
+    self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
-use crate::delivery::{MAX_PAGE_DELAY_MS, Path, Route, RouteTable, Wakeups};
+use crate::delivery::{DeliveryTable, Destination, MAX_PAGE_DELAY_MS, Path, Wakeups};
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
@@ -25,12 +25,12 @@ use std::collections::{HashMap, HashSet};
 
 /// How far ahead the timer of an alert is set if nothing is pending.
 const IDLE_MS: i64 = 86_400_000;
-/// How often an open alert checks whether a route without permission has regained it.
+/// How often an open alert checks whether a destination without permission has regained it.
 const PERMISSION_RECHECK_MS: i64 = 60_000;
-/// The bounds of the interval of repeats, unless a route sets it. It doubles with each repeat.
+/// The bounds of the interval of repeats, unless a destination sets it. It doubles with each repeat.
 const MIN_REPEAT_MS: i64 = 300_000;
 const MAX_REPEAT_MS: i64 = 3_600_000;
-/// An alert with at least this priority must page somebody, whatever its routes filter out.
+/// An alert with at least this priority must page somebody, whatever its destinations filter out.
 const MUST_PAGE_PRIORITY: u8 = 4;
 /// The steps under which follow-ups are recorded. Pages have non-negative steps.
 const ACKED_STEP: i64 = -1;
@@ -43,7 +43,7 @@ const FOLLOW_UP_PRIORITY: &str = "2";
 /// A transaction that holds the hub lock, and the state that it needs to create notifications.
 pub struct Pager<'a> {
     pub sql: &'a mut dyn Sql,
-    pub table: &'a RouteTable,
+    pub table: &'a DeliveryTable,
     pub access: &'a AccessControl,
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
@@ -138,7 +138,7 @@ impl<'a> Pager<'a> {
     /// Notifies the recipients of an alert that the message `id` has acknowledged or resolved it.
     ///
     /// Everyone whom a page has reached learns of the resolution. An acknowledgment goes only to
-    /// the routes that [only forward](Path::only_forwards). Pages that are still waiting are dropped.
+    /// the destinations that [only forward](Path::only_forwards). Pages that are still waiting are dropped.
     pub(super) fn follow_up(
         &mut self,
         alert: &Alert,
@@ -147,13 +147,13 @@ impl<'a> Pager<'a> {
         by: &str,
     ) -> Result<(), Error> {
         for paged in alerts::recipients(self.sql, alert.id)? {
-            let Some(route) = self.table.get(paged.route) else {
+            let Some(destination) = self.table.get(paged.destination) else {
                 continue;
             };
-            let is_pending = self.withdraw_page(alert, route)?;
-            if route.definition.is_ended
-                || reason == DeliveryReason::Acked && !Path::direct(route).only_forwards()
-                || !is_pending && !alerts::wants_follow_up(self.sql, alert.id, route.id)?
+            let is_pending = self.withdraw_page(alert, destination)?;
+            if destination.definition.is_ended
+                || reason == DeliveryReason::Acked && !Path::direct(destination).only_forwards()
+                || !is_pending && !alerts::wants_follow_up(self.sql, alert.id, destination.id)?
             {
                 continue;
             }
@@ -173,16 +173,16 @@ impl<'a> Pager<'a> {
         Ok(())
     }
 
-    /// Cancels the page that is waiting on a route, now that its alert is no longer open. Returns
+    /// Cancels the page that is waiting on a destination, now that its alert is no longer open. Returns
     /// `true` if there is one that stays, because it is being sent or belongs to a program's record.
-    fn withdraw_page(&mut self, alert: &Alert, route: &Route) -> Result<bool, Error> {
+    fn withdraw_page(&mut self, alert: &Alert, destination: &Destination) -> Result<bool, Error> {
         let key = alert_job_key(alert.id, DeliveryReason::Opened);
-        let Some(job) = queue::get(self.sql, route.id, &key)? else {
+        let Some(job) = queue::get(self.sql, destination.id, &key)? else {
             return Ok(false);
         };
-        if job.is_leased || route.keeps_record() {
-            if queue::expedite(self.sql, route.id, &key, FOLLOW_UP_JOB_PRIORITY)? {
-                self.wakeups.add_route(route.id, 0, true);
+        if job.is_leased || destination.keeps_record() {
+            if queue::expedite(self.sql, destination.id, &key, FOLLOW_UP_JOB_PRIORITY)? {
+                self.wakeups.add_destination(destination.id, 0, true);
             }
             return Ok(true);
         }
@@ -193,7 +193,7 @@ impl<'a> Pager<'a> {
 
     /// Marks the notification of a job as canceled, unless its record is `reused` by a new job.
     fn cancel_record(&mut self, job: &Job, reused: Option<i64>) -> Result<(), Error> {
-        match RouteJob::of(job).as_ref().and_then(RouteJob::alert) {
+        match DeliveryJob::of(job).as_ref().and_then(DeliveryJob::alert) {
             Some(notice) if Some(notice.record) != reused => {
                 alerts::cancel_delivery(self.sql, notice.record, job.attempts, None)
             }
@@ -328,14 +328,15 @@ impl<'a> Pager<'a> {
             return Ok(false);
         };
         let NewDelivery {
-            route,
+            destination,
             step,
             reason,
             ..
         } = *delivery;
 
         // The new job replaces one that is still being retried.
-        if let Some(replaced) = queue::get(self.sql, route, &alert_job_key(alert.id, reason))? {
+        if let Some(replaced) = queue::get(self.sql, destination, &alert_job_key(alert.id, reason))?
+        {
             self.cancel_record(&replaced, Some(record))?;
         }
 
@@ -347,7 +348,7 @@ impl<'a> Pager<'a> {
             headers: headers.as_json(),
             ..Item::new(transition::payload(alert))
         };
-        let job = RouteJob {
+        let job = DeliveryJob {
             message: Envelope {
                 id,
                 origin: String::new(),
@@ -376,7 +377,8 @@ impl<'a> Pager<'a> {
         }
         .encode(Some(&alert.channel), item);
 
-        self.wakeups.add_route(route, job.to_row().bytes(), true);
+        self.wakeups
+            .add_destination(destination, job.to_row().bytes(), true);
         // A bundle tells the senders of alerts apart. No account has such a name.
         let sender = match alert.key.as_str() {
             HEARTBEAT_KEY => monitors::get(self.sql, &alert.channel)?.map(|monitor| monitor.tenant),
@@ -387,7 +389,7 @@ impl<'a> Pager<'a> {
             owner: Some(&owner),
             ..job.to_row()
         };
-        queue::enqueue(self.sql, route, &[row])?;
+        queue::enqueue(self.sql, destination, &[row])?;
         Ok(true)
     }
 }
@@ -428,7 +430,7 @@ fn new_page(alert: &Alert, path: &Path<'_>, step: i64, reason: DeliveryReason) -
         round: alert.round,
         step,
         fingerprint: path.last.definition.fingerprint.clone(),
-        route: path.last.id,
+        destination: path.last.id,
         via: path.first.id,
         kind: path.last.endpoint.kind().to_owned(),
         person: path.last.person().map(str::to_owned),

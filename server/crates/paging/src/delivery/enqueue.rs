@@ -1,10 +1,10 @@
 //! Creates the deliveries of ordinary messages, mentions and direct messages, in the transaction
 //! that accepts them. [`crate::alerts`] creates those of alerts.
 
-use super::Routes;
-use super::job::{self, EncodedDelivery, JobSubject, RouteJob};
-use super::route::{Path, Route};
-use super::table::RouteTable;
+use super::DeliveryService;
+use super::destination::{Destination, Path};
+use super::job::{self, DeliveryJob, EncodedDelivery, JobSubject};
+use super::table::DeliveryTable;
 use super::wakeups::Wakeups;
 use hubbub_auth::{AccessControl, digest};
 use hubbub_engine::{Envelope, Hint};
@@ -17,7 +17,7 @@ use hubbub_shared::names::direct::other_participant;
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::limits::MAX_HOPS;
-use hubbub_store::repository::routes::RouteId;
+use hubbub_store::repository::destinations::DestinationId;
 use hubbub_store::repository::{self, inbox};
 use hubbub_store::{Error, Transaction};
 use std::collections::{BTreeMap, HashSet};
@@ -29,12 +29,12 @@ const MAX_DISPLAYED_BYTES: usize = 16 << 10;
 /// would collapse any further ones anyway.
 const MAX_PERSONAL_BATCH: usize = 16;
 
-/// Replaces a direct message between accounts on a route that its recipient does not own.
+/// Replaces a direct message between accounts on a destination that its recipient does not own.
 const WITHHELD_TEXT: &str = "You have a new direct message.";
 
 /// A delivery that has not been encoded yet.
 struct PendingDelivery<'a> {
-    delivery: RouteJob,
+    delivery: DeliveryJob,
     item: ItemBuf<'a>,
     priority: u8,
 }
@@ -67,7 +67,7 @@ pub struct DirectMessage {
     pub stored: Option<StoredDirect>,
 }
 
-/// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping, or it
+/// Returns the priority of a message, or `None` if destinations ignore it: it is a heartbeat ping, or it
 /// is caught in a routing loop.
 #[inline]
 pub(super) fn routed_priority(item: &Item<'_>) -> Option<u8> {
@@ -79,7 +79,7 @@ pub(super) fn routed_priority(item: &Item<'_>) -> Option<u8> {
 /// Enqueues the deliveries of a channel's ordinary messages, once per destination.
 pub fn enqueue_messages(
     transaction: &mut dyn Transaction,
-    routes: &Routes,
+    service: &DeliveryService,
     channel: &str,
     messages: &[(Envelope, Item<'_>)],
     wakeups: &mut Wakeups,
@@ -87,14 +87,14 @@ pub fn enqueue_messages(
     let Some(now_ms) = messages.first().map(|(envelope, _)| envelope.at_ms) else {
         return Ok(());
     };
-    let mut table = routes.table();
-    let access = &*routes.access;
+    let mut table = service.table();
+    let access = &*service.access;
     if table
         .paths(channel)
         .iter()
         .any(|path| path.has_deleted_owner(access))
     {
-        table = routes.current_table(transaction)?;
+        table = service.current_table(transaction)?;
     }
     if table.silenced_until(channel, now_ms).is_some() {
         return Ok(());
@@ -103,7 +103,7 @@ pub fn enqueue_messages(
     let mut subscribed = table.authorized_paths(channel, access, now_ms);
     subscribed.retain(Path::takes_ordinary_messages);
     // Mentions are collapsed separately from the other messages.
-    let mut batches = BTreeMap::<(RouteId, bool), Vec<PendingDelivery<'_>>>::new();
+    let mut batches = BTreeMap::<(DestinationId, bool), Vec<PendingDelivery<'_>>>::new();
     for (envelope, item) in messages {
         let Some(priority) = routed_priority(item) else {
             continue;
@@ -122,7 +122,7 @@ pub fn enqueue_messages(
                 continue;
             }
             let key = (path.last.id, matches!(subject, JobSubject::Mention));
-            let delivery = RouteJob {
+            let delivery = DeliveryJob {
                 message: envelope.clone(),
                 notification_id: job::message_job_key(envelope.id),
                 subject,
@@ -143,38 +143,38 @@ pub fn enqueue_messages(
         }
     }
 
-    for ((route, _), batch) in batches {
+    for ((destination, _), batch) in batches {
         let jobs: Vec<_> = batch
             .iter()
             .map(|pending| pending.delivery.encode(Some(channel), pending.item.item()))
             .collect();
-        write(transaction, route, &jobs, wakeups)?;
+        write(transaction, destination, &jobs, wakeups)?;
     }
     Ok(())
 }
 
-/// Enqueues the deliveries of a direct message, on all of the recipient's routes but `except`.
+/// Enqueues the deliveries of a direct message, on all of the recipient's destinations but `except`.
 pub fn enqueue_direct(
     transaction: &mut dyn Transaction,
-    table: &RouteTable,
+    table: &DeliveryTable,
     message: &DirectMessage,
-    except: Option<RouteId>,
+    except: Option<DestinationId>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
     let stored = message.stored.as_ref();
     let mut destinations = HashSet::new();
-    for route in table.routes_of(&message.to) {
-        let path = Path::direct(route);
-        if Some(route.id) == except
-            || needs_channel(route)
+    for destination in table.routes_of(&message.to) {
+        let path = Path::direct(destination);
+        if Some(destination.id) == except
+            || needs_channel(destination)
             || !path.takes_ordinary_messages()
             || !accepts(&path, DEFAULT_PRIORITY, message.at_ms)
-            || !destinations.insert(&route.definition.fingerprint)
+            || !destinations.insert(&destination.definition.fingerprint)
         {
             continue;
         }
 
-        let delivery = RouteJob {
+        let delivery = DeliveryJob {
             message: Envelope {
                 id: stored.map(|stored| stored.id).unwrap_or_default(),
                 origin: String::new(),
@@ -185,31 +185,32 @@ pub fn enqueue_direct(
             },
             notification_id: message.notification_id.clone(),
             subject: JobSubject::Direct,
-            via: route.id,
+            via: destination.id,
             more: 0,
         };
-        // Whoever adds a route chooses its target, and must not learn what two others write.
-        let payload = if !message.is_confidential || route.is_for(&route.owner.principal) {
-            message.payload.get()
-        } else {
-            Payload::Text(WITHHELD_TEXT)
-        };
+        // Whoever adds a destination chooses its target, and must not learn what two others write.
+        let payload =
+            if !message.is_confidential || destination.is_for(&destination.owner.principal) {
+                message.payload.get()
+            } else {
+                Payload::Text(WITHHELD_TEXT)
+            };
         let channel = stored.map(|stored| &*stored.channel);
-        let item = fit(&Item::new(payload), route);
+        let item = fit(&Item::new(payload), destination);
         let job = delivery.encode(channel, item.item());
-        write(transaction, route.id, &[job], wakeups)?;
+        write(transaction, destination.id, &[job], wakeups)?;
     }
     Ok(())
 }
 
 /// Sends a direct message from the hub to the inboxes and devices of `recipients`, except through
-/// the route `failing`. It replaces an unread report about that route, or with the same text.
+/// the destination `failing`. It replaces an unread report about that destination, or with the same text.
 pub fn enqueue_report(
     sql: &mut dyn Transaction,
-    table: &RouteTable,
+    table: &DeliveryTable,
     recipients: &[AccountId],
     text: &str,
-    failing: Option<RouteId>,
+    failing: Option<DestinationId>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
     let at_ms = repository::now_ms(sql)?;
@@ -245,7 +246,7 @@ pub fn enqueue_report(
 /// Enqueues the deliveries of new messages in the direct conversation `channel`.
 pub fn enqueue_stored_direct(
     transaction: &mut dyn Transaction,
-    table: &RouteTable,
+    table: &DeliveryTable,
     channel: &str,
     messages: &[(Envelope, Item<'_>)],
     wakeups: &mut Wakeups,
@@ -271,9 +272,9 @@ pub fn enqueue_stored_direct(
     Ok(())
 }
 
-/// Returns the routes of the people with these case-folded names, if they may read `channel`.
+/// Returns the destinations of the people with these case-folded names, if they may read `channel`.
 pub(super) fn mentioned_paths<'a>(
-    table: &'a RouteTable,
+    table: &'a DeliveryTable,
     access: &AccessControl,
     channel: &str,
     names: &[Box<str>],
@@ -285,7 +286,7 @@ pub(super) fn mentioned_paths<'a>(
     names
         .iter()
         .flat_map(|name| table.routes_of(name))
-        .map(|route| Path::direct(route))
+        .map(|destination| Path::direct(destination))
         .filter(Path::takes_ordinary_messages)
         .filter(|path| path.authorize(Some(channel), access, now_ms).is_ok())
         .collect()
@@ -296,25 +297,26 @@ fn accepts(path: &Path<'_>, priority: u8, now_ms: i64) -> bool {
     priority >= path.min_priority() && path.quiet_until(priority, now_ms).is_none()
 }
 
-/// Returns `false` if a route's target has no use for a message: an event that removes an earlier
+/// Returns `false` if a destination's target has no use for a message: an event that removes an earlier
 /// notification from ntfy's apps, or a binary UnifiedPush message that would wake the iOS app.
-fn can_carry(route: &Route, item: &Item<'_>) -> bool {
+fn can_carry(destination: &Destination, item: &Item<'_>) -> bool {
     let headers = Headers::trusted(item.headers);
     let is_removal = matches!(
         headers.get("event").as_deref(),
         Some("message_delete" | "message_clear")
     );
-    route.is_for_program() || !(is_removal || needs_channel(route) && headers.is_base64())
+    destination.is_for_program()
+        || !(is_removal || needs_channel(destination) && headers.is_base64())
 }
 
-fn needs_channel(route: &Route) -> bool {
-    let target = route.endpoint.target();
+fn needs_channel(destination: &Destination) -> bool {
+    let target = destination.endpoint.target();
     target.is_some_and(|target| target.needs_channel())
 }
 
 /// Shortens a message for a target that people read.
-fn fit<'a>(item: &Item<'a>, route: &Route) -> ItemBuf<'a> {
-    if route.is_for_program() {
+fn fit<'a>(item: &Item<'a>, destination: &Destination) -> ItemBuf<'a> {
+    if destination.is_for_program() {
         return ItemBuf {
             payload: item.payload.into(),
             headers: Headers::trusted(item.headers),
@@ -343,13 +345,13 @@ pub fn fit_payload(payload: Payload<'_>) -> PayloadBuf<'_> {
 
 fn write(
     transaction: &mut dyn Transaction,
-    route: RouteId,
+    destination: DestinationId,
     jobs: &[EncodedDelivery<'_>],
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
     let rows: Vec<_> = jobs.iter().map(EncodedDelivery::to_row).collect();
-    wakeups.add_route(route, rows.iter().map(|row| row.bytes()).sum(), false);
-    transaction.enqueue_for_groups(&[route], &rows)
+    wakeups.add_destination(destination, rows.iter().map(|row| row.bytes()).sum(), false);
+    transaction.enqueue_for_groups(&[destination], &rows)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Whether the hub can page, and the notice that it sends when its database is down.
 
-use super::route::Path;
-use super::{RouteTable, Routes, send};
+use super::destination::Path;
+use super::{DeliveryService, DeliveryTable, send};
 use futures::{StreamExt, stream};
 use hubbub_auth::AccessControl;
 use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
@@ -28,10 +28,10 @@ pub type PagingHealth = Result<(), &'static str>;
 /// Checks that no timer and no page is overdue at `now_ms`, and that somebody hears of each alert.
 ///
 /// A page counts only if its alert has reached nobody, nothing holds it, and an admin has set up its
-/// route. Members can therefore not make the hub unhealthy with a broken route of their own.
+/// destination. Members can therefore not make the hub unhealthy with a broken destination of their own.
 pub fn check_progress(
     sql: &mut dyn Sql,
-    table: &RouteTable,
+    table: &DeliveryTable,
     access: &AccessControl,
     now_ms: i64,
 ) -> Result<PagingHealth, Error> {
@@ -53,8 +53,8 @@ pub fn check_progress(
         ));
     }
 
-    for (channel, priority, via, route) in alerts::overdue_pages(sql, before_ms)? {
-        if let Some((first, last)) = table.get(via).zip(table.get(route))
+    for (channel, priority, via, destination) in alerts::overdue_pages(sql, before_ms)? {
+        if let Some((first, last)) = table.get(via).zip(table.get(destination))
             && access.is_admin(Some(&first.owner))
             && table.silenced_until(&channel, now_ms).is_none()
             && (Path { first, last })
@@ -69,15 +69,15 @@ pub fn check_progress(
 
 /// Makes one attempt to send `message` to each destination of the hub's own alerts, unless they are
 /// silenced. It uses only the caches, so the delays of an escalation do not apply.
-pub async fn send_notice(routes: &Arc<Routes>, message: ItemBuf<'static>) {
-    let table = routes.table();
+pub async fn send_notice(service: &Arc<DeliveryService>, message: ItemBuf<'static>) {
+    let table = service.table();
     let now_ms = clock::unix_ms();
     if table.silenced_until(HUB_ALERTS, now_ms).is_some() {
         return;
     }
     let mut destinations = HashSet::new();
     let targets: Vec<_> = table
-        .authorized_paths(HUB_ALERTS, &routes.access, now_ms)
+        .authorized_paths(HUB_ALERTS, &service.access, now_ms)
         .iter()
         .filter(|path| destinations.insert(path.last.definition.fingerprint.clone()))
         .filter_map(|path| table.get(path.last.id).cloned())
@@ -94,14 +94,14 @@ pub async fn send_notice(routes: &Arc<Routes>, message: ItemBuf<'static>) {
         more: 0,
         hops: 1,
     };
-    let attempts = stream::iter(targets).for_each_concurrent(NOTICE_CONCURRENCY, |route| {
-        let routes = routes.clone();
+    let attempts = stream::iter(targets).for_each_concurrent(NOTICE_CONCURRENCY, |destination| {
+        let service = service.clone();
         let notice = notice.clone();
         rt::unblock(move || {
-            let table = routes.table();
-            let outcome = send(&routes.sender, &table, &routes.access, &route, &notice);
+            let table = service.table();
+            let outcome = send(&service.sender, &table, &service.access, &destination, &notice);
             if outcome.verdict != Verdict::Accepted {
-                log::warn!(route = route.id; "cannot send a notice: {}", outcome.response);
+                log::warn!(destination = destination.id; "cannot send a notice: {}", outcome.response);
             }
         })
     });

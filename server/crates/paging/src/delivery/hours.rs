@@ -1,4 +1,4 @@
-//! The time of day during which a route sends, and the time zones that it is expressed in.
+//! The time of day during which a destination sends, and the time zones that it is expressed in.
 
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::ProtocolError;

@@ -1,4 +1,4 @@
-//! The format of the jobs in a route's queue.
+//! The format of the jobs in a destination's queue.
 
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
@@ -8,9 +8,9 @@ use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::repository::alerts::AlertId;
+use hubbub_store::repository::destinations::DestinationId;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{Job, NewJob};
-use hubbub_store::repository::routes::RouteId;
 use serde::{Deserialize, Serialize};
 
 /// The priority of the job of an acknowledgment or a resolution. Pages are more important.
@@ -20,7 +20,7 @@ const PAGE_KEY_PREFIX: &str = "page-";
 
 /// The [`envelope`] of a delivery.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct RouteJob {
+pub struct DeliveryJob {
     /// The message's identity. It has the format of a consumer group's job, so that a failed
     /// delivery can be dead-lettered in the same way.
     #[serde(flatten)]
@@ -28,8 +28,8 @@ pub struct RouteJob {
     /// The id by which receivers recognize duplicates.
     pub notification_id: String,
     pub subject: JobSubject,
-    /// The first route of the job's path.
-    pub via: RouteId,
+    /// The first destination of the job's path.
+    pub via: DestinationId,
     /// The number of other messages that were collapsed into this one.
     pub more: u64,
 }
@@ -57,9 +57,9 @@ pub struct AlertNotice {
     pub by: Option<String>,
 }
 
-impl RouteJob {
+impl DeliveryJob {
     /// Decodes the envelope of a job. Returns `None` if it is corrupt.
-    pub fn of(job: &Job) -> Option<RouteJob> {
+    pub fn of(job: &Job) -> Option<DeliveryJob> {
         envelope::decode(job).ok().map(|(delivery, _)| delivery)
     }
 
@@ -158,7 +158,7 @@ pub(crate) fn priority(headers: &Headers<'_>) -> u8 {
         .unwrap_or(DEFAULT_PRIORITY)
 }
 
-/// Returns the number of routes that a message has passed through.
+/// Returns the number of destinations that a message has passed through.
 pub(crate) fn hops(headers: &Headers<'_>) -> u8 {
     headers
         .get(alert::HOPS)

@@ -1,32 +1,34 @@
-//! Routes: subscriptions that the hub serves by sending each message to a target.
+//! DeliveryService: subscriptions that the hub serves by sending each message to a target.
 //!
-//! Every server caches the routes in a [`RouteTable`]. The transaction that accepts a message also
-//! adds a job to the queue of each route that leads out of the hub. The [`dispatcher`] of any
+//! Every server caches the destinations in a [`DeliveryTable`]. The transaction that accepts a message also
+//! adds a job to the queue of each destination that leads out of the hub. The [`dispatcher`] of any
 //! server then claims the job and sends it.
 //!
 //! A message takes at most two hops: from a channel to a person, and from the person to a target
 //! such as a device. Both hops are resolved when the job is created.
 
+mod destination;
 pub mod dispatcher;
 mod enqueue;
 pub mod health;
 pub mod hours;
 pub mod job;
 pub mod metrics;
-mod route;
 mod sending;
 mod table;
 mod wakeups;
 pub mod watchdog;
 
+pub(crate) use destination::MAX_PAGE_DELAY_MS;
+pub use destination::{
+    Destination, Path, RouteSource, RouteTarget, authorize_ack, respond_permission,
+};
 pub use enqueue::{
     DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
     fit_payload,
 };
-pub(crate) use route::MAX_PAGE_DELAY_MS;
-pub use route::{Path, Route, RouteSource, RouteTarget, authorize_ack, respond_permission};
 pub use sending::send;
-pub use table::{RouteTable, SigningKeys};
+pub use table::{DeliveryTable, SigningKeys};
 pub use wakeups::Wakeups;
 
 use hubbub_auth::records::Account;
@@ -40,38 +42,38 @@ use hubbub_notify::{Sender, SenderConfig};
 use hubbub_shared::clock;
 use hubbub_shared::message::mentions;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::routes;
+use hubbub_store::repository::destinations;
 use hubbub_store::{Error, Sql};
 use parking_lot::RwLock;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-/// A server's cache of the routes, and its means of sending.
-pub struct Routes {
+/// A server's cache of the destinations, and its means of sending.
+pub struct DeliveryService {
     pub access: Arc<AccessControl>,
     hub: Arc<Hub>,
     cluster: Arc<ClusterView>,
-    table: RwLock<Arc<RouteTable>>,
-    /// Changes whenever `table` is replaced. It is 0 until the hub has had a route.
+    table: RwLock<Arc<DeliveryTable>>,
+    /// Changes whenever `table` is replaced. It is 0 until the hub has had a destination.
     generation: AtomicU32,
-    /// Whether any person has a route, so that mentions must be looked for.
+    /// Whether any person has a destination, so that mentions must be looked for.
     has_people: AtomicBool,
     pub sender: Sender,
     engine: Engine,
     follower: Follower,
-    /// Carries the routes that have new jobs to the dispatcher.
+    /// Carries the destinations that have new jobs to the dispatcher.
     wakeups: (
         async_channel::Sender<Wakeups>,
         async_channel::Receiver<Wakeups>,
     ),
 }
 
-/// A summary of the routes from a channel. Each channel caches it in
+/// A summary of the destinations from a channel. Each channel caches it in
 /// [`Channel::route_summary`], so that a publish needs no lookup.
 #[derive(Clone, Copy)]
 struct RouteSummary {
-    /// The sum of [`Routes::generation`] and the version of the ACLs for which the summary is valid.
+    /// The sum of [`DeliveryService::generation`] and the version of the ACLs for which the summary is valid.
     version: u32,
     /// The number of targets.
     targets: u16,
@@ -93,21 +95,21 @@ impl RouteSummary {
     }
 }
 
-impl Routes {
-    /// Creates an empty cache. [`Routes::start`] fills it.
+impl DeliveryService {
+    /// Creates an empty cache. [`DeliveryService::start`] fills it.
     pub fn new(
         cluster: &Arc<ClusterView>,
         engine: Engine,
         writer: &Arc<Writer>,
         settings: SenderConfig,
-    ) -> Routes {
-        Routes {
+    ) -> DeliveryService {
+        DeliveryService {
             hub: writer.hub.clone(),
             cluster: cluster.clone(),
             engine,
-            follower: Follower::new("routes", cluster, writer),
+            follower: Follower::new("destinations", cluster, writer),
             access: cluster.access.clone(),
-            table: RwLock::new(RouteTable::empty(cluster.access.private.clone()).into()),
+            table: RwLock::new(DeliveryTable::empty(cluster.access.private.clone()).into()),
             generation: AtomicU32::new(0),
             has_people: AtomicBool::new(false),
             sender: Sender::new(settings),
@@ -115,29 +117,29 @@ impl Routes {
         }
     }
 
-    /// Loads the routes, and starts applying the changes that other servers make. Must be called
+    /// Loads the destinations, and starts applying the changes that other servers make. Must be called
     /// before the first peer connects and before anything is published.
     ///
     /// # Errors
-    /// `storage` if the routes cannot be read.
+    /// `storage` if the destinations cannot be read.
     pub async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
         self.follower.start(self, |this, _| this.refresh());
         self.refresh().await
     }
 
-    /// Returns the cached routes and silences.
-    pub fn table(&self) -> Arc<RouteTable> {
+    /// Returns the cached destinations and silences.
+    pub fn table(&self) -> Arc<DeliveryTable> {
         self.table.read().clone()
     }
 
-    /// Returns the routes and silences as `sql` sees them, which is the cached table unless that is
+    /// Returns the destinations and silences as `sql` sees them, which is the cached table unless that is
     /// out of date.
-    pub fn current_table(&self, sql: &mut dyn Sql) -> Result<Arc<RouteTable>, Error> {
+    pub fn current_table(&self, sql: &mut dyn Sql) -> Result<Arc<DeliveryTable>, Error> {
         let cached = self.table();
-        if Some(routes::version(sql)?) == cached.version {
+        if Some(destinations::version(sql)?) == cached.version {
             return Ok(cached);
         }
-        RouteTable::load(sql, &cached).map(Arc::new)
+        DeliveryTable::load(sql, &cached).map(Arc::new)
     }
 
     /// Updates the cache from the database. Fails with `storage` if it cannot be read.
@@ -158,7 +160,7 @@ impl Routes {
         })
     }
 
-    /// Waits until all servers have applied a committed change to the routes or silences.
+    /// Waits until all servers have applied a committed change to the destinations or silences.
     pub async fn propagate(self: &Arc<Self>) {
         // If this server cannot read the change now, its next poll applies it.
         let _ = self.follower.propagate(self.refresh()).await;
@@ -195,7 +197,7 @@ impl Routes {
         for hint in std::mem::take(&mut wakeups.hints) {
             self.engine.hints.broadcast(hint);
         }
-        if !wakeups.routes.is_empty() {
+        if !wakeups.destinations.is_empty() {
             let _ = self.wakeups.0.try_send(wakeups);
         }
     }
@@ -221,7 +223,7 @@ impl Routes {
         })
     }
 
-    /// Returns `None` if the hub has never had a route.
+    /// Returns `None` if the hub has never had a destination.
     #[inline]
     fn summary(&self, channel: &Channel) -> Option<RouteSummary> {
         let generation = self.generation.load(Ordering::Acquire);
@@ -240,7 +242,7 @@ impl Routes {
 
     #[cold]
     fn summarize(&self, channel: &Channel, version: u32) -> RouteSummary {
-        // A route that may not read the channel must not slow down its publishers. A ban can expire
+        // A destination that may not read the channel must not slow down its publishers. A ban can expire
         // without a new version, so only permanent ones count here.
         let table = self.table();
         let mut paths = table.paths(&channel.name);

@@ -1,30 +1,30 @@
-//! One attempt to send a notification on a route.
+//! One attempt to send a notification on a destination.
 
+use super::destination::Destination;
 use super::metrics;
-use super::route::Route;
-use super::table::RouteTable;
+use super::table::DeliveryTable;
 use hubbub_auth::AccessControl;
 use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, Verdict};
 use hubbub_runtime::supervisor;
 use hubbub_shared::clock;
 
-/// Sends a notification to a route's target, with the permissions that the route's owner has now.
+/// Sends a notification to a destination's target, with the permissions that the destination's owner has now.
 /// Blocks for up to [`hubbub_notify::SEND_TIMEOUT`].
 pub fn send(
     sender: &Sender,
-    table: &RouteTable,
+    table: &DeliveryTable,
     access: &AccessControl,
-    route: &Route,
+    destination: &Destination,
     notification: &OutboundMessage,
 ) -> SendOutcome {
     let context = Context {
-        network: route.network(access),
-        signing_secret: route.definition.secret.as_deref(),
+        network: destination.network(access),
+        signing_secret: destination.definition.secret.as_deref(),
         vapid: table.vapid_key.as_deref(),
     };
 
     let started = clock::now();
-    let outcome = route
+    let outcome = destination
         .endpoint
         .target()
         .and_then(|target| supervisor::isolate(|| sender.send(target, notification, context)))
@@ -34,7 +34,7 @@ pub fn send(
             moved_to: None,
         });
     metrics::record(
-        route.endpoint.kind(),
+        destination.endpoint.kind(),
         outcome.verdict,
         clock::since(started),
     );

@@ -1,14 +1,14 @@
-//! An immutable snapshot of the routes, the silences and the signing keys, indexed for lookups.
+//! An immutable snapshot of the destinations, the silences and the signing keys, indexed for lookups.
 //!
-//! A new snapshot reads only the routes that have changed, and shares the others with the previous
+//! A new snapshot reads only the destinations that have changed, and shares the others with the previous
 //! one.
 
-use super::route::{Path, Route, RouteSource, RouteTarget};
+use super::destination::{Destination, Path, RouteSource, RouteTarget};
 use hubbub_auth::AccessControl;
 use hubbub_hub::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, VapidKey};
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
-use hubbub_store::repository::routes::{self, RouteId, StoredRoute};
+use hubbub_store::repository::destinations::{self, DestinationId, StoredDestination};
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::{Error, Sql};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -18,17 +18,17 @@ use std::sync::Arc;
 const VAPID_KEY: &str = "vapid";
 const LINK_KEY: &str = "link";
 
-/// The routes and silences of one version of the database.
+/// The destinations and silences of one version of the database.
 #[derive(Default)]
-pub struct RouteTable {
-    /// The value of [`routes::version`] at which the table was read. `None` until the first read.
+pub struct DeliveryTable {
+    /// The value of [`destinations::version`] at which the table was read. `None` until the first read.
     pub version: Option<i64>,
     /// The hub's identity for Web Push, once [`SigningKeys::store`] has run.
     pub vapid_key: Option<Arc<VapidKey>>,
     /// The key that signs acknowledgment links, once [`SigningKeys::store`] has run.
     pub link_key: Option<Arc<LinkKey>>,
-    by_id: BTreeMap<RouteId, Arc<Route>>,
-    /// The routes from channels, by pattern. Like `by_person`, this omits ended routes.
+    by_id: BTreeMap<DestinationId, Arc<Destination>>,
+    /// The destinations from channels, by pattern. Like `by_person`, this omits ended destinations.
     by_pattern: RoutesBySource,
     by_person: RoutesBySource,
     /// The keys of `by_pattern` that have wildcards.
@@ -38,8 +38,8 @@ pub struct RouteTable {
     private: Arc<PrivateChannels>,
 }
 
-/// The routes of each source, oldest first. No list is empty.
-type RoutesBySource = HashMap<Arc<str>, Arc<Vec<Arc<Route>>>>;
+/// The destinations of each source, oldest first. No list is empty.
+type RoutesBySource = HashMap<Arc<str>, Arc<Vec<Arc<Destination>>>>;
 
 struct Wildcard(Pattern);
 
@@ -67,51 +67,55 @@ impl SigningKeys {
 
     /// Stores the keys, unless the hub already has some. Requires the hub lock.
     pub fn store(&self, sql: &mut dyn Sql) -> Result<(), Error> {
-        routes::ensure_signing_key(sql, VAPID_KEY, &self.vapid)?;
-        routes::ensure_signing_key(sql, LINK_KEY, &self.link)
+        destinations::ensure_signing_key(sql, VAPID_KEY, &self.vapid)?;
+        destinations::ensure_signing_key(sql, LINK_KEY, &self.link)
     }
 }
 
-impl RouteTable {
+impl DeliveryTable {
     /// Creates a table that has not been read yet.
-    pub(super) fn empty(private: Arc<PrivateChannels>) -> RouteTable {
-        RouteTable {
+    pub(super) fn empty(private: Arc<PrivateChannels>) -> DeliveryTable {
+        DeliveryTable {
             private,
-            ..RouteTable::default()
+            ..DeliveryTable::default()
         }
     }
 
-    /// Reads a table. Only the routes that have changed since `previous` are read, if that is known.
-    pub(super) fn load(sql: &mut dyn Sql, previous: &RouteTable) -> Result<RouteTable, Error> {
+    /// Reads a table. Only the destinations that have changed since `previous` are read, if that is known.
+    pub(super) fn load(
+        sql: &mut dyn Sql,
+        previous: &DeliveryTable,
+    ) -> Result<DeliveryTable, Error> {
         // Read the version first. If the rows are newer, the next refresh reads them again.
-        let version = routes::version(sql)?;
-        let mut table = RouteTable {
+        let version = destinations::version(sql)?;
+        let mut table = DeliveryTable {
             version: Some(version),
-            vapid_key: routes::signing_key(sql, VAPID_KEY)?
+            vapid_key: destinations::signing_key(sql, VAPID_KEY)?
                 .and_then(|key| VapidKey::parse(&key).ok())
                 .map(Arc::new),
-            link_key: routes::signing_key(sql, LINK_KEY)?
+            link_key: destinations::signing_key(sql, LINK_KEY)?
                 .and_then(|key| LinkKey::parse(&key).ok())
                 .map(Arc::new),
             silences: silences::current(sql)?
                 .into_iter()
                 .filter_map(|silence| Some((Pattern::parse(&silence.pattern).ok()?, silence)))
                 .collect(),
-            ..RouteTable::empty(previous.private.clone())
+            ..DeliveryTable::empty(previous.private.clone())
         };
 
         // A key caches the tokens that it has signed, and push services want those reused.
-        let public_key = |table: &RouteTable| table.vapid_key.as_deref().map(VapidKey::public_key);
+        let public_key =
+            |table: &DeliveryTable| table.vapid_key.as_deref().map(VapidKey::public_key);
         if public_key(&table) == public_key(previous) {
             table.vapid_key = previous.vapid_key.clone();
         }
 
         let changed = match previous.version {
-            Some(since) => routes::changed_between(sql, since, version)?,
+            Some(since) => destinations::changed_between(sql, since, version)?,
             None => None,
         };
         let Some(changed) = changed else {
-            table.insert_all(routes::all(sql)?, previous);
+            table.insert_all(destinations::all(sql)?, previous);
             table.index_wildcards();
             return Ok(table);
         };
@@ -123,11 +127,11 @@ impl RouteTable {
         for id in &changed {
             table.remove(*id);
         }
-        table.insert_all(routes::load(sql, &changed)?, previous);
+        table.insert_all(destinations::load(sql, &changed)?, previous);
 
-        let has_wildcards = |id: &RouteId| {
-            let route = table.get(*id).or(previous.get(*id));
-            route.is_some_and(|route| wildcard_source(route).is_some())
+        let has_wildcards = |id: &DestinationId| {
+            let destination = table.get(*id).or(previous.get(*id));
+            destination.is_some_and(|destination| wildcard_source(destination).is_some())
         };
         if changed.iter().any(has_wildcards) {
             table.index_wildcards();
@@ -135,45 +139,49 @@ impl RouteTable {
         Ok(table)
     }
 
-    /// Adds routes. Those that are unchanged in `previous` are not parsed again.
-    fn insert_all(&mut self, rows: Vec<StoredRoute>, previous: &RouteTable) {
+    /// Adds destinations. Those that are unchanged in `previous` are not parsed again.
+    fn insert_all(&mut self, rows: Vec<StoredDestination>, previous: &DeliveryTable) {
         for stored in rows {
             let id = stored.id;
-            let route = match previous.get(id) {
-                Some(route) if route.definition == stored.definition => Ok(route.clone()),
-                _ => Route::parse(stored).map(Arc::new),
+            let destination = match previous.get(id) {
+                Some(destination) if destination.definition == stored.definition => {
+                    Ok(destination.clone())
+                }
+                _ => Destination::parse(stored).map(Arc::new),
             };
-            match route {
-                Ok(route) => self.insert(route),
-                Err(error) => log::error!(route = id; "cannot load a route: {}", error.message),
+            match destination {
+                Ok(destination) => self.insert(destination),
+                Err(error) => {
+                    log::error!(destination = id; "cannot load a destination: {}", error.message)
+                }
             }
         }
     }
 
-    fn insert(&mut self, route: Arc<Route>) {
-        if !route.definition.is_ended {
-            let (index, key) = self.index_of(&route.source);
-            let routes = Arc::make_mut(index.entry(key.into()).or_default());
-            let at = routes.partition_point(|other| other.id < route.id);
-            routes.insert(at, route.clone());
+    fn insert(&mut self, destination: Arc<Destination>) {
+        if !destination.definition.is_ended {
+            let (index, key) = self.index_of(&destination.source);
+            let destinations = Arc::make_mut(index.entry(key.into()).or_default());
+            let at = destinations.partition_point(|other| other.id < destination.id);
+            destinations.insert(at, destination.clone());
         }
-        self.by_id.insert(route.id, route);
+        self.by_id.insert(destination.id, destination);
     }
 
-    fn remove(&mut self, id: RouteId) {
-        let Some(route) = self.by_id.remove(&id) else {
+    fn remove(&mut self, id: DestinationId) {
+        let Some(destination) = self.by_id.remove(&id) else {
             return;
         };
-        let (index, key) = self.index_of(&route.source);
-        if let Some(routes) = index.get_mut(key) {
-            Arc::make_mut(routes).retain(|other| other.id != id);
-            if routes.is_empty() {
+        let (index, key) = self.index_of(&destination.source);
+        if let Some(destinations) = index.get_mut(key) {
+            Arc::make_mut(destinations).retain(|other| other.id != id);
+            if destinations.is_empty() {
                 index.remove(key);
             }
         }
     }
 
-    /// Returns the index that lists the routes from `source`, and their key in it.
+    /// Returns the index that lists the destinations from `source`, and their key in it.
     fn index_of<'a>(&mut self, source: &'a RouteSource) -> (&mut RoutesBySource, &'a str) {
         match source {
             RouteSource::Channels(pattern) => (&mut self.by_pattern, pattern.as_str()),
@@ -186,59 +194,61 @@ impl RouteTable {
         let patterns = self
             .by_pattern
             .values()
-            .filter_map(|routes| wildcard_source(&routes[0]));
+            .filter_map(|destinations| wildcard_source(&destinations[0]));
         for pattern in patterns {
             tree.insert(Wildcard(pattern.clone()));
         }
         self.wildcards = Arc::new(tree);
     }
 
-    /// Returns `true` if there are no routes.
+    /// Returns `true` if there are no destinations.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// Returns `true` if there is a route from any person.
+    /// Returns `true` if there is a destination from any person.
     pub(crate) fn has_people(&self) -> bool {
         !self.by_person.is_empty()
     }
 
-    pub fn get(&self, id: RouteId) -> Option<&Arc<Route>> {
+    pub fn get(&self, id: DestinationId) -> Option<&Arc<Destination>> {
         self.by_id.get(&id)
     }
 
-    /// Iterates over all routes, oldest first.
-    pub fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
+    /// Iterates over all destinations, oldest first.
+    pub fn destinations(&self) -> impl Iterator<Item = &Arc<Destination>> {
         self.by_id.values()
     }
 
-    /// Returns the routes from the account with this case-folded name.
-    pub fn routes_of(&self, name: &str) -> &[Arc<Route>] {
-        self.by_person.get(name).map_or(&[], |routes| routes)
+    /// Returns the destinations from the account with this case-folded name.
+    pub fn routes_of(&self, name: &str) -> &[Arc<Destination>] {
+        self.by_person
+            .get(name)
+            .map_or(&[], |destinations| destinations)
     }
 
     /// Returns the paths out of the hub that begin with `first`.
-    pub fn paths_through<'a>(&'a self, first: &'a Route) -> Vec<Path<'a>> {
+    pub fn paths_through<'a>(&'a self, first: &'a Destination) -> Vec<Path<'a>> {
         match &first.endpoint {
             RouteTarget::External(_) => vec![Path::direct(first)],
             RouteTarget::Person(name) => {
-                let routes = self.routes_of(name).iter();
-                routes.map(|last| Path { first, last }).collect()
+                let destinations = self.routes_of(name).iter();
+                destinations.map(|last| Path { first, last }).collect()
             }
         }
     }
 
-    /// Checks that a route is permitted at `now_ms`, and leads out of the hub. The error explains
+    /// Checks that a destination is permitted at `now_ms`, and leads out of the hub. The error explains
     /// why it sends nothing.
     pub fn check_route(
         &self,
-        route: &Route,
+        destination: &Destination,
         access: &AccessControl,
         now_ms: i64,
     ) -> Result<(), String> {
-        route.authorize_source(access, now_ms)?;
-        let is_permitted = |last: &Arc<Route>| last.authorize_source(access, now_ms).is_ok();
-        match &route.endpoint {
+        destination.authorize_source(access, now_ms)?;
+        let is_permitted = |last: &Arc<Destination>| last.authorize_source(access, now_ms).is_ok();
+        match &destination.endpoint {
             RouteTarget::Person(name) if !self.routes_of(name).iter().any(is_permitted) => {
                 Err(format!("{name} has no usable device or address"))
             }
@@ -248,7 +258,7 @@ impl RouteTable {
 
     /// Returns the paths from a channel to targets outside the hub, regardless of their conditions
     /// and permissions. Paths to a person come first, so that they prevail over another path to the
-    /// same destination. The hub's own alerts also take the routes from people.
+    /// same destination. The hub's own alerts also take the destinations from people.
     pub(crate) fn paths(&self, channel: &str) -> Vec<Path<'_>> {
         let mut sources = Vec::from_iter(self.by_pattern.get(channel));
         self.wildcards.for_each_match(channel, &mut |wildcard| {
@@ -257,13 +267,16 @@ impl RouteTable {
 
         let mut paths: Vec<_> = sources
             .into_iter()
-            .flat_map(|routes| routes.iter())
-            .flat_map(|route| self.paths_through(route))
+            .flat_map(|destinations| destinations.iter())
+            .flat_map(|destination| self.paths_through(destination))
             .collect();
         if channel == HUB_ALERTS {
-            // Only admins may read this channel, so only their routes are authorized.
-            let personal = self.by_person.values().flat_map(|routes| routes.iter());
-            paths.extend(personal.map(|route| Path::direct(route)));
+            // Only admins may read this channel, so only their destinations are authorized.
+            let personal = self
+                .by_person
+                .values()
+                .flat_map(|destinations| destinations.iter());
+            paths.extend(personal.map(|destination| Path::direct(destination)));
         }
         paths.sort_by_key(|path| (path.last.person().is_none(), path.first.id));
         paths
@@ -322,9 +335,9 @@ impl RouteTable {
     }
 }
 
-/// Returns a route's source if that is a pattern with wildcards.
-fn wildcard_source(route: &Route) -> Option<&Pattern> {
-    match &route.source {
+/// Returns a destination's source if that is a pattern with wildcards.
+fn wildcard_source(destination: &Destination) -> Option<&Pattern> {
+    match &destination.source {
         RouteSource::Channels(pattern) if pattern.has_wildcards() => Some(pattern),
         _ => None,
     }

@@ -1,19 +1,19 @@
 //! The record of which tasks to wake once a transaction has committed.
 
 use hubbub_engine::Hint;
-use hubbub_store::repository::routes::RouteId;
+use hubbub_store::repository::destinations::DestinationId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The work that a transaction has created.
 #[derive(Debug, Clone, Default)]
 pub struct Wakeups {
-    /// The routes that have due jobs.
-    pub routes: BTreeMap<RouteId, NewJobs>,
+    /// The destinations that have due jobs.
+    pub destinations: BTreeMap<DestinationId, NewJobs>,
     /// The hints for other queues, such as those of timers.
     pub hints: BTreeSet<Hint>,
 }
 
-/// The jobs that one route has received.
+/// The jobs that one destination has received.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NewJobs {
     pub bytes: usize,
@@ -22,16 +22,19 @@ pub struct NewJobs {
 }
 
 impl Wakeups {
-    /// Records that a route has due jobs, of which `bytes` are new.
-    pub fn add_route(&mut self, route: RouteId, bytes: usize, is_urgent: bool) {
-        let jobs = self.routes.entry(route).or_default();
+    /// Records that a destination has due jobs, of which `bytes` are new.
+    pub fn add_destination(&mut self, destination: DestinationId, bytes: usize, is_urgent: bool) {
+        let jobs = self.destinations.entry(destination).or_default();
         jobs.bytes += bytes;
         jobs.is_urgent |= is_urgent;
     }
 
-    /// Returns the number of routes that have received new jobs.
-    pub fn route_count(&self) -> u64 {
-        self.routes.values().filter(|jobs| jobs.bytes > 0).count() as u64
+    /// Returns the number of destinations that have received new jobs.
+    pub fn destination_count(&self) -> u64 {
+        self.destinations
+            .values()
+            .filter(|jobs| jobs.bytes > 0)
+            .count() as u64
     }
 
     /// Records that the named queue has a new or earlier job.

@@ -1,10 +1,10 @@
 //! The pings with which the hub proves to an outside monitor that it can page.
 //!
-//! A ping is a job on an ordinary webhook route, so it takes the same way as a page: through the
-//! database, the route's queue and a dispatcher. All servers with the same URL share that route.
+//! A ping is a job on an ordinary webhook destination, so it takes the same way as a page: through the
+//! database, the destination's queue and a dispatcher. All servers with the same URL share that destination.
 
-use super::RouteTable;
-use super::job::{JobSubject, RouteJob};
+use super::DeliveryTable;
+use super::job::{DeliveryJob, JobSubject};
 use super::wakeups::Wakeups;
 use hubbub_engine::Envelope;
 use hubbub_hub::{Item, Principal};
@@ -13,13 +13,13 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::HUB_SENDER;
+use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
 use hubbub_store::repository::queue::{self, Job, NewJob};
-use hubbub_store::repository::routes::{self, Definition, RouteId, StoredRoute};
 use hubbub_store::{Error, Sql, repository};
 use std::fmt;
 use std::str::FromStr;
 
-/// The source of the route. No command can add a route from it, or silence it.
+/// The source of the destination. No command can add a destination from it, or silence it.
 pub const SOURCE: &str = "$sys.watchdog";
 /// The key of the job, so that a ping replaces the previous one.
 const JOB_KEY: &str = "ping";
@@ -63,11 +63,11 @@ impl fmt::Debug for WatchdogUrl {
     }
 }
 
-/// The route to an outside monitor, which may not be stored yet.
+/// The destination to an outside monitor, which may not be stored yet.
 pub struct Watchdog(Definition);
 
 impl Watchdog {
-    /// Defines the route. This generates a key, so call it neither on the executor nor in a
+    /// Defines the destination. This generates a key, so call it neither on the executor nor in a
     /// transaction.
     pub fn new(url: WatchdogUrl) -> Watchdog {
         Watchdog(Definition {
@@ -86,31 +86,35 @@ impl Watchdog {
 
     /// Returns `true` if no server has recently queued or attempted a ping.
     pub fn is_due(&self, sql: &mut dyn Sql) -> Result<bool, Error> {
-        let Some(route) = self.find(sql)? else {
+        let Some(destination) = self.find(sql)? else {
             return Ok(true);
         };
         let now_ms = repository::now_ms(sql)?;
-        let queued_ms = queue::get(sql, route.id, JOB_KEY)?.map(|job| job.created_ms);
-        let is_recent = [queued_ms, route.status.success_ms, route.status.error_ms]
-            .into_iter()
-            .flatten()
-            .any(|at_ms| at_ms.abs_diff(now_ms) < INTERVAL_MS);
-        Ok(!is_recent && !route.definition.is_ended)
+        let queued_ms = queue::get(sql, destination.id, JOB_KEY)?.map(|job| job.created_ms);
+        let is_recent = [
+            queued_ms,
+            destination.status.success_ms,
+            destination.status.error_ms,
+        ]
+        .into_iter()
+        .flatten()
+        .any(|at_ms| at_ms.abs_diff(now_ms) < INTERVAL_MS);
+        Ok(!is_recent && !destination.definition.is_ended)
     }
 
-    /// Queues a ping if one is due, and creates the route if it is missing. Requires the hub lock.
+    /// Queues a ping if one is due, and creates the destination if it is missing. Requires the hub lock.
     pub fn ping(&self, sql: &mut dyn Sql) -> Result<Wakeups, Error> {
         let mut wakeups = Wakeups::default();
         if !self.is_due(sql)? {
             return Ok(wakeups);
         }
-        let route = match self.find(sql)? {
-            Some(route) => route.id,
-            None => routes::create(sql, &self.0)?,
+        let destination = match self.find(sql)? {
+            Some(destination) => destination.id,
+            None => destinations::create(sql, &self.0)?,
         };
 
         let at_ms = repository::now_ms(sql)?;
-        let job = RouteJob {
+        let job = DeliveryJob {
             message: Envelope {
                 id: MessageId::default(),
                 origin: String::new(),
@@ -121,7 +125,7 @@ impl Watchdog {
             },
             notification_id: format!("ping_{at_ms}"),
             subject: JobSubject::Message,
-            via: route,
+            via: destination,
             more: 0,
         }
         .encode(Some(SOURCE), Item::new(Payload::Text("The hub can page.")));
@@ -129,50 +133,58 @@ impl Watchdog {
             key: Some(JOB_KEY),
             ..job.to_row()
         };
-        queue::enqueue(sql, route, &[row])?;
-        wakeups.add_route(route, row.bytes(), false);
+        queue::enqueue(sql, destination, &[row])?;
+        wakeups.add_destination(destination, row.bytes(), false);
         Ok(wakeups)
     }
 
-    fn find(&self, sql: &mut dyn Sql) -> Result<Option<StoredRoute>, Error> {
-        let routes = routes::with_fingerprint(sql, &self.0.fingerprint)?;
-        Ok(routes
+    fn find(&self, sql: &mut dyn Sql) -> Result<Option<StoredDestination>, Error> {
+        let destinations = destinations::with_fingerprint(sql, &self.0.fingerprint)?;
+        Ok(destinations
             .into_iter()
-            .find(|route| route.definition.source == SOURCE))
+            .find(|destination| destination.definition.source == SOURCE))
     }
 }
 
-/// Deletes the routes to other monitors than `current`, which remain from an earlier configuration.
+/// Deletes the destinations to other monitors than `current`, which remain from an earlier configuration.
 /// A server that still uses one creates it again. Requires the hub lock.
 pub fn delete_other_routes(sql: &mut dyn Sql, current: Option<&Watchdog>) -> Result<(), Error> {
-    let is_current = |route: &Definition| current.is_some_and(|own| own.0.target == route.target);
-    let others: Vec<_> = routes::owned_by(sql, &Principal::Operator.to_json())?
+    let is_current =
+        |destination: &Definition| current.is_some_and(|own| own.0.target == destination.target);
+    let others: Vec<_> = destinations::owned_by(sql, &Principal::Operator.to_json())?
         .iter()
-        .filter(|route| route.definition.source == SOURCE && !is_current(&route.definition))
-        .map(|route| route.id)
+        .filter(|destination| {
+            destination.definition.source == SOURCE && !is_current(&destination.definition)
+        })
+        .map(|destination| destination.id)
         .collect();
-    routes::delete(sql, &others)
+    destinations::delete(sql, &others)
 }
 
-/// Returns the id of a watchdog's route whose pings have been failing for two minutes at `now_ms`,
+/// Returns the id of a watchdog's destination whose pings have been failing for two minutes at `now_ms`,
 /// in milliseconds since the Unix epoch.
 pub fn failing_route(
     sql: &mut dyn Sql,
-    table: &RouteTable,
+    table: &DeliveryTable,
     now_ms: i64,
-) -> Result<Option<RouteId>, Error> {
+) -> Result<Option<DestinationId>, Error> {
     let watchdogs = table
-        .routes()
-        .filter(|route| route.definition.source == SOURCE);
-    let ids: Vec<_> = watchdogs.map(|route| route.id).collect();
+        .destinations()
+        .filter(|destination| destination.definition.source == SOURCE);
+    let ids: Vec<_> = watchdogs.map(|destination| destination.id).collect();
     if ids.is_empty() {
         return Ok(None);
     }
-    let failing = routes::load(sql, &ids)?.into_iter().find(|route| {
-        let since_ms = route.status.success_ms.unwrap_or(route.created_ms);
-        route.status.is_failing && now_ms.abs_diff(since_ms) >= MAX_FAILURE_MS
-    });
-    Ok(failing.map(|route| route.id))
+    let failing = destinations::load(sql, &ids)?
+        .into_iter()
+        .find(|destination| {
+            let since_ms = destination
+                .status
+                .success_ms
+                .unwrap_or(destination.created_ms);
+            destination.status.is_failing && now_ms.abs_diff(since_ms) >= MAX_FAILURE_MS
+        });
+    Ok(failing.map(|destination| destination.id))
 }
 
 /// Returns `true` for a ping that has waited for too long to prove anything.

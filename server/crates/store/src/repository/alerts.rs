@@ -89,9 +89,9 @@ pub struct NewDelivery {
     pub step: i64,
     /// Identifies the destination.
     pub fingerprint: String,
-    /// The route that leads to the destination.
-    pub route: QueueId,
-    /// The route from the alert's channel. It differs from `route` if it leads to a person.
+    /// The destination that leads to the destination.
+    pub destination: QueueId,
+    /// The destination from the alert's channel. It differs from `destination` if it leads to a person.
     pub via: QueueId,
     /// The type of the target.
     pub kind: String,
@@ -148,7 +148,7 @@ macro_rules! select {
 macro_rules! select_deliveries {
     ($condition:literal) => {
         concat!(
-            "SELECT alert, round, step, fingerprint, route, via, kind, person, reason, state,
+            "SELECT alert, round, step, fingerprint, destination, via, kind, person, reason, state,
                 attempts, error, queued_ms, updated_ms
             FROM alert_delivery WHERE ",
             $condition
@@ -156,12 +156,12 @@ macro_rules! select_deliveries {
     };
 }
 
-/// Selects the notifications on the route `$2` about all occurrences of the alert `$1`.
+/// Selects the notifications on the destination `$2` about all occurrences of the alert `$1`.
 macro_rules! select_thread {
     ($rest:literal) => {
         concat!(
             "SELECT id, alert, reason, state FROM alert_delivery
-            WHERE route = $2 AND thread = (SELECT channel || ' ' || key FROM alert WHERE id = $1)
+            WHERE destination = $2 AND thread = (SELECT channel || ' ' || key FROM alert WHERE id = $1)
                 AND ",
             $rest
         )
@@ -179,7 +179,7 @@ macro_rules! is_unpaged {
 macro_rules! may_have_paged {
     () => {
         "step >= 0 AND (state = 'accepted' OR is_unconfirmed OR EXISTS (SELECT 1 FROM job AS page
-            WHERE page.queue = route AND page.key = 'page-' || alert.id AND page.is_leased))"
+            WHERE page.queue = destination AND page.key = 'page-' || alert.id AND page.is_leased))"
     };
 }
 
@@ -426,7 +426,7 @@ pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result
             SELECT id FROM alert WHERE tenant = $1 AND resolved_ms IS NOT NULL
             ORDER BY resolved_ms DESC LIMIT 100 OFFSET $2
         ) AS old
-        WHERE NOT EXISTS (SELECT 1 FROM alert_delivery JOIN route ON route.queue = route + 0
+        WHERE NOT EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON destination.queue = destination + 0
             WHERE alert = old.id AND state NOT IN ('accepted', 'bundled', 'failed', 'canceled'))";
     let rows = sql.query(select, &[&tenant, &retained])?;
     delete(sql, &ids(&rows)?)
@@ -448,10 +448,10 @@ pub fn paged_in(sql: &mut dyn Sql, channel: &str) -> Result<Vec<AlertId>, Error>
 pub(super) fn pending_resolutions(sql: &mut dyn Sql, channel: &str) -> Result<Vec<i64>, Error> {
     let select = concat!(
         "SELECT DISTINCT job.id FROM alert JOIN alert_delivery ON alert = alert.id
-            JOIN job ON job.queue = route AND job.key = 'alert-' || alert.id || '-resolved'
+            JOIN job ON job.queue = destination AND job.key = 'alert-' || alert.id || '-resolved'
         WHERE alert.channel = $1 AND ",
         may_have_paged!(),
-        " UNION SELECT id FROM job JOIN route ON route.queue = job.queue
+        " UNION SELECT id FROM job JOIN destination ON destination.queue = job.queue
         WHERE channel = $1 AND key LIKE 'alert-%-resolved'
             AND key NOT IN (SELECT 'alert-' || id || '-resolved' FROM alert WHERE channel = $1)"
     );
@@ -467,19 +467,19 @@ pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), 
 /// has one for this round and step.
 ///
 /// An unsent notification is replaced if its obstacle may be gone: it was canceled with an error,
-/// or one of its routes was deleted.
+/// or one of its destinations was deleted.
 pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<i64>, Error> {
-    let insert = "INSERT INTO alert_delivery (alert, round, step, fingerprint, route, via, kind,
+    let insert = "INSERT INTO alert_delivery (alert, round, step, fingerprint, destination, via, kind,
             person, reason, state, queued_ms, updated_ms, thread)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, 'queued', now_ms(), now_ms(),
             (SELECT channel || ' ' || key FROM alert WHERE id = $1))
         ON CONFLICT (alert, round, step, fingerprint) DO UPDATE
-        SET route = excluded.route, via = excluded.via, person = excluded.person, state = 'queued',
+        SET destination = excluded.destination, via = excluded.via, person = excluded.person, state = 'queued',
             error = NULL, assigners = '', updated_ms = now_ms()
         WHERE alert_delivery.state = 'canceled' AND alert_delivery.error IS NOT NULL
             OR alert_delivery.state IN ('canceled', 'failed') AND NOT (
-                EXISTS (SELECT 1 FROM route WHERE queue = alert_delivery.route)
-                AND EXISTS (SELECT 1 FROM route WHERE queue = alert_delivery.via))
+                EXISTS (SELECT 1 FROM destination WHERE queue = alert_delivery.destination)
+                AND EXISTS (SELECT 1 FROM destination WHERE queue = alert_delivery.via))
         RETURNING id";
     let row = sql.query_opt(
         insert,
@@ -488,7 +488,7 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
             &delivery.round,
             &delivery.step,
             &delivery.fingerprint,
-            &delivery.route,
+            &delivery.destination,
             &delivery.via,
             &delivery.kind,
             &delivery.person,
@@ -500,7 +500,7 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
 
 /// Assigns an alert to a person who has a notification about it, which lets them acknowledge it.
 /// `person` is a case-folded account name, and `assigner` is a principal as JSON. The assignment
-/// outlives the route that caused it.
+/// outlives the destination that caused it.
 pub fn assign(
     sql: &mut dyn Sql,
     alert: AlertId,
@@ -558,34 +558,38 @@ pub fn cancel_delivery(
     sql.execute(update, &[&id, &attempts, &error]).map(drop)
 }
 
-/// Records that the pending pages about `alerts` on a route were counted in another page.
-pub fn mark_bundled(sql: &mut dyn Sql, route: QueueId, alerts: &[AlertId]) -> Result<(), Error> {
+/// Records that the pending pages about `alerts` on a destination were counted in another page.
+pub fn mark_bundled(
+    sql: &mut dyn Sql,
+    destination: QueueId,
+    alerts: &[AlertId],
+) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET state = 'bundled', error = NULL, updated_ms = now_ms()
-        WHERE alert = ANY($2) AND route = $1 AND step >= 0 AND state IN ('queued', 'retrying')";
-    sql.execute(update, &[&route, &alerts]).map(drop)
+        WHERE alert = ANY($2) AND destination = $1 AND step >= 0 AND state IN ('queued', 'retrying')";
+    sql.execute(update, &[&destination, &alerts]).map(drop)
 }
 
-/// Marks the pending notifications of unresolved alerts to deleted routes as canceled.
-pub(super) fn cancel_deliveries(sql: &mut dyn Sql, routes: &[QueueId]) -> Result<(), Error> {
+/// Marks the pending notifications of unresolved alerts to deleted destinations as canceled.
+pub(super) fn cancel_deliveries(sql: &mut dyn Sql, destinations: &[QueueId]) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET state = 'canceled', updated_ms = now_ms()
         WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL)
-            AND route = ANY($1) AND state IN ('queued', 'retrying')";
-    sql.execute(update, &[&routes]).map(drop)
+            AND destination = ANY($1) AND state IN ('queued', 'retrying')";
+    sql.execute(update, &[&destinations]).map(drop)
 }
 
-/// Allows [`add_delivery`] to replace the failed notifications of unresolved alerts on a route.
-pub fn reset_failed_deliveries(sql: &mut dyn Sql, route: QueueId) -> Result<(), Error> {
+/// Allows [`add_delivery`] to replace the failed notifications of unresolved alerts on a destination.
+pub fn reset_failed_deliveries(sql: &mut dyn Sql, destination: QueueId) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET state = 'canceled'
         WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL AND acked_ms IS NULL)
-            AND $1 IN (route, via) AND state = 'failed'";
-    sql.execute(update, &[&route]).map(drop)
+            AND $1 IN (destination, via) AND state = 'failed'";
+    sql.execute(update, &[&destination]).map(drop)
 }
 
-/// Returns the pending notifications on a route about any occurrence of an alert, oldest first.
+/// Returns the pending notifications on a destination about any occurrence of an alert, oldest first.
 pub fn pending_notices(
     sql: &mut dyn Sql,
     alert: AlertId,
-    route: QueueId,
+    destination: QueueId,
 ) -> Result<Vec<PendingNotice>, Error> {
     let select = select_thread!("state IN ('queued', 'retrying') ORDER BY id");
     let decode = |row: &Row| {
@@ -595,20 +599,24 @@ pub fn pending_notices(
             reason: decode_variant(row.get(2)?)?,
         })
     };
-    sql.query(select, &[&alert, &route])?
+    sql.query(select, &[&alert, &destination])?
         .iter()
         .map(decode)
         .collect()
 }
 
-/// Returns `true` if a route's target may have received a page about any occurrence of an alert,
+/// Returns `true` if a destination's target may have received a page about any occurrence of an alert,
 /// and since then neither a resolution nor a bundle that counts a later occurrence.
-pub fn wants_follow_up(sql: &mut dyn Sql, alert: AlertId, route: QueueId) -> Result<bool, Error> {
+pub fn wants_follow_up(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    destination: QueueId,
+) -> Result<bool, Error> {
     let select = select_thread!(
         "(state = 'accepted' OR is_unconfirmed AND step >= 0 OR state = 'bundled' AND alert > $1)
         ORDER BY id DESC LIMIT 1"
     );
-    let Some(row) = sql.query_opt(select, &[&alert, &route])? else {
+    let Some(row) = sql.query_opt(select, &[&alert, &destination])? else {
         return Ok(false);
     };
     let reason: DeliveryReason = decode_variant(row.get(2)?)?;
@@ -641,13 +649,13 @@ pub fn page_summaries(
 }
 
 /// Finds the open alerts whose first page of the round was queued before `before_ms`, and which have
-/// reached nobody since. Returns the channel, the priority and the first and last route of their
+/// reached nobody since. Returns the channel, the priority and the first and last destination of their
 /// pending pages, without duplicates.
 pub fn overdue_pages(
     sql: &mut dyn Sql,
     before_ms: i64,
 ) -> Result<Vec<(String, u8, QueueId, QueueId)>, Error> {
-    let select = "SELECT DISTINCT alert.channel, alert.priority, pending.via, pending.route
+    let select = "SELECT DISTINCT alert.channel, alert.priority, pending.via, pending.destination
         FROM alert JOIN alert_delivery AS pending
             ON pending.alert = alert.id AND pending.round = alert.round
         WHERE alert.resolved_ms IS NULL AND alert.acked_ms IS NULL AND alert.opened_ms < $1
@@ -664,15 +672,15 @@ pub fn overdue_pages(
         .collect()
 }
 
-/// Returns the pages about `alerts` that are being retried: the alert, the first and the last route,
+/// Returns the pages about `alerts` that are being retried: the alert, the first and the last destination,
 /// and the time of the next attempt, in milliseconds since the Unix epoch.
 pub fn page_retries(
     sql: &mut dyn Sql,
     alerts: &[AlertId],
 ) -> Result<Vec<(AlertId, QueueId, QueueId, i64)>, Error> {
     let select =
-        "SELECT alert, via, route, CASE WHEN due_ms > updated_ms THEN due_ms ELSE updated_ms END
-        FROM alert_delivery JOIN job ON job.queue = route AND job.key = 'page-' || alert
+        "SELECT alert, via, destination, CASE WHEN due_ms > updated_ms THEN due_ms ELSE updated_ms END
+        FROM alert_delivery JOIN job ON job.queue = destination AND job.key = 'page-' || alert
         WHERE alert = ANY($1) AND state = 'retrying'";
     let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?));
     sql.query(select, &[&alerts])?.iter().map(decode).collect()
@@ -689,10 +697,10 @@ pub fn deliveries(
     rows.iter().rev().map(decode_delivery).collect()
 }
 
-/// Returns the latest notification about an alert on each route.
+/// Returns the latest notification about an alert on each destination.
 pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>, Error> {
     let select = select_deliveries!(
-        "id IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY route) ORDER BY id"
+        "id IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY destination) ORDER BY id"
     );
     let rows = sql.query(select, &[&alert])?;
     rows.iter()
@@ -701,7 +709,7 @@ pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>,
 }
 
 /// Deletes the record of an alert's older notifications, so that it stays bounded. What remains are
-/// the latest `retained` rows, each route's latest row in each state, and the rows of the current
+/// the latest `retained` rows, each destination's latest row in each state, and the rows of the current
 /// `round` other than repeats.
 pub fn trim_deliveries(
     sql: &mut dyn Sql,
@@ -711,7 +719,7 @@ pub fn trim_deliveries(
 ) -> Result<(), Error> {
     let delete = "DELETE FROM alert_delivery WHERE alert = $1 AND (round < $2 OR reason = 'repeated')
         AND id <= (SELECT id FROM alert_delivery WHERE alert = $1 ORDER BY id DESC LIMIT 1 OFFSET $3)
-        AND id NOT IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY route, state)";
+        AND id NOT IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY destination, state)";
     sql.execute(delete, &[&alert, &round, &retained]).map(drop)
 }
 
@@ -760,7 +768,7 @@ fn decode_delivery(row: &Row) -> Result<DeliveryRecord, Error> {
             round: row.get(1)?,
             step: row.get(2)?,
             fingerprint: row.get(3)?,
-            route: row.get(4)?,
+            destination: row.get(4)?,
             via: row.get(5)?,
             kind: row.get(6)?,
             person: row.get(7)?,

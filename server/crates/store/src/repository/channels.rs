@@ -189,7 +189,7 @@ pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
 /// messages. Notifications about alerts do not count.
 pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1
-            AND (priority = 0 OR NOT EXISTS (SELECT 1 FROM route WHERE route.queue = job.queue)))
+            AND (priority = 0 OR NOT EXISTS (SELECT 1 FROM destination WHERE destination.queue = job.queue)))
         OR EXISTS (SELECT 1 FROM mqtt_retained WHERE channel = $1)";
     sql.query_one(select, &[&name])?.get(0)
 }

@@ -4,7 +4,7 @@
 //! two such stamps is an outage, whether the servers were stopped or frozen, the database was down
 //! or the clock jumped forward. A stamp in the future shows that the clock was set back.
 
-use super::{alerts, lock_hub, monitors, routes};
+use super::{alerts, destinations, lock_hub, monitors};
 use crate::{Error, Sql};
 use std::ops::Range;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
 
     // A clock that is set back must not revive a silence that has ended.
     if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now_ms])? > 0 {
-        routes::bump_version(sql, &[])?;
+        destinations::bump_version(sql, &[])?;
     }
     if alive_ms - now_ms > MAX_GAP_MS {
         log::warn!(seconds = (alive_ms - now_ms) / 1000; "the database clock was set back");
@@ -93,21 +93,21 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
         &[&now_ms, &alerts::TIMER_QUEUE, &monitors::TIMER_QUEUE],
     )?;
     let leases = "UPDATE job SET due_ms = $1
-        WHERE is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM route)";
+        WHERE is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM destination)";
     sql.execute(
         leases,
-        &[&(now_ms + routes::LEASE_DURATION.as_millis() as i64)],
+        &[&(now_ms + destinations::LEASE_DURATION.as_millis() as i64)],
     )?;
 
     for statement in [
         "DELETE FROM outage WHERE end_ms > $1",
         "UPDATE job SET due_ms = $1
-            WHERE NOT is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM route)",
+            WHERE NOT is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM destination)",
         // A delivery that is released becomes due at its creation time.
         "UPDATE job SET created_ms = $1
-            WHERE created_ms > $1 AND queue IN (SELECT queue FROM route)",
-        "UPDATE route SET paused_until_ms = 0 WHERE paused_until_ms > $1",
-        "UPDATE route SET bucket_full_ms = 0 WHERE bucket_full_ms > $1",
+            WHERE created_ms > $1 AND queue IN (SELECT queue FROM destination)",
+        "UPDATE destination SET paused_until_ms = 0 WHERE paused_until_ms > $1",
+        "UPDATE destination SET bucket_full_ms = 0 WHERE bucket_full_ms > $1",
         "UPDATE silence SET since_ms = $1, until_ms = until_ms - since_ms + $1 WHERE since_ms > $1",
         "UPDATE alert SET acked_ms = $1, acked_until_ms = acked_until_ms - acked_ms + $1
             WHERE resolved_ms IS NULL AND acked_ms > $1",
@@ -115,5 +115,5 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
     ] {
         sql.execute(statement, &[&now_ms])?;
     }
-    routes::bump_version(sql, &[])
+    destinations::bump_version(sql, &[])
 }

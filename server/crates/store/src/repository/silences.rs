@@ -1,9 +1,9 @@
-//! Silences: periods during which routes do not send the messages of a channel or pattern.
+//! Silences: periods during which destinations do not send the messages of a channel or pattern.
 //!
-//! Servers cache the silences together with the routes, under [`routes::version`]. Functions that
+//! Servers cache the silences together with the destinations, under [`destinations::version`]. Functions that
 //! write require [`super::lock_hub`]. [`super::liveness::stamp`] deletes those that have ended.
 
-use super::routes;
+use super::destinations;
 use crate::{Error, Row, Sql};
 
 /// A stored silence. Times are in milliseconds since the Unix epoch.
@@ -62,7 +62,7 @@ pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
             &silence.principal,
         ],
     )?;
-    routes::bump_version(sql, &[])
+    destinations::bump_version(sql, &[])
 }
 
 /// Ends the silence with this pattern. Returns `false` if there is none.
@@ -71,5 +71,5 @@ pub fn delete(sql: &mut dyn Sql, pattern: &str) -> Result<bool, Error> {
     if sql.execute(delete, &[&pattern])? == 0 {
         return Ok(false);
     }
-    routes::bump_version(sql, &[]).map(|()| true)
+    destinations::bump_version(sql, &[]).map(|()| true)
 }

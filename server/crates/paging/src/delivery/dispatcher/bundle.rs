@@ -1,13 +1,13 @@
 //! Bundles a storm of pages to one reader into a few notifications: "and 37 more alerts".
 //!
-//! Each route has a token bucket for pages, which all servers share. The higher its priority, the
+//! Each destination has a token bucket for pages, which all servers share. The higher its priority, the
 //! further a page may drain the bucket, so warnings always leave tokens for a critical alert.
 //!
 //! The bundled pages stay in the queue until the page that counts them is accepted.
 
-use crate::delivery::route::Route;
+use crate::delivery::destination::Destination;
+use hubbub_store::repository::destinations;
 use hubbub_store::repository::queue::{self, Job, Lease};
-use hubbub_store::repository::routes;
 use hubbub_store::{Error, Sql};
 
 /// The interval at which a bucket regains one page.
@@ -16,37 +16,37 @@ const REFILL_MS: i64 = 10_000;
 const SHARED_REFILL_MS: i64 = 500;
 
 /// A page that has waited this long needs no token, because more urgent pages may take them all.
-/// The wait starts again when the route fails, so that the retries of a storm do not multiply.
+/// The wait starts again when the destination fails, so that the retries of a storm do not multiply.
 const MAX_WAIT_MS: i64 = 30_000;
 
 /// Up to this many senders of one priority get bundles of their own, so that one's storm does not
 /// hide another's alert. More would ring too often.
 const MAX_SENDERS: usize = 4;
 
-/// Takes a token for a page with this priority, which has been claimed from a route's queue. Returns
+/// Takes a token for a page with this priority, which has been claimed from a destination's queue. Returns
 /// the other pages that it must count, because the tokens do not suffice for them.
 ///
 /// Returns `None` if there is no token. The page then waits in the queue, with the pages that it
 /// would count.
 pub(super) fn admit(
     sql: &mut dyn Sql,
-    route: &Route,
+    destination: &Destination,
     job: &Job,
     priority: u8,
     now_ms: i64,
 ) -> Result<Option<Vec<Lease>>, Error> {
-    let cost_ms = if route.person().is_none() && priority >= 4 {
+    let cost_ms = if destination.person().is_none() && priority >= 4 {
         SHARED_REFILL_MS
     } else {
         REFILL_MS
     };
-    let used_ms = match routes::bucket_full_ms(sql, route.id)? - now_ms {
+    let used_ms = match destinations::bucket_full_ms(sql, destination.id)? - now_ms {
         // The clock was set back while the hub had no deadline, so nothing has reset the bucket.
         used_ms if used_ms > capacity_ms(5) => 0,
         used_ms => used_ms.max(0),
     };
     let left_ms = capacity_ms(priority) - used_ms - cost_ms;
-    let (competitors, senders) = routes::count_due_pages(sql, route.id, priority)?;
+    let (competitors, senders) = destinations::count_due_pages(sql, destination.id, priority)?;
     let owner = if senders <= MAX_SENDERS {
         job.owner.as_deref()
     } else {
@@ -54,34 +54,34 @@ pub(super) fn admit(
     };
 
     if left_ms >= 0 {
-        routes::set_bucket_full_ms(sql, route.id, now_ms + used_ms + cost_ms)?;
-    } else if !is_overdue(sql, route, job, priority, owner, now_ms)? {
+        destinations::set_bucket_full_ms(sql, destination.id, now_ms + used_ms + cost_ms)?;
+    } else if !is_overdue(sql, destination, job, priority, owner, now_ms)? {
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can count the others.
         let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
-        routes::hold_pages(sql, route.id, priority, owner, now_ms + wait_ms)?;
+        destinations::hold_pages(sql, destination.id, priority, owner, now_ms + wait_ms)?;
         return Ok(None);
     }
 
     if competitors.max(1) <= left_ms / cost_ms {
         return Ok(Some(Vec::new()));
     }
-    routes::hold_pages(sql, route.id, priority, owner, now_ms + REFILL_MS).map(Some)
+    destinations::hold_pages(sql, destination.id, priority, owner, now_ms + REFILL_MS).map(Some)
 }
 
 /// Returns `true` if a page, or one that it would count, has waited for [`MAX_WAIT_MS`].
 fn is_overdue(
     sql: &mut dyn Sql,
-    route: &Route,
+    destination: &Destination,
     job: &Job,
     priority: u8,
     owner: Option<&str>,
     now_ms: i64,
 ) -> Result<bool, Error> {
     let since_ms = now_ms - MAX_WAIT_MS;
-    let oldest_ms = routes::oldest_due_page_ms(sql, route.id, priority, owner)?;
+    let oldest_ms = destinations::oldest_due_page_ms(sql, destination.id, priority, owner)?;
     let has_waited = job.created_ms <= since_ms || oldest_ms.is_some_and(|at_ms| at_ms <= since_ms);
-    Ok(has_waited && !routes::has_failed_since(sql, route.id, since_ms)?)
+    Ok(has_waited && !destinations::has_failed_since(sql, destination.id, since_ms)?)
 }
 
 /// Returns how much of the bucket a page with this priority may use.

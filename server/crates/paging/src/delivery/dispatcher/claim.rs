@@ -1,12 +1,12 @@
-//! Claims a route's due jobs, and checks that each should still be sent.
+//! Claims a destination's due jobs, and checks that each should still be sent.
 
 use super::bundle;
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
 use super::scheduler::MAX_WAIT;
-use crate::delivery::job::{self, AlertNotice, JobSubject, RouteJob, alert_job_key};
-use crate::delivery::route::{Path, Route, authorize_ack};
-use crate::delivery::{Routes, watchdog};
+use crate::delivery::destination::{Destination, Path, authorize_ack};
+use crate::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job_key};
+use crate::delivery::{DeliveryService, watchdog};
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::AlertState;
@@ -15,8 +15,8 @@ use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::Error;
 use hubbub_store::repository::conversations::{self, ConversationRow};
+use hubbub_store::repository::destinations::{self, DestinationId, LEASE_DURATION};
 use hubbub_store::repository::queue::{self, ClaimOrder, Job};
-use hubbub_store::repository::routes::{self, LEASE_DURATION, RouteId};
 use hubbub_store::repository::{alerts, envelope};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,10 +36,10 @@ pub(super) struct Claimed {
     pub notification: OutboundMessage,
 }
 
-/// The result of [`claim`] for one route.
+/// The result of [`claim`] for one destination.
 pub(super) struct Claim {
     pub jobs: Vec<Claimed>,
-    /// Whether the route may have more due jobs.
+    /// Whether the destination may have more due jobs.
     pub has_more: bool,
 }
 
@@ -52,51 +52,57 @@ enum Decision {
     Cancel(Option<String>),
 }
 
-/// Claims jobs for each of `requests`, which names a route and the number of jobs. Returns those
-/// that should be sent now, with the new state of the route's buckets.
+/// Claims jobs for each of `requests`, which names a destination and the number of jobs. Returns those
+/// that should be sent now, with the new state of the destination's buckets.
 pub(super) fn claim(
     recorder: &mut Recorder<'_>,
-    routes: &Routes,
-    requests: &[(RouteId, usize, Buckets)],
-) -> Result<Vec<(RouteId, Claim, Buckets)>, Error> {
+    service: &DeliveryService,
+    requests: &[(DestinationId, usize, Buckets)],
+) -> Result<Vec<(DestinationId, Claim, Buckets)>, Error> {
     if requests.is_empty() {
         return Ok(Vec::new());
     }
-    let ids: Vec<_> = requests.iter().map(|(route, ..)| *route).collect();
+    let ids: Vec<_> = requests
+        .iter()
+        .map(|(destination, ..)| *destination)
+        .collect();
     let table = recorder.table;
-    let active = routes::active(recorder.sql, &ids)?;
+    let active = destinations::active(recorder.sql, &ids)?;
 
     let mut claims = Vec::new();
     let mut ready = Vec::new();
     let mut queues = Vec::new();
     for &(id, max_jobs, buckets) in requests {
-        let route = match table.get(id) {
-            Some(route) if active.contains(&id) => route,
+        let destination = match table.get(id) {
+            Some(destination) if active.contains(&id) => destination,
             _ => continue,
         };
-        if route.person().is_some() && !buckets.collapse(recorder.sql, id, recorder.now_ms)? {
+        if destination.person().is_some() && !buckets.collapse(recorder.sql, id, recorder.now_ms)? {
             let claim = Claim {
                 jobs: Vec::new(),
                 has_more: true,
             };
             claims.push((id, claim, buckets));
         } else {
-            ready.push((route, buckets));
-            queues.push((&**route, max_jobs));
+            ready.push((destination, buckets));
+            queues.push((&**destination, max_jobs));
         }
     }
 
     let leased = lease(recorder, &queues)?;
-    for ((route, mut buckets), due) in ready.into_iter().zip(leased) {
-        let claim = check_jobs(recorder, routes, route, &due, &mut buckets)?;
-        claims.push((route.id, claim, buckets));
+    for ((destination, mut buckets), due) in ready.into_iter().zip(leased) {
+        let claim = check_jobs(recorder, service, destination, &due, &mut buckets)?;
+        claims.push((destination.id, claim, buckets));
     }
     Ok(claims)
 }
 
-/// Leases up to the given number of jobs from each route: those about alerts if any are due, and
+/// Leases up to the given number of jobs from each destination: those about alerts if any are due, and
 /// otherwise ordinary ones.
-fn lease(recorder: &mut Recorder<'_>, routes: &[(&Route, usize)]) -> Result<Vec<Vec<Job>>, Error> {
+fn lease(
+    recorder: &mut Recorder<'_>,
+    destinations: &[(&Destination, usize)],
+) -> Result<Vec<Vec<Job>>, Error> {
     let mut claim = |queues: Vec<_>, order| {
         queue::claim_many(
             recorder.sql,
@@ -107,14 +113,21 @@ fn lease(recorder: &mut Recorder<'_>, routes: &[(&Route, usize)]) -> Result<Vec<
         )
     };
     // Pages that people read are leased one at a time, because each may bundle the others.
-    let queues = routes
-        .iter()
-        .map(|(route, max_jobs)| (route.id, if route.can_bundle() { 1 } else { *max_jobs }));
+    let queues = destinations.iter().map(|(destination, max_jobs)| {
+        (
+            destination.id,
+            if destination.can_bundle() {
+                1
+            } else {
+                *max_jobs
+            },
+        )
+    });
     let mut leased = claim(queues.collect(), ClaimOrder::Priority)?;
 
-    let (queues, slots): (_, Vec<_>) = std::iter::zip(routes, &mut leased)
+    let (queues, slots): (_, Vec<_>) = std::iter::zip(destinations, &mut leased)
         .filter(|(_, jobs)| jobs.is_empty())
-        .map(|((route, max_jobs), jobs)| ((route.id, *max_jobs), jobs))
+        .map(|((destination, max_jobs), jobs)| ((destination.id, *max_jobs), jobs))
         .unzip();
     for (slot, jobs) in slots.into_iter().zip(claim(queues, ClaimOrder::Due)?) {
         *slot = jobs;
@@ -122,36 +135,41 @@ fn lease(recorder: &mut Recorder<'_>, routes: &[(&Route, usize)]) -> Result<Vec<
     Ok(leased)
 }
 
-/// Returns the leased jobs of a route that should be sent now, and disposes of the others.
+/// Returns the leased jobs of a destination that should be sent now, and disposes of the others.
 fn check_jobs(
     recorder: &mut Recorder<'_>,
-    routes: &Routes,
-    route: &Arc<Route>,
+    service: &DeliveryService,
+    destination: &Arc<Destination>,
     due: &[Job],
     buckets: &mut Buckets,
 ) -> Result<Claim, Error> {
     let mut jobs = Vec::new();
     for job in due {
-        let (mut delivery, message) = match envelope::decode::<RouteJob>(job) {
+        let (mut delivery, message) = match envelope::decode::<DeliveryJob>(job) {
             Ok(decoded) => decoded,
             Err(error) => {
-                recorder.fail(&Attempt::new(route, job, None), &error.message)?;
+                recorder.fail(&Attempt::new(destination, job, None), &error.message)?;
                 continue;
             }
         };
-        let mut attempt = Attempt::new(route, job, Some((&delivery, &message)));
-        if route.definition.is_ended {
+        let mut attempt = Attempt::new(destination, job, Some((&delivery, &message)));
+        if destination.definition.is_ended {
             recorder.fail(&attempt, "the route is disabled")?;
             continue;
         }
 
-        let decision = match check_read_marker(recorder, routes, route, job, &delivery)? {
-            Decision::Send => decide(recorder, route, job, &delivery, &message)?,
+        let decision = match check_read_marker(recorder, service, destination, job, &delivery)? {
+            Decision::Send => decide(recorder, destination, job, &delivery, &message)?,
             decision => decision,
         };
-        if matches!(decision, Decision::Send) && attempt.is_page() && route.can_bundle() {
-            let Some(bundled) =
-                bundle::admit(recorder.sql, route, job, attempt.priority, recorder.now_ms)?
+        if matches!(decision, Decision::Send) && attempt.is_page() && destination.can_bundle() {
+            let Some(bundled) = bundle::admit(
+                recorder.sql,
+                destination,
+                job,
+                attempt.priority,
+                recorder.now_ms,
+            )?
             else {
                 continue;
             };
@@ -164,10 +182,10 @@ fn check_jobs(
                 recorder.cancel(&attempt, job.attempts - 1, reason.as_deref())?
             }
             Decision::Send => {
-                if route.person().is_some() && job.attempts == 1 {
+                if destination.person().is_some() && job.attempts == 1 {
                     buckets.charge(&delivery.subject, recorder.now_ms);
                 }
-                let token = ack_token(recorder, route, job, &delivery)?;
+                let token = ack_token(recorder, destination, job, &delivery)?;
                 let notification = to_notification(job, delivery, message, token);
                 jobs.push(Claimed {
                     attempt,
@@ -186,14 +204,15 @@ fn check_jobs(
 /// person has a client open, the notification first waits for [`READ_GRACE_MS`].
 fn check_read_marker(
     recorder: &mut Recorder<'_>,
-    routes: &Routes,
-    route: &Route,
+    service: &DeliveryService,
+    destination: &Destination,
     job: &Job,
-    delivery: &RouteJob,
+    delivery: &DeliveryJob,
 ) -> Result<Decision, Error> {
     // A collapsed notification also stands for messages of other conversations.
     let is_single_message = delivery.alert().is_none() && delivery.more == 0;
-    let (Some(person), Some(channel), true) = (route.person(), &job.channel, is_single_message)
+    let (Some(person), Some(channel), true) =
+        (destination.person(), &job.channel, is_single_message)
     else {
         return Ok(Decision::Send);
     };
@@ -215,7 +234,7 @@ fn check_read_marker(
         return Ok(Decision::Cancel(None));
     }
     let remaining_ms = job.created_ms + READ_GRACE_MS - recorder.now_ms;
-    if (1..=READ_GRACE_MS).contains(&remaining_ms) && routes.is_present(person) {
+    if (1..=READ_GRACE_MS).contains(&remaining_ms) && service.is_present(person) {
         let remaining = Duration::from_millis(remaining_ms as u64);
         return Ok(Decision::Postpone(remaining));
     }
@@ -224,9 +243,9 @@ fn check_read_marker(
 
 fn decide(
     recorder: &mut Recorder<'_>,
-    route: &Route,
+    destination: &Destination,
     job: &Job,
-    delivery: &RouteJob,
+    delivery: &DeliveryJob,
     message: &ItemBuf<'_>,
 ) -> Result<Decision, Error> {
     let table = recorder.table;
@@ -238,10 +257,10 @@ fn decide(
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
     // Whoever received a page also learns how the alert ended, even after a rotation.
     let first = match follow_up {
-        Some(_) => Some(route),
+        Some(_) => Some(destination),
         None => table.get(delivery.via).map(|first| &**first),
     };
-    let path = match find_path(recorder, first, route, job, delivery, message) {
+    let path = match find_path(recorder, first, destination, job, delivery, message) {
         Ok(path) => path,
         Err(reason) => return Ok(Decision::Cancel(reason)),
     };
@@ -259,18 +278,25 @@ fn decide(
         let is_obsolete = match notice.reason {
             DeliveryReason::Acked => is_open,
             DeliveryReason::Resolved if state.is_none() => {
-                return decide_orphan(recorder, route, job, notice);
+                return decide_orphan(recorder, destination, job, notice);
             }
             DeliveryReason::Resolved => false,
-            _ => !is_open && (held_until.is_some() || !route.keeps_record()),
+            _ => !is_open && (held_until.is_some() || !destination.keeps_record()),
         };
         if is_obsolete {
             return Ok(Decision::Cancel(None));
         }
-        if await_predecessor(recorder, route, notice, delivery.priority(&message.headers))? {
+        if await_predecessor(
+            recorder,
+            destination,
+            notice,
+            delivery.priority(&message.headers),
+        )? {
             return Ok(Decision::Postpone(RECHECK_INTERVAL));
         }
-        if follow_up.is_some() && !alerts::wants_follow_up(recorder.sql, notice.alert, route.id)? {
+        if follow_up.is_some()
+            && !alerts::wants_follow_up(recorder.sql, notice.alert, destination.id)?
+        {
             return Ok(Decision::Cancel(None));
         }
     }
@@ -285,7 +311,7 @@ fn decide(
 /// is left to keep them in order.
 fn decide_orphan(
     recorder: &mut Recorder<'_>,
-    route: &Route,
+    destination: &Destination,
     job: &Job,
     notice: &AlertNotice,
 ) -> Result<Decision, Error> {
@@ -302,8 +328,10 @@ fn decide_orphan(
         return Ok(Decision::Send);
     };
     let recipients = alerts::recipients(recorder.sql, alert.id)?;
-    let is_recipient = recipients.iter().any(|paged| paged.route == route.id);
-    if alerts::wants_follow_up(recorder.sql, alert.id, route.id)? {
+    let is_recipient = recipients
+        .iter()
+        .any(|paged| paged.destination == destination.id);
+    if alerts::wants_follow_up(recorder.sql, alert.id, destination.id)? {
         Ok(Decision::Cancel(None))
     } else if is_recipient && alert.resolved_ms.is_none() {
         // That page is still waiting or was bundled, so it may get no resolution of its own.
@@ -313,27 +341,30 @@ fn decide_orphan(
     }
 }
 
-/// Returns an authorized path to `route`: the one through `first`, or else another that would have
+/// Returns an authorized path to `destination`: the one through `first`, or else another that would have
 /// sent the same message. The error explains why `first` is not authorized, unless it was deleted.
 fn find_path<'a, 'b: 'a>(
     recorder: &Recorder<'b>,
-    first: Option<&'a Route>,
-    route: &'a Route,
+    first: Option<&'a Destination>,
+    destination: &'a Destination,
     job: &Job,
-    delivery: &RouteJob,
+    delivery: &DeliveryJob,
     message: &ItemBuf<'_>,
 ) -> Result<Path<'a>, Option<String>> {
     let channel = delivery.source(job);
     let access = recorder.access;
     let now_ms = recorder.now_ms;
-    let path = first.map(|first| Path { first, last: route });
+    let path = first.map(|first| Path {
+        first,
+        last: destination,
+    });
     let reason = match path.map(|path| path.authorize(channel, access, now_ms).map(|()| path)) {
         Some(Ok(path)) => return Ok(path),
         result => result.and_then(Result::err),
     };
 
     let is_equivalent = |path: &Path<'_>| {
-        path.last.id == route.id
+        path.last.id == destination.id
             && job::priority(&message.headers) >= path.min_priority()
             && match delivery.alert() {
                 Some(notice) => path.after_s() == 0 || notice.reason != DeliveryReason::Opened,
@@ -348,22 +379,22 @@ fn find_path<'a, 'b: 'a>(
 }
 
 /// Returns `true` if an earlier notification about any occurrence of the same alert is pending on
-/// the route. They are sent one at a time and in order, so that the last shows the true state.
+/// the destination. They are sent one at a time and in order, so that the last shows the true state.
 ///
 /// A job lends its `priority` to the one that is first in line, which is retried at once, unless
 /// a follow-up waits for a page. Each expedites the next when it is done.
 fn await_predecessor(
     recorder: &mut Recorder<'_>,
-    route: &Route,
+    destination: &Destination,
     notice: &AlertNotice,
     priority: u8,
 ) -> Result<bool, Error> {
-    let pending = alerts::pending_notices(recorder.sql, notice.alert, route.id)?;
+    let pending = alerts::pending_notices(recorder.sql, notice.alert, destination.id)?;
     for earlier in pending.iter().filter(|other| other.record < notice.record) {
         let key = alert_job_key(earlier.alert, earlier.reason);
-        if queue::get(recorder.sql, route.id, &key)?.is_some() {
+        if queue::get(recorder.sql, destination.id, &key)?.is_some() {
             if notice.reason.is_page() || !earlier.reason.is_page() {
-                recorder.expedite(route.id, &key, priority)?;
+                recorder.expedite(destination.id, &key, priority)?;
             }
             return Ok(true);
         }
@@ -374,29 +405,29 @@ fn await_predecessor(
 /// Returns the token of an acknowledgment link, if a delivery pages one person who may use it.
 fn ack_token(
     recorder: &mut Recorder<'_>,
-    route: &Route,
+    destination: &Destination,
     job: &Job,
-    delivery: &RouteJob,
+    delivery: &DeliveryJob,
 ) -> Result<Option<String>, Error> {
     let access = recorder.access;
     if let Some((notice, channel)) = delivery.alert().zip(delivery.source(job))
         && notice.reason.is_page()
-        && let Some(target) = route.endpoint.target()
+        && let Some(target) = destination.endpoint.target()
         && target.is_private()
         && let Some(key) = &recorder.table.link_key
-        && let Some(login) = route.link_login(access)
+        && let Some(login) = destination.link_login(access)
         && authorize_ack(recorder.sql, access, Some(&login), channel, notice.alert)?.is_ok()
     {
         // The time of a page is the time at which its alert opened.
-        let context = route.link_context(delivery.message.at_ms);
-        return Ok(Some(key.sign(notice.alert, route.id, &context)));
+        let context = destination.link_context(delivery.message.at_ms);
+        return Ok(Some(key.sign(notice.alert, destination.id, &context)));
     }
     Ok(None)
 }
 
 fn to_notification(
     job: &Job,
-    delivery: RouteJob,
+    delivery: DeliveryJob,
     message: ItemBuf<'_>,
     ack_token: Option<String>,
 ) -> OutboundMessage {

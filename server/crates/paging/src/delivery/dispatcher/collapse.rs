@@ -1,22 +1,22 @@
 //! Collapses a flood of ordinary messages to a person into one notification: "and 40 more".
 //!
-//! Each route from a person has two token buckets. Channel traffic has its own, so that it cannot
+//! Each destination from a person has two token buckets. Channel traffic has its own, so that it cannot
 //! swallow a direct message or a mention.
 
-use crate::delivery::job::{JobSubject, RouteJob, priority};
+use crate::delivery::job::{DeliveryJob, JobSubject, priority};
+use hubbub_store::repository::destinations::DestinationId;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{self, Job};
-use hubbub_store::repository::routes::RouteId;
 use hubbub_store::{Error, Sql};
 
 /// The number of notifications that a bucket allows in a burst.
 const BURST: i64 = 10;
 /// The interval at which a bucket regains one notification.
 const REFILL_MS: i64 = 10_000;
-/// The maximum number of jobs that one transaction examines per route.
+/// The maximum number of jobs that one transaction examines per destination.
 const MAX_JOBS: usize = 256;
 
-/// The token buckets of one route. Each is stored as the time at which it is full again, in
+/// The token buckets of one destination. Each is stored as the time at which it is full again, in
 /// milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Buckets([i64; 2]);
@@ -34,20 +34,20 @@ impl Buckets {
         self.0.iter().all(|full_ms| *full_ms <= now_ms)
     }
 
-    /// Merges the jobs of a route that exceed the available tokens into one of them, which
+    /// Merges the jobs of a destination that exceed the available tokens into one of them, which
     /// then waits for the next token. Jobs that have already been attempted keep their identity.
     ///
-    /// Returns `false` if the route may have more jobs to merge, and none should be claimed yet.
+    /// Returns `false` if the destination may have more jobs to merge, and none should be claimed yet.
     pub(super) fn collapse(
         &self,
         sql: &mut dyn Sql,
-        route: RouteId,
+        destination: DestinationId,
         now_ms: i64,
     ) -> Result<bool, Error> {
-        let jobs = queue::list_unattempted(sql, route, MAX_JOBS)?;
-        let mut fresh: [Vec<(&Job, RouteJob)>; 2] = Default::default();
+        let jobs = queue::list_unattempted(sql, destination, MAX_JOBS)?;
+        let mut fresh: [Vec<(&Job, DeliveryJob)>; 2] = Default::default();
         for job in &jobs {
-            if let Some(delivery) = RouteJob::of(job)
+            if let Some(delivery) = DeliveryJob::of(job)
                 && let Some(index) = bucket_index(&delivery.subject)
             {
                 fresh[index].push((job, delivery));
@@ -66,7 +66,7 @@ impl Buckets {
             let excess = fresh.split_off(tokens.saturating_sub(1));
             merged += excess.len() - 1;
             let due_ms = now_ms.max(full_ms - (BURST - 1) * REFILL_MS);
-            merge(sql, route, excess, due_ms)?;
+            merge(sql, destination, excess, due_ms)?;
         }
         Ok(jobs.len() < MAX_JOBS || merged == 0)
     }
@@ -84,12 +84,12 @@ fn bucket_index(subject: &JobSubject) -> Option<usize> {
 /// others, and is due at `due_ms`.
 fn merge(
     sql: &mut dyn Sql,
-    route: RouteId,
-    mut jobs: Vec<(&Job, RouteJob)>,
+    destination: DestinationId,
+    mut jobs: Vec<(&Job, DeliveryJob)>,
     due_ms: i64,
 ) -> Result<(), Error> {
     jobs.sort_by_cached_key(|(job, _)| {
-        envelope::decode::<RouteJob>(job).map_or(0, |(_, message)| priority(&message.headers))
+        envelope::decode::<DeliveryJob>(job).map_or(0, |(_, message)| priority(&message.headers))
     });
     let Some((newest, mut delivery)) = jobs.pop() else {
         return Ok(());
@@ -98,8 +98,8 @@ fn merge(
     let leases: Vec<_> = jobs.iter().map(|(job, _)| job.lease).collect();
     queue::ack(sql, &leases)?;
 
-    let (_, message) = envelope::decode::<RouteJob>(newest)?;
+    let (_, message) = envelope::decode::<DeliveryJob>(newest)?;
     let mut job = delivery.encode(newest.channel.as_deref(), message.item());
     job.due_ms = Some(due_ms);
-    queue::enqueue(sql, route, &[job.to_row()])
+    queue::enqueue(sql, destination, &[job.to_row()])
 }

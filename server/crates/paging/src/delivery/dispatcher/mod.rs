@@ -1,4 +1,4 @@
-//! The task that sends the jobs of all routes. Every server runs one.
+//! The task that sends the jobs of all destinations. Every server runs one.
 //!
 //! It has at most one transaction in progress, which records the results of finished sends, renews
 //! the leases of the others and claims new jobs. Sends run on blocking threads in the meantime.
@@ -13,7 +13,7 @@ use self::claim::{Claim, Claimed};
 use self::collapse::Buckets;
 use self::recorder::{Attempt, Recorder};
 use self::scheduler::{PARALLEL_AFTER, Pool, Profile, Scheduler, Start};
-use super::{Route, Routes, Wakeups, send};
+use super::{DeliveryService, Destination, Wakeups, send};
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -25,9 +25,9 @@ use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
+use hubbub_store::repository::destinations::{self, DestinationId, LEASE_DURATION, PURGE_QUEUE};
 use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::queue::{self, ClaimLimits, Lease};
-use hubbub_store::repository::routes::{self, LEASE_DURATION, PURGE_QUEUE, RouteId};
 use hubbub_store::{Error, Transaction, Urgency};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::future::Future;
@@ -42,18 +42,18 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 const CLEANUP_BATCH: usize = 1_000;
 /// The number of such operations that are queued at once, so that they keep up with a flood.
 const CLEANUP_CONCURRENCY: usize = 4;
-/// A route's backlog is measured whenever it may have grown by its limit divided by this value.
+/// A destination's backlog is measured whenever it may have grown by its limit divided by this value.
 const BACKLOG_CHECK_DIVISOR: usize = 16;
 
 enum DispatchEvent {
     /// A transaction on this server has created jobs.
     Woken(Wakeups),
-    /// The routes that have due jobs, each with whether one is about an alert.
-    Polled(Vec<(RouteId, bool)>),
+    /// The destinations that have due jobs, each with whether one is about an alert.
+    Polled(Vec<(DestinationId, bool)>),
     Sent(Attempt, Pool, SendOutcome, Duration),
     Committed(Arc<Batch>, Result<BatchOutput, ProtocolError>),
-    /// The backlog of a route is within its limit again.
-    Trimmed(RouteId),
+    /// The backlog of a destination is within its limit again.
+    Trimmed(DestinationId),
     Stop,
     /// The sends in progress did not finish within [`STOP_GRACE`].
     Abort,
@@ -66,12 +66,12 @@ struct Batch {
     /// The jobs to return to their queues unsent.
     released: Vec<Lease>,
     renewed: Vec<Lease>,
-    /// The routes to claim jobs for, each with the number of jobs.
-    claims: Vec<(RouteId, usize, Buckets)>,
+    /// The destinations to claim jobs for, each with the number of jobs.
+    claims: Vec<(DestinationId, usize, Buckets)>,
 }
 
 struct BatchOutput {
-    claims: Vec<(RouteId, Claim, Buckets)>,
+    claims: Vec<(DestinationId, Claim, Buckets)>,
     wakeups: Wakeups,
 }
 
@@ -83,7 +83,11 @@ impl Batch {
             && self.claims.is_empty()
     }
 
-    fn write(&self, sql: &mut dyn Transaction, cache: &Routes) -> Result<BatchOutput, Error> {
+    fn write(
+        &self,
+        sql: &mut dyn Transaction,
+        cache: &DeliveryService,
+    ) -> Result<BatchOutput, Error> {
         sql.set_urgency(Urgency::Critical)?;
         lock_hub(sql)?;
         queue::release(sql, &self.released)?;
@@ -101,8 +105,8 @@ impl Batch {
     }
 }
 
-struct RouteDispatcher {
-    routes: Arc<Routes>,
+struct Dispatcher {
+    service: Arc<DeliveryService>,
     engine: Engine,
     max_backlog_bytes: usize,
     events: FuturesUnordered<BoxFuture<'static, DispatchEvent>>,
@@ -115,27 +119,27 @@ struct RouteDispatcher {
     /// The earliest time for the next transaction. It is in the future after a failure.
     commit_at: Instant,
     renew_at: Instant,
-    buckets: HashMap<RouteId, Buckets>,
-    /// The bytes that this server has added to each route since it last measured the backlog.
-    unmeasured: HashMap<RouteId, usize>,
-    trimming: HashSet<RouteId>,
-    /// The routes whose latest attempt on this server failed.
-    failing: HashSet<RouteId>,
+    buckets: HashMap<DestinationId, Buckets>,
+    /// The bytes that this server has added to each destination since it last measured the backlog.
+    unmeasured: HashMap<DestinationId, usize>,
+    trimming: HashSet<DestinationId>,
+    /// The destinations whose latest attempt on this server failed.
+    failing: HashSet<DestinationId>,
     is_stopping: bool,
 }
 
 /// Sends deliveries until `stop` completes, and then returns the unsent jobs to their queues.
 ///
-/// If the jobs of a route exceed `max_backlog_bytes`, the oldest are dead-lettered.
+/// If the jobs of a destination exceed `max_backlog_bytes`, the oldest are dead-lettered.
 pub async fn run(
-    routes: Arc<Routes>,
+    service: Arc<DeliveryService>,
     engine: Engine,
     max_backlog_bytes: usize,
     stop: impl Future + Send + 'static,
 ) {
-    rt::spawn(purge_deleted_routes(engine.clone()));
-    let mut dispatcher = RouteDispatcher {
-        routes,
+    rt::spawn(purge_deleted_destinations(engine.clone()));
+    let mut dispatcher = Dispatcher {
+        service,
         engine,
         max_backlog_bytes,
         events: FuturesUnordered::new(),
@@ -157,7 +161,7 @@ pub async fn run(
     dispatcher.run().await;
 }
 
-impl RouteDispatcher {
+impl Dispatcher {
     async fn run(mut self) {
         loop {
             let now = clock::now();
@@ -195,16 +199,16 @@ impl RouteDispatcher {
         match event {
             DispatchEvent::Woken(wakeups) => {
                 self.await_wakeup();
-                for (route, jobs) in wakeups.routes {
-                    self.mark_due(route, jobs.is_urgent);
-                    *self.unmeasured.entry(route).or_default() += jobs.bytes;
-                    self.trim_if_needed(route);
+                for (destination, jobs) in wakeups.destinations {
+                    self.mark_due(destination, jobs.is_urgent);
+                    *self.unmeasured.entry(destination).or_default() += jobs.bytes;
+                    self.trim_if_needed(destination);
                 }
             }
             DispatchEvent::Polled(due) => {
                 self.poll_after(POLL_INTERVAL);
-                for (route, is_urgent) in due {
-                    self.mark_due(route, is_urgent);
+                for (destination, is_urgent) in due {
+                    self.mark_due(destination, is_urgent);
                 }
                 self.prune();
             }
@@ -212,9 +216,9 @@ impl RouteDispatcher {
                 self.finish_send(attempt, pool, outcome, latency);
             }
             DispatchEvent::Committed(batch, result) => self.finish_commit(&batch, result),
-            DispatchEvent::Trimmed(route) => {
-                self.trimming.remove(&route);
-                self.trim_if_needed(route);
+            DispatchEvent::Trimmed(destination) => {
+                self.trimming.remove(&destination);
+                self.trim_if_needed(destination);
             }
             DispatchEvent::Stop => {
                 self.is_stopping = true;
@@ -228,7 +232,7 @@ impl RouteDispatcher {
     }
 
     fn await_wakeup(&mut self) {
-        let wakeups = self.routes.wakeups.1.clone();
+        let wakeups = self.service.wakeups.1.clone();
         self.add_event(
             async move { DispatchEvent::Woken(wakeups.recv().await.unwrap_or_default()) },
         );
@@ -236,49 +240,54 @@ impl RouteDispatcher {
 
     /// Looks for retries that have become due, and for the jobs of other servers.
     fn poll_after(&mut self, delay: Duration) {
-        let cache = self.routes.clone();
+        let cache = self.service.clone();
         let store = self.engine.store.clone();
         self.add_event(async move {
             rt::sleep(delay).await;
             if cache.table().is_empty() {
                 return DispatchEvent::Polled(Vec::new());
             }
-            let due = store.query(Tenant::default().id, |sql| routes::with_due_jobs(sql));
+            let due = store.query(Tenant::default().id, |sql| destinations::with_due_jobs(sql));
             DispatchEvent::Polled(due.await.unwrap_or_default())
         });
     }
 
-    fn mark_due(&mut self, id: RouteId, is_urgent: bool) {
-        // A route that is not cached yet is found by a later poll.
-        let table = self.routes.table();
-        if let Some(route) = table.get(id)
-            && let Some(target) = route.endpoint.target()
+    fn mark_due(&mut self, id: DestinationId, is_urgent: bool) {
+        // A destination that is not cached yet is found by a later poll.
+        let table = self.service.table();
+        if let Some(destination) = table.get(id)
+            && let Some(target) = destination.endpoint.target()
         {
-            let serial = route.owner.principal.account().map(|owner| owner.serial);
-            let is_admin = self.routes.access.is_admin(Some(&route.owner));
+            let serial = destination
+                .owner
+                .principal
+                .account()
+                .map(|owner| owner.serial);
+            let is_admin = self.service.access.is_admin(Some(&destination.owner));
             let profile = Profile {
                 max_concurrency: target.max_concurrency(),
-                was_working: route.was_working,
+                was_working: destination.was_working,
                 limited_owner: if is_admin { None } else { serial },
                 should_yield: is_urgent
                     && self.failing.contains(&id)
-                    && !self.routes.cluster.serving_peer_names().is_empty(),
+                    && !self.service.cluster.serving_peer_names().is_empty(),
             };
             self.scheduler
                 .mark_due(id, profile, is_urgent, clock::now());
         }
     }
 
-    /// Drops the state of idle and deleted routes.
+    /// Drops the state of idle and deleted destinations.
     fn prune(&mut self) {
-        let table = self.routes.table();
+        let table = self.service.table();
         let now = Now::read();
         self.scheduler.prune(now.instant);
         self.buckets
             .retain(|_, buckets| !buckets.are_full(now.unix_ms));
         self.unmeasured
-            .retain(|route, _| table.get(*route).is_some());
-        self.failing.retain(|route| table.get(*route).is_some());
+            .retain(|destination, _| table.get(*destination).is_some());
+        self.failing
+            .retain(|destination| table.get(*destination).is_some());
     }
 
     fn start_send(&mut self, Start { pool, job }: Start<Claimed>) {
@@ -287,7 +296,7 @@ impl RouteDispatcher {
         }
         self.leases.insert(job.attempt.lease);
 
-        let cache = self.routes.clone();
+        let cache = self.service.clone();
         self.add_event(rt::unblock(move || {
             let table = cache.table();
             let started = clock::now();
@@ -299,7 +308,7 @@ impl RouteDispatcher {
                 &cache.sender,
                 &table,
                 &cache.access,
-                &attempt.route,
+                &attempt.destination,
                 &notification,
             );
             DispatchEvent::Sent(attempt, pool, outcome, clock::since(started))
@@ -315,21 +324,21 @@ impl RouteDispatcher {
     ) {
         // The timeout of a socket may end a little early.
         attempt.has_timed_out = latency + Duration::from_secs(1) >= SEND_TIMEOUT;
-        let route = &attempt.route;
+        let destination = &attempt.destination;
         let should_pause = matches!(outcome.verdict, Verdict::Retry(Some(_)) | Verdict::Gone);
         self.scheduler
-            .finish(route.id, pool, latency, should_pause, clock::now());
+            .finish(destination.id, pool, latency, should_pause, clock::now());
         self.leases.remove(&attempt.lease);
 
         if outcome.verdict == Verdict::Accepted {
-            if self.failing.remove(&route.id) {
-                log::info!(route = route.id; "a route works again");
+            if self.failing.remove(&destination.id) {
+                log::info!(destination = destination.id; "a destination works again");
             }
-        } else if self.failing.insert(route.id) {
-            let destination = route.endpoint.masked();
+        } else if self.failing.insert(destination.id) {
+            let target = destination.endpoint.masked();
             log::warn!(
-                route = route.id, to = destination.as_str();
-                "a route is failing: {}", outcome.response
+                destination = destination.id, to = target.as_str();
+                "a destination is failing: {}", outcome.response
             );
         }
         self.pending.attempts.push((attempt, outcome));
@@ -346,9 +355,9 @@ impl RouteDispatcher {
             batch.renewed.extend(&self.leases);
         }
         if !self.is_stopping {
-            for (route, max_jobs) in self.scheduler.take_claims(now) {
-                let buckets = self.buckets.get(&route).copied().unwrap_or_default();
-                batch.claims.push((route, max_jobs, buckets));
+            for (destination, max_jobs) in self.scheduler.take_claims(now) {
+                let buckets = self.buckets.get(&destination).copied().unwrap_or_default();
+                batch.claims.push((destination, max_jobs, buckets));
             }
         }
         if batch.is_empty() {
@@ -358,7 +367,7 @@ impl RouteDispatcher {
         self.is_committing = true;
         let batch = Arc::new(batch);
         let input = batch.clone();
-        let cache = self.routes.clone();
+        let cache = self.service.clone();
         let commit = self
             .engine
             .store
@@ -370,7 +379,7 @@ impl RouteDispatcher {
         self.is_committing = false;
         let now = clock::now();
         let Ok(output) = result else {
-            // Keep the results, so that accepted jobs are not sent again. The poll finds the routes
+            // Keep the results, so that accepted jobs are not sent again. The poll finds the destinations
             // that were to be claimed.
             self.pending
                 .attempts
@@ -380,28 +389,28 @@ impl RouteDispatcher {
             return;
         };
 
-        self.routes.wake(output.wakeups);
-        for (route, claim, buckets) in output.claims {
-            self.buckets.insert(route, buckets);
+        self.service.wake(output.wakeups);
+        for (destination, claim, buckets) in output.claims {
+            self.buckets.insert(destination, buckets);
             if claim.has_more {
                 let is_urgent = claim
                     .jobs
                     .last()
                     .is_some_and(|job| job.attempt.alert.is_some());
-                self.mark_due(route, is_urgent);
+                self.mark_due(destination, is_urgent);
             }
             for job in claim.jobs {
                 let priority = job.attempt.priority;
-                self.scheduler.push(route, job, priority, now);
+                self.scheduler.push(destination, job, priority, now);
             }
         }
     }
 
-    fn trim_if_needed(&mut self, id: RouteId) {
-        let Some(route) = self.routes.table().get(id).cloned() else {
+    fn trim_if_needed(&mut self, id: DestinationId) {
+        let Some(destination) = self.service.table().get(id).cloned() else {
             return;
         };
-        let max_bytes = match route.person() {
+        let max_bytes = match destination.person() {
             Some(_) => self.max_backlog_bytes.min(MAX_PERSON_BACKLOG_BYTES),
             None => self.max_backlog_bytes,
         };
@@ -416,39 +425,39 @@ impl RouteDispatcher {
 
         if self.trimming.insert(id) {
             self.unmeasured.remove(&id);
-            let cache = self.routes.clone();
+            let cache = self.service.clone();
             let engine = self.engine.clone();
-            let trimmed = trim_backlog(cache, engine, route, max_bytes);
+            let trimmed = trim_backlog(cache, engine, destination, max_bytes);
             // After an error, the next new jobs trigger another attempt.
             self.add_event(trimmed.map(move |_| DispatchEvent::Trimmed(id)));
         }
     }
 }
 
-/// Fails a route's oldest jobs until the rest fit into `max_bytes`.
+/// Fails a destination's oldest jobs until the rest fit into `max_bytes`.
 async fn trim_backlog(
-    cache: Arc<Routes>,
+    cache: Arc<DeliveryService>,
     engine: Engine,
-    route: Arc<Route>,
+    destination: Arc<Destination>,
     max_bytes: usize,
 ) -> Result<(), ProtocolError> {
     let store = &engine.store;
-    let id = route.id;
+    let id = destination.id;
     let excess = store
         .query(Tenant::default().id, move |sql| {
-            routes::excess_jobs(sql, id, max_bytes)
+            destinations::excess_jobs(sql, id, max_bytes)
         })
         .await?;
 
     let evict = |jobs: &[i64]| {
         let cache = cache.clone();
-        let route = route.clone();
+        let destination = destination.clone();
         let jobs = jobs.to_vec();
         store.transact_without_fsync(move |sql| {
             lock_hub(sql)?;
             let table = cache.table();
             let mut recorder = Recorder::new(sql, &table, &cache.access)?;
-            recorder.evict(&route, &jobs)?;
+            recorder.evict(&destination, &jobs)?;
             Ok(recorder.wakeups)
         })
     };
@@ -461,8 +470,8 @@ async fn trim_backlog(
     Ok(())
 }
 
-/// Deletes the queues of deleted routes, a batch of jobs at a time. Never returns.
-async fn purge_deleted_routes(engine: Engine) {
+/// Deletes the queues of deleted destinations, a batch of jobs at a time. Never returns.
+async fn purge_deleted_destinations(engine: Engine) {
     let consumer = engine.queue(PURGE_QUEUE).consumer().for_paging();
     let limits = ClaimLimits {
         max_jobs: 1,
@@ -471,10 +480,10 @@ async fn purge_deleted_routes(engine: Engine) {
     };
     loop {
         for timer in consumer.claim(limits).await {
-            let route = timer.key.and_then(|key| key.parse().ok()).unwrap_or(0);
+            let destination = timer.key.and_then(|key| key.parse().ok()).unwrap_or(0);
             let purge = engine.store.transact_without_fsync(move |sql| {
                 lock_hub(sql)?;
-                if queue::purge(sql, route, CLEANUP_BATCH)? {
+                if queue::purge(sql, destination, CLEANUP_BATCH)? {
                     queue::ack(sql, &[timer.lease])
                 } else {
                     queue::release(sql, &[timer.lease])

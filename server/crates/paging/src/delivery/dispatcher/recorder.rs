@@ -1,10 +1,10 @@
 //! Writes the results of deliveries: acknowledgments, retries, dead letters and the status of
-//! routes.
+//! destinations.
 
+use crate::delivery::destination::{Destination, RouteTarget};
 use crate::delivery::enqueue::enqueue_report;
-use crate::delivery::job::{self, AlertNotice, FOLLOW_UP_JOB_PRIORITY, RouteJob, alert_job_key};
-use crate::delivery::route::{Route, RouteTarget};
-use crate::delivery::table::RouteTable;
+use crate::delivery::job::{self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, alert_job_key};
+use crate::delivery::table::DeliveryTable;
 use crate::delivery::wakeups::Wakeups;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
@@ -13,9 +13,11 @@ use hubbub_notify::{SendOutcome, Verdict};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::protocol::delivery::DeliveryState;
+use hubbub_store::repository::destinations::{
+    self, Definition, DestinationId, MAX_PAGE_PAUSE, PURGE_QUEUE,
+};
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
 use hubbub_store::repository::queue::{self, Job, Lease};
-use hubbub_store::repository::routes::{self, Definition, MAX_PAGE_PAUSE, PURGE_QUEUE, RouteId};
 use hubbub_store::repository::{self, alerts, envelope};
 use hubbub_store::{Error, Transaction};
 use std::collections::BTreeSet;
@@ -27,7 +29,7 @@ const BACKOFF_S: [u64; 5] = [5, 30, 120, 600, 3_600];
 /// The delays for a page with at least [`FAST_RETRY_PRIORITY`].
 const FAST_BACKOFF_S: [u64; 4] = [5, 15, 30, MAX_PAGE_PAUSE.as_secs()];
 const FAST_RETRY_PRIORITY: u8 = 4;
-/// The admins are told of a route that will delay a page by at least this long.
+/// The admins are told of a destination that will delay a page by at least this long.
 const OVERDUE: Duration = Duration::from_secs(30);
 /// A page is retried as long as its alert is open. Any other delivery is retried until it has had
 /// this many attempts and has reached [`MIN_RETRY_PERIOD_MS`].
@@ -40,9 +42,9 @@ const REPAGE_DELAY_MS: i64 = 1_000;
 /// A claimed job, without its content.
 #[derive(Clone)]
 pub(super) struct Attempt {
-    pub route: Arc<Route>,
-    /// The first route of the job's path.
-    pub via: RouteId,
+    pub destination: Arc<Destination>,
+    /// The first destination of the job's path.
+    pub via: DestinationId,
     pub lease: Lease,
     /// The number of times that the job has been claimed.
     pub attempts: u32,
@@ -59,13 +61,13 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub(super) fn new(
-        route: &Arc<Route>,
+        destination: &Arc<Destination>,
         job: &Job,
-        content: Option<(&RouteJob, &ItemBuf<'_>)>,
+        content: Option<(&DeliveryJob, &ItemBuf<'_>)>,
     ) -> Attempt {
         Attempt {
-            route: route.clone(),
-            via: content.map_or(route.id, |(delivery, _)| delivery.via),
+            destination: destination.clone(),
+            via: content.map_or(destination.id, |(delivery, _)| delivery.via),
             lease: job.lease,
             attempts: job.attempts,
             created_ms: job.created_ms,
@@ -99,7 +101,7 @@ impl Attempt {
 /// A transaction that holds the hub lock, and the state that it needs to record results.
 pub(super) struct Recorder<'a> {
     pub sql: &'a mut dyn Transaction,
-    pub table: &'a RouteTable,
+    pub table: &'a DeliveryTable,
     pub access: &'a AccessControl,
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
@@ -110,7 +112,7 @@ impl<'a> Recorder<'a> {
     /// Creates a recorder in a transaction that holds the hub lock.
     pub(super) fn new(
         sql: &'a mut dyn Transaction,
-        table: &'a RouteTable,
+        table: &'a DeliveryTable,
         access: &'a AccessControl,
     ) -> Result<Recorder<'a>, Error> {
         Ok(Recorder {
@@ -131,26 +133,26 @@ impl<'a> Recorder<'a> {
             .collect();
         queue::ack(self.sql, &accepted)?;
 
-        // The routes with a success that has yet to be stored.
+        // The destinations with a success that has yet to be stored.
         let mut working = BTreeSet::new();
         for (attempt, outcome) in attempts {
-            let route = attempt.route.id;
+            let destination = attempt.destination.id;
             if let Some(target) = &outcome.moved_to {
-                self.move_route(route, target)?;
+                self.move_destination(destination, target)?;
             }
             if outcome.verdict == Verdict::Accepted {
-                working.insert(route);
+                working.insert(destination);
                 self.close(attempt, DeliveryState::Accepted, None)?;
                 self.close_bundle(attempt)?;
                 continue;
             }
 
-            if working.remove(&route) {
-                routes::record_success(self.sql, &[route])?;
+            if working.remove(&destination) {
+                destinations::record_success(self.sql, &[destination])?;
             }
             self.record_failure(attempt, outcome)?;
         }
-        routes::record_success(self.sql, &Vec::from_iter(working))
+        destinations::record_success(self.sql, &Vec::from_iter(working))
     }
 
     /// Deletes a job that has become obsolete after `attempts` had begun.
@@ -180,39 +182,39 @@ impl<'a> Recorder<'a> {
         Ok(alerts::get(self.sql, notice.alert)?.map(|alert| alert.state()))
     }
 
-    /// Makes a route's job with this key the next of at least `priority`.
+    /// Makes a destination's job with this key the next of at least `priority`.
     pub(super) fn expedite(
         &mut self,
-        route: RouteId,
+        destination: DestinationId,
         key: &str,
         priority: u8,
     ) -> Result<(), Error> {
-        if queue::expedite(self.sql, route, key, priority)? {
-            self.wakeups.add_route(route, 0, true);
+        if queue::expedite(self.sql, destination, key, priority)? {
+            self.wakeups.add_destination(destination, 0, true);
         }
         Ok(())
     }
 
-    /// Gives up on a job, and notifies the route's owner unless that has happened since the route
+    /// Gives up on a job, and notifies the destination's owner unless that has happened since the destination
     /// last worked.
     ///
-    /// The job of a route from a channel becomes a dead letter. What is addressed to a person does
+    /// The job of a destination from a channel becomes a dead letter. What is addressed to a person does
     /// not, because admins can read dead letters, and neither does a job of a deleted channel.
     pub(super) fn fail(&mut self, attempt: &Attempt, reason: &str) -> Result<(), Error> {
         let Some((metadata, _)) = groups::lock_job(self.sql, attempt.lease)? else {
             return Ok(());
         };
-        let route = &attempt.route;
+        let destination = &attempt.destination;
         let failure = JobFailure {
-            group: format!("route-{}", route.id),
+            group: format!("route-{}", destination.id),
             reason: reason.to_owned(),
             attempts: attempt.attempts,
         };
         let mut text = format!(
             "route {} from {} to {} has given up on a notification: {reason}",
-            route.id,
-            route.source,
-            route.endpoint.masked()
+            destination.id,
+            destination.source,
+            destination.endpoint.masked()
         );
 
         let dead_letter = envelope::update(&metadata, |envelope: &mut Envelope| {
@@ -223,7 +225,7 @@ impl<'a> Recorder<'a> {
             None => true,
         };
         if let Some(metadata) = dead_letter
-            && route.person().is_none()
+            && destination.person().is_none()
             && has_channel
         {
             groups::dead_letter(self.sql, attempt.lease.job, &metadata)?;
@@ -234,23 +236,27 @@ impl<'a> Recorder<'a> {
         }
 
         self.close(attempt, DeliveryState::Failed, Some(reason))?;
-        if routes::mark_failure_reported(self.sql, route.id)? {
-            self.notify_owner(route, &text)?;
+        if destinations::mark_failure_reported(self.sql, destination.id)? {
+            self.notify_owner(destination, &text)?;
         }
         Ok(())
     }
 
-    /// Fails the jobs with these ids because their route's backlog is too large. The pages of open
+    /// Fails the jobs with these ids because their destination's backlog is too large. The pages of open
     /// alerts are spared; the quota of alerts bounds them.
-    pub(super) fn evict(&mut self, route: &Arc<Route>, jobs: &[i64]) -> Result<(), Error> {
+    pub(super) fn evict(
+        &mut self,
+        destination: &Arc<Destination>,
+        jobs: &[i64],
+    ) -> Result<(), Error> {
         const REASON: &str = "too many notifications were waiting";
 
         for job in queue::load(self.sql, jobs)? {
-            let content = envelope::decode::<RouteJob>(&job).ok();
+            let content = envelope::decode::<DeliveryJob>(&job).ok();
             let content = content
                 .as_ref()
                 .map(|(delivery, message)| (delivery, message));
-            let attempt = Attempt::new(route, &job, content);
+            let attempt = Attempt::new(destination, &job, content);
             if !self.is_page_of_open_alert(&attempt)? {
                 self.fail(&attempt, REASON)?;
             }
@@ -259,13 +265,13 @@ impl<'a> Recorder<'a> {
     }
 
     fn record_failure(&mut self, attempt: &Attempt, outcome: &SendOutcome) -> Result<(), Error> {
-        let route = attempt.route.id;
+        let destination = attempt.destination.id;
         let error = outcome.response.as_str();
         let pause = match outcome.verdict {
             Verdict::Retry(Some(pause)) => pause,
             _ => Duration::ZERO,
         };
-        routes::record_error(self.sql, route, error, pause)?;
+        destinations::record_error(self.sql, destination, error, pause)?;
         if let Some(notice) = &attempt.alert
             && attempt.has_timed_out
         {
@@ -277,14 +283,14 @@ impl<'a> Recorder<'a> {
         let must_arrive = self.is_page_of_open_alert(attempt)?;
         let is_overdue = Duration::from_millis(age_ms.max(0) as u64) + delay >= OVERDUE;
         if must_arrive && (is_overdue || outcome.verdict == Verdict::Gone) {
-            // A member's own route must not wake the admins during their quiet hours.
+            // A member's own destination must not wake the admins during their quiet hours.
             let via = self.table.get(attempt.via);
             let priority = if via.is_some_and(|via| self.access.is_admin(Some(&via.owner))) {
                 attempt.priority
             } else {
                 attempt.priority.min(DEFAULT_ALERT_PRIORITY)
             };
-            routes::record_failed_page(self.sql, route, priority)?;
+            destinations::record_failed_page(self.sql, destination, priority)?;
         }
 
         // Without its follow-up, the last that a target knows of an alert would be wrong.
@@ -292,10 +298,10 @@ impl<'a> Recorder<'a> {
         let is_worth_retrying = is_follow_up || matches!(outcome.verdict, Verdict::Retry(_));
         let is_expired = attempt.attempts >= MIN_ATTEMPTS && age_ms >= MIN_RETRY_PERIOD_MS;
         match outcome.verdict {
-            Verdict::Gone => self.end_route(attempt, error),
+            Verdict::Gone => self.end_destination(attempt, error),
             _ if must_arrive || is_worth_retrying && !is_expired => {
                 let is_obsolete =
-                    attempt.is_page() && !must_arrive && !attempt.route.keeps_record();
+                    attempt.is_page() && !must_arrive && !attempt.destination.keeps_record();
                 self.retry(attempt, delay, error, is_obsolete)
             }
             _ => self.fail(attempt, error),
@@ -323,7 +329,7 @@ impl<'a> Recorder<'a> {
             Some(error),
         )?;
 
-        let pending = alerts::pending_notices(self.sql, notice.alert, attempt.route.id)?;
+        let pending = alerts::pending_notices(self.sql, notice.alert, attempt.destination.id)?;
         let mut later = pending.iter().filter(|other| other.record > notice.record);
         if is_obsolete || later.any(|other| other.reason.is_page() || !attempt.is_page()) {
             return self.cancel(attempt, attempt.attempts, None);
@@ -340,9 +346,9 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Deletes a device whose subscription has expired, or disables any other route.
-    fn end_route(&mut self, attempt: &Attempt, error: &str) -> Result<(), Error> {
-        let id = attempt.route.id;
+    /// Deletes a device whose subscription has expired, or disables any other destination.
+    fn end_destination(&mut self, attempt: &Attempt, error: &str) -> Result<(), Error> {
+        let id = attempt.destination.id;
         let Some(definition) = self.definition(id)? else {
             return Ok(());
         };
@@ -355,19 +361,19 @@ impl<'a> Recorder<'a> {
 
         if definition.is_device {
             self.wakeups.add_queue(PURGE_QUEUE);
-            return routes::delete(self.sql, &[id]);
+            return destinations::delete(self.sql, &[id]);
         }
         let definition = Definition {
             is_ended: true,
             ..definition
         };
-        routes::update(self.sql, id, &definition)?;
+        destinations::update(self.sql, id, &definition)?;
         // The remaining jobs fail when they are claimed.
-        routes::retry_now(self.sql, id)
+        destinations::retry_now(self.sql, id)
     }
 
     /// Stores the new address of a target that has moved.
-    fn move_route(&mut self, id: RouteId, target: &str) -> Result<(), Error> {
+    fn move_destination(&mut self, id: DestinationId, target: &str) -> Result<(), Error> {
         let (Some(definition), Ok(endpoint)) = (self.definition(id)?, RouteTarget::parse(target))
         else {
             return Ok(());
@@ -377,13 +383,13 @@ impl<'a> Recorder<'a> {
             fingerprint: endpoint.fingerprint(),
             ..definition
         };
-        routes::update(self.sql, id, &definition)
+        destinations::update(self.sql, id, &definition)
     }
 
-    fn definition(&mut self, id: RouteId) -> Result<Option<Definition>, Error> {
-        Ok(routes::load(self.sql, &[id])?
+    fn definition(&mut self, id: DestinationId) -> Result<Option<Definition>, Error> {
+        Ok(destinations::load(self.sql, &[id])?
             .pop()
-            .map(|route| route.definition))
+            .map(|destination| destination.definition))
     }
 
     /// Records the final state of a delivery, if it is about an alert.
@@ -414,33 +420,33 @@ impl<'a> Recorder<'a> {
             .iter()
             .filter_map(|key| job::paged_alert(key))
             .collect();
-        alerts::mark_bundled(self.sql, attempt.route.id, &alerts)
+        alerts::mark_bundled(self.sql, attempt.destination.id, &alerts)
     }
 
     /// Releases the notification that was waiting behind a finished one.
     fn expedite_successor(&mut self, attempt: &Attempt, notice: &AlertNotice) -> Result<(), Error> {
-        let route = attempt.route.id;
-        let pending = alerts::pending_notices(self.sql, notice.alert, route)?;
+        let destination = attempt.destination.id;
+        let pending = alerts::pending_notices(self.sql, notice.alert, destination)?;
         // A page that is further back passes its priority on to the next in line.
         let page = pending.iter().rfind(|other| other.reason.is_page());
         for next in pending.first().into_iter().chain(page) {
             let key = alert_job_key(next.alert, next.reason);
-            self.expedite(route, &key, FOLLOW_UP_JOB_PRIORITY)?;
+            self.expedite(destination, &key, FOLLOW_UP_JOB_PRIORITY)?;
         }
         Ok(())
     }
 
-    /// Sends a direct message to a route's owner, or to the admins if the operator owns it. The
-    /// person that the route leads from receives it too.
-    fn notify_owner(&mut self, route: &Route, text: &str) -> Result<(), Error> {
-        let owner = route.owner.principal.account();
+    /// Sends a direct message to a destination's owner, or to the admins if the operator owns it. The
+    /// person that the destination leads from receives it too.
+    fn notify_owner(&mut self, destination: &Destination, text: &str) -> Result<(), Error> {
+        let owner = destination.owner.principal.account();
         let recipients: Vec<_> = self
             .access
             .cache()
             .accounts()
             .filter(|account| {
                 let is_owner = owner.map_or(account.role == Role::Admin, |id| *id == account.id());
-                is_owner || route.is_for(&account.password_principal())
+                is_owner || destination.is_for(&account.password_principal())
             })
             .map(Account::id)
             .collect();
@@ -450,7 +456,7 @@ impl<'a> Recorder<'a> {
             self.table,
             &recipients,
             text,
-            Some(route.id),
+            Some(destination.id),
             &mut self.wakeups,
         )
     }

@@ -1,9 +1,9 @@
-//! Decides which routes to claim jobs for, and which claimed jobs to send. Performs no I/O.
+//! Decides which destinations to claim jobs for, and which claimed jobs to send. Performs no I/O.
 //!
 //! Each send occupies a thread. The threads are partitioned into [`Pool`]s (bulkheads), so
 //! destinations that hang can exhaust only their own pool, and one account only a part of it.
 
-use hubbub_store::repository::routes::RouteId;
+use hubbub_store::repository::destinations::DestinationId;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 const YIELD_TIME: Duration = Duration::from_secs(2);
 /// The maximum number of claimed jobs that wait for one destination.
 const MAX_PREFETCH: usize = 64;
-/// The maximum number of routes that one transaction claims jobs for.
+/// The maximum number of destinations that one transaction claims jobs for.
 const MAX_CLAIMS: usize = 64;
 /// The number of threads by which alerts may exceed each pool.
 const URGENT_RESERVE: usize = 16;
@@ -53,7 +53,7 @@ impl Pool {
         size + if is_urgent { URGENT_RESERVE } else { 0 }
     }
 
-    /// Returns the number of threads that the routes of one non-admin account may occupy.
+    /// Returns the number of threads that the destinations of one non-admin account may occupy.
     fn quota(self, is_urgent: bool) -> usize {
         let quota = match self {
             Pool::Responsive | Pool::Untested => 12,
@@ -64,7 +64,7 @@ impl Pool {
     }
 }
 
-/// Counts the sends in progress. A send counts until it ends, even if its route is deleted.
+/// Counts the sends in progress. A send counts until it ends, even if its destination is deleted.
 #[derive(Clone, Default)]
 struct Threads {
     by_pool: [usize; 4],
@@ -106,7 +106,7 @@ pub(super) struct Profile {
     pub max_concurrency: usize,
     /// Whether the destination has been working, before this server started or on other servers.
     pub was_working: bool,
-    /// The serial number of the account that owns the route, unless that is an admin.
+    /// The serial number of the account that owns the destination, unless that is an admin.
     pub limited_owner: Option<u64>,
     /// Whether other servers should get the first chance, because this one may be cut off from the
     /// destination.
@@ -125,7 +125,7 @@ struct Waiting<T> {
     since: Instant,
 }
 
-struct Destination<T> {
+struct Lane<T> {
     profile: Profile,
     /// The claimed jobs. Those with the highest priority come first.
     waiting: VecDeque<Waiting<T>>,
@@ -134,14 +134,14 @@ struct Destination<T> {
     latency: Option<Duration>,
     slow_until: Option<Instant>,
     paused_until: Option<Instant>,
-    /// Set while the route is in [`Scheduler::due`]. It is `true` if an urgent job is due.
+    /// Set while the destination is in [`Scheduler::due`]. It is `true` if an urgent job is due.
     due: Option<bool>,
     /// The earliest time for the next claim, if this server should yield.
     claim_at: Instant,
     last_active: Instant,
 }
 
-impl<T> Destination<T> {
+impl<T> Lane<T> {
     /// Returns the pool of the destination's first concurrent send.
     fn pool(&self, now: Instant) -> Pool {
         if self.slow_until.is_some_and(|until| now < until) {
@@ -196,11 +196,11 @@ impl<T> Destination<T> {
 
 /// The state of one server's sends. `T` is a claimed job.
 pub(super) struct Scheduler<T> {
-    destinations: HashMap<RouteId, Destination<T>>,
-    /// The routes that may have due jobs in the database, in round-robin order.
-    due: VecDeque<RouteId>,
-    /// The routes that may have waiting jobs.
-    backlogged: BTreeSet<RouteId>,
+    destinations: HashMap<DestinationId, Lane<T>>,
+    /// The destinations that may have due jobs in the database, in round-robin order.
+    due: VecDeque<DestinationId>,
+    /// The destinations that may have waiting jobs.
+    backlogged: BTreeSet<DestinationId>,
     threads: Threads,
 }
 
@@ -216,15 +216,15 @@ impl<T> Default for Scheduler<T> {
 }
 
 impl<T> Scheduler<T> {
-    /// Records that a route may have due jobs in the database.
+    /// Records that a destination may have due jobs in the database.
     pub(super) fn mark_due(
         &mut self,
-        route: RouteId,
+        id: DestinationId,
         profile: Profile,
         is_urgent: bool,
         now: Instant,
     ) {
-        let destination = self.destinations.entry(route).or_insert(Destination {
+        let destination = self.destinations.entry(id).or_insert(Lane {
             profile,
             waiting: VecDeque::new(),
             in_flight: 0,
@@ -241,21 +241,21 @@ impl<T> Scheduler<T> {
         }
         destination.profile.should_yield = profile.should_yield;
         if destination.due.is_none() {
-            self.due.push_back(route);
+            self.due.push_back(id);
             destination.claim_at = now + YIELD_TIME;
         }
         destination.due = Some(is_urgent || destination.due == Some(true));
         destination.last_active = now;
     }
 
-    /// Returns the routes to claim jobs for, each with the number of jobs. They are no longer
+    /// Returns the destinations to claim jobs for, each with the number of jobs. They are no longer
     /// marked as due.
-    pub(super) fn take_claims(&mut self, now: Instant) -> Vec<(RouteId, usize)> {
+    pub(super) fn take_claims(&mut self, now: Instant) -> Vec<(DestinationId, usize)> {
         let mut claims = Vec::new();
         let mut reserved = self.threads.clone();
         for urgency in [true, false] {
-            self.due.retain(|route| {
-                let Some(destination) = self.destinations.get_mut(route) else {
+            self.due.retain(|id| {
+                let Some(destination) = self.destinations.get_mut(id) else {
                     return false;
                 };
                 if claims.len() == MAX_CLAIMS || destination.due != Some(urgency) {
@@ -273,17 +273,17 @@ impl<T> Scheduler<T> {
                     return true;
                 }
                 destination.due = None;
-                claims.push((*route, demand));
+                claims.push((*id, demand));
                 false
             });
         }
         claims
     }
 
-    /// Adds a claimed job of a route that [`Scheduler::take_claims`] has returned. It is urgent if
+    /// Adds a claimed job of a destination that [`Scheduler::take_claims`] has returned. It is urgent if
     /// its `priority` is not 0.
-    pub(super) fn push(&mut self, route: RouteId, job: T, priority: u8, now: Instant) {
-        let Some(Destination { waiting, .. }) = self.destinations.get_mut(&route) else {
+    pub(super) fn push(&mut self, id: DestinationId, job: T, priority: u8, now: Instant) {
+        let Some(Lane { waiting, .. }) = self.destinations.get_mut(&id) else {
             return;
         };
         let index = waiting.partition_point(|other| other.priority >= priority);
@@ -293,7 +293,7 @@ impl<T> Scheduler<T> {
             since: now,
         };
         waiting.insert(index, job);
-        self.backlogged.insert(route);
+        self.backlogged.insert(id);
     }
 
     /// Returns `true` if any claimed job may be waiting.
@@ -304,8 +304,8 @@ impl<T> Scheduler<T> {
     /// Removes and returns the jobs to send now.
     pub(super) fn take_starts(&mut self, now: Instant) -> Vec<Start<T>> {
         let mut starts = Vec::new();
-        self.backlogged.retain(|&route| {
-            let Some(destination) = self.destinations.get_mut(&route) else {
+        self.backlogged.retain(|&id| {
+            let Some(destination) = self.destinations.get_mut(&id) else {
                 return false;
             };
             let owner = destination.profile.limited_owner;
@@ -329,13 +329,13 @@ impl<T> Scheduler<T> {
     /// none of the jobs that are already claimed.
     pub(super) fn finish(
         &mut self,
-        route: RouteId,
+        id: DestinationId,
         pool: Pool,
         latency: Duration,
         should_pause: bool,
         now: Instant,
     ) {
-        let Some(destination) = self.destinations.get_mut(&route) else {
+        let Some(destination) = self.destinations.get_mut(&id) else {
             return;
         };
         destination.in_flight -= 1;
@@ -355,8 +355,8 @@ impl<T> Scheduler<T> {
     /// too long or whose destination is paused, or all of them if `is_stopping`.
     pub(super) fn take_stale(&mut self, is_stopping: bool, now: Instant) -> Vec<T> {
         let mut stale = Vec::new();
-        for route in &self.backlogged {
-            let Some(destination) = self.destinations.get_mut(route) else {
+        for id in &self.backlogged {
+            let Some(destination) = self.destinations.get_mut(id) else {
                 continue;
             };
             let is_old = |job: &Waiting<T>| now - job.since >= MAX_WAIT;
@@ -365,7 +365,7 @@ impl<T> Scheduler<T> {
                 stale.extend(destination.waiting.drain(..).map(|waiting| waiting.job));
                 if destination.due.is_none() {
                     destination.due = Some(false);
-                    self.due.push_back(*route);
+                    self.due.push_back(*id);
                 }
             }
         }
@@ -395,15 +395,15 @@ mod tests {
     };
     const FAST: Duration = Duration::from_millis(1);
 
-    /// Marks `routes` as due, claims as many jobs as they demand, and starts what can be started.
+    /// Marks `destinations` as due, claims as many jobs as they demand, and starts what can be started.
     fn run(
         scheduler: &mut Scheduler<usize>,
-        routes: impl IntoIterator<Item = RouteId>,
+        ids: impl IntoIterator<Item = DestinationId>,
         is_urgent: bool,
         now: Instant,
     ) -> Vec<Start<usize>> {
-        for route in routes {
-            scheduler.mark_due(route, WEBHOOK, is_urgent, now);
+        for id in ids {
+            scheduler.mark_due(id, WEBHOOK, is_urgent, now);
         }
         let mut starts = Vec::new();
         loop {
@@ -411,36 +411,36 @@ mod tests {
             if claims.is_empty() {
                 return starts;
             }
-            for (route, demand) in claims {
+            for (id, demand) in claims {
                 for job in 0..demand {
-                    scheduler.push(route, job, is_urgent.into(), now);
+                    scheduler.push(id, job, is_urgent.into(), now);
                 }
             }
             starts.extend(scheduler.take_starts(now));
         }
     }
 
-    fn responsive_route(scheduler: &mut Scheduler<usize>, route: RouteId, now: Instant) {
-        let start = run(scheduler, [route], false, now).remove(0);
-        scheduler.finish(route, start.pool, FAST, false, now);
+    fn responsive_destination(scheduler: &mut Scheduler<usize>, id: DestinationId, now: Instant) {
+        let start = run(scheduler, [id], false, now).remove(0);
+        scheduler.finish(id, start.pool, FAST, false, now);
     }
 
     #[test]
     fn hanging_destinations_exhaust_only_their_own_pools() {
         let mut scheduler = Scheduler::default();
         let now = clock::now();
-        responsive_route(&mut scheduler, 0, now);
+        responsive_destination(&mut scheduler, 0, now);
 
         let hanging = run(&mut scheduler, 1..1_000, false, now);
         assert_eq!(hanging.len(), Pool::Untested.size(false));
         assert_eq!(run(&mut scheduler, [0], false, now).len(), 1);
         assert_eq!(run(&mut scheduler, [1_000], true, now).len(), 1, "an alert");
 
-        let routes = 1..=hanging.len() as RouteId;
-        for route in routes.clone() {
-            scheduler.finish(route, Pool::Untested, SLOW_SEND, false, now);
+        let ids = 1..=hanging.len() as DestinationId;
+        for id in ids.clone() {
+            scheduler.finish(id, Pool::Untested, SLOW_SEND, false, now);
         }
-        let again = run(&mut scheduler, routes, false, now);
+        let again = run(&mut scheduler, destinations, false, now);
         let slow = again.iter().filter(|start| start.pool == Pool::Slow);
         assert_eq!(slow.count(), Pool::Slow.size(false));
     }
@@ -453,15 +453,15 @@ mod tests {
             limited_owner: Some(7),
             ..WEBHOOK
         };
-        for route in 0..500 {
-            scheduler.mark_due(route, profile, false, now);
+        for id in 0..500 {
+            scheduler.mark_due(id, profile, false, now);
         }
         let quota = Pool::Untested.quota(false);
         assert_eq!(run(&mut scheduler, [], false, now).len(), quota);
         assert_eq!(run(&mut scheduler, [500], false, now).len(), 1);
-        for route in 0..quota as RouteId {
-            scheduler.finish(route, Pool::Untested, SLOW_SEND, false, now);
-            scheduler.mark_due(route, profile, false, now);
+        for id in 0..quota as DestinationId {
+            scheduler.finish(id, Pool::Untested, SLOW_SEND, false, now);
+            scheduler.mark_due(id, profile, false, now);
         }
 
         let starts = run(&mut scheduler, [], false, now);
@@ -474,7 +474,7 @@ mod tests {
     fn sends_overlap_only_once_a_destination_falls_behind() {
         let mut scheduler = Scheduler::default();
         let now = clock::now();
-        responsive_route(&mut scheduler, 0, now);
+        responsive_destination(&mut scheduler, 0, now);
 
         assert_eq!(run(&mut scheduler, [0], false, now).len(), 1);
         let overlapping = scheduler.take_starts(now + PARALLEL_AFTER);
@@ -486,7 +486,7 @@ mod tests {
     fn alert_overtakes_claimed_jobs() {
         let mut scheduler = Scheduler::default();
         let now = clock::now();
-        responsive_route(&mut scheduler, 0, now);
+        responsive_destination(&mut scheduler, 0, now);
         let first = run(&mut scheduler, [0], false, now).remove(0);
 
         scheduler.mark_due(0, WEBHOOK, true, now);
@@ -502,7 +502,7 @@ mod tests {
         for (should_pause, wait) in [(true, Duration::ZERO), (false, MAX_WAIT)] {
             let mut scheduler = Scheduler::default();
             let now = clock::now();
-            responsive_route(&mut scheduler, 0, now);
+            responsive_destination(&mut scheduler, 0, now);
             let first = run(&mut scheduler, [0], false, now).remove(0);
             assert!(scheduler.take_stale(false, now).is_empty());
 

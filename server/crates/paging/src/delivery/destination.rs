@@ -1,4 +1,4 @@
-//! A parsed route, and the rules for what it may send.
+//! A parsed destination, and the rules for what it may send.
 
 use super::hours::{Hours, time_zone};
 use hubbub_auth::AccessControl;
@@ -9,7 +9,7 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::delivery::RouteConditions;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::alerts::{self, AlertId};
-use hubbub_store::repository::routes::{Definition, RouteId, StoredRoute};
+use hubbub_store::repository::destinations::{Definition, DestinationId, StoredDestination};
 use hubbub_store::{Error, Sql, repository};
 use std::fmt;
 
@@ -18,7 +18,7 @@ const URGENT_PRIORITY: u8 = 5;
 /// The longest wait for a page during which an alert counts as paging somebody.
 pub(crate) const MAX_PAGE_DELAY_MS: i64 = 3_600_000;
 
-/// Where a route's messages come from.
+/// Where a destination's messages come from.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RouteSource {
     /// The channels that match a pattern.
@@ -27,10 +27,10 @@ pub enum RouteSource {
     Person(Box<str>),
 }
 
-/// Where a route leads.
+/// Where a destination leads.
 #[derive(Clone)]
 pub enum RouteTarget {
-    /// The routes from the account with this case-folded name.
+    /// The destinations from the account with this case-folded name.
     Person(Box<str>),
     /// A destination outside the hub.
     External(Target),
@@ -108,23 +108,23 @@ impl RouteTarget {
     }
 }
 
-/// A route as cached by a server.
-pub struct Route {
-    pub id: RouteId,
+/// A destination as cached by a server.
+pub struct Destination {
+    pub id: DestinationId,
     pub owner: Login,
     pub source: RouteSource,
     pub endpoint: RouteTarget,
     pub conditions: RouteConditions,
     pub definition: Definition,
-    /// Whether the latest attempt had succeeded when the route was loaded.
+    /// Whether the latest attempt had succeeded when the destination was loaded.
     pub was_working: bool,
     hours: Option<Hours>,
 }
 
-impl Route {
-    /// Parses a stored route. Fails if the row is corrupt or this server lacks its time zone.
-    pub(crate) fn parse(stored: StoredRoute) -> Result<Route, ProtocolError> {
-        let StoredRoute {
+impl Destination {
+    /// Parses a stored destination. Fails if the row is corrupt or this server lacks its time zone.
+    pub(crate) fn parse(stored: StoredDestination) -> Result<Destination, ProtocolError> {
+        let StoredDestination {
             id,
             definition,
             status,
@@ -139,7 +139,7 @@ impl Route {
             .as_deref()
             .map(|hours| Hours::parse(hours, time_zone(conditions.tz.as_deref())?.0))
             .transpose()?;
-        Ok(Route {
+        Ok(Destination {
             id,
             owner: login(serde_json::from_str(&definition.owner).map_err(corrupt)?),
             source: RouteSource::parse(&definition.source)?,
@@ -156,19 +156,19 @@ impl Route {
         self.definition.person.as_deref()
     }
 
-    /// Returns `true` if the route is a channel's webhook, which receives every message in full.
+    /// Returns `true` if the destination is a channel's webhook, which receives every message in full.
     pub(crate) fn is_for_program(&self) -> bool {
         self.definition.secret.is_some() && self.person().is_none()
     }
 
-    /// Returns `true` if one page on the route can stand for others. A program wants each, and
+    /// Returns `true` if one page on the destination can stand for others. A program wants each, and
     /// ntfy's app is woken for one channel at a time.
     pub(crate) fn can_bundle(&self) -> bool {
         let target = self.endpoint.target();
         !self.is_for_program() && target.is_some_and(|target| !target.needs_channel())
     }
 
-    /// Returns `true` if the route's target keeps a record of alerts, and therefore wants a first
+    /// Returns `true` if the destination's target keeps a record of alerts, and therefore wants a first
     /// page even if the alert is over.
     pub(crate) fn keeps_record(&self) -> bool {
         self.is_for_program() && Path::direct(self).only_forwards()
@@ -180,7 +180,7 @@ impl Route {
         account.is_some_and(|(account, person)| account.name.eq_ignore_ascii_case(person))
     }
 
-    /// Returns the person to whom the route delegates its owner's right to acknowledge the alerts
+    /// Returns the person to whom the destination delegates its owner's right to acknowledge the alerts
     /// of `channel`. Returns `None` if the owner lacks that right, or is that person.
     pub(crate) fn assignee(&self, channel: &str, access: &AccessControl) -> Option<&str> {
         let person = self.person()?;
@@ -193,7 +193,7 @@ impl Route {
         (may_write && !self.is_for(&self.owner.principal)).then_some(person)
     }
 
-    /// Returns the addresses that the route may connect to, which depends on its owner's current
+    /// Returns the addresses that the destination may connect to, which depends on its owner's current
     /// role.
     pub(crate) fn network(&self, access: &AccessControl) -> Network {
         if access.is_admin(Some(&self.owner)) {
@@ -203,7 +203,7 @@ impl Route {
         }
     }
 
-    /// Checks that the route may currently send a message of `channel`, or a direct message if that
+    /// Checks that the destination may currently send a message of `channel`, or a direct message if that
     /// is `None`. The error explains why not.
     pub fn authorize(
         &self,
@@ -229,7 +229,7 @@ impl Route {
         })
     }
 
-    /// Checks that the route may currently send some of the messages of its source.
+    /// Checks that the destination may currently send some of the messages of its source.
     pub fn authorize_source(&self, access: &AccessControl, now_ms: i64) -> Result<(), String> {
         match &self.source {
             RouteSource::Channels(pattern) if pattern.has_wildcards() => {
@@ -289,7 +289,7 @@ impl Route {
         Ok(())
     }
 
-    /// Returns on whose behalf the route's links acknowledge: the person that it names, or else its
+    /// Returns on whose behalf the destination's links acknowledge: the person that it names, or else its
     /// owner. Returns `None` if that person's account was deleted.
     pub fn link_login(&self, access: &AccessControl) -> Option<Login> {
         let principal = match self.person() {
@@ -299,7 +299,7 @@ impl Route {
         Some(access.login(principal.without_credential()))
     }
 
-    /// Returns what an acknowledgment link signs besides the ids of its alert and its route, which
+    /// Returns what an acknowledgment link signs besides the ids of its alert and its destination, which
     /// are reused after a restore: the recipient, and when the alert opened, in Unix milliseconds.
     pub fn link_context(&self, opened_ms: i64) -> String {
         format!(
@@ -358,41 +358,43 @@ fn login(principal: Principal) -> Login {
     }
 }
 
-/// The one or two routes that take a message out of the hub.
+/// The one or two destinations that take a message out of the hub.
 #[derive(Clone, Copy)]
 pub struct Path<'a> {
-    /// The route from the message's channel. For a direct message or a mention, it equals `last`.
-    pub first: &'a Route,
-    /// The route that leads to the target. It equals `first` unless that leads to a person.
-    pub last: &'a Route,
+    /// The destination from the message's channel. For a direct message or a mention, it equals `last`.
+    pub first: &'a Destination,
+    /// The destination that leads to the target. It equals `first` unless that leads to a person.
+    pub last: &'a Destination,
 }
 
 impl<'a> Path<'a> {
-    /// Creates a path of one route.
-    pub(crate) fn direct(route: &'a Route) -> Path<'a> {
+    /// Creates a path of one destination.
+    pub(crate) fn direct(destination: &'a Destination) -> Path<'a> {
         Path {
-            first: route,
-            last: route,
+            first: destination,
+            last: destination,
         }
     }
 
     /// Returns `false` if the path sends only alerts.
     pub(crate) fn takes_ordinary_messages(&self) -> bool {
-        self.routes()
-            .all(|route| route.conditions.after_s.is_none())
+        self.destinations()
+            .all(|destination| destination.conditions.after_s.is_none())
     }
 
     /// Returns the lowest priority that the path sends.
     pub(crate) fn min_priority(&self) -> u8 {
-        let limits = self.routes().filter_map(|route| route.conditions.priority);
+        let limits = self
+            .destinations()
+            .filter_map(|destination| destination.conditions.priority);
         limits.max().unwrap_or(1)
     }
 
     /// Returns how long an alert must be unacknowledged before the path sends it, in seconds. The
-    /// delays of two routes add up.
+    /// delays of two destinations add up.
     pub(crate) fn after_s(&self) -> u64 {
-        self.routes()
-            .filter_map(|route| route.conditions.after_s)
+        self.destinations()
+            .filter_map(|destination| destination.conditions.after_s)
             .sum()
     }
 
@@ -412,10 +414,15 @@ impl<'a> Path<'a> {
     }
 
     /// Returns the configured interval of an alert's repeats and how long they continue, in
-    /// seconds. If both routes have one, the shorter interval applies.
+    /// seconds. If both destinations have one, the shorter interval applies.
     pub(crate) fn repeat_s(&self) -> Option<(u64, Option<u64>)> {
-        self.routes()
-            .filter_map(|route| Some((route.conditions.repeat_s?, route.conditions.until_s)))
+        self.destinations()
+            .filter_map(|destination| {
+                Some((
+                    destination.conditions.repeat_s?,
+                    destination.conditions.until_s,
+                ))
+            })
             .min()
     }
 
@@ -425,34 +432,34 @@ impl<'a> Path<'a> {
         if priority >= URGENT_PRIORITY {
             return None;
         }
-        self.routes()
-            .filter_map(|route| route.hours.as_ref()?.quiet_until(now_ms))
+        self.destinations()
+            .filter_map(|destination| destination.hours.as_ref()?.quiet_until(now_ms))
             .max()
     }
 
-    /// Returns `true` if the owner of a route was deleted. The route has then passed to the
+    /// Returns `true` if the owner of a destination was deleted. The destination has then passed to the
     /// operator, and the cached path is out of date.
     pub(crate) fn has_deleted_owner(&self, access: &AccessControl) -> bool {
         let cache = access.cache();
-        self.routes().any(|route| {
+        self.destinations().any(|destination| {
             cache
-                .check_credential_exists(&route.owner.principal)
+                .check_credential_exists(&destination.owner.principal)
                 .is_err()
         })
     }
 
-    /// Applies [`Route::authorize`] to both routes.
+    /// Applies [`Destination::authorize`] to both destinations.
     pub(crate) fn authorize(
         &self,
         channel: Option<&str>,
         access: &AccessControl,
         now_ms: i64,
     ) -> Result<(), String> {
-        self.routes()
-            .try_for_each(|route| route.authorize(channel, access, now_ms))
+        self.destinations()
+            .try_for_each(|destination| destination.authorize(channel, access, now_ms))
     }
 
-    fn routes(&self) -> impl Iterator<Item = &'a Route> {
+    fn destinations(&self) -> impl Iterator<Item = &'a Destination> {
         let last = Some(self.last).filter(|last| last.id != self.first.id);
         std::iter::once(self.first).chain(last)
     }

@@ -1,8 +1,8 @@
-//! Routes, and the keys with which they sign what they send.
+//! DeliveryService, and the keys with which they sign what they send.
 //!
-//! Each route has one [`queue`] of deliveries. Servers cache the routes. Every change to a
-//! definition updates [`version`] and is logged for [`changed_between`], but changes to a route's
-//! [`RouteStatus`] are not.
+//! Each destination has one [`queue`] of deliveries. Servers cache the destinations. Every change to a
+//! definition updates [`version`] and is logged for [`changed_between`], but changes to a destination's
+//! [`DestinationStatus`] are not.
 //!
 //! Functions that write require [`super::lock_hub`], which also orders the row locks of concurrent
 //! transactions.
@@ -12,23 +12,23 @@ use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Param, Row, Sql};
 use std::time::Duration;
 
-/// The name of the queue of timers that purge the deliveries of deleted routes. A timer's key is
-/// the route's id.
+/// The name of the queue of timers that purge the deliveries of deleted destinations. A timer's key is
+/// the destination's id.
 pub const PURGE_QUEUE: &str = "route-purges";
 
 /// How long the deliveries of a crashed server stay claimed.
 pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 
-/// The longest time for which a failing route delays the next attempt of an urgent page.
+/// The longest time for which a failing destination delays the next attempt of an urgent page.
 pub const MAX_PAGE_PAUSE: Duration = Duration::from_secs(60);
 const MAX_PAGE_PAUSE_MS: i64 = MAX_PAGE_PAUSE.as_millis() as i64;
 
-const FEED: &str = "routes";
+const FEED: &str = "destinations";
 
-/// The id of a route, which is also the id of its queue.
-pub type RouteId = QueueId;
+/// The id of a destination, which is also the id of its queue.
+pub type DestinationId = QueueId;
 
-/// The definition of a route.
+/// The definition of a destination.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Definition {
     /// The owning principal, as JSON.
@@ -53,9 +53,9 @@ pub struct Definition {
     pub is_ended: bool,
 }
 
-/// The results of a route's latest attempts. Times are in milliseconds since the Unix epoch.
+/// The results of a destination's latest attempts. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default)]
-pub struct RouteStatus {
+pub struct DestinationStatus {
     /// Whether the latest attempt failed.
     pub is_failing: bool,
     pub success_ms: Option<i64>,
@@ -63,12 +63,12 @@ pub struct RouteStatus {
     pub error_ms: Option<i64>,
 }
 
-/// A stored route.
+/// A stored destination.
 #[derive(Clone)]
-pub struct StoredRoute {
-    pub id: RouteId,
+pub struct StoredDestination {
+    pub id: DestinationId,
     pub definition: Definition,
-    pub status: RouteStatus,
+    pub status: DestinationStatus,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
 }
@@ -78,42 +78,42 @@ macro_rules! select {
         concat!(
             "SELECT queue, owner, source, target, fingerprint, person, conditions, secret,
                 is_device, token, is_ended, is_failing, success_ms, error, error_ms, created_ms
-            FROM route ",
+            FROM destination ",
             $condition
         )
     };
 }
 
-/// The condition that selects the due pages of a route. Their keys start with `page-`.
+/// The condition that selects the due pages of a destination. Their keys start with `page-`.
 macro_rules! due_pages {
-    ($route:literal) => {
+    ($destination:literal) => {
         concat!(
             "priority > 0 AND job.queue = ",
-            $route,
+            $destination,
             " AND priority IN (1, 2, 3, 4, 5) AND due_ms <= now_ms() AND key LIKE 'page-%'"
         )
     };
 }
 
-/// The condition that a route may send. A pause holds its pages back for at most [`MAX_PAGE_PAUSE`]
+/// The condition that a destination may send. A pause holds its pages back for at most [`MAX_PAGE_PAUSE`]
 /// after the error, which must be the parameter `$1` in milliseconds.
 macro_rules! may_send {
     () => {
         concat!(
             "(paused_until_ms <= now_ms() OR error_ms + $1 <= now_ms()
                 AND EXISTS (SELECT 1 FROM job WHERE ",
-            due_pages!("route.queue"),
+            due_pages!("destination.queue"),
             "))"
         )
     };
 }
 
-/// Returns the [`feed::etag`] of the routes' definitions, the silences and the signing keys.
+/// Returns the [`feed::etag`] of the destinations' definitions, the silences and the signing keys.
 pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
     feed::etag(sql, FEED)
 }
 
-/// Returns the routes that were created, changed or deleted between two values of [`version`].
+/// Returns the destinations that were created, changed or deleted between two values of [`version`].
 ///
 /// Returns `None` if the log does not lead from one to the other, as after a long outage, a
 /// failover or a restore.
@@ -121,58 +121,62 @@ pub fn changed_between(
     sql: &mut dyn Sql,
     from: i64,
     to: i64,
-) -> Result<Option<Vec<RouteId>>, Error> {
-    let changes = feed::keys_between::<Vec<RouteId>>(sql, FEED, from, to)?;
+) -> Result<Option<Vec<DestinationId>>, Error> {
+    let changes = feed::keys_between::<Vec<DestinationId>>(sql, FEED, from, to)?;
     Ok(changes.map(|ids| ids.concat()))
 }
 
-/// Returns all routes.
-pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredRoute>, Error> {
+/// Returns all destinations.
+pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
     sql.query(select!(""), &[])?.iter().map(decode).collect()
 }
 
-/// Returns the routes with these ids, oldest first.
-pub fn load(sql: &mut dyn Sql, ids: &[RouteId]) -> Result<Vec<StoredRoute>, Error> {
+/// Returns the destinations with these ids, oldest first.
+pub fn load(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<Vec<StoredDestination>, Error> {
     let rows = sql.query(select!("WHERE queue = ANY($1) ORDER BY queue"), &[&ids])?;
     rows.iter().map(decode).collect()
 }
 
-/// Returns the routes that lead to one destination.
-pub fn with_fingerprint(sql: &mut dyn Sql, fingerprint: &str) -> Result<Vec<StoredRoute>, Error> {
+/// Returns the destinations that lead to one destination.
+pub fn with_fingerprint(
+    sql: &mut dyn Sql,
+    fingerprint: &str,
+) -> Result<Vec<StoredDestination>, Error> {
     let rows = sql.query(select!("WHERE fingerprint = $1"), &[&fingerprint])?;
     rows.iter().map(decode).collect()
 }
 
-/// Returns the number of routes.
+/// Returns the number of destinations.
 pub fn count(sql: &mut dyn Sql) -> Result<usize, Error> {
-    sql.query_one("SELECT count(*) FROM route", &[])?.get(0)
-}
-
-/// Returns the number of routes that the principal `owner` owns.
-pub fn count_owned(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
-    let select = "SELECT count(*) FROM route WHERE owner = $1";
-    sql.query_one(select, &[&owner])?.get(0)
-}
-
-/// Returns the number of routes that have the same source as `route`, which leads from a person.
-pub fn count_from_person(sql: &mut dyn Sql, route: &Definition) -> Result<usize, Error> {
-    let select = "SELECT count(*) FROM route WHERE person = $1 AND source = $2";
-    sql.query_one(select, &[&route.person, &route.source])?
+    sql.query_one("SELECT count(*) FROM destination", &[])?
         .get(0)
 }
 
-/// Returns the routes that the principal `owner` owns.
-pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<StoredRoute>, Error> {
+/// Returns the number of destinations that the principal `owner` owns.
+pub fn count_owned(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
+    let select = "SELECT count(*) FROM destination WHERE owner = $1";
+    sql.query_one(select, &[&owner])?.get(0)
+}
+
+/// Returns the number of destinations that have the same source as `destination`, which leads from a person.
+pub fn count_from_person(sql: &mut dyn Sql, destination: &Definition) -> Result<usize, Error> {
+    let select = "SELECT count(*) FROM destination WHERE person = $1 AND source = $2";
+    sql.query_one(select, &[&destination.person, &destination.source])?
+        .get(0)
+}
+
+/// Returns the destinations that the principal `owner` owns.
+pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<StoredDestination>, Error> {
     let rows = sql.query(select!("WHERE owner = $1"), &[&owner])?;
     rows.iter().map(decode).collect()
 }
 
-/// Returns the number of routes that work, that are failing and that have ended.
+/// Returns the number of destinations that work, that are failing and that have ended.
 pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 3], Error> {
     let select = "SELECT count(CASE WHEN NOT is_ended AND NOT is_failing THEN 1 END),
             count(CASE WHEN NOT is_ended AND is_failing THEN 1 END),
             count(CASE WHEN is_ended THEN 1 END)
-        FROM route";
+        FROM destination";
     let row = sql.query_one(select, &[])?;
     Ok([row.get(0)?, row.get(1)?, row.get(2)?])
 }
@@ -185,8 +189,8 @@ pub fn account_exists(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<b
         .is_some())
 }
 
-/// Creates a route with an empty queue, and returns its id.
-pub fn create(sql: &mut dyn Sql, route: &Definition) -> Result<RouteId, Error> {
+/// Creates a destination with an empty queue, and returns its id.
+pub fn create(sql: &mut dyn Sql, destination: &Definition) -> Result<DestinationId, Error> {
     // A queue's name must be unique, but the id that makes it so is not known yet.
     let id = queue::open(sql, "route/new")?;
     sql.execute(
@@ -194,55 +198,57 @@ pub fn create(sql: &mut dyn Sql, route: &Definition) -> Result<RouteId, Error> {
         &[&id, &format!("route/{id}")],
     )?;
 
-    let insert = "INSERT INTO route (queue, owner, source, target, fingerprint, person, conditions,
+    let insert =
+        "INSERT INTO destination (queue, owner, source, target, fingerprint, person, conditions,
             secret, is_device, token, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, now_ms())";
     sql.execute(
         insert,
         &[
             &id,
-            &route.owner,
-            &route.source,
-            &route.target,
-            &route.fingerprint,
-            &route.person,
-            &route.conditions,
-            &route.secret,
-            &route.is_device,
-            &route.token,
+            &destination.owner,
+            &destination.source,
+            &destination.target,
+            &destination.fingerprint,
+            &destination.person,
+            &destination.conditions,
+            &destination.secret,
+            &destination.is_device,
+            &destination.token,
         ],
     )?;
     bump_version(sql, &[id])?;
     Ok(id)
 }
 
-/// Replaces the target, conditions, token and `is_ended` flag of a route.
-pub fn update(sql: &mut dyn Sql, id: RouteId, route: &Definition) -> Result<(), Error> {
-    let update = "UPDATE route SET target = $2, fingerprint = $3, conditions = $4, token = $5,
+/// Replaces the target, conditions, token and `is_ended` flag of a destination.
+pub fn update(sql: &mut dyn Sql, id: DestinationId, destination: &Definition) -> Result<(), Error> {
+    let update =
+        "UPDATE destination SET target = $2, fingerprint = $3, conditions = $4, token = $5,
             is_ended = $6
         WHERE queue = $1";
     sql.execute(
         update,
         &[
             &id,
-            &route.target,
-            &route.fingerprint,
-            &route.conditions,
-            &route.token,
-            &route.is_ended,
+            &destination.target,
+            &destination.fingerprint,
+            &destination.conditions,
+            &destination.token,
+            &destination.is_ended,
         ],
     )?;
     bump_version(sql, &[id])
 }
 
-/// Deletes routes. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
-pub fn delete(sql: &mut dyn Sql, ids: &[RouteId]) -> Result<(), Error> {
+/// Deletes destinations. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
+pub fn delete(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<(), Error> {
     if ids.is_empty() {
         return Ok(());
     }
 
     sql.request_scrub();
-    sql.execute("DELETE FROM route WHERE queue = ANY($1)", &[&ids])?;
+    sql.execute("DELETE FROM destination WHERE queue = ANY($1)", &[&ids])?;
     for id in ids {
         let timer = NewJob {
             key: Some(&id.to_string()),
@@ -254,17 +260,21 @@ pub fn delete(sql: &mut dyn Sql, ids: &[RouteId]) -> Result<(), Error> {
     bump_version(sql, ids)
 }
 
-/// Returns the routes that [`remove_account`] transfers.
-pub fn transferable(sql: &mut dyn Sql, account: &str, owner: &str) -> Result<Vec<RouteId>, Error> {
-    let select = "SELECT queue FROM route WHERE owner = $2 AND coalesce(person, '') <> $1
+/// Returns the destinations that [`remove_account`] transfers.
+pub fn transferable(
+    sql: &mut dyn Sql,
+    account: &str,
+    owner: &str,
+) -> Result<Vec<DestinationId>, Error> {
+    let select = "SELECT queue FROM destination WHERE owner = $2 AND coalesce(person, '') <> $1
         ORDER BY queue";
     ids(&sql.query(select, &[&account, &owner])?)
 }
 
-/// Deletes the routes from and to an account, and transfers the other routes of the principal
+/// Deletes the destinations from and to an account, and transfers the other destinations of the principal
 /// `owner` to `new_owner`.
 ///
-/// Unless the account `was_admin`, the routes that would gain permissions are disabled: those that
+/// Unless the account `was_admin`, the destinations that would gain permissions are disabled: those that
 /// lead out of the hub, and those from a pattern.
 pub fn remove_account(
     sql: &mut dyn Sql,
@@ -273,18 +283,21 @@ pub fn remove_account(
     new_owner: &str,
     was_admin: bool,
 ) -> Result<(), Error> {
-    let personal = sql.query("SELECT queue FROM route WHERE person = $1", &[&account])?;
+    let personal = sql.query(
+        "SELECT queue FROM destination WHERE person = $1",
+        &[&account],
+    )?;
     delete(sql, &ids(&personal)?)?;
 
     if !was_admin {
-        let disable = "UPDATE route SET is_ended = true, error = $2, error_ms = now_ms()
+        let disable = "UPDATE destination SET is_ended = true, error = $2, error_ms = now_ms()
             WHERE owner = $1
                 AND (target NOT LIKE 'person:%' OR source LIKE '%*%' OR source LIKE '%>%')";
         let error = "its owner was deleted; the route is disabled until you retry it";
         sql.execute(disable, &[&owner, &error])?;
     }
 
-    let update = "UPDATE route SET owner = $2 WHERE owner = $1 RETURNING queue";
+    let update = "UPDATE destination SET owner = $2 WHERE owner = $1 RETURNING queue";
     let transferred = ids(&sql.query(update, &[&owner, &new_owner])?)?;
     if !transferred.is_empty() {
         bump_version(sql, &transferred)?;
@@ -294,26 +307,29 @@ pub fn remove_account(
 
 /// Deletes the devices that were registered with one of these tokens.
 pub fn delete_devices_of_tokens(sql: &mut dyn Sql, tokens: &[String]) -> Result<(), Error> {
-    let rows = sql.query("SELECT queue FROM route WHERE token = ANY($1)", &[&tokens])?;
+    let rows = sql.query(
+        "SELECT queue FROM destination WHERE token = ANY($1)",
+        &[&tokens],
+    )?;
     delete(sql, &ids(&rows)?)
 }
 
 /// Deletes an account's devices that no existing token has registered.
 pub fn delete_devices_without_token(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
-    let select = "SELECT queue FROM route WHERE person = $1 AND is_device
-        AND NOT EXISTS (SELECT 1 FROM token WHERE token.id = route.token)";
+    let select = "SELECT queue FROM destination WHERE person = $1 AND is_device
+        AND NOT EXISTS (SELECT 1 FROM token WHERE token.id = destination.token)";
     let rows = sql.query(select, &[&account])?;
     delete(sql, &ids(&rows)?)
 }
 
-/// Returns the routes that have a due delivery and are not paused, each with whether one is about
+/// Returns the destinations that have a due delivery and are not paused, each with whether one is about
 /// an alert.
-pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(RouteId, bool)>, Error> {
+pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, bool)>, Error> {
     let select = concat!(
         "SELECT queue, EXISTS (SELECT 1 FROM job
-            WHERE priority > 0 AND job.queue = route.queue AND due_ms <= now_ms())
-        FROM route
-        WHERE (SELECT min(due_ms) FROM job WHERE job.queue = route.queue) <= now_ms() AND ",
+            WHERE priority > 0 AND job.queue = destination.queue AND due_ms <= now_ms())
+        FROM destination
+        WHERE (SELECT min(due_ms) FROM job WHERE job.queue = destination.queue) <= now_ms() AND ",
         may_send!()
     );
     let rows = sql.query(select, &[&MAX_PAGE_PAUSE_MS])?;
@@ -322,26 +338,29 @@ pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(RouteId, bool)>, Error> {
         .collect()
 }
 
-/// Returns the subset of `routes` that exist and are not paused.
-pub fn active(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<Vec<RouteId>, Error> {
+/// Returns the subset of `destinations` that exist and are not paused.
+pub fn active(
+    sql: &mut dyn Sql,
+    destinations: &[DestinationId],
+) -> Result<Vec<DestinationId>, Error> {
     let select = concat!(
-        "SELECT queue FROM route WHERE queue = ANY($2) AND ",
+        "SELECT queue FROM destination WHERE queue = ANY($2) AND ",
         may_send!()
     );
-    ids(&sql.query(select, &[&MAX_PAGE_PAUSE_MS, &routes])?)
+    ids(&sql.query(select, &[&MAX_PAGE_PAUSE_MS, &destinations])?)
 }
 
-/// Returns the number of a route's due pages that have exactly this priority, and of their owners.
+/// Returns the number of a destination's due pages that have exactly this priority, and of their owners.
 pub fn count_due_pages(
     sql: &mut dyn Sql,
-    route: RouteId,
+    destination: DestinationId,
     priority: u8,
 ) -> Result<(i64, usize), Error> {
     let select = concat!(
         "SELECT count(*), count(DISTINCT owner) FROM job WHERE priority = $2 AND ",
         due_pages!("$1")
     );
-    let row = sql.query_one(select, &[&route, &u16::from(priority)])?;
+    let row = sql.query_one(select, &[&destination, &u16::from(priority)])?;
     Ok((row.get(0)?, row.get(1)?))
 }
 
@@ -349,7 +368,7 @@ pub fn count_due_pages(
 /// milliseconds since the Unix epoch.
 pub fn oldest_due_page_ms(
     sql: &mut dyn Sql,
-    route: RouteId,
+    destination: DestinationId,
     priority: u8,
     owner: Option<&str>,
 ) -> Result<Option<i64>, Error> {
@@ -358,38 +377,46 @@ pub fn oldest_due_page_ms(
         WHERE priority <= $2 AND owner = coalesce($3, owner) AND NOT is_leased AND ",
         due_pages!("$1")
     );
-    sql.query_one(select, &[&route, &u16::from(priority), &owner])?
+    sql.query_one(select, &[&destination, &u16::from(priority), &owner])?
         .get(0)
 }
 
-/// Returns `true` if the latest attempt of a route has failed, at `since_ms` or later. The time is
+/// Returns `true` if the latest attempt of a destination has failed, at `since_ms` or later. The time is
 /// in milliseconds since the Unix epoch.
-pub fn has_failed_since(sql: &mut dyn Sql, route: RouteId, since_ms: i64) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM route
+pub fn has_failed_since(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    since_ms: i64,
+) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM destination
         WHERE queue = $1 AND is_failing AND error_ms BETWEEN $2 AND now_ms())";
-    sql.query_one(select, &[&route, &since_ms])?.get(0)
+    sql.query_one(select, &[&destination, &since_ms])?.get(0)
 }
 
-/// Returns when a route's token bucket for pages is full again, in milliseconds since the Unix
+/// Returns when a destination's token bucket for pages is full again, in milliseconds since the Unix
 /// epoch.
-pub fn bucket_full_ms(sql: &mut dyn Sql, route: RouteId) -> Result<i64, Error> {
-    let select = "SELECT bucket_full_ms FROM route WHERE queue = $1";
-    sql.query_one(select, &[&route])?.get(0)
+pub fn bucket_full_ms(sql: &mut dyn Sql, destination: DestinationId) -> Result<i64, Error> {
+    let select = "SELECT bucket_full_ms FROM destination WHERE queue = $1";
+    sql.query_one(select, &[&destination])?.get(0)
 }
 
 /// Sets [`bucket_full_ms`].
-pub fn set_bucket_full_ms(sql: &mut dyn Sql, route: RouteId, full_ms: i64) -> Result<(), Error> {
-    let update = "UPDATE route SET bucket_full_ms = $2 WHERE queue = $1";
-    sql.execute(update, &[&route, &full_ms]).map(drop)
+pub fn set_bucket_full_ms(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    full_ms: i64,
+) -> Result<(), Error> {
+    let update = "UPDATE destination SET bucket_full_ms = $2 WHERE queue = $1";
+    sql.execute(update, &[&destination, &full_ms]).map(drop)
 }
 
-/// Postpones a route's due pages of at most this priority to `until_ms`, in milliseconds since the
+/// Postpones a destination's due pages of at most this priority to `until_ms`, in milliseconds since the
 /// Unix epoch. `owner` selects one sender's.
 ///
 /// Returns leases on them, which last until they are claimed, held again or replaced.
 pub fn hold_pages(
     sql: &mut dyn Sql,
-    route: RouteId,
+    destination: DestinationId,
     priority: u8,
     owner: Option<&str>,
     until_ms: i64,
@@ -406,97 +433,112 @@ pub fn hold_pages(
             fence: row.get(1)?,
         })
     };
-    let rows = sql.query(update, &[&route, &u16::from(priority), &until_ms, &owner])?;
+    let rows = sql.query(
+        update,
+        &[&destination, &u16::from(priority), &until_ms, &owner],
+    )?;
     rows.iter().map(decode).collect()
 }
 
-/// Returns the number of a route's deliveries. The cost is linear in their number.
-pub fn count_jobs(sql: &mut dyn Sql, route: RouteId) -> Result<u64, Error> {
-    sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&route])?
+/// Returns the number of a destination's deliveries. The cost is linear in their number.
+pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, Error> {
+    sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])?
         .get(0)
 }
 
-/// Returns the ids of a route's oldest deliveries, without which the rest fit into `max_bytes`. The
+/// Returns the ids of a destination's oldest deliveries, without which the rest fit into `max_bytes`. The
 /// cost is linear in the number of deliveries.
-pub fn excess_jobs(sql: &mut dyn Sql, route: RouteId, max_bytes: usize) -> Result<Vec<i64>, Error> {
+pub fn excess_jobs(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    max_bytes: usize,
+) -> Result<Vec<i64>, Error> {
     let select = "SELECT id FROM (
             SELECT id, sum(bytes) OVER (ORDER BY id DESC) AS total FROM job WHERE queue = $1
         ) AS newer WHERE total > CAST($2 AS BIGINT) ORDER BY id";
-    ids(&sql.query(select, &[&route, &max_bytes])?)
+    ids(&sql.query(select, &[&destination, &max_bytes])?)
 }
 
-/// Records that the targets of `routes` have accepted a delivery. If one had been failing, the
+/// Records that the targets of `destinations` have accepted a delivery. If one had been failing, the
 /// deliveries about alerts that wait for a retry become due within a second.
-pub fn record_success(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<(), Error> {
+pub fn record_success(sql: &mut dyn Sql, destinations: &[DestinationId]) -> Result<(), Error> {
     /// After this many attempts, a follow-up returns to its backoff, so that it keeps the rest.
     const MAX_EARLY_ATTEMPTS: i64 = 15;
 
     // The delay bounds the retries of a page that fails while other deliveries succeed.
     let retry = "UPDATE job SET due_ms = now_ms() + 1000
-        WHERE priority > 0 AND queue = (SELECT queue FROM route WHERE queue = $1 AND is_failing)
+        WHERE priority > 0 AND queue = (SELECT queue FROM destination WHERE queue = $1 AND is_failing)
             AND due_ms > now_ms() + 1000 AND attempts > 0 AND NOT is_leased
             AND (key LIKE 'page-%' OR attempts < $2)";
-    let params = |id: &RouteId| vec![Param::Int(*id), Param::Int(MAX_EARLY_ATTEMPTS)];
-    sql.execute_many(retry, &Vec::from_iter(routes.iter().map(params)))?;
+    let params = |id: &DestinationId| vec![Param::Int(*id), Param::Int(MAX_EARLY_ATTEMPTS)];
+    sql.execute_many(retry, &Vec::from_iter(destinations.iter().map(params)))?;
 
-    let update = "UPDATE route SET success_ms = now_ms(), is_failing = false,
+    let update = "UPDATE destination SET success_ms = now_ms(), is_failing = false,
             is_failure_reported = false,
             failed_priority = CASE WHEN failed_priority > 0 AND EXISTS (SELECT 1 FROM alert_delivery
-                WHERE route = $1 AND state IN ('queued', 'retrying') AND attempts > 0 AND step >= 0
+                WHERE destination = $1 AND state IN ('queued', 'retrying') AND attempts > 0 AND step >= 0
             ) THEN failed_priority ELSE 0 END
         WHERE queue = $1";
-    let rows: Vec<_> = routes.iter().map(|id| vec![Param::Int(*id)]).collect();
+    let rows: Vec<_> = destinations
+        .iter()
+        .map(|id| vec![Param::Int(*id)])
+        .collect();
     sql.execute_many(update, &rows).map(drop)
 }
 
-/// Records that a page with this priority is overdue because its route fails.
-pub fn record_failed_page(sql: &mut dyn Sql, route: RouteId, priority: u8) -> Result<(), Error> {
-    let update = "UPDATE route SET failed_priority = $2 WHERE queue = $1 AND failed_priority < $2";
-    sql.execute(update, &[&route, &u16::from(priority)])
+/// Records that a page with this priority is overdue because its destination fails.
+pub fn record_failed_page(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    priority: u8,
+) -> Result<(), Error> {
+    let update =
+        "UPDATE destination SET failed_priority = $2 WHERE queue = $1 AND failed_priority < $2";
+    sql.execute(update, &[&destination, &u16::from(priority)])
         .map(drop)
 }
 
-/// Returns the routes that have not caught up with their pages since [`record_failed_page`], each
+/// Returns the destinations that have not caught up with their pages since [`record_failed_page`], each
 /// with the highest priority of those.
-pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(RouteId, u8)>, Error> {
+pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, u8)>, Error> {
     let select =
-        "SELECT queue, failed_priority FROM route WHERE failed_priority > 0 ORDER BY queue";
+        "SELECT queue, failed_priority FROM destination WHERE failed_priority > 0 ORDER BY queue";
     let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
     sql.query(select, &[])?.iter().map(decode).collect()
 }
 
-/// Records a failed attempt, and stops the route's deliveries for `pause`.
+/// Records a failed attempt, and stops the destination's deliveries for `pause`.
 pub fn record_error(
     sql: &mut dyn Sql,
-    route: RouteId,
+    destination: DestinationId,
     error: &str,
     pause: Duration,
 ) -> Result<(), Error> {
-    let update = "UPDATE route SET error = $2, error_ms = now_ms(), is_failing = true,
+    let update = "UPDATE destination SET error = $2, error_ms = now_ms(), is_failing = true,
             paused_until_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3
                 ELSE paused_until_ms END
         WHERE queue = $1";
-    sql.execute(update, &[&route, &error, &(pause.as_millis() as i64)])
+    sql.execute(update, &[&destination, &error, &(pause.as_millis() as i64)])
         .map(drop)
 }
 
 /// Records that the owner is being notified of a failure. Returns `false` if that has already
-/// happened since the route's last success.
-pub fn mark_failure_reported(sql: &mut dyn Sql, route: RouteId) -> Result<bool, Error> {
-    let update = "UPDATE route SET is_failure_reported = true
+/// happened since the destination's last success.
+pub fn mark_failure_reported(sql: &mut dyn Sql, destination: DestinationId) -> Result<bool, Error> {
+    let update = "UPDATE destination SET is_failure_reported = true
         WHERE queue = $1 AND NOT is_failure_reported";
-    Ok(sql.execute(update, &[&route])? > 0)
+    Ok(sql.execute(update, &[&destination])? > 0)
 }
 
-/// Ends a route's pause, and makes its deliveries due now, in their original order.
-pub fn retry_now(sql: &mut dyn Sql, route: RouteId) -> Result<(), Error> {
+/// Ends a destination's pause, and makes its deliveries due now, in their original order.
+pub fn retry_now(sql: &mut dyn Sql, destination: DestinationId) -> Result<(), Error> {
     sql.execute(
-        "UPDATE route SET paused_until_ms = 0 WHERE queue = $1",
-        &[&route],
+        "UPDATE destination SET paused_until_ms = 0 WHERE queue = $1",
+        &[&destination],
     )?;
     let update = "UPDATE job SET due_ms = created_ms
         WHERE queue = $1 AND due_ms > now_ms() AND NOT is_leased";
-    sql.execute(update, &[&route]).map(drop)
+    sql.execute(update, &[&destination]).map(drop)
 }
 
 /// Returns the signing key with this name, if it has been generated.
@@ -516,8 +558,8 @@ pub fn ensure_signing_key(sql: &mut dyn Sql, name: &str, secret: &str) -> Result
     bump_version(sql, &[])
 }
 
-/// Advances [`version`], and logs the routes that have `changed`.
-pub(super) fn bump_version(sql: &mut dyn Sql, changed: &[RouteId]) -> Result<(), Error> {
+/// Advances [`version`], and logs the destinations that have `changed`.
+pub(super) fn bump_version(sql: &mut dyn Sql, changed: &[DestinationId]) -> Result<(), Error> {
     feed::record(sql, FEED, Some(serde_json::json!(changed).to_string())).map(drop)
 }
 
@@ -525,8 +567,8 @@ fn ids(rows: &[Row]) -> Result<Vec<i64>, Error> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-fn decode(row: &Row) -> Result<StoredRoute, Error> {
-    Ok(StoredRoute {
+fn decode(row: &Row) -> Result<StoredDestination, Error> {
+    Ok(StoredDestination {
         id: row.get(0)?,
         definition: Definition {
             owner: row.get(1)?,
@@ -540,7 +582,7 @@ fn decode(row: &Row) -> Result<StoredRoute, Error> {
             token: row.get(9)?,
             is_ended: row.get(10)?,
         },
-        status: RouteStatus {
+        status: DestinationStatus {
             is_failing: row.get(11)?,
             success_ms: row.get(12)?,
             error: row.get(13)?,
