@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::rt;
 use crate::session::CommandKind;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, RouteTestReply};
+use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, TestReply};
 use hubbub_shared::{Code, ProtocolError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -207,7 +207,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Rejected`] if there is no such route, or the client may not manage it. A
     /// target's failure is not an error.
-    pub async fn test_route(&self, id: u64) -> Result<RouteTestReply, Error> {
+    pub async fn test_route(&self, id: u64) -> Result<TestReply, Error> {
         let line = CommandLine::new("route")
             .text("action", "test")
             .number("route_id", id);

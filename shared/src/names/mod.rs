@@ -247,6 +247,18 @@ pub fn validate_channel_name(text: &str) -> Result<&str, ProtocolError> {
     Ok(name)
 }
 
+impl serde::Serialize for Pattern {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for Pattern {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Pattern, D::Error> {
+        Pattern::parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
+}
+
 impl Pattern {
     /// Parses a pattern, stripping an IRC-style leading `#`. Fails with `bad-channel` if it is
     /// invalid.

@@ -305,17 +305,51 @@ commands! {
         "cancel a scheduled message by its id, or by its channel and your key"
         [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission -> Done;
     Route "route" [] "add|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]"
-        "send the messages of a channel, a pattern or person:NAME to a target such as a webhook \
-         URL, mailto:ADDRESS or person:NAME; the options are priority=, hours=8-22, tz=, and for \
-         alerts after=, repeat= and until=; test sends a test notification, and retry sends the \
-         waiting ones now"
+        "forward the messages of a channel or pattern to a target such as a webhook URL or \
+         mailto:ADDRESS; the options are priority=, hours=8-22 and tz=; test sends a test \
+         notification, and retry sends the waiting ones now"
         [req("action", Choice(&["add", "delete", "test", "retry"])), opt("source", Word),
          opt("target", Word), opt("priority", Flag), opt("hours", Flag), opt("tz", Flag),
-         opt("after", Flag), opt("repeat", Flag), opt("until", Flag), opt("route_id", JsonOnly)]
-        AnyPermission -> Route | RouteTest | Done;
+         opt("route_id", JsonOnly)] Admin -> Route | Test | Done;
     Routes "routes" ["list routes"] "[PATTERN]"
-        "list routes with their backlog, last success and last error"
+        "list routes with their backlog, last success and last error; only admins see any"
         [opt("match", Word)] AnyPermission -> Routes, ReadOnly;
+    Contact "contact" [] "add|verify|delete|test|retry [TARGET|ID] [CODE] [OPTION=VALUE…]"
+        "manage how you are reached, such as mailto:ADDRESS; add also changes after=, label=, \
+         priority=, hours= and tz=; verify without a CODE sends a new one; admins may name a person="
+        [req("action", Choice(&["add", "verify", "delete", "test", "retry"])), opt("person", Flag),
+         opt("target", Word), opt("after", Flag), opt("code", Word), opt("label", Flag),
+         opt("priority", Flag), opt("hours", Flag), opt("tz", Flag), opt("dry_run", Flag)]
+        AnyPermission -> Contact | Test | Done;
+    Contacts "contacts" ["list contacts"] "[PERSON]"
+        "list your contact methods; admins see those of everybody, or of one person"
+        [opt("person", Word)] AnyPermission -> Contacts, ReadOnly;
+    Rotation "rotation" [] "set|override|cancel|delete NAME [OPTION=VALUE…] [PERSON…|ID]"
+        "let people take turns being on call; set takes every=1w, from=\"Mon 09:00\", tz=, hours= and \
+         immediately=on; override puts one person on call from= a time and for= a duration, and \
+         cancel removes an override; dry_run=on only previews"
+        [req("action", Choice(&["set", "override", "cancel", "delete"])), req("name", Word),
+         opt("every", Flag), opt("from", Flag), opt("for", Flag), opt("tz", Flag),
+         opt("hours", Flag), opt("immediately", Flag), opt("dry_run", Flag), opt("people", Words)]
+        AnyPermission -> Rotation | Done;
+    Rotations "rotations" ["list rotations"] "[NAME] [from=TIME] [for=TIME]"
+        "list rotations with their shifts, by default in the next two weeks"
+        [opt("name", Word), opt("from", Flag), opt("for", Flag)] AnyPermission
+        -> Rotations, ReadOnly;
+    Policy "policy" [] "set|delete|test NAME [channels=A,B] [OPTION=VALUE…] [STEP…]"
+        "set who is paged for the alerts of some channels; a step is [DELAY=]RECIPIENT,… with \
+         person:NAME, rotation:NAME, rotation:NAME+1, admins or an outside target; the options are \
+         repeat=, priority=, hours= and tz=; dry_run=on only previews"
+        [req("action", Choice(&["set", "delete", "test"])), req("name", Word),
+         opt("channels", Flag), opt("repeat", Flag), opt("priority", Flag), opt("hours", Flag),
+         opt("tz", Flag), opt("dry_run", Flag), opt("steps", Words), opt("preview", JsonOnly)]
+        Admin -> Policy | Test | Done;
+    Policies "policies" ["list policies"] "" "list the escalation policies" [] AnyPermission
+        -> Policies, ReadOnly;
+    Oncall "oncall" [] "[CHANNEL] [priority=PRIORITY] [at=TIME]"
+        "show who is on call, whom an alert would page and how, and what is wrong with that"
+        [opt("channel", Word), opt("priority", Flag), opt("at", Flag)] AnyPermission
+        -> Oncall, ReadOnly;
     PushKey "pushkey" [] "" "show the public key with which browsers subscribe to Web Push"
         [] AnyPermission -> PushKey, ReadOnly;
     Alert "alert" [] "open|ack|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"
@@ -331,7 +365,7 @@ commands! {
         [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
         AnyPermission -> Alerts, ReadOnly;
     Silence "silence" [] "CHANNEL TIME|off [REASON…]"
-        "stop the routes of a channel or pattern for a time such as 2h; subscribers are not \
+        "stop the pages and routes of a channel or pattern for a time such as 2h; subscribers are not \
          affected"
         [req("channel", Word), req("for", Word), opt("reason", RestOfLine)] Read(Channel)
         -> Silences | Done;

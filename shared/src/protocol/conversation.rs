@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 pub enum NotifyLevel {
     /// Every message.
     All,
-    /// Mentions, direct messages, alerts and high-priority messages.
+    /// Mentions and direct messages. An open client also notifies of alerts and high-priority
+    /// messages.
     #[default]
     Mentions,
-    /// None. The hub still sends alerts on the account's routes.
+    /// None. Escalation policies still page the account.
     Muted,
 }
 
@@ -102,4 +103,24 @@ pub enum ConversationChange {
         /// The channel or pattern.
         channel: String,
     },
+    /// An escalation policy pages the account, whether or not the alert's channel is among its
+    /// conversations. Clients should ring, whatever the notification level.
+    Paged(PageEvent),
+}
+
+/// A page for a person's open clients.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PageEvent {
+    /// The id of the alert's occurrence.
+    pub alert_id: u64,
+    /// The alert's channel.
+    pub channel: String,
+    /// The key that identifies the alert within its channel.
+    pub key: String,
+    /// The alert's title or else its text, in at most 300 bytes.
+    pub summary: String,
+    /// The priority, from 1 to 5.
+    pub priority: u8,
+    /// The number of other alerts that have paged the account at about the same time.
+    pub more: u64,
 }

@@ -1,28 +1,42 @@
 //! The replies to the commands for routes, alerts, silences and monitors.
 
+use super::oncall::Obstacle;
 use crate::message::alert::AlertState;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A route: a subscription that the hub serves by sending each message to a target.
+/// A route: a subscription that the hub serves by sending each message to an outside target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RouteInfo {
     /// The route's id. It is never reused.
     pub id: u64,
-    /// A channel, a pattern or `person:NAME`.
+    /// A channel or a pattern.
     pub source: String,
-    /// The type of the target: `person`, `webhook`, `mail`, `slack`, `discord`, `telegram`,
-    /// `apprise`, `ntfy-ios` or `webpush`.
+    /// The type of the target: `webhook`, `mail`, `slack`, `discord`, `telegram`, `apprise`,
+    /// `ntfy-ios` or, for a contact method, `webpush`, `pushover`, `sms` or `call`.
     pub kind: String,
     /// The target, with its secret parts masked.
     pub target: String,
-    /// The account that owns the route. Absent if the operator owns it.
+    /// The account that added the route. Absent if it was the operator, or has been deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub owner: Option<String>,
+    pub added_by: Option<String>,
     /// The conditions under which the route applies.
     #[serde(flatten)]
-    pub conditions: RouteConditions,
+    pub conditions: Conditions,
+    /// Whether the route works.
+    #[serde(flatten)]
+    pub status: TargetStatus,
+    /// When the route was created (RFC 3339).
+    pub created_at: String,
+}
+
+/// The results of the deliveries of a route or a contact method.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TargetStatus {
+    /// Whether the target works.
+    pub state: TargetState,
     /// The number of deliveries that are queued or in progress.
     pub waiting: u64,
     /// When the target last accepted a delivery (RFC 3339).
@@ -34,50 +48,40 @@ pub struct RouteInfo {
     /// When the most recent error occurred (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error_at: Option<String>,
-    /// Whether the route works.
-    pub state: RouteState,
-    /// When the route was created (RFC 3339).
-    pub created_at: String,
 }
 
-/// The health of a route.
+/// The health of a route or a contact method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum RouteState {
-    /// The latest attempt succeeded, or there has been none.
+pub enum TargetState {
+    /// The contact method receives nothing until its person has entered the code that was sent to it.
+    Unverified,
+    /// Nothing has been sent yet.
+    Untested,
+    /// The latest attempt succeeded.
     Ok,
-    /// The latest attempt failed, or the route lacks a permission or leads to no target.
+    /// The latest attempt failed.
     Failing,
-    /// The target responded that it no longer exists, so the route is disabled.
+    /// The target responded that it no longer exists, so nothing is sent.
     Ended,
 }
 
-/// The conditions under which a route applies. The default matches every message.
+/// The conditions under which a route, a contact method or an escalation policy applies. The default
+/// matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RouteConditions {
-    /// The lowest priority that the route sends, from 1 to 5.
+pub struct Conditions {
+    /// The lowest priority, from 1 to 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
-    /// The time of day during which the route sends, such as `08:00-22:00`. The rest of the day is
-    /// its quiet hours, which priority 5 ignores.
+    /// The weekly hours, such as `08:00-22:00` or `Mon-Fri 08:00-20:00`. For a route or a contact
+    /// method, the rest of the week is its quiet hours, which priority 5 ignores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hours: Option<String>,
     /// The IANA time zone of `hours`, such as `Europe/Berlin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tz: Option<String>,
-    /// If set, the route sends only alerts, once they have been unacknowledged for this many
-    /// seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub after_s: Option<u64>,
-    /// The interval at which the route sends an unacknowledged alert again, in seconds. If absent,
-    /// it grows from 5 minutes to an hour, unless the route only forwards a channel's messages.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repeat_s: Option<u64>,
-    /// How long the repeats continue, in seconds. If absent, until an acknowledgment.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until_s: Option<u64>,
 }
 
 /// The reply to `route add`.
@@ -92,7 +96,7 @@ pub struct RouteReply {
     /// be retrieved again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Why the route cannot reach anyone yet, such as a person without a device.
+    /// Names the conditions that the route has lost, or a mistake in its target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -111,9 +115,9 @@ pub struct RoutesReply {
 /// The result of sending a test notification to one target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RouteTestResult {
-    /// The id of the route that leads to the target.
-    pub route: u64,
+pub struct TestResult {
+    /// The id of the route, the contact method or the policy's outside target.
+    pub id: u64,
     /// The target, with its secret parts masked.
     pub target: String,
     /// Whether the target accepted the notification.
@@ -122,12 +126,12 @@ pub struct RouteTestResult {
     pub response: String,
 }
 
-/// The reply to `route test`.
+/// The reply to `route test`, `contact test` and `policy test`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RouteTestReply {
-    /// One result per target. A route to a person leads to each of that person's targets.
-    pub results: Vec<RouteTestResult>,
+pub struct TestReply {
+    /// One result per target.
+    pub results: Vec<TestResult>,
 }
 
 /// The reply to `pushkey`.
@@ -189,6 +193,9 @@ pub struct AlertInfo {
     /// Whether somebody is being paged. Present while the alert is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paging: Option<PagingStatus>,
+    /// The escalation policy that the alert follows while it is open.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
     /// When the next page is due (RFC 3339), if one is planned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_page_at: Option<String>,
@@ -196,6 +203,22 @@ pub struct AlertInfo {
     /// a single alert.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deliveries: Vec<DeliveryInfo>,
+    /// The recipients that could not be paged, oldest first. Empty unless the command named a single
+    /// alert.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<SkipInfo>,
+}
+
+/// A recipient that an alert's escalation has skipped.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SkipInfo {
+    /// An account, or else the recipient as its policy names it, such as `rotation:ops`.
+    pub recipient: String,
+    /// The cause.
+    pub obstacle: Obstacle,
+    /// When the recipient would have been paged (RFC 3339).
+    pub at: String,
 }
 
 /// Whether an alert that nobody has acknowledged will page somebody, or why not.
@@ -207,11 +230,11 @@ pub enum PagingStatus {
     Active,
     /// A silence holds the pages back.
     Silenced,
-    /// The quiet hours of its routes hold the next page back.
+    /// The quiet hours of its recipients hold the next page back.
     QuietHours,
-    /// Its priority is at most 3, and its routes page only for higher ones.
+    /// Its priority is at most 3, and only higher ones page.
     BelowPriority,
-    /// No route will page anybody. The hub reports that to the admins.
+    /// Its escalation policy reaches nobody. The hub reports that to the admins.
     Nobody,
 }
 
@@ -226,8 +249,11 @@ impl PagingStatus {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DeliveryInfo {
-    /// The id of the route that leads to the target.
-    pub route: u64,
+    /// The id of the route, the contact method or the policy's outside target.
+    pub destination: u64,
+    /// The escalation policy that has paged the target. Absent if the alert was only forwarded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
     /// The type of the target, as in a route's `kind`.
     pub kind: String,
     /// The account that the notification is for, if any.
@@ -255,9 +281,9 @@ pub struct DeliveryInfo {
 pub enum DeliveryReason {
     /// The alert was opened or reopened.
     Opened,
-    /// The alert was still unacknowledged after a route's `after` delay.
+    /// The alert was still unacknowledged after the delay of a step or a contact method.
     Escalated,
-    /// The alert was still unacknowledged after a route's `repeat` interval.
+    /// The alert was still unacknowledged after its policy's `repeat` interval.
     Repeated,
     /// The alert was acknowledged.
     Acked,
@@ -303,7 +329,7 @@ pub struct AlertReply {
     pub duplicate: bool,
     /// The number of subscribers that the alert's message was queued to.
     pub subscribers: u64,
-    /// The number of targets that the channel's routes lead to, now or by escalation. If this and
+    /// The number of targets that the alert's policy and the channel's routes lead to. If this and
     /// `subscribers` are both 0, nobody is notified.
     pub targets: u64,
 }
@@ -460,8 +486,7 @@ pub struct MonitorReply {
     pub created: bool,
     /// The URL that reports a sign of life. It contains a secret that permits nothing else.
     pub ping_url: String,
-    /// The number of targets that the monitor's alert would page within an hour. Routes that only
-    /// forward do not count.
+    /// The number of targets that the monitor's alert would page now, in all steps of its policy.
     pub targets: u64,
 }
 
@@ -488,7 +513,7 @@ macro_rules! display_as_json_name {
 }
 
 display_as_json_name!(
-    RouteState,
+    TargetState,
     PagingStatus,
     DeliveryReason,
     DeliveryState,

@@ -204,29 +204,40 @@ pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
 /// Maximum total size of the scheduled messages of one account or anonymous IP address
 /// (`too-many`).
 pub const MAX_SCHEDULED_BYTES_PER_TENANT: usize = 8 << 20;
-/// The maximum number of routes in a hub. Every server caches them. Further routes are rejected
-/// with `too-many`.
-pub const MAX_ROUTES: usize = 10_000;
-/// The maximum number of routes that a non-admin account owns, including its devices.
-pub const MAX_ROUTES_PER_ACCOUNT: usize = 200;
-/// The maximum number of a non-admin account's routes that delay or repeat alerts.
-pub const MAX_TIMED_ROUTES_PER_ACCOUNT: usize = 20;
-/// The maximum number of routes from one person, such as devices.
-pub const MAX_ROUTES_PER_PERSON: usize = 20;
-/// The maximum number of `route test` commands per hour for a non-admin account, on each server.
-pub const MAX_ROUTE_TESTS_PER_HOUR: u64 = 30;
-/// The maximum number of threads that the `route test` commands of non-admins occupy on each server
-/// (`too-many`). One account may use half, which is enough to test all routes of a person.
-pub const MAX_ROUTE_TEST_THREADS: usize = 2 * MAX_ROUTES_PER_PERSON;
+/// The maximum number of routes, contact methods and outside targets of escalation policies in a
+/// hub. Every server caches them. Further ones are rejected with `too-many`.
+pub const MAX_DESTINATIONS: usize = 10_000;
+/// The maximum number of one person's contact methods.
+pub const MAX_CONTACTS_PER_PERSON: usize = 20;
+/// The longest delay of a contact method, and of the first step of an escalation policy.
+pub const MAX_FIRST_PAGE_DELAY: Duration = Duration::from_secs(3_600);
+/// The maximum number of verification codes per hour for one account, and for one address, on each
+/// server (`rate-limited`).
+pub const MAX_VERIFICATION_CODES_PER_HOUR: u64 = 5;
+/// The number of attempts to enter one verification code.
+pub const MAX_VERIFICATION_ATTEMPTS: u32 = 5;
+/// How long a verification code is valid.
+pub const VERIFICATION_CODE_TTL: Duration = Duration::from_secs(3_600);
+/// The maximum number of `contact test` commands per hour for a non-admin account, on each server.
+pub const MAX_CONTACT_TESTS_PER_HOUR: u64 = 30;
+/// The maximum number of threads that the tests and verification codes of non-admins occupy on each
+/// server (`too-many`). One account may use half, which is enough to test all its contact methods.
+pub const MAX_CONTACT_TEST_THREADS: usize = 2 * MAX_CONTACTS_PER_PERSON;
+/// The maximum number of escalation policies in a hub, and of rotations (`too-many`).
+pub const MAX_POLICIES: usize = 100;
+/// The maximum number of a policy's channels, of its steps, and of the recipients of one step.
+pub const MAX_POLICY_ITEMS: usize = 20;
+/// The maximum number of a rotation's participants, and of its overrides that have not ended.
+pub const MAX_ROTATION_ITEMS: usize = 100;
 /// The maximum size of the deliveries that wait for one route, in bytes, unless
 /// [`Limits::max_job_bytes`] is lower. Beyond it, the oldest are dead-lettered.
 pub const MAX_ROUTE_BACKLOG_BYTES: usize = 64 << 20;
-/// Like [`MAX_ROUTE_BACKLOG_BYTES`], for a route from a person. Its oldest deliveries are dropped;
+/// Like [`MAX_ROUTE_BACKLOG_BYTES`], for a contact method. Its oldest deliveries are dropped;
 /// the messages remain in their channels.
 pub const MAX_PERSON_BACKLOG_BYTES: usize = 4 << 20;
 /// The number of routes that a message may pass through, on any hubs. After that, routes ignore it.
 pub const MAX_HOPS: u8 = 3;
-/// The shortest interval at which a route repeats an alert.
+/// The shortest interval at which an escalation policy repeats a page.
 pub const MIN_ALERT_REPEAT: Duration = Duration::from_secs(30);
 /// The maximum number of unresolved alerts in a hub, not counting those of monitors.
 /// Further alerts are rejected with `too-many`.

@@ -7,5 +7,6 @@ pub mod delivery;
 pub mod error;
 pub mod event;
 pub mod limits;
+pub mod oncall;
 pub mod people;
 pub mod reply;

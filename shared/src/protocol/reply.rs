@@ -9,11 +9,15 @@ use crate::message::id::{MessageId, Seq};
 use crate::protocol::access::{Access, Rule};
 use crate::protocol::conversation::ConversationsReply;
 use crate::protocol::delivery::{
-    AlertReply, AlertsReply, MonitorReply, MonitorsReply, PushKeyReply, RouteReply, RouteTestReply,
-    RoutesReply, SilencesReply,
+    AlertReply, AlertsReply, MonitorReply, MonitorsReply, PushKeyReply, RouteReply, RoutesReply,
+    SilencesReply, TestReply,
 };
 use crate::protocol::event::{Message, StoredDirect};
 use crate::protocol::limits::Limits;
+use crate::protocol::oncall::{
+    ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyReply, RotationReply,
+    RotationsReply,
+};
 use crate::protocol::people::{InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -83,7 +87,14 @@ replies! {
     Retry(RetryReply),
     Route(Box<RouteReply>),
     Routes(RoutesReply),
-    RouteTest(RouteTestReply),
+    Test(TestReply),
+    Contact(Box<ContactReply>),
+    Contacts(ContactsReply),
+    Rotation(Box<RotationReply>),
+    Rotations(RotationsReply),
+    Policy(Box<PolicyReply>),
+    Policies(PoliciesReply),
+    Oncall(Box<OncallReply>),
     PushKey(PushKeyReply),
     Alert(Box<AlertReply>),
     Alerts(AlertsReply),

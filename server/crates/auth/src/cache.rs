@@ -293,6 +293,11 @@ impl AclCache {
         self.private_channels.values()
     }
 
+    /// Iterates over the names of the private channels.
+    pub fn private_channel_names(&self) -> impl Iterator<Item = &str> {
+        self.private_channels.keys().map(|name| &**name)
+    }
+
     /// Adds the deletion of an account, its rules, its ban and its memberships to `changes`. The
     /// name remains reserved.
     ///

@@ -8,7 +8,7 @@ use super::AccessControl;
 use hubbub_hub::{Login, Principal};
 use hubbub_shared::names::{HUB_SENDER, RELAY_SENDER};
 use hubbub_shared::protocol::access::SubjectKind;
-use hubbub_shared::protocol::delivery::{AlertInfo, RouteInfo};
+use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_shared::protocol::reply::{ClientInfo, Reply, StatsReply};
 use std::sync::Arc;
 
@@ -82,12 +82,6 @@ impl Visibility {
             Reply::Schedules(list) => {
                 self.redact_names(list.schedules.iter_mut().map(|row| &mut row.from))
             }
-            Reply::Route(reply) => self.redact_route(&mut reply.route),
-            Reply::Routes(list) => {
-                for route in &mut list.routes {
-                    self.redact_route(route);
-                }
-            }
             Reply::Alert(reply) => self.redact_names(people_of(&mut reply.alert)),
             Reply::Alerts(list) => self.redact_names(list.alerts.iter_mut().flat_map(people_of)),
             Reply::Silences(list) => {
@@ -113,16 +107,6 @@ impl Visibility {
         self.access.as_ref().is_none_or(|access| {
             !access.has_accounts() || access.cache().has_admin_role(self.login.as_deref())
         })
-    }
-
-    /// Hides a route's owner, and with it the last error, which may describe the owner's account.
-    fn redact_route(&self, route: &mut RouteInfo) {
-        self.redact_names(&mut route.owner);
-        if route.owner.as_deref() == Some(HIDDEN_NAME)
-            && let Some(error) = &mut route.last_error
-        {
-            "ask an admin for the reason".clone_into(error);
-        }
     }
 
     /// Replaces the names of the people whom the caller may not look up.
@@ -151,6 +135,7 @@ impl Visibility {
 fn people_of(alert: &mut AlertInfo) -> impl Iterator<Item = &mut String> {
     let recipients = alert.deliveries.iter_mut().flat_map(|row| &mut row.person);
     recipients
+        .chain(alert.skipped.iter_mut().map(|row| &mut row.recipient))
         .chain([&mut alert.opened_by])
         .chain(&mut alert.acked_by)
         .chain(&mut alert.resolved_by)

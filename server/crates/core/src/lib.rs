@@ -147,7 +147,14 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Cancel => call.spawn(schedules::cancel),
         Op::Route => call.spawn(paging::routes::route),
         Op::Routes => call.spawn(paging::routes::routes),
-        Op::PushKey => call.spawn(paging::routes::push_key),
+        Op::Contact => call.spawn(paging::contacts::contact),
+        Op::Contacts => call.spawn(paging::contacts::contacts),
+        Op::PushKey => call.spawn(paging::contacts::push_key),
+        Op::Rotation => call.spawn(paging::rotations::rotation),
+        Op::Rotations => call.queue(|call| call.spawn(paging::rotations::rotations)),
+        Op::Policy => call.spawn(paging::policies::policy),
+        Op::Policies => call.queue(|call| call.spawn(paging::oncall::policies)),
+        Op::Oncall => call.queue(|call| call.spawn(paging::oncall::oncall)),
         Op::Alert => call.spawn(paging::alerts::alert),
         Op::Alerts => call.queue(|call| call.spawn(paging::alerts::alerts)),
         Op::Silence => call.spawn(paging::silences::silence),
@@ -182,6 +189,9 @@ fn needs_shared_database(op: Op) -> bool {
             | Op::Schedules
             | Op::Cancel
             | Op::Route
+            | Op::Contact
+            | Op::Rotation
+            | Op::Policy
             | Op::PushKey
             | Op::Alert
             | Op::Silence

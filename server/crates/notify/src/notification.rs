@@ -32,7 +32,7 @@ pub struct OutboundMessage {
     pub id: String,
     /// The id of the message in its channel. `None` for direct messages and tests.
     pub message_id: Option<String>,
-    /// The channel. `None` for a direct message, and for a test of a route from a person.
+    /// The channel. `None` for a direct message, and for a test of a contact method.
     pub channel: Option<String>,
     /// The publisher's name.
     pub from: String,
@@ -56,8 +56,15 @@ pub enum OutboundKind {
     Mention,
     /// A direct message.
     Direct,
-    /// The result of `route test`.
+    /// A test of a route or a contact method.
     Test,
+    /// The code with which a person proves that a contact method reaches them.
+    Verification {
+        /// The id of the contact method.
+        contact: u64,
+        /// Six digits.
+        code: String,
+    },
     /// An alert, or a change of its state.
     Alert(AlertDetails),
 }
@@ -144,6 +151,9 @@ impl OutboundMessage {
             (OutboundKind::Test, headline) => {
                 headline.unwrap_or_else(|| "Hubbub test notification".into())
             }
+            (OutboundKind::Verification { code, .. }, _) => {
+                format!("Your Hubbub verification code is {code}")
+            }
             (OutboundKind::Alert(alert), headline) => {
                 let headline = headline
                     .or_else(|| Some(first_line(&self.text())).filter(|line| !line.is_empty()))
@@ -205,12 +215,16 @@ impl OutboundMessage {
         }
     }
 
-    /// Returns the URL of the web client's page for the notification. It contains no credential.
+    /// Returns the URL of the web client's page for the notification. It grants no access.
     pub(crate) fn link(&self, hub_url: &str) -> String {
         match (&self.kind, &self.channel) {
             (OutboundKind::Alert(_), _) if self.more > 0 => format!("{hub_url}/?alerts"),
             (OutboundKind::Alert(alert), _) => format!("{hub_url}/?alerts={}", alert.id),
-            (OutboundKind::Test, _) => format!("{hub_url}/?routes"),
+            (OutboundKind::Test, Some(_)) => format!("{hub_url}/?routes"),
+            (OutboundKind::Test, None) => format!("{hub_url}/?contacts"),
+            (OutboundKind::Verification { contact, code }, _) => {
+                format!("{hub_url}/?contacts={contact}-{code}")
+            }
             (OutboundKind::Direct, _) | (_, None) => {
                 conversation_url(hub_url, &format!("@{}", self.from))
             }

@@ -91,8 +91,8 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
 
 /// Writes `changes` and returns the new etag. Requires the hub lock and an up-to-date `cache`.
 ///
-/// Deleting an account also deletes its inbox, the jobs that it owns, and the routes from and to it.
-/// Its other routes and its monitors pass to the operator.
+/// Deleting an account also deletes its inbox, the jobs that it owns, and its contact methods.
+/// The routes that it has added and its monitors pass to the operator.
 pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<i64, Error> {
     write_accounts(sql, cache, changes)?;
     write_tokens(sql, &changes.tokens)?;
@@ -454,11 +454,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
         repository::conversations::expire_abandoned(sql, key)?;
         let owner = stored_owner(account);
         let operator = Principal::Operator.to_json();
-        let is_banned = cache
-            .check_not_banned(key, repository::now_ms(sql)?)
-            .is_err();
-        let was_admin = account.role == Role::Admin && !is_banned;
-        destinations::remove_account(sql, key, &owner, &operator, was_admin)?;
+        destinations::remove_account(sql, key, &owner, &operator)?;
         for channel in monitors::owned_by(sql, &owner)? {
             // The former owner knows the old ping key.
             let ping_key =

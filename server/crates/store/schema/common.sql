@@ -323,15 +323,22 @@ CREATE TABLE signing_key (
 
 CREATE TABLE destination (
     queue BIGINT PRIMARY KEY REFERENCES queue ON DELETE CASCADE, -- also the destination's id
-    owner TEXT NOT NULL, -- a principal, as JSON
-    source TEXT NOT NULL,
+    author TEXT NOT NULL, -- a principal, as JSON
+    source TEXT, -- the pattern of a route
+    person TEXT REFERENCES account, -- the account of a contact method; a policy's outside target has neither
     target TEXT NOT NULL, -- a secret
-    fingerprint TEXT NOT NULL, -- equal for targets with the same destination
-    person TEXT REFERENCES account, -- the account that the source or the target names
+    fingerprint TEXT NOT NULL, -- equal for targets with the same address
     conditions TEXT NOT NULL, -- JSON
+    after_s BIGINT NOT NULL,
+    label TEXT,
     secret TEXT, -- the key that signs webhooks
     is_device BOOLEAN NOT NULL,
     token TEXT, -- the id of the token that registered a device
+    is_trusted BOOLEAN NOT NULL, -- an admin added it, so it may be in a private network
+    is_verified BOOLEAN NOT NULL,
+    code TEXT, -- the latest verification code
+    code_expires_ms BIGINT,
+    code_attempts BIGINT NOT NULL DEFAULT 0,
     created_ms BIGINT NOT NULL,
     is_ended BOOLEAN NOT NULL DEFAULT false,
     is_failing BOOLEAN NOT NULL DEFAULT false,
@@ -344,9 +351,20 @@ CREATE TABLE destination (
     error_ms BIGINT
 );
 CREATE INDEX destination_fingerprint ON destination (fingerprint);
-CREATE INDEX destination_owner ON destination (owner);
+CREATE INDEX destination_author ON destination (author);
+CREATE INDEX destination_failing ON destination (queue) WHERE is_failing;
 CREATE INDEX destination_person ON destination (person) WHERE person IS NOT NULL;
 CREATE INDEX destination_token ON destination (token) WHERE token IS NOT NULL;
+
+CREATE TABLE escalation_policy (
+    name TEXT PRIMARY KEY, -- case-folded
+    definition TEXT NOT NULL -- JSON
+);
+
+CREATE TABLE rotation (
+    name TEXT PRIMARY KEY, -- case-folded
+    definition TEXT NOT NULL -- JSON
+);
 
 CREATE TABLE silence (
     pattern TEXT PRIMARY KEY,
@@ -380,6 +398,7 @@ CREATE TABLE alert (
     paging_since_ms BIGINT,
     paging_status TEXT, -- the PagingStatus of an open alert
     paging_status_ms BIGINT, -- when its next page is due, or else since when it has had that status
+    skipped TEXT NOT NULL DEFAULT '', -- the recipients that could not be paged: JSON, or empty
     acked_by TEXT,
     acked_ms BIGINT,
     acked_until_ms BIGINT,
@@ -404,7 +423,7 @@ CREATE TABLE alert_delivery (
     step BIGINT NOT NULL,
     fingerprint TEXT NOT NULL,
     destination BIGINT NOT NULL, -- no foreign key: the timeline outlives the destination
-    via BIGINT NOT NULL,
+    policy TEXT, -- the escalation policy of a page; NULL if the alert was only forwarded
     kind TEXT NOT NULL,
     person TEXT,
     reason TEXT NOT NULL,
@@ -414,7 +433,6 @@ CREATE TABLE alert_delivery (
     error TEXT,
     queued_ms BIGINT NOT NULL,
     updated_ms BIGINT NOT NULL,
-    assigners TEXT NOT NULL DEFAULT '', -- the principals that assigned the alert to `person`, one line of JSON each
     UNIQUE (alert, round, step, fingerprint)
 );
 CREATE INDEX alert_delivery_thread ON alert_delivery (destination, thread, id);

@@ -6,23 +6,33 @@ use super::rows::{RowWriter, field, list_summary, pluralize, quoted, remark};
 use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
-    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, MonitorInfo, MonitorReply, MonitorsReply,
-    PagingStatus, RouteConditions, RouteReply, RouteTestReply, RoutesReply, SilencesReply,
+    AlertInfo, AlertReply, AlertsReply, Conditions, DeliveryInfo, MonitorInfo, MonitorReply,
+    MonitorsReply, PagingStatus, RouteReply, RoutesReply, SilencesReply, TargetStatus, TestReply,
 };
 use std::time::Duration;
 
-/// Formats a route's conditions as the options of `route add`, such as `priority=4 after=15m`.
-/// Returns an empty string if the route has no conditions.
-pub fn format_conditions(conditions: &RouteConditions) -> String {
+/// Formats conditions as the options of a command, such as `priority=4 hours=08:00-22:00 tz=UTC`.
+/// Returns an empty string if there are none.
+pub fn format_conditions(conditions: &Conditions) -> String {
     let options = [
         field("priority", conditions.priority),
-        field("hours", conditions.hours.as_ref()),
+        field("hours", conditions.hours.as_deref().map(quoted)),
         field("tz", conditions.tz.as_ref()),
-        field("after", conditions.after_s.map(format_seconds)),
-        field("repeat", conditions.repeat_s.map(format_seconds)),
-        field("until", conditions.until_s.map(format_seconds)),
     ];
     options.concat().trim_start().to_owned()
+}
+
+/// Formats the end of the row of a route or a contact method.
+pub(super) fn status_fields(conditions: &Conditions, status: &TargetStatus) -> String {
+    let conditions = format!(" {}", format_conditions(conditions));
+    format!(
+        "{} waiting={}{}{}{}",
+        conditions.trim_end(),
+        status.waiting,
+        field("success", status.last_success_at.as_ref()),
+        field("error", status.last_error_at.as_ref()),
+        remark(status.last_error.as_deref().unwrap_or_default())
+    )
 }
 
 /// Formats a number of seconds exactly, in a form that commands accept, such as `1d12h`.
@@ -84,26 +94,20 @@ pub(super) fn route(reply: &RouteReply, rows: &mut RowWriter<'_>) -> String {
 
 pub(super) fn routes(list: &RoutesReply, rows: &mut RowWriter<'_>) -> String {
     for route in &list.routes {
-        let conditions = format_conditions(&route.conditions);
-        let error = route.last_error.as_ref().map_or(String::new(), |error| {
-            format!("{} — {error}", field("error", route.last_error_at.as_ref()))
-        });
         rows.row(&format!(
-            "{} {} -> {} {}{}{conditions} waiting={}{}{}{error}",
+            "{} {} -> {} {}{}{}",
             route.id,
             quoted(&route.source),
             route.target,
-            route.state,
-            if conditions.is_empty() { "" } else { " " },
-            route.waiting,
-            field("owner", route.owner.as_ref()),
-            field("success", route.last_success_at.as_ref()),
+            route.status.state,
+            field("added_by", route.added_by.as_ref()),
+            status_fields(&route.conditions, &route.status)
         ));
     }
     list_summary(&list.routes, "route", list.truncated, &[])
 }
 
-pub(super) fn route_test(reply: &RouteTestReply, rows: &mut RowWriter<'_>) -> String {
+pub(super) fn test(reply: &TestReply, rows: &mut RowWriter<'_>) -> String {
     for result in &reply.results {
         let outcome = if result.accepted {
             "accepted"
@@ -112,7 +116,7 @@ pub(super) fn route_test(reply: &RouteTestReply, rows: &mut RowWriter<'_>) -> St
         };
         rows.row(&format!(
             "{} {} {outcome}{}",
-            result.route,
+            result.id,
             result.target,
             remark(&result.response)
         ));
@@ -138,11 +142,13 @@ pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
     }
 
     if reply.subscribers == 0 && reply.targets == 0 {
-        rows.row("warning: the channel has no route and no subscriber, so nobody is notified");
+        rows.row(
+            "warning: nobody is paged, and the channel has no route and no subscriber; see oncall",
+        );
     } else if reply.targets > 0 && alert.paging == Some(PagingStatus::Nobody) {
-        rows.row("warning: the channel has no route that pages somebody within an hour");
+        rows.row("warning: nobody is paged; see oncall");
     } else if let Some(until) = &alert.silenced_until {
-        rows.row(&format!("warning: routes are silenced until {until}"));
+        rows.row(&format!("warning: the channel is silenced until {until}"));
     }
     format!(
         "{summary} id={} count={} subscribers={} targets={}",
@@ -160,6 +166,7 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             field("silenced_until", alert.silenced_until.as_ref()),
             field("silenced_by", alert.silenced_by.as_ref()),
             field("paging", alert.paging),
+            field("policy", alert.policy.as_ref()),
             field("next_page", alert.next_page_at.as_ref()),
         ];
         rows.row(&format!(
@@ -173,6 +180,13 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             details.concat(),
             remark(&alert_summary(alert))
         ));
+        for skip in &alert.skipped {
+            let reason = skip.obstacle.predicate();
+            rows.row(&format!(
+                "  {} skipped: {} {reason}",
+                skip.at, skip.recipient
+            ));
+        }
         for delivery in &alert.deliveries {
             rows.row(&delivery_row(delivery));
         }
@@ -182,11 +196,11 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
 
 fn delivery_row(delivery: &DeliveryInfo) -> String {
     format!(
-        "  {} {} {} route={}{} {} attempts={}{}",
+        "  {} {} {} destination={}{} {} attempts={}{}",
         delivery.queued_at,
         delivery.reason,
         delivery.kind,
-        delivery.route,
+        delivery.destination,
         field("person", delivery.person.as_ref()),
         delivery.state,
         delivery.attempts,
@@ -211,7 +225,7 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
 pub(super) fn monitor(reply: &MonitorReply, rows: &mut RowWriter<'_>) -> String {
     rows.row(&format!("ping URL: {}", reply.ping_url));
     if reply.targets == 0 {
-        rows.row("warning: the channel has no route that pages somebody within an hour");
+        rows.row("warning: its alert would page nobody; see oncall");
     }
     format!(
         "{} monitor {}",

@@ -6,6 +6,7 @@
 
 mod conversation;
 pub mod delivery;
+pub mod oncall;
 mod people;
 mod rows;
 
@@ -567,7 +568,14 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Retry(retry) => format!("retried {}", pluralize(retry.retried, "dead letter")),
         Reply::Route(reply) => delivery::route(reply, &mut rows),
         Reply::Routes(list) => delivery::routes(list, &mut rows),
-        Reply::RouteTest(reply) => delivery::route_test(reply, &mut rows),
+        Reply::Test(reply) => delivery::test(reply, &mut rows),
+        Reply::Contact(reply) => oncall::contact(reply, &mut rows),
+        Reply::Contacts(list) => oncall::contacts(list, &mut rows),
+        Reply::Rotation(reply) => oncall::rotation(reply, &mut rows),
+        Reply::Rotations(list) => oncall::rotations(list, &mut rows),
+        Reply::Policy(reply) => oncall::policy(reply, &mut rows),
+        Reply::Policies(list) => oncall::policies(list, &mut rows),
+        Reply::Oncall(reply) => oncall::oncall(reply, &mut rows),
         Reply::PushKey(reply) => format!("pushkey {}", reply.key),
         Reply::Alert(reply) => delivery::alert(reply, &mut rows),
         Reply::Alerts(list) => delivery::alerts(list, &mut rows),

@@ -36,7 +36,11 @@ impl RowWriter<'_> {
 /// Formats a count with a singular or plural noun: `1 message`, `2 messages`.
 pub fn pluralize(count: impl Display, noun: &str) -> String {
     let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+    match noun.strip_suffix("cy") {
+        _ if count == "1" => format!("1 {noun}"),
+        Some(stem) => format!("{count} {stem}cies"),
+        None => format!("{count} {noun}s"),
+    }
 }
 
 /// Returns ` NAME=VALUE`, or an empty string if there is no value.

@@ -223,7 +223,7 @@ fn timeline(deliveries: &[DeliveryInfo], style: Style) -> String {
     Table::new(deliveries)
         .left("QUEUED", |delivery| exact_time(&delivery.queued_at))
         .left("REASON", |delivery| delivery.reason)
-        .right("ROUTE", |delivery| delivery.route)
+        .right("ROUTE", |delivery| delivery.destination)
         .left("TYPE", |delivery| &delivery.kind)
         .left("PERSON", |delivery| or_dash(delivery.person.as_ref()))
         .left("STATE", |delivery| delivery.state)

@@ -202,7 +202,7 @@ async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
 
     let outcome = |accepted| if accepted { "accepted" } else { "failed" };
     let table = Table::new(&reply.results)
-        .right("ROUTE", |result| result.route)
+        .right("ROUTE", |result| result.id)
         .left("TARGET", |result| &result.target)
         .left("RESULT", |result| outcome(result.accepted))
         .left("RESPONSE", |result| &result.response);
@@ -230,13 +230,15 @@ fn print_routes(list: &RoutesReply, out: &mut Output) -> Result<(), Failure> {
         .left("CONDITIONS", |route| {
             or_dash(Some(format_conditions(&route.conditions)).filter(|text| !text.is_empty()))
         })
-        .left("OWNER", |route| or_dash(route.owner.as_ref()))
-        .left("STATE", |route| route.state)
-        .right("WAITING", |route| route.waiting)
-        .left("LAST SUCCESS", |route| time_cell(&route.last_success_at))
-        .left("LAST ERROR", |route| match &route.last_error {
-            Some(error) => format!("{}: {error}", time_cell(&route.last_error_at)),
-            None => time_cell(&route.last_error_at),
+        .left("ADDED BY", |route| or_dash(route.added_by.as_ref()))
+        .left("STATE", |route| route.status.state)
+        .right("WAITING", |route| route.status.waiting)
+        .left("LAST SUCCESS", |route| {
+            time_cell(&route.status.last_success_at)
+        })
+        .left("LAST ERROR", |route| match &route.status.last_error {
+            Some(error) => format!("{}: {error}", time_cell(&route.status.last_error_at)),
+            None => time_cell(&route.status.last_error_at),
         });
     print_list(out, &table, "no routes", list.truncated, &[])
 }

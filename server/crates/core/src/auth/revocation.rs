@@ -4,18 +4,23 @@
 //! holds pages back ends with its author's permission. Whatever stops working, or outlives its
 //! author, is reported to the admins.
 
+use crate::paging::oncall::reduction_warning;
 use hubbub_auth::records::{Account, AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_hub::Principal;
+use hubbub_hub::{AccountId, Principal};
+use hubbub_paging::delivery::forecast::Forecast;
 use hubbub_paging::delivery::{
-    DeliveryService, DeliveryTable, Destination, Wakeups, enqueue_report, respond_permission,
+    DeliveryService, DeliveryTable, Wakeups, enqueue_report, respond_permission,
 };
+use hubbub_paging::oncall::policy::Recipient;
 use hubbub_persistence::acl;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::Permission;
-use hubbub_store::repository::{self, alerts, channels, destinations, monitors, silences};
+use hubbub_store::repository::{self, alerts, channels, monitors, silences};
 use hubbub_store::{Error, Sql, Transaction};
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The maximum number of entries per list in a report to the admins.
 const MAX_LISTED: usize = 20;
@@ -23,7 +28,7 @@ const MAX_LISTED: usize = 20;
 /// The work that remains after a change to access control has committed.
 #[derive(Default)]
 pub(super) struct Consequences {
-    /// The affected silences, alerts, routes and monitors, as objects and changes for the audit log.
+    /// The affected silences, alerts, policies and monitors, as objects and changes for the audit log.
     pub audit_entries: Vec<(String, String)>,
     /// The warning for the author of the change. Non-admins learn only about their own silences and
     /// acknowledgments.
@@ -50,9 +55,9 @@ pub(super) fn write(
         return Ok((acl::write(sql, &cache, changes)?, consequences));
     }
 
-    let mut report = describe_departures(sql, &cache, changes)?;
-    report.extend(describe_revoked_tokens(&cache, changes));
     let old_table = delivery.current_table(sql)?;
+    let mut report = describe_departures(sql, &cache, &old_table, changes)?;
+    report.extend(describe_revoked_tokens(&cache, changes));
     let version = acl::write(sql, &cache, changes)?;
     acl::write_authors(sql, changes, author)?;
     let table = delivery.current_table(sql)?;
@@ -65,8 +70,7 @@ pub(super) fn write(
         now_ms: repository::now_ms(sql)?,
     };
     let resumed = comparison.resume_paging(sql, &table, &mut consequences)?;
-    let mut impaired = comparison.impaired_routes(&old_table, &table);
-    impaired.extend(comparison.impaired_monitors(sql)?);
+    let impaired = comparison.impaired_monitors(sql)?;
     if !impaired.is_empty() {
         let entries = impaired
             .iter()
@@ -88,6 +92,21 @@ pub(super) fn write(
     }
 
     let mut warnings = abbreviate(resumed);
+    if !old_table.is_empty() {
+        let [before, after] = comparison.forecasts(sql, &old_table, &table)?;
+        let entries = after.reductions(&before).take(MAX_LISTED);
+        let entries =
+            entries.map(|problem| (format!("policy/{}", problem.policy), problem.to_string()));
+        consequences.audit_entries.extend(entries);
+
+        let login = Arc::new(delivery.access.login(author.clone()));
+        warnings.extend(reduction_warning(
+            &delivery.access,
+            Some(login),
+            &before,
+            &after,
+        ));
+    }
     if comparison.is_by_admin() {
         warnings.extend(report);
     }
@@ -128,7 +147,7 @@ impl Comparison<'_> {
     }
 
     /// Returns `true` if `owner` makes the change and is not an admin. Reporting the effects on its
-    /// own routes and monitors would let it fill the inboxes of the admins.
+    /// own monitors would let it fill the inboxes of the admins.
     fn is_own_change(&self, owner: &Principal) -> bool {
         owner.account() == self.author.account()
             && !self
@@ -199,35 +218,17 @@ impl Comparison<'_> {
         Ok(descriptions)
     }
 
-    /// Returns audit entries for the routes that end, or that worked and now stop or lose their admin.
-    fn impaired_routes(&self, old: &DeliveryTable, new: &DeliveryTable) -> Vec<(String, String)> {
-        let problem = |route: &Destination| {
-            let Some(current) = new.get(route.id).filter(|new| !new.definition.is_ended) else {
-                return Some("has ended".to_owned());
-            };
-            old.check_route(route, self.before, self.now_ms).ok()?;
-            if let Err(reason) = new.check_route(current, self.after(), self.now_ms) {
-                return Some(format!("sends nothing, because {reason}"));
-            }
-            let is_demoted = self.before.is_admin(Some(&route.owner))
-                && !self.after().is_admin(Some(&current.owner));
-            (is_demoted && route.endpoint.target().is_some())
-                .then(|| format!("belongs to the former admin {}", route.owner.principal))
-        };
-
-        let mut entries = Vec::new();
-        for route in old.destinations() {
-            if !route.definition.is_ended
-                && !is_preference(route)
-                && !self.is_own_change(&route.owner.principal)
-                && let Some(problem) = problem(route)
-            {
-                let target = route.endpoint.masked();
-                let change = format!("from {} to {target} {problem}", route.source);
-                entries.push((format!("route/{}", route.id), change));
-            }
-        }
-        entries
+    /// Returns the forecasts of coverage before and after the change.
+    fn forecasts(
+        &self,
+        sql: &mut dyn Sql,
+        old: &DeliveryTable,
+        new: &DeliveryTable,
+    ) -> Result<[Forecast; 2], Error> {
+        Ok([
+            Forecast::new(sql, old, self.before, self.now_ms)?,
+            Forecast::new(sql, new, self.after(), self.now_ms)?,
+        ])
     }
 
     /// Returns audit entries for the monitors whose owner can no longer publish their pings.
@@ -244,49 +245,67 @@ impl Comparison<'_> {
     }
 }
 
-/// Returns `true` if a route concerns only its owner, and is not a step of an escalation.
-fn is_preference(route: &Destination) -> bool {
-    let conditions = &route.conditions;
-    route.is_for(&route.owner.principal) && conditions.after_s.or(conditions.repeat_s).is_none()
-}
-
-/// Describes what remains of the accounts that `changes` delete or demote. Must be called before
-/// [`acl::write`], which transfers their routes and monitors.
+/// Describes what remains of the accounts that `changes` delete, and of the admins that they demote or
+/// ban. Must be called before [`acl::write`], which transfers their routes and monitors.
 fn describe_departures(
     sql: &mut dyn Sql,
     cache: &AclCache,
+    table: &DeliveryTable,
     changes: &AclChanges,
 ) -> Result<Vec<String>, Error> {
     let mut report = Vec::new();
-    for (key, new) in &changes.accounts {
+    let keys: BTreeSet<_> = changes.accounts.keys().chain(changes.bans.keys()).collect();
+    for key in keys {
         let Some(account) = cache.account(key) else {
             continue;
         };
-        let event = match new {
-            None => "deleted",
-            Some(new) if account.role == Role::Admin && new.role != Role::Admin => "demoted",
-            Some(_) => continue,
+        let is_admin = account.role == Role::Admin;
+        let event = match (changes.accounts.get(key), changes.bans.get(key)) {
+            (Some(None), _) => "deleted",
+            (Some(Some(new)), _) if is_admin && new.role != Role::Admin => "demoted",
+            (_, Some(Some(_))) if is_admin => "banned",
+            _ => continue,
         };
 
         let mut clauses = Vec::new();
-        let mut list = |kind: &str, names: Vec<String>| {
+        let mut list = |introduction: &str, names: Vec<String>| {
             if !names.is_empty() {
-                let names = abbreviate(names).join(" ");
-                clauses.push(format!("its {kind} now belong to the admins: {names}"));
+                clauses.push(format!("{introduction}: {}", abbreviate(names).join(" ")));
             }
         };
-        if new.is_none() {
+        let owner = acl::stored_owner(account);
+        if event == "deleted" {
             let channel_owner = acl::channel_owner(&account.password_principal());
-            list("channels", channels::owned_by(sql, &channel_owner)?);
-            let owner = acl::stored_owner(account);
-            let ids = destinations::transferable(sql, key, &owner)?;
-            list("routes", ids.iter().map(ToString::to_string).collect());
-            let monitors = monitors::owned_by(sql, &owner)?;
-            list("monitors, with new ping URLs,", monitors);
+            list(
+                "its channels now belong to the admins",
+                channels::owned_by(sql, &channel_owner)?,
+            );
+            list(
+                "its monitors, with new ping URLs, now belong to the admins",
+                monitors::owned_by(sql, &owner)?,
+            );
+            list(
+                "these still name it, and skip it",
+                named_in(table, &account.id()),
+            );
         }
+        // The former admin has chosen these addresses, and may be reading along.
+        let remaining = table.destinations().filter(|it| {
+            let is_own = it.person() == Some(key);
+            it.definition.author == owner
+                && it.definition.is_trusted
+                && !(is_own && (event != "demoted" || it.target.is_self_service()))
+        });
+        list(
+            "what it has added keeps sending",
+            remaining.map(|it| format!("[{it}]")).collect(),
+        );
         let mut authored = acl::authors(sql)?;
         authored.retain(|_, author| *author == account.name);
-        list("rules and bans", authored.into_keys().collect());
+        list(
+            "its rules and bans now belong to the admins",
+            authored.into_keys().collect(),
+        );
 
         if !clauses.is_empty() {
             let clauses = clauses.join("; ");
@@ -297,6 +316,22 @@ fn describe_departures(
         }
     }
     Ok(report)
+}
+
+/// Returns the policies and rotations that name an account, such as `rotation:ops`.
+fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
+    let recipient = Recipient::Person(account.clone());
+    let policies = table
+        .policies
+        .iter()
+        .filter(|policy| policy.recipients().any(|it| *it == recipient));
+    let rotations = table
+        .rotations
+        .values()
+        .filter(|rotation| rotation.schedule().0.people.contains(account));
+    (policies.map(|policy| format!("policy:{}", policy.name)))
+        .chain(rotations.map(|rotation| format!("rotation:{}", rotation.name)))
+        .collect()
 }
 
 /// Describes the tokens that are revoked by a change to the account that issued them to another.

@@ -198,7 +198,7 @@ fn routed_copy(ctx: &RequestContext<'_>, direct: &OutgoingDirect) -> Option<Dire
     let now = ctx.turn.now;
     let key = direct.idempotency_key.as_deref();
     if direct.stored.is_some()
-        || ctx.server.delivery.table().routes_of(&to).is_empty()
+        || ctx.server.delivery.table().contacts_of(&to).is_empty()
         || key.is_some_and(|key| hub.has_direct_key(key, now.instant))
     {
         return None;

@@ -49,8 +49,9 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    Limits, MAX_COMMAND_CHANNELS, MAX_DIRECT_BYTES_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY,
-    MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_ROUTE_TESTS_PER_HOUR, MAX_TOKENS_PER_DAY,
+    Limits, MAX_COMMAND_CHANNELS, MAX_CONTACT_TESTS_PER_HOUR, MAX_DIRECT_BYTES_PER_DAY,
+    MAX_PEOPLE_CHANGES_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_TOKENS_PER_DAY,
+    MAX_VERIFICATION_CODES_PER_HOUR,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Database;
@@ -136,14 +137,16 @@ pub struct Server {
     pub channel_sync: Arc<ChannelSync>,
     /// Flushes unsaved messages on request, and applies edits and deletions.
     pub conversations: Arc<Conversations>,
-    /// The routes that take messages to targets outside the hub.
+    /// Takes messages and pages to targets outside the hub.
     pub delivery: Arc<DeliveryService>,
     /// The result of the latest self-check. See [`Server::paging_health`].
     pub(crate) paging_health: Mutex<PagingHealth>,
     /// The components that a durable publish updates in its transaction.
     pub effects: Arc<EffectContext>,
-    /// Limits the number of `route test` commands that each non-admin account runs per hour.
-    pub(super) route_test_quota: WindowQuota,
+    /// Limits the number of `contact test` commands that each non-admin account runs per hour.
+    pub(super) contact_test_quota: WindowQuota,
+    /// Limits the number of verification codes per hour, by account and by address.
+    pub(super) verification_quota: WindowQuota,
     /// Limits the bytes of direct messages that each non-admin account stores per day.
     pub(super) direct_quota: WindowQuota,
     /// Limits the bytes that each account's snoozes add per day to channels that it may only read.
@@ -235,8 +238,12 @@ impl Server {
             }),
             delivery,
             paging_health: Mutex::new(Err("the server is starting")),
-            route_test_quota: WindowQuota::new(
-                MAX_ROUTE_TESTS_PER_HOUR,
+            contact_test_quota: WindowQuota::new(
+                MAX_CONTACT_TESTS_PER_HOUR,
+                Duration::from_secs(3_600),
+            ),
+            verification_quota: WindowQuota::new(
+                MAX_VERIFICATION_CODES_PER_HOUR,
                 Duration::from_secs(3_600),
             ),
             channel_sync,

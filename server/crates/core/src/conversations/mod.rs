@@ -64,12 +64,14 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
         } else {
             conversations::reopen(sql, &key, &name)?
         };
-        if let Some(level) = notify {
-            conversations::set_notify(sql, &key, &name, level)?;
-        }
-        Ok(is_added)
+        let set_level = |level| conversations::set_notify(sql, &key, &name, level);
+        Ok((is_added, notify.map_or(Ok(false), set_level)?))
     });
-    if !transaction.await? {
+    let (is_added, affects_contacts) = transaction.await?;
+    if affects_contacts {
+        server.delivery.propagate().await;
+    }
+    if !is_added {
         return Err(if may_create {
             too_many_conversations()
         } else {

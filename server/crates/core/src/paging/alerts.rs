@@ -11,7 +11,8 @@ use futures::future::try_join_all;
 use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
-use hubbub_paging::delivery::{DeliveryTable, Path, authorize_ack, respond_permission};
+use hubbub_paging::delivery::coverage::Coverage;
+use hubbub_paging::delivery::{DeliveryTable, Skip, authorize_ack, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -21,7 +22,7 @@ use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
-    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus,
+    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus, SkipInfo,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
@@ -57,19 +58,26 @@ impl AlertRef {
 /// its state, but not its content or its recipients.
 fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
     let table = call.server.delivery.table();
-    let retries = next_retries(sql, &table, &[alert.id])?;
+    let retries = alerts::next_retries(sql, &[alert.id])?;
     let mut info = describe(alert, &table, &retries, usize::MAX);
     if !call.may(Permission::Read, &alert.channel) {
         (info.title, info.text) = (None, String::new());
         return Ok(info);
     }
 
+    let skips = Skip::all(alert).into_iter();
+    info.skipped.extend(skips.map(|skip| SkipInfo {
+        recipient: skip.recipient,
+        obstacle: skip.obstacle,
+        at: lists::time(skip.at_ms),
+    }));
     for delivery in alerts::deliveries(sql, alert.id, TIMELINE_ROWS)? {
         let details = delivery.details;
         let person = details.person.as_deref();
         let shows_error = call.is_admin() || person.is_some_and(|name| call.is_own_account(name));
         info.deliveries.push(DeliveryInfo {
-            route: details.destination as u64,
+            destination: details.destination as u64,
+            policy: details.policy,
             kind: details.kind,
             reason: details.reason,
             state: delivery.state,
@@ -81,25 +89,6 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
         });
     }
     Ok(info)
-}
-
-/// Returns when a failed page about each of these alerts is next attempted, in milliseconds since the
-/// Unix epoch.
-pub(super) fn next_retries(
-    sql: &mut dyn Sql,
-    table: &DeliveryTable,
-    ids: &[AlertId],
-) -> SqlResult<HashMap<AlertId, i64>> {
-    let mut retries = HashMap::new();
-    for (alert, via, route, at_ms) in alerts::page_retries(sql, ids)? {
-        if let Some((first, last)) = table.get(via).zip(table.get(route))
-            && !(Path { first, last }).only_forwards()
-        {
-            let next_ms = retries.entry(alert).or_insert(at_ms);
-            *next_ms = at_ms.min(*next_ms);
-        }
-    }
-    Ok(retries)
 }
 
 /// Describes an alert without its timeline. The text is shortened to `max_text_bytes`.
@@ -133,6 +122,11 @@ pub(super) fn describe(
         AlertState::Acked => alert.acked_until_ms.into_iter().chain(news_ms).min(),
         _ => None,
     };
+    let policy = paging.and_then(|_| {
+        table
+            .policies
+            .select(&alert.channel, alert.priority, clock::unix_ms())
+    });
     AlertInfo {
         id: alert.id as u64,
         channel: alert.channel.clone(),
@@ -159,7 +153,9 @@ pub(super) fn describe(
         silenced_by: silence.map(|silence| silence.author.clone()),
         paging: paging.map(|(status, _)| status),
         next_page_at: next_page_ms.map(lists::time),
+        policy: policy.map(|policy| policy.name.clone()),
         deliveries: Vec::new(),
+        skipped: Vec::new(),
     }
 }
 
@@ -245,7 +241,7 @@ fn list(
 
     let table = call.server.delivery.table();
     let alerts = alerts::load(sql, &ids)?;
-    let retries = next_retries(sql, &table, &ids)?;
+    let retries = alerts::next_retries(sql, &ids)?;
     Ok(alerts
         .iter()
         .map(|alert| describe(alert, &table, &retries, LIST_TEXT_BYTES))
@@ -291,7 +287,7 @@ fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a
 async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Result<Reply> {
     let command = &call.command();
     let authorize = |permission| call.authorize(permission, &channel);
-    // A reader may acknowledge an alert that is assigned to them, which is checked below.
+    // A reader may acknowledge an alert that has paged them, which is checked below.
     let may_write = authorize(respond_permission(&channel));
     if may_write.is_err() && (state == AlertState::Resolved || authorize(Permission::Read).is_err())
     {
@@ -318,7 +314,7 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
             Err(error) => return Ok(Err(error)),
         };
         let access = &call.server.access;
-        let allowed = authorize_ack(sql, access, call.login(), &alert.channel, alert.id)?;
+        let allowed = authorize_ack(sql, access, call.login(), &alert)?;
         Ok(allowed.map(|()| alert))
     });
     let alert = find.await??;
@@ -451,13 +447,9 @@ async fn reply_after(
             message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id);
         Ok(Some(AlertReply {
             duplicate: !has_changed,
-            targets: table.alert_target_count(
-                &alert.channel,
-                alert.priority,
-                access,
-                now_ms,
-                |_| true,
-            ),
+            targets: Coverage::new(&table, access)
+                .notified(&alert.channel, alert.priority, now_ms)
+                .len() as u64,
             subscribers: receivers,
             alert: describe_fully(sql, call, &alert)?,
         }))

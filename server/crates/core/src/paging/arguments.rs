@@ -1,30 +1,115 @@
 //! Parsers for the arguments that the commands of this module share.
 
-use crate::context::Result;
+use crate::context::{OwnedCall, Result};
+use hubbub_auth::records::Account;
+use hubbub_hub::AccountId;
+use hubbub_paging::time::{Filter, Zone, parse_next_time};
 use hubbub_shared::duration;
+use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::parse_priority;
 use hubbub_shared::names::{Pattern, is_system_channel, quote, validate_channel_name};
+use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_TIME;
+use std::ops::RangeInclusive;
 use std::time::Duration;
+
+/// The value that removes an option.
+pub(super) const OFF: &str = "off";
 
 /// Parses an optional duration of at least `min` and at most a year, into whole seconds.
 pub(super) fn seconds(command: &Command<'_>, name: &str, min: Duration) -> Result<Option<u64>> {
-    let Some(text) = command.text(name)? else {
-        return Ok(None);
-    };
-    match duration::parse(&text) {
-        Ok(time) if (min..=MAX_ALERT_TIME).contains(&time) && time.subsec_nanos() == 0 => {
-            Ok(Some(time.as_secs()))
-        }
+    let text = command.text(name)?;
+    text.map(|text| parse_seconds(name, &text, min..=MAX_ALERT_TIME))
+        .transpose()
+}
+
+/// Parses a duration within `range` into whole seconds. The error calls it `name`.
+pub(super) fn parse_seconds(
+    name: &str,
+    text: &str,
+    range: RangeInclusive<Duration>,
+) -> Result<u64> {
+    match duration::parse(text) {
+        Ok(time) if range.contains(&time) && time.subsec_nanos() == 0 => Ok(time.as_secs()),
         _ => Err(ProtocolError::bad_argument(format!(
-            "{name} must be a duration in whole seconds from {}s to a year, such as 90s, 15m or 2h, \
-             not {}",
-            min.as_secs(),
-            quote(&text)
+            "{name} must be a duration in whole seconds from {} to {}, such as {}, not {}",
+            format_seconds(range.start().as_secs()),
+            format_seconds(range.end().as_secs()),
+            if range.start().as_secs() <= 90 {
+                "90s or 15m"
+            } else {
+                "12h or 1w"
+            },
+            quote(text)
         ))),
     }
+}
+
+/// Parses an optional time in `zone` into milliseconds since the Unix epoch. The default is `now_ms`.
+pub(super) fn time(command: &Command<'_>, name: &str, zone: &Zone, now_ms: i64) -> Result<i64> {
+    let text = command.text(name)?;
+    text.map_or(Ok(now_ms), |text| parse_next_time(&text, zone, now_ms))
+}
+
+/// Applies the arguments `priority`, `hours` and `tz` to `old`. This may read files.
+pub(super) fn filter(command: &Command<'_>, old: &Filter) -> Result<Filter> {
+    let old = old.conditions();
+    let hours = command.text("hours")?.map(String::from).or(old.hours);
+    let tz = command.text("tz")?.map(String::from).or(old.tz);
+    let (hours, tz) = if hours.as_deref() == Some(OFF) {
+        (None, None)
+    } else {
+        (hours, tz)
+    };
+    let priority = priority(command)?.or(old.priority);
+    Filter::try_from(Conditions {
+        priority,
+        hours,
+        tz,
+    })
+}
+
+/// Parses the `dry_run` argument. An action that cannot preview its effect must not ignore it.
+pub(super) fn dry_run(command: &Command<'_>, is_supported: bool) -> Result<bool> {
+    let is_dry_run = command.flag("dry_run")? == Some(true);
+    if is_dry_run && !is_supported {
+        return Err(ProtocolError::bad_argument("this action has no dry_run"));
+    }
+    Ok(is_dry_run)
+}
+
+/// Returns an argument that is an id, as a number or as text.
+pub(super) fn id(command: &Command<'_>, name: &str) -> Option<u64> {
+    let number = command.number(name).ok().flatten();
+    number.or_else(|| command.text(name).ok()??.parse().ok())
+}
+
+/// Parses a list whose items may also be separated by commas.
+pub(super) fn list(command: &Command<'_>, name: &str) -> Result<Vec<String>> {
+    let words = command.words(name)?;
+    let items = words.iter().flat_map(|word| word.split(','));
+    Ok(items.map(|item| item.trim().to_owned()).collect())
+}
+
+/// Looks up an account that the caller may see. Fails with `no-such-client`.
+pub(super) fn account(call: &OwnedCall, name: &str) -> Result<AccountId> {
+    let access = &call.server.access;
+    if !call.is_admin() && !access.can_see(call.login(), SubjectKind::Person, name) {
+        return Err(no_such_account(name));
+    }
+    let account = access.cache().account(name).map(Account::id);
+    account.ok_or_else(|| no_such_account(name))
+}
+
+pub(super) fn no_such_account(name: &str) -> ProtocolError {
+    let message = format!(
+        "there is no account named {}; expected a name such as ann from the people command",
+        quote(name)
+    );
+    ProtocolError::new(Code::NoSuchClient, message)
 }
 
 /// Parses the optional `priority` argument.

@@ -1,9 +1,9 @@
 //! Acknowledgment links, which let the recipient of a page acknowledge it without logging in.
 //!
-//! A link's token names one occurrence of an alert and the route that the page took. It is valid
-//! for as long as both exist and the route may send the alert's channel.
+//! A link's token names one occurrence of an alert and the destination that the page took. It is valid
+//! for as long as both exist and the destination may send the alert's channel.
 
-use super::alerts::{AlertChange, describe, next_retries};
+use super::alerts::{AlertChange, describe};
 use crate::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_hub::Login;
 use hubbub_notify::LinkKey;
@@ -24,7 +24,7 @@ pub struct LinkedAlert {
     pub recipient: String,
     row: Alert,
     /// On whose behalf the link acknowledges, or why it may not. For a link to an e-mail address,
-    /// this is the route's owner.
+    /// this is the operator.
     actor: Result<Login>,
 }
 
@@ -40,33 +40,32 @@ impl Server {
         let access = self.access.clone();
         let ids = LinkKey::unverified_ids(token);
         let token = token.to_owned();
-        let read = ids.map(|(alert, route)| {
+        let read = ids.map(|(alert, destination)| {
             self.store.query(tenant, move |sql| {
-                let Some((row, route)) = alerts::get(sql, alert)?.zip(table.get(route)) else {
+                let Some((row, destination)) = alerts::get(sql, alert)?.zip(table.get(destination))
+                else {
                     return Ok(None);
                 };
-                let context = route.link_context(row.opened_ms);
+                let context = destination.link_context(row.opened_ms);
                 let key = table.link_key.as_ref();
                 if !key.is_some_and(|key| key.verify(&token, &context))
-                    || route
+                    || destination
                         .authorize(Some(&row.channel), &access, clock::unix_ms())
                         .is_err()
+                    || table.withholds(destination, &row.channel, &access)
                 {
                     return Ok(None);
                 }
 
-                let Some(login) = route.link_login(&access) else {
+                let Some(login) = destination.link_login(&access) else {
                     return Ok(None);
                 };
-                let recipient = match route.person() {
+                let recipient = match destination.person() {
                     Some(_) => login.account().map(str::to_owned),
-                    None => route
-                        .endpoint
-                        .target()
-                        .and_then(|target| target.mail_address()),
+                    None => destination.target.mail_address(),
                 };
-                let allowed = authorize_ack(sql, &access, Some(&login), &row.channel, row.id)?;
-                let retries = next_retries(sql, &table, &[row.id])?;
+                let allowed = authorize_ack(sql, &access, Some(&login), &row)?;
+                let retries = alerts::next_retries(sql, &[row.id])?;
                 Ok(recipient.map(|recipient| LinkedAlert {
                     alert: describe(&row, &table, &retries, usize::MAX),
                     recipient,

@@ -2,7 +2,9 @@
 
 use crate::context::{Caller, Result};
 use hubbub_hub::{Principal, Timestamp};
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::DEFAULT_LIST_ROWS;
+use hubbub_shared::protocol::reply::Done;
 use serde::Serialize;
 
 /// The number of rows to read for a list. The extra one shows whether the list is truncated.
@@ -37,4 +39,25 @@ pub(super) fn time(unix_ms: i64) -> String {
 pub(super) fn owner_name(json: &str) -> Option<String> {
     let principal: Principal = serde_json::from_str(json).ok()?;
     Some(principal.account()?.name.to_string())
+}
+
+/// Returns the reply to a deletion, or to its preview.
+pub(super) fn deleted(what: &str, is_dry_run: bool) -> Done {
+    let verb = if is_dry_run {
+        "would delete"
+    } else {
+        "deleted"
+    };
+    Done {
+        summary: format!("{verb} {what}"),
+        warning: None,
+    }
+}
+
+/// Returns the reply to the deletion of something that is `missing`, which may be a repetition.
+pub(super) fn nothing_deleted(missing: ProtocolError) -> Done {
+    Done {
+        summary: "nothing changed".to_owned(),
+        warning: Some(missing.message.into_owned()),
+    }
 }

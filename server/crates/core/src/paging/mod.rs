@@ -1,16 +1,21 @@
-//! Commands for routes, alerts, silences and monitors.
+//! Commands for alerts, monitors and silences, for who is paged, and for routes.
 
 pub(crate) mod alerts;
+pub(crate) mod contacts;
 pub(crate) mod links;
 pub(crate) mod monitors;
+pub(crate) mod oncall;
 pub(crate) mod pings;
-pub(crate) mod route_test;
+pub(crate) mod policies;
+pub(crate) mod rotations;
 pub(crate) mod routes;
 pub(crate) mod self_check;
 pub(crate) mod silences;
 pub(crate) mod timer_tasks;
 
 mod arguments;
+mod change;
 mod lists;
 mod problems;
+mod targets;
 mod timers;

@@ -10,7 +10,8 @@ use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Login, Principal};
 use hubbub_paging::alerts::schedule::CronSchedule;
 use hubbub_paging::alerts::{make_durable, monitor};
-use hubbub_paging::delivery::hours::time_zone;
+use hubbub_paging::delivery::coverage::Coverage;
+use hubbub_paging::time::time_zone;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
@@ -309,13 +310,9 @@ fn write(
     Ok(Ok(MonitorReply {
         created: is_new,
         ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
-        targets: table.alert_target_count(
-            &monitor.channel,
-            monitor.priority,
-            access,
-            now_ms,
-            |path| path.pages_soon(),
-        ),
+        targets: Coverage::new(&table, access)
+            .paged(&monitor.channel, monitor.priority, now_ms)
+            .len() as u64,
         monitor: describe(monitor, &liveness::outages(sql)?, false, now_ms),
     }))
 }

@@ -9,7 +9,10 @@ use hubbub_auth::digest;
 use hubbub_hub::Timestamp;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::{quota, transition};
+use hubbub_paging::delivery::coverage::Coverage;
+use hubbub_paging::delivery::forecast::Forecast;
 use hubbub_paging::delivery::{DeliveryTable, watchdog};
+use hubbub_paging::oncall::policy::Policy;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -17,6 +20,7 @@ use hubbub_shared::names::{ClientName, HUB_ALERTS};
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
+use hubbub_shared::protocol::oncall::Impact;
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::{destinations, liveness, peers, usage};
 use hubbub_store::{DiskSpace, Sql};
@@ -84,7 +88,8 @@ impl Inspection<'_> {
     /// Returns the current problems.
     fn problems(&self, sql: &mut dyn Sql, unresolved: &[Alert]) -> SqlResult<Vec<Problem>> {
         let problems = [
-            self.failing_routes(sql)?,
+            self.failing_targets(sql)?,
+            self.coverage_gaps(sql)?,
             self.unpaged_alerts(sql)?,
             exhausted_quotas(sql)?,
             self.failing_watchdog(sql)?,
@@ -94,26 +99,58 @@ impl Inspection<'_> {
         Ok(problems.into_iter().flatten().collect())
     }
 
-    fn failing_routes(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
-        let member = |(id, priority)| {
-            let route = self.table.get(id)?;
-            // The name of a device is left out, because any member can choose one.
-            let line = format!(
-                "route {id} from {} to {}",
-                self.public_name(&route.definition.source),
-                route.endpoint.kind()
-            );
-            Some((line, priority))
-        };
+    fn failing_targets(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+        let member = |(id, priority)| Some((self.table.get(id)?.to_string(), priority));
         Ok(Problem::group(
-            "failing-routes",
+            "failing-targets",
             "Pages do not arrive",
-            "`hubbub routes` shows the errors. Once a target is repaired, `hubbub route test ID` \
-             ends this alert.",
+            "`hubbub contact list` and `hubbub route list` show the errors. Once a target is \
+             repaired, `contact test`, `route test` or `policy test` ends this alert.",
             destinations::with_failed_pages(sql)?
                 .into_iter()
                 .filter_map(member),
         ))
+    }
+
+    /// Failing targets have their own alert. The admins cannot be told that the built-in default
+    /// policy reaches none of them.
+    fn coverage_gaps(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+        let is_stored = |name: &str| self.table.policies.get(name) != Some(&Policy::default());
+        if !self
+            .table
+            .policies
+            .iter()
+            .any(|policy| is_stored(&policy.name))
+        {
+            return Ok(None);
+        }
+        let coverage = Coverage::new(self.table, &self.server.access);
+        let forecast = Forecast::with_coverage(sql, &coverage, self.now_ms)?;
+
+        let mut lines = Vec::new();
+        let mut members = Vec::new();
+        let gaps = forecast
+            .problems()
+            .filter(|it| it.impact >= Impact::StepSkipped && is_stored(&it.policy));
+        for mut gap in gaps.take(MAX_ALERT_MEMBERS) {
+            gap.channel = self.public_name(&gap.channel).to_owned();
+            let priority = if gap.impact == Impact::NobodyPaged {
+                DEFAULT_ALERT_PRIORITY
+            } else {
+                3
+            };
+            lines.push((gap.to_string(), priority));
+            // A gap that recurs is not news each time.
+            (gap.from, gap.until) = (None, None);
+            members.push(member_id(&gap.to_string()));
+        }
+        let problem = Problem::group(
+            "coverage-gaps",
+            "On call has a gap in the next two weeks",
+            "`hubbub oncall` and the page On call show the details.",
+            lines,
+        );
+        Ok(problem.map(|problem| Problem { members, ..problem }))
     }
 
     fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
@@ -127,8 +164,8 @@ impl Inspection<'_> {
         let Some(mut problem) = Problem::group(
             "unpaged-alerts",
             "Alerts page nobody",
-            "Acknowledge the alerts in these channels, or add a route to somebody who has a device, \
-             as in `hubbub route add CHANNEL person:NAME --alerts-only`.",
+            "Acknowledge the alerts in these channels. `hubbub oncall CHANNEL` shows why their escalation \
+             policy reaches nobody.",
             channels,
         ) else {
             return Ok(None);
@@ -145,7 +182,7 @@ impl Inspection<'_> {
             key: "watchdog".to_owned(),
             title: "Pings to the watchdog fail".to_owned(),
             text: format!(
-                "If the hub fails, nobody may notice. `hubbub routes` shows the error of route \
+                "If the hub fails, nobody may notice. `hubbub route list` shows the error of route \
                  {id}. Check the URL in the setting `watchdog`."
             ),
             priority: DEFAULT_ALERT_PRIORITY,
@@ -258,10 +295,7 @@ impl Problem {
             title: title.to_owned(),
             text: format!("{text}\n\n{advice}"),
             priority: priorities.into_iter().max()?,
-            members: lines
-                .iter()
-                .map(|line| digest(&[line])[..8].to_owned())
-                .collect(),
+            members: lines.iter().map(|line| member_id(line)).collect(),
         })
     }
 
@@ -279,6 +313,10 @@ impl Problem {
         }
         item
     }
+}
+
+fn member_id(line: &str) -> String {
+    digest(&[line])[..8].to_owned()
 }
 
 fn revision(alert: &Alert) -> Option<String> {

@@ -1,5 +1,5 @@
-//! Tasks that claim the due timers of alerts and monitors, and that show that the hub is
-//! available. They run on every server.
+//! Tasks that claim the due timers of alerts and monitors, that ring open clients, and that show that
+//! the hub is available. They run on every server.
 
 use super::timers::TimerMessage;
 use crate::context::{Result, Server};
@@ -8,9 +8,12 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
+use hubbub_shared::protocol::conversation::{ConversationChange, PageEvent};
 use hubbub_store::repository::queue::{ClaimLimits, Job};
 use hubbub_store::repository::{alerts, liveness, monitors};
+use std::collections::HashMap;
 use std::future::Future;
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +24,9 @@ const CLAIM: ClaimLimits = ClaimLimits {
     lease_duration: Duration::from_secs(10),
 };
 
+/// The shortest interval between two pages that a server shows in one client.
+const RING_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Starts the tasks. Call this after the server has connected to its peers.
 pub(crate) async fn start(server: &Arc<Server>) {
     let servers = server.cluster.list(&server.hub, Now::read());
@@ -30,6 +36,7 @@ pub(crate) async fn start(server: &Arc<Server>) {
     // If this fails, the outage lasts until the next stamp.
     let _ = stamp(server, is_alone).await;
     rt::spawn(keep_stamping(server.clone()));
+    rt::spawn(ring_clients(server.clone()));
 
     let handler = server.clone();
     rt::spawn(run(server.clone(), alerts::TIMER_QUEUE, move |timers| {
@@ -65,6 +72,32 @@ async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
         }
         server.writer.finish_turn(turn).await;
         join_all(receipts).await;
+    }
+}
+
+/// Shows pages in people's open clients. Of those that come together, each person gets the worst.
+async fn ring_clients(server: Arc<Server>) {
+    let pages = server.delivery.pages();
+    while let Ok(first) = pages.recv().await {
+        let mut worst = HashMap::<Box<str>, PageEvent>::new();
+        for (person, page) in iter::once(first).chain(iter::from_fn(|| pages.try_recv().ok())) {
+            let Some(shown) = worst.get_mut(&person) else {
+                worst.insert(person, page);
+                continue;
+            };
+            let more = shown.more + 1;
+            if page.priority > shown.priority {
+                *shown = page;
+            }
+            shown.more = more;
+        }
+
+        let mut turn = TurnContext::new(Now::read());
+        for (person, page) in worst {
+            server.announce_conversation(&person, &ConversationChange::Paged(page), &mut turn);
+        }
+        server.writer.finish_turn(turn).await;
+        rt::sleep(RING_INTERVAL).await;
     }
 }
 

@@ -7,7 +7,6 @@ use crate::context::{OwnedCall, Result, Server, SqlResult};
 use hubbub_auth::AclCache;
 use hubbub_auth::records::{Account, AclChanges, Invitation, PrivateChannel, Role};
 use hubbub_hub::{Now, Retention, SubscriberSet};
-use hubbub_paging::delivery::RouteSource;
 use hubbub_shared::names::{
     fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
 };
@@ -406,7 +405,7 @@ impl PrivacyChange {
     }
 
     /// Returns `true` if the hub is set up to use the channel: it is a default channel, it has a
-    /// consumer group or a route, or a script's rules let it only publish there.
+    /// consumer group, a route or a policy, or a script's rules let it only publish there.
     fn is_configured(&self, server: &Server) -> bool {
         let hub = &server.hub;
         let channel = self.channel.as_str();
@@ -416,7 +415,8 @@ impl PrivacyChange {
         // A pattern that starts with a wildcard expects no particular channel.
         let expects =
             |pattern: &str| !pattern.starts_with(['*', '>']) && overlap(pattern, channel).is_some();
-        let is_source = |source: &RouteSource| matches!(source, RouteSource::Channels(name) if expects(name.as_str()));
+        let sources = table.destinations().filter_map(|route| route.source());
+        let policies = table.policies.iter().flat_map(|policy| &policy.channels);
         let cache = server.access.cache();
         let is_publisher = |account: &Account| {
             cache
@@ -429,7 +429,9 @@ impl PrivacyChange {
                 })
         };
         groups.iter().any(|group| expects(group.pattern().as_str()))
-            || table.destinations().any(|route| is_source(&route.source))
+            || sources
+                .chain(policies)
+                .any(|pattern| expects(pattern.as_str()))
             || cache
                 .accounts()
                 .any(|account| !is_member(&account.name) && is_publisher(account))

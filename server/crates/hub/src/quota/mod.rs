@@ -21,7 +21,7 @@ pub use window::WindowQuota;
 
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    Limits, MAX_GROUPS_PER_CHANNEL, MAX_ROUTE_TEST_THREADS, MAX_STREAM_FILTERS,
+    Limits, MAX_CONTACT_TEST_THREADS, MAX_GROUPS_PER_CHANNEL, MAX_STREAM_FILTERS,
 };
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap, RandomState};
@@ -49,8 +49,8 @@ pub enum Resource {
     Filters,
     /// Bytes held by subscriptions, services, pending requests and incomplete input.
     Memory,
-    /// Threads that are sending the notifications of `route test`.
-    RouteTests,
+    /// Threads that are sending tests and verification codes to contact methods.
+    ContactTests,
 }
 
 /// Tracks the resource usage of all tenants on one server.
@@ -163,7 +163,7 @@ impl Quotas {
             Resource::Channels => (fits(max_channels), "channels"),
             Resource::Groups(_) => (fits(MAX_GROUPS_PER_CHANNEL), "groups on this channel"),
             Resource::Filters => (fits(MAX_STREAM_FILTERS), "stream filters"),
-            Resource::RouteTests => (fits(MAX_ROUTE_TEST_THREADS), "route tests in progress"),
+            Resource::ContactTests => (fits(MAX_CONTACT_TEST_THREADS), "tests in progress"),
             Resource::Memory => (
                 fits(max_memory / 2),
                 "memory for subscriptions, services, requests and input",
@@ -231,9 +231,10 @@ impl Quota {
                 quotas.tenant_limits.connections > 0 && tenant != Tenant::default()
             }
             Resource::Sockets | Resource::Filters => true,
-            Resource::Channels | Resource::Groups(_) | Resource::Memory | Resource::RouteTests => {
-                tenant.is_limited()
-            }
+            Resource::Channels
+            | Resource::Groups(_)
+            | Resource::Memory
+            | Resource::ContactTests => tenant.is_limited(),
         };
         if !is_counted {
             return Ok(QuotaLease::default());

@@ -15,7 +15,9 @@ mod webhook;
 use self::notifier::{Notifier, Parsed};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Context, Invalid, Network, OutboundMessage, SendOutcome, Sender, Verdict};
+use crate::{
+    Context, Invalid, Network, OutboundMessage, SendOutcome, Sender, SenderConfig, Verdict,
+};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt;
@@ -83,6 +85,15 @@ static TARGET_TYPES: [TargetType; 8] = [
     },
 ];
 
+/// The types of target that people may add for themselves, each with whether a server supports it.
+const SELF_SERVICE: [(&str, IsConfigured); 3] = [
+    ("webpush", |_| true),
+    ("mail", |settings| settings.mail.is_some()),
+    ("telegram", |_| true),
+];
+
+type IsConfigured = fn(&SenderConfig) -> bool;
+
 struct TargetType {
     kind: &'static str,
     /// What precedes the first colon in the target's text, in lowercase.
@@ -123,7 +134,7 @@ impl Target {
         else {
             let forms: Vec<_> = TARGET_TYPES.iter().map(|row| row.form).collect();
             return Err(Invalid(format!(
-                "unknown type of target; expected one of person:NAME, {}",
+                "unknown type of target; expected one of {}",
                 forms.join(", ")
             )));
         };
@@ -167,6 +178,12 @@ impl Target {
         self.notifier.is_device()
     }
 
+    /// Returns `true` if anybody may add the target as their own contact method. Unless it is a
+    /// device, they must prove with a code that it reaches them.
+    pub fn is_self_service(&self) -> bool {
+        SELF_SERVICE.iter().any(|(kind, _)| *kind == self.kind)
+    }
+
     /// Returns `true` if only the recipient sees what is sent, so that it may contain a credential.
     pub fn is_private(&self) -> bool {
         self.notifier.is_private()
@@ -208,6 +225,14 @@ impl fmt::Debug for Target {
 const SHORTER_TEXT_BYTES: [usize; 3] = [2000, 600, 150];
 
 impl Sender {
+    /// Returns the [self-service](Target::is_self_service) types of target that this sender is
+    /// configured for.
+    pub fn self_service_kinds(&self) -> impl Iterator<Item = &'static str> {
+        let rows = SELF_SERVICE.iter();
+        rows.filter(|(_, is_configured)| is_configured(&self.settings))
+            .map(|(kind, _)| *kind)
+    }
+
     /// Checks, without I/O, that this sender is configured for a target and may connect to it.
     /// Mail goes through the operator's relay, so `network` does not restrict it.
     ///

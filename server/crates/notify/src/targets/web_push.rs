@@ -251,7 +251,7 @@ fn options(notification: &OutboundMessage, hub_url: &str) -> serde_json::Value {
         OutboundKind::Message => "message",
         OutboundKind::Mention => "mention",
         OutboundKind::Direct => "direct",
-        OutboundKind::Test => "test",
+        OutboundKind::Test | OutboundKind::Verification { .. } => "test",
         OutboundKind::Alert(_) => "alert",
     };
     let mut options = json!({

@@ -129,7 +129,7 @@ fn event_type(kind: &OutboundKind) -> &'static str {
         OutboundKind::Message => "message",
         OutboundKind::Mention => "mention",
         OutboundKind::Direct => "direct",
-        OutboundKind::Test => "test",
+        OutboundKind::Test | OutboundKind::Verification { .. } => "test",
         OutboundKind::Alert(alert) => match alert.reason {
             DeliveryReason::Opened => "alert.opened",
             DeliveryReason::Escalated => "alert.escalated",

@@ -1,42 +1,49 @@
 //! Creates the notifications about an alert: first pages, escalations, repeats and follow-ups.
 //!
-//! The pages that are due are a function of the time, the current destinations and the earlier pages. The
+//! The pages that are due are a function of the time, the current coverage and the earlier pages. The
 //! database rejects a page that a destination already has, so [`Pager::advance`] can run at any time
 //! and on any server.
 
 use super::transition;
+use crate::delivery::coverage::{Coverage, Reach, StepCoverage, paged_destinations};
 use crate::delivery::job::{
     self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
-use crate::delivery::{DeliveryTable, Destination, MAX_PAGE_DELAY_MS, Path, Wakeups};
+use crate::delivery::{DeliveryTable, Destination, Skip, Wakeups};
+use crate::oncall::policy::Policy;
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Seq};
+use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
 use hubbub_shared::protocol::limits::{MAX_HOPS, RESOLVED_ALERT_TTL};
+use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::repository::alerts::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
+use hubbub_store::repository::destinations::{self, MAX_PAGE_PAUSE};
 use hubbub_store::repository::monitors;
 use hubbub_store::repository::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 /// How far ahead the timer of an alert is set if nothing is pending.
 const IDLE_MS: i64 = 86_400_000;
-/// How often an open alert checks whether a destination without permission has regained it.
-const PERMISSION_RECHECK_MS: i64 = 60_000;
-/// The bounds of the interval of repeats, unless a destination sets it. It doubles with each repeat.
+/// How often an open alert checks whether the ban of a recipient has expired.
+const BAN_RECHECK_MS: i64 = 60_000;
+/// The bounds of the interval of repeats, unless a policy sets it. It doubles with each repeat.
 const MIN_REPEAT_MS: i64 = 300_000;
 const MAX_REPEAT_MS: i64 = 3_600_000;
-/// An alert with at least this priority must page somebody, whatever its destinations filter out.
+/// An alert with at least this priority must page somebody, whatever its recipients filter out.
 const MUST_PAGE_PRIORITY: u8 = 4;
 /// The steps under which follow-ups are recorded. Pages have non-negative steps.
 const ACKED_STEP: i64 = -1;
 const RESOLVED_STEP: i64 = -2;
 /// The number of repeats and of notifications from earlier rounds that an alert's timeline retains.
 const RETAINED_DELIVERIES: usize = 200;
+/// The longest summary of an alert in a [`PageEvent`].
+const MAX_SUMMARY_BYTES: usize = 300;
 /// The priority of a notification that needs no action, so that it makes no sound.
 const FOLLOW_UP_PRIORITY: &str = "2";
 
@@ -50,14 +57,14 @@ pub struct Pager<'a> {
     pub wakeups: &'a mut Wakeups,
 }
 
-/// The next page and the next timer of an open alert.
+/// The next page and the next timer of an open alert, in milliseconds since the Unix epoch.
 #[derive(Default)]
 struct Plan {
-    /// The next page on a path that does not only forward: its time, and what holds it until then.
+    /// The status with the time of the next page. A page that nothing holds prevails.
     page: Option<(PagingStatus, i64)>,
     /// The time of the next event of any kind.
     timer_ms: Option<i64>,
-    /// Whether a path would page if the priority were higher.
+    /// Whether somebody would be paged if the priority were higher.
     is_below_priority: bool,
 }
 
@@ -67,7 +74,11 @@ impl Plan {
     }
 
     fn page_at(&mut self, status: PagingStatus, at_ms: i64) {
-        if self.page.is_none_or(|(_, next_ms)| at_ms < next_ms) {
+        let rank = |(status, at_ms): (PagingStatus, i64)| (status != PagingStatus::Active, at_ms);
+        if self
+            .page
+            .is_none_or(|next| rank((status, at_ms)) < rank(next))
+        {
             self.page = Some((status, at_ms));
         }
         self.wake_at(at_ms);
@@ -90,19 +101,21 @@ impl Plan {
 }
 
 /// The progress of one call of [`Pager::page`].
-struct Round<'a> {
+struct Round {
     /// The time from which escalations are measured.
     since_ms: i64,
-    /// The pages of each destination, by its fingerprint.
+    /// The pages of each address, by its fingerprint.
     pages: HashMap<String, PageSummary>,
-    /// The first pages that were already attempted, by step and fingerprint.
-    started: HashSet<(i64, &'a str)>,
+    /// The accounts that this call has paged or skipped, whose open clients ring.
+    people: BTreeSet<Box<str>>,
+    plan: Plan,
 }
 
 impl<'a> Pager<'a> {
     /// Creates the pages that are due for an alert, if it is open, and sets its timer to the next
     /// event in any state.
     pub fn advance(&mut self, alert: &mut Alert) -> Result<(), Error> {
+        let skipped = alert.skipped.clone();
         let (paging, next_ms) = match alert.state() {
             AlertState::Open => {
                 let plan = self.page(alert)?;
@@ -111,7 +124,7 @@ impl<'a> Pager<'a> {
             AlertState::Acked => (None, alert.acked_until_ms),
             AlertState::Resolved => (None, Some(expiry_ms(alert))),
         };
-        if std::mem::replace(&mut alert.paging, paging) != paging {
+        if std::mem::replace(&mut alert.paging, paging) != paging || alert.skipped != skipped {
             alerts::update_paging(self.sql, alert)?;
         }
         let news_ms = transition::deferred_news_ms(alert);
@@ -138,7 +151,7 @@ impl<'a> Pager<'a> {
     /// Notifies the recipients of an alert that the message `id` has acknowledged or resolved it.
     ///
     /// Everyone whom a page has reached learns of the resolution. An acknowledgment goes only to
-    /// the destinations that [only forward](Path::only_forwards). Pages that are still waiting are dropped.
+    /// routes. Pages that are still waiting are dropped.
     pub(super) fn follow_up(
         &mut self,
         alert: &Alert,
@@ -152,7 +165,7 @@ impl<'a> Pager<'a> {
             };
             let is_pending = self.withdraw_page(alert, destination)?;
             if destination.definition.is_ended
-                || reason == DeliveryReason::Acked && !Path::direct(destination).only_forwards()
+                || reason == DeliveryReason::Acked && destination.source().is_none()
                 || !is_pending && !alerts::wants_follow_up(self.sql, alert.id, destination.id)?
             {
                 continue;
@@ -233,86 +246,190 @@ impl<'a> Pager<'a> {
         let mut round = Round {
             since_ms: alert.paging_since_ms.unwrap_or(now_ms),
             pages,
-            started: HashSet::new(),
+            people: BTreeSet::new(),
+            plan,
         };
 
-        for path in table.paths(&alert.channel) {
-            let channel = Some(alert.channel.as_str());
-            if path.authorize(channel, self.access, now_ms).is_err() {
-                // It is normal for a pattern to match some channels that its owner may not read.
-                if path.first.authorize_source(self.access, now_ms).is_err() {
-                    plan.wake_at(now_ms + PERMISSION_RECHECK_MS);
-                }
-            } else if alert.priority < path.min_priority() {
-                plan.is_below_priority |= !path.only_forwards();
-            } else {
-                match self.page_path(alert, path, &mut round)? {
-                    Some((PagingStatus::Nobody, at_ms)) => plan.wake_at(at_ms),
-                    Some((_, at_ms)) if path.only_forwards() => plan.wake_at(at_ms),
-                    Some((status, at_ms)) => plan.page_at(status, at_ms),
-                    None => {}
+        let mut coverage = Coverage::new(table, self.access);
+        let policy = table
+            .policies
+            .select(&alert.channel, alert.priority, now_ms);
+        match policy {
+            Some(policy) => {
+                for step in self.cover(&mut coverage, policy, alert, &round)? {
+                    for reach in &step.reaches {
+                        self.page_recipient(alert, policy, &step, reach, &mut round)?;
+                    }
                 }
             }
+            None => round.plan.is_below_priority = true,
         }
-        Ok(plan)
+        let change_ms = coverage.next_change_ms(policy, &alert.channel, now_ms);
+        if change_ms < i64::MAX {
+            round.plan.wake_at(change_ms);
+        }
+        self.forward(alert, &mut round)?;
+
+        let pages = round
+            .people
+            .into_iter()
+            .map(|person| (person, page_event(alert)));
+        self.wakeups.pages.extend(pages);
+        Ok(round.plan)
     }
 
-    /// Creates the page that is due on a path, if any. Returns what the next one is waiting for.
-    fn page_path(
+    /// Returns the steps of an alert's policy. A destination counts as failing if it has failed since
+    /// shortly before the round began.
+    fn cover(
         &mut self,
+        coverage: &mut Coverage<'a>,
+        policy: &'a Policy,
         alert: &Alert,
-        path: Path<'a>,
-        round: &mut Round<'a>,
-    ) -> Result<Option<(PagingStatus, i64)>, Error> {
+        round: &Round,
+    ) -> Result<Vec<StepCoverage<'a>>, Error> {
+        let steps = coverage.steps(policy, &alert.channel, alert.priority, self.now_ms);
+        let ids: Vec<_> = paged_destinations(&steps).map(|it| it.id).collect();
+        if ids.is_empty() {
+            return Ok(steps);
+        }
+        let since_ms = round.since_ms - MAX_PAGE_PAUSE.as_millis() as i64;
+        coverage
+            .failing
+            .extend(destinations::failing(self.sql, &ids, since_ms)?);
+        if coverage.failing.is_empty() {
+            return Ok(steps);
+        }
+        Ok(coverage.steps(policy, &alert.channel, alert.priority, self.now_ms))
+    }
+
+    /// Creates the pages that are due for one recipient of a step, or records that it is skipped.
+    fn page_recipient(
+        &mut self,
+        alert: &mut Alert,
+        policy: &Policy,
+        step: &StepCoverage<'_>,
+        reach: &Reach<'_>,
+        round: &mut Round,
+    ) -> Result<(), Error> {
         let now_ms = self.now_ms;
-        let step = path.after_s() as i64;
-        let first_ms = round.since_ms + step * 1000;
-        // A distant escalation must not hide that nobody is being paged.
-        if first_ms - now_ms > MAX_PAGE_DELAY_MS {
-            return Ok(Some((PagingStatus::Nobody, first_ms - MAX_PAGE_DELAY_MS)));
+        let start_ms = round.since_ms + step.starts_s as i64 * 1000;
+        let mut is_news = false;
+        for (destination, starts_s) in &reach.methods {
+            let mut next_ms = start_ms + *starts_s as i64 * 1000;
+            if next_ms <= now_ms {
+                let delay_s = (step.after_s + destination.definition.after_s) as i64;
+                let page = new_page(alert, destination, Some(policy), delay_s);
+                is_news |= self.page_destination(alert, page, policy, round)?;
+                next_ms = next_repeat_ms(
+                    policy,
+                    &round.pages[&destination.definition.fingerprint],
+                    now_ms,
+                );
+            }
+            round.plan.page_at(PagingStatus::Active, next_ms);
         }
-        if now_ms < first_ms {
-            return Ok(Some((PagingStatus::Active, first_ms)));
-        }
-        if let Some(until_ms) = path.quiet_until(alert.priority, now_ms) {
-            return Ok(Some((PagingStatus::QuietHours, until_ms)));
+        if let Some(until_ms) = reach.quiet_until_ms {
+            round
+                .plan
+                .page_at(PagingStatus::QuietHours, until_ms.max(start_ms));
         }
 
-        let fingerprint = &path.last.definition.fingerprint;
+        let name = reach.person.as_ref().map(|account| account.name.clone());
+        if let Some(obstacle) = reach.obstacle
+            && reach.methods.is_empty()
+        {
+            round.plan.is_below_priority |= obstacle == Obstacle::BelowPriority;
+            if obstacle == Obstacle::Banned {
+                round.plan.wake_at(now_ms + BAN_RECHECK_MS);
+            }
+            if now_ms < start_ms {
+                round.plan.wake_at(start_ms);
+                return Ok(());
+            }
+            let skip = Skip {
+                recipient: name
+                    .clone()
+                    .map_or_else(|| reach.recipient.to_string(), Into::into),
+                obstacle,
+                round: alert.round,
+                at_ms: now_ms,
+            };
+            let may_read = !matches!(
+                obstacle,
+                Obstacle::Deleted | Obstacle::Banned | Obstacle::CannotRead
+            );
+            is_news = skip.record(alert) && may_read;
+        }
+        if is_news {
+            round.people.extend(name);
+        }
+        Ok(())
+    }
+
+    /// Creates `first` unless its address has had it, or else a repeat if one is due. Returns whether
+    /// it did. Afterwards, the address is in [`Round::pages`].
+    fn page_destination(
+        &mut self,
+        alert: &Alert,
+        first: NewDelivery,
+        policy: &Policy,
+        round: &mut Round,
+    ) -> Result<bool, Error> {
+        let now_ms = self.now_ms;
         let id = alert.message_id.parse().unwrap_or_default();
-        let reason = match step {
-            0 => DeliveryReason::Opened,
-            _ => DeliveryReason::Escalated,
-        };
-        let is_first = round.started.insert((step, fingerprint))
-            && self.enqueue(alert, &new_page(alert, &path, step, reason), id, None)?;
+        let is_first = self.enqueue(alert, &first, id, None)?;
         let pages = round
             .pages
-            .entry(fingerprint.clone())
+            .entry(first.fingerprint.clone())
             .or_insert(PageSummary {
                 count: 1,
                 first_ms: now_ms,
                 last_ms: now_ms,
-                last_step: step,
+                last_step: first.step,
             });
+        if !is_first && next_repeat_ms(policy, pages, now_ms) > now_ms {
+            return Ok(false);
+        }
+        pages.last_ms = now_ms;
 
-        if is_first {
-            pages.last_ms = now_ms;
-        } else if next_repeat_ms(&path, pages, now_ms).is_some_and(|at_ms| at_ms <= now_ms) {
-            // A page that is still waiting needs no repeat.
-            let key = alert_job_key(alert.id, reason);
-            if queue::get(self.sql, path.last.id, &key)?.is_none() {
-                let step = ((now_ms - round.since_ms) / 1000).max(pages.last_step + 1);
-                let repeat = new_page(alert, &path, step, DeliveryReason::Repeated);
-                self.enqueue(alert, &repeat, id, None)?;
+        // A page that is still waiting needs no repeat.
+        let key = alert_job_key(alert.id, first.reason);
+        if !is_first && queue::get(self.sql, first.destination, &key)?.is_none() {
+            let repeat = NewDelivery {
+                step: ((now_ms - round.since_ms) / 1000).max(pages.last_step + 1),
+                reason: DeliveryReason::Repeated,
+                ..first
+            };
+            return self.enqueue(alert, &repeat, id, None);
+        }
+        Ok(is_first)
+    }
+
+    /// Sends an alert once per round to the routes of its channel and to those who follow it, unless
+    /// its policy has paged them.
+    fn forward(&mut self, alert: &Alert, round: &mut Round) -> Result<(), Error> {
+        let id = alert.message_id.parse().unwrap_or_default();
+        for destination in self
+            .table
+            .subscribers(&alert.channel, self.access, self.now_ms)
+        {
+            let filter = &destination.filter;
+            let fingerprint = &destination.definition.fingerprint;
+            if alert.priority < filter.min_priority() || round.pages.contains_key(fingerprint) {
+                continue;
             }
-            pages.last_ms = now_ms;
+            if let Some(until_ms) = filter.quiet_until(alert.priority, self.now_ms) {
+                round.plan.wake_at(until_ms);
+                continue;
+            }
+            let delivery = NewDelivery {
+                // This leaves the address free for a later page.
+                fingerprint: format!("forward {fingerprint}"),
+                ..new_page(alert, destination, None, 0)
+            };
+            self.enqueue(alert, &delivery, id, None)?;
         }
-        if let Some(person) = path.first.assignee(&alert.channel, self.access) {
-            let assigner = path.first.owner.principal.to_json();
-            alerts::assign(self.sql, alert.id, person, &assigner)?;
-        }
-        Ok(next_repeat_ms(&path, pages, now_ms).map(|at_ms| (PagingStatus::Active, at_ms)))
+        Ok(())
     }
 
     /// Records a notification about the message `id` and adds its job, unless its destination
@@ -369,10 +486,10 @@ impl<'a> Pager<'a> {
                 record,
                 key: alert.key.clone(),
                 reason,
+                is_forwarded: delivery.policy.is_none(),
                 count: alert.open_count,
                 by: by.map(str::to_owned),
             }),
-            via: delivery.via,
             more: 0,
         }
         .encode(Some(&alert.channel), item);
@@ -401,39 +518,54 @@ pub fn expiry_ms(alert: &Alert) -> i64 {
     })
 }
 
-/// Returns when a path repeats the `pages` of its destination, or `None` if it does not. Times are
-/// in milliseconds since the Unix epoch.
-fn next_repeat_ms(path: &Path<'_>, pages: &PageSummary, now_ms: i64) -> Option<i64> {
-    if path.only_forwards() {
-        return None;
-    }
+/// Returns when a policy repeats the `pages` of an address. Times are in milliseconds since the Unix
+/// epoch.
+fn next_repeat_ms(policy: &Policy, pages: &PageSummary, now_ms: i64) -> i64 {
     // After the clock has been set back, it is unknown how long ago the last page was.
     if pages.last_ms > now_ms {
-        return Some(now_ms);
+        return now_ms;
     }
-
-    let elapsed_ms = pages.last_ms - pages.first_ms;
-    let Some((every_s, until_s)) = path.repeat_s() else {
-        return Some(pages.last_ms + elapsed_ms.clamp(MIN_REPEAT_MS, MAX_REPEAT_MS));
-    };
-    let interval_ms = every_s as i64 * 1000;
-    // Each repeat is a little late, so the limit is rounded to the nearest one.
-    let is_over =
-        until_s.is_some_and(|until_s| elapsed_ms + interval_ms / 2 > until_s as i64 * 1000);
-    (!is_over).then_some(pages.last_ms + interval_ms)
+    let growing_ms = (pages.last_ms - pages.first_ms).clamp(MIN_REPEAT_MS, MAX_REPEAT_MS);
+    pages.last_ms
+        + policy
+            .repeat_s
+            .map_or(growing_ms, |seconds| seconds as i64 * 1000)
 }
 
-/// Describes a page on `path`. Its `step` is the number of seconds since the start of the round.
-fn new_page(alert: &Alert, path: &Path<'_>, step: i64, reason: DeliveryReason) -> NewDelivery {
+/// Describes the first page to a destination. Its `step` is the configured delay in seconds.
+fn new_page(
+    alert: &Alert,
+    destination: &Destination,
+    policy: Option<&Policy>,
+    step: i64,
+) -> NewDelivery {
     NewDelivery {
         alert: alert.id,
         round: alert.round,
         step,
-        fingerprint: path.last.definition.fingerprint.clone(),
-        destination: path.last.id,
-        via: path.first.id,
-        kind: path.last.endpoint.kind().to_owned(),
-        person: path.last.person().map(str::to_owned),
-        reason,
+        fingerprint: destination.definition.fingerprint.clone(),
+        destination: destination.id,
+        policy: policy.map(|policy| policy.name.clone()),
+        kind: destination.target.kind().to_owned(),
+        person: destination.person().map(str::to_owned),
+        reason: match step {
+            0 => DeliveryReason::Opened,
+            _ => DeliveryReason::Escalated,
+        },
+    }
+}
+
+fn page_event(alert: &Alert) -> PageEvent {
+    let headers = Headers::trusted(alert.headers.as_deref());
+    let text = headers
+        .get("title")
+        .unwrap_or_else(|| transition::payload(alert).to_text());
+    PageEvent {
+        alert_id: alert.id as u64,
+        channel: alert.channel.clone(),
+        key: alert.key.clone(),
+        summary: text[..text.floor_char_boundary(MAX_SUMMARY_BYTES)].to_owned(),
+        priority: alert.priority,
+        more: 0,
     }
 }

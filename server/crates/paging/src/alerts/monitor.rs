@@ -7,7 +7,7 @@
 
 use super::schedule::CronSchedule;
 use crate::delivery::Wakeups;
-use crate::delivery::hours::time_zone;
+use crate::time::time_zone;
 use hubbub_hub::{Item, Timestamp};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};

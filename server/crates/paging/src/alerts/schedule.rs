@@ -1,6 +1,6 @@
 //! Cron expressions, as Vixie cron interprets them.
 
-use crate::delivery::hours::local_time;
+use crate::time::local_time;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use hubbub_shared::names::quote;

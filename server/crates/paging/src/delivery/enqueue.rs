@@ -2,7 +2,7 @@
 //! that accepts them. [`crate::alerts`] creates those of alerts.
 
 use super::DeliveryService;
-use super::destination::{Destination, Path};
+use super::destination::{Destination, Purpose};
 use super::job::{self, DeliveryJob, EncodedDelivery, JobSubject};
 use super::table::DeliveryTable;
 use super::wakeups::Wakeups;
@@ -29,7 +29,7 @@ const MAX_DISPLAYED_BYTES: usize = 16 << 10;
 /// would collapse any further ones anyway.
 const MAX_PERSONAL_BATCH: usize = 16;
 
-/// Replaces a direct message between accounts on a destination that its recipient does not own.
+/// Replaces a direct message between accounts on a contact method that somebody else has added.
 const WITHHELD_TEXT: &str = "You have a new direct message.";
 
 /// A delivery that has not been encoded yet.
@@ -67,7 +67,7 @@ pub struct DirectMessage {
     pub stored: Option<StoredDirect>,
 }
 
-/// Returns the priority of a message, or `None` if destinations ignore it: it is a heartbeat ping, or it
+/// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping, or it
 /// is caught in a routing loop.
 #[inline]
 pub(super) fn routed_priority(item: &Item<'_>) -> Option<u8> {
@@ -87,21 +87,13 @@ pub fn enqueue_messages(
     let Some(now_ms) = messages.first().map(|(envelope, _)| envelope.at_ms) else {
         return Ok(());
     };
-    let mut table = service.table();
+    let table = service.table();
     let access = &*service.access;
-    if table
-        .paths(channel)
-        .iter()
-        .any(|path| path.has_deleted_owner(access))
-    {
-        table = service.current_table(transaction)?;
-    }
     if table.silenced_until(channel, now_ms).is_some() {
         return Ok(());
     }
 
-    let mut subscribed = table.authorized_paths(channel, access, now_ms);
-    subscribed.retain(Path::takes_ordinary_messages);
+    let subscribed = table.subscribers(channel, access, now_ms);
     // Mentions are collapsed separately from the other messages.
     let mut batches = BTreeMap::<(DestinationId, bool), Vec<PendingDelivery<'_>>>::new();
     for (envelope, item) in messages {
@@ -109,33 +101,36 @@ pub fn enqueue_messages(
             continue;
         };
         let names = mentions::candidates(item.payload);
-        let mentioned = mentioned_paths(&table, access, channel, &names, now_ms);
-        let paths = (mentioned.iter().map(|path| (path, JobSubject::Mention)))
-            .chain(subscribed.iter().map(|path| (path, JobSubject::Message)));
+        let mentioned = mentioned_contacts(&table, access, channel, &names, now_ms);
+        let is_sender = |person: &str| person.eq_ignore_ascii_case(&envelope.from);
+        let followers = subscribed
+            .iter()
+            .filter(|it| !it.person().is_some_and(is_sender));
+        let recipients = (mentioned.iter().map(|it| (it, JobSubject::Mention)))
+            .chain(followers.map(|it| (it, JobSubject::Message)));
 
-        let mut destinations = HashSet::new();
-        for (path, subject) in paths {
-            if !accepts(path, priority, now_ms)
-                || !can_carry(path.last, item)
-                || !destinations.insert(&path.last.definition.fingerprint)
+        let mut addresses = HashSet::new();
+        for (destination, subject) in recipients {
+            if !destination.accepts(priority, now_ms)
+                || !can_carry(destination, item)
+                || !addresses.insert(&destination.definition.fingerprint)
             {
                 continue;
             }
-            let key = (path.last.id, matches!(subject, JobSubject::Mention));
+            let key = (destination.id, matches!(subject, JobSubject::Mention));
             let delivery = DeliveryJob {
                 message: envelope.clone(),
                 notification_id: job::message_job_key(envelope.id),
                 subject,
-                via: path.first.id,
                 more: 0,
             };
             let pending = PendingDelivery {
                 delivery,
-                item: fit(item, path.last),
+                item: fit(item, destination),
                 priority,
             };
             let batch = batches.entry(key).or_default();
-            let is_full = path.last.person().is_some() && batch.len() >= MAX_PERSONAL_BATCH;
+            let is_full = destination.person().is_some() && batch.len() >= MAX_PERSONAL_BATCH;
             match batch.last_mut() {
                 Some(last) if is_full => last.absorb(pending),
                 _ => batch.push(pending),
@@ -153,7 +148,7 @@ pub fn enqueue_messages(
     Ok(())
 }
 
-/// Enqueues the deliveries of a direct message, on all of the recipient's destinations but `except`.
+/// Enqueues the deliveries of a direct message, on all of the recipient's contact methods but `except`.
 pub fn enqueue_direct(
     transaction: &mut dyn Transaction,
     table: &DeliveryTable,
@@ -162,14 +157,11 @@ pub fn enqueue_direct(
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
     let stored = message.stored.as_ref();
-    let mut destinations = HashSet::new();
-    for destination in table.routes_of(&message.to) {
-        let path = Path::direct(destination);
+    for destination in table.contacts_of(&message.to) {
         if Some(destination.id) == except
-            || needs_channel(destination)
-            || !path.takes_ordinary_messages()
-            || !accepts(&path, DEFAULT_PRIORITY, message.at_ms)
-            || !destinations.insert(&destination.definition.fingerprint)
+            || destination.target.needs_channel()
+            || !destination.takes_chat()
+            || !destination.accepts(DEFAULT_PRIORITY, message.at_ms)
         {
             continue;
         }
@@ -185,16 +177,18 @@ pub fn enqueue_direct(
             },
             notification_id: message.notification_id.clone(),
             subject: JobSubject::Direct,
-            via: destination.id,
             more: 0,
         };
-        // Whoever adds a destination chooses its target, and must not learn what two others write.
-        let payload =
-            if !message.is_confidential || destination.is_for(&destination.owner.principal) {
-                message.payload.get()
-            } else {
-                Payload::Text(WITHHELD_TEXT)
-            };
+        // Whoever adds a contact method chooses its target, and must not learn what two others write.
+        let is_own = matches!(
+            destination.purpose,
+            Purpose::ContactMethod { is_own: true, .. }
+        );
+        let payload = if !message.is_confidential || is_own {
+            message.payload.get()
+        } else {
+            Payload::Text(WITHHELD_TEXT)
+        };
         let channel = stored.map(|stored| &*stored.channel);
         let item = fit(&Item::new(payload), destination);
         let job = delivery.encode(channel, item.item());
@@ -272,29 +266,24 @@ pub fn enqueue_stored_direct(
     Ok(())
 }
 
-/// Returns the destinations of the people with these case-folded names, if they may read `channel`.
-pub(super) fn mentioned_paths<'a>(
+/// Returns the contact methods for chat of the people with these case-folded names, if they may read
+/// `channel`.
+pub(super) fn mentioned_contacts<'a>(
     table: &'a DeliveryTable,
     access: &AccessControl,
     channel: &str,
     names: &[Box<str>],
     now_ms: i64,
-) -> Vec<Path<'a>> {
+) -> Vec<&'a Destination> {
     if is_system_channel(channel) {
         return Vec::new();
     }
     names
         .iter()
-        .flat_map(|name| table.routes_of(name))
-        .map(|destination| Path::direct(destination))
-        .filter(Path::takes_ordinary_messages)
-        .filter(|path| path.authorize(Some(channel), access, now_ms).is_ok())
+        .flat_map(|name| table.contacts_of(name))
+        .filter(|it| it.takes_chat() && it.authorize(Some(channel), access, now_ms).is_ok())
+        .map(|it| &**it)
         .collect()
-}
-
-/// Returns `true` if a message passes a path's priority filter and is outside its quiet hours.
-fn accepts(path: &Path<'_>, priority: u8, now_ms: i64) -> bool {
-    priority >= path.min_priority() && path.quiet_until(priority, now_ms).is_none()
 }
 
 /// Returns `false` if a destination's target has no use for a message: an event that removes an earlier
@@ -306,12 +295,7 @@ fn can_carry(destination: &Destination, item: &Item<'_>) -> bool {
         Some("message_delete" | "message_clear")
     );
     destination.is_for_program()
-        || !(is_removal || needs_channel(destination) && headers.is_base64())
-}
-
-fn needs_channel(destination: &Destination) -> bool {
-    let target = destination.endpoint.target();
-    target.is_some_and(|target| target.needs_channel())
+        || !(is_removal || destination.target.needs_channel() && headers.is_base64())
 }
 
 /// Shortens a message for a target that people read.

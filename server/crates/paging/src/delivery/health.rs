@@ -1,6 +1,6 @@
 //! Whether the hub can page, and the notice that it sends when its database is down.
 
-use super::destination::Path;
+use super::coverage::Coverage;
 use super::{DeliveryService, DeliveryTable, send};
 use futures::{StreamExt, stream};
 use hubbub_auth::AccessControl;
@@ -12,7 +12,6 @@ use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, HUB_SENDER};
 use hubbub_store::repository::{alerts, monitors, queue};
 use hubbub_store::{Error, Sql};
-use std::collections::HashSet;
 use std::sync::Arc;
 
 /// How late a timer or a page may be. A page has had several attempts by then.
@@ -27,8 +26,8 @@ pub type PagingHealth = Result<(), &'static str>;
 
 /// Checks that no timer and no page is overdue at `now_ms`, and that somebody hears of each alert.
 ///
-/// A page counts only if its alert has reached nobody, nothing holds it, and an admin has set up its
-/// destination. Members can therefore not make the hub unhealthy with a broken destination of their own.
+/// A page counts only if its alert has reached nobody and nothing holds it. Members can therefore not
+/// make the hub unhealthy with a broken device, unless they are on call.
 pub fn check_progress(
     sql: &mut dyn Sql,
     table: &DeliveryTable,
@@ -42,24 +41,20 @@ pub fn check_progress(
         }
     }
 
-    let is_heard = |channel: &str, priority| {
-        table.alert_target_count(channel, priority, access, now_ms, |_| true) > 0
-    };
+    let coverage = Coverage::new(table, access);
+    let is_heard =
+        |channel: &str, priority| !coverage.notified(channel, priority, now_ms).is_empty();
     let mut unpaged = alerts::unpaged_channels(sql, before_ms)?;
     unpaged.retain(|(channel, priority)| !is_heard(channel, *priority));
     if !unpaged.is_empty() && !is_heard(HUB_ALERTS, DEFAULT_ALERT_PRIORITY) {
         return Ok(Err(
-            "an alert has no route, and no admin has a device or an address",
+            "an alert pages nobody, and no admin has a contact method",
         ));
     }
 
-    for (channel, priority, via, destination) in alerts::overdue_pages(sql, before_ms)? {
-        if let Some((first, last)) = table.get(via).zip(table.get(destination))
-            && access.is_admin(Some(&first.owner))
+    for (channel, priority, id) in alerts::overdue_pages(sql, before_ms)? {
+        if table.get(id).is_some_and(|it| it.accepts(priority, now_ms))
             && table.silenced_until(&channel, now_ms).is_none()
-            && (Path { first, last })
-                .quiet_until(priority, now_ms)
-                .is_none()
         {
             return Ok(Err("an alert has reached nobody for two minutes"));
         }
@@ -75,12 +70,10 @@ pub async fn send_notice(service: &Arc<DeliveryService>, message: ItemBuf<'stati
     if table.silenced_until(HUB_ALERTS, now_ms).is_some() {
         return;
     }
-    let mut destinations = HashSet::new();
-    let targets: Vec<_> = table
-        .authorized_paths(HUB_ALERTS, &service.access, now_ms)
+    let notified = Coverage::new(&table, &service.access).notified(HUB_ALERTS, 5, now_ms);
+    let targets: Vec<_> = notified
         .iter()
-        .filter(|path| destinations.insert(path.last.definition.fingerprint.clone()))
-        .filter_map(|path| table.get(path.last.id).cloned())
+        .filter_map(|it| table.get(it.id).cloned())
         .collect();
 
     let notice = OutboundMessage {
@@ -99,7 +92,7 @@ pub async fn send_notice(service: &Arc<DeliveryService>, message: ItemBuf<'stati
         let notice = notice.clone();
         rt::unblock(move || {
             let table = service.table();
-            let outcome = send(&service.sender, &table, &service.access, &destination, &notice);
+            let outcome = send(&service.sender, &table, &destination, &notice);
             if outcome.verdict != Verdict::Accepted {
                 log::warn!(destination = destination.id; "cannot send a notice: {}", outcome.response);
             }

@@ -8,7 +8,6 @@ use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::repository::alerts::AlertId;
-use hubbub_store::repository::destinations::DestinationId;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{Job, NewJob};
 use serde::{Deserialize, Serialize};
@@ -28,8 +27,6 @@ pub struct DeliveryJob {
     /// The id by which receivers recognize duplicates.
     pub notification_id: String,
     pub subject: JobSubject,
-    /// The first destination of the job's path.
-    pub via: DestinationId,
     /// The number of other messages that were collapsed into this one.
     pub more: u64,
 }
@@ -52,6 +49,8 @@ pub struct AlertNotice {
     pub record: i64,
     pub key: String,
     pub reason: DeliveryReason,
+    /// Whether a subscription forwards the alert. Otherwise an escalation policy pages for it.
+    pub is_forwarded: bool,
     pub count: u64,
     /// Who acknowledged or resolved the alert.
     pub by: Option<String>,
@@ -158,7 +157,7 @@ pub(crate) fn priority(headers: &Headers<'_>) -> u8 {
         .unwrap_or(DEFAULT_PRIORITY)
 }
 
-/// Returns the number of destinations that a message has passed through.
+/// Returns the number of routes that a message has passed through.
 pub(crate) fn hops(headers: &Headers<'_>) -> u8 {
     headers
         .get(alert::HOPS)

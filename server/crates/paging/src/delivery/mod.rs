@@ -1,32 +1,30 @@
-//! DeliveryService: subscriptions that the hub serves by sending each message to a target.
+//! Sends notifications to [`Destination`]s: routes, contact methods and the outside targets of
+//! escalation policies.
 //!
-//! Every server caches the destinations in a [`DeliveryTable`]. The transaction that accepts a message also
-//! adds a job to the queue of each destination that leads out of the hub. The [`dispatcher`] of any
-//! server then claims the job and sends it.
-//!
-//! A message takes at most two hops: from a channel to a person, and from the person to a target
-//! such as a device. Both hops are resolved when the job is created.
+//! Every server caches them in a [`DeliveryTable`]. The transaction that accepts a message also adds
+//! a job to the queue of each destination that it is for. The [`dispatcher`] of any server then claims
+//! the job and sends it.
 
+pub mod coverage;
 mod destination;
 pub mod dispatcher;
 mod enqueue;
+pub mod forecast;
 pub mod health;
-pub mod hours;
 pub mod job;
 pub mod metrics;
+mod responders;
 mod sending;
 mod table;
 mod wakeups;
 pub mod watchdog;
 
-pub(crate) use destination::MAX_PAGE_DELAY_MS;
-pub use destination::{
-    Destination, Path, RouteSource, RouteTarget, authorize_ack, respond_permission,
-};
+pub use destination::{Destination, Purpose};
 pub use enqueue::{
     DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
     fit_payload,
 };
+pub use responders::{Skip, authorize_ack, respond_permission};
 pub use sending::send;
 pub use table::{DeliveryTable, SigningKeys};
 pub use wakeups::Wakeups;
@@ -41,6 +39,7 @@ use hubbub_net::writer::Writer;
 use hubbub_notify::{Sender, SenderConfig};
 use hubbub_shared::clock;
 use hubbub_shared::message::mentions;
+use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::destinations;
 use hubbub_store::{Error, Sql};
@@ -48,6 +47,11 @@ use parking_lot::RwLock;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+/// The number of pages that may wait to be shown in open clients. Further ones are not shown.
+const MAX_PENDING_PAGES: usize = 10_000;
+
+type Pipe<T> = (async_channel::Sender<T>, async_channel::Receiver<T>);
 
 /// A server's cache of the destinations, and its means of sending.
 pub struct DeliveryService {
@@ -57,16 +61,15 @@ pub struct DeliveryService {
     table: RwLock<Arc<DeliveryTable>>,
     /// Changes whenever `table` is replaced. It is 0 until the hub has had a destination.
     generation: AtomicU32,
-    /// Whether any person has a destination, so that mentions must be looked for.
+    /// Whether anybody has a contact method, so that mentions must be looked for.
     has_people: AtomicBool,
     pub sender: Sender,
     engine: Engine,
     follower: Follower,
     /// Carries the destinations that have new jobs to the dispatcher.
-    wakeups: (
-        async_channel::Sender<Wakeups>,
-        async_channel::Receiver<Wakeups>,
-    ),
+    wakeups: Pipe<Wakeups>,
+    /// Carries the pages for open clients, each with the name of its account.
+    pages: Pipe<(Box<str>, PageEvent)>,
 }
 
 /// A summary of the destinations from a channel. Each channel caches it in
@@ -114,6 +117,7 @@ impl DeliveryService {
             has_people: AtomicBool::new(false),
             sender: Sender::new(settings),
             wakeups: async_channel::unbounded(),
+            pages: async_channel::bounded(MAX_PENDING_PAGES),
         }
     }
 
@@ -197,9 +201,20 @@ impl DeliveryService {
         for hint in std::mem::take(&mut wakeups.hints) {
             self.engine.hints.broadcast(hint);
         }
+        for (person, page) in std::mem::take(&mut wakeups.pages) {
+            if self.is_present(&person) {
+                let _ = self.pages.0.try_send((person, page));
+            }
+        }
         if !wakeups.destinations.is_empty() {
             let _ = self.wakeups.0.try_send(wakeups);
         }
+    }
+
+    /// Returns the stream of the pages that this server has created for people who have a client
+    /// open, each with the name of the account.
+    pub fn pages(&self) -> async_channel::Receiver<(Box<str>, PageEvent)> {
+        self.pages.1.clone()
     }
 
     /// Returns `true` if the person with this name has a client open, on any server, that keeps
@@ -218,7 +233,7 @@ impl DeliveryService {
             let table = self.table();
             let now_ms = clock::unix_ms();
             table.silenced_until(channel, now_ms).is_none()
-                && !enqueue::mentioned_paths(&table, &self.access, channel, &names, now_ms)
+                && !enqueue::mentioned_contacts(&table, &self.access, channel, &names, now_ms)
                     .is_empty()
         })
     }
@@ -242,22 +257,16 @@ impl DeliveryService {
 
     #[cold]
     fn summarize(&self, channel: &Channel, version: u32) -> RouteSummary {
-        // A destination that may not read the channel must not slow down its publishers. A ban can expire
+        // Somebody who may not read the channel must not slow down its publishers. A ban can expire
         // without a new version, so only permanent ones count here.
         let table = self.table();
-        let mut paths = table.paths(&channel.name);
-        paths.retain(|path| {
-            path.has_deleted_owner(&self.access)
-                || path
-                    .authorize(Some(&channel.name), &self.access, i64::MAX)
-                    .is_ok()
-        });
-        let ordinary = paths.iter().filter(|path| path.takes_ordinary_messages());
+        let subscribers = table.subscribers(&channel.name, &self.access, i64::MAX);
+        let priorities = subscribers.iter().map(|it| it.filter.min_priority());
 
         let summary = RouteSummary {
             version,
-            targets: paths.len().try_into().unwrap_or(u16::MAX),
-            min_priority: ordinary.map(Path::min_priority).min().unwrap_or(u8::MAX),
+            targets: subscribers.len().try_into().unwrap_or(u16::MAX),
+            min_priority: priorities.min().unwrap_or(u8::MAX),
         };
         channel
             .route_summary

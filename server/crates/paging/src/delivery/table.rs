@@ -1,25 +1,30 @@
-//! An immutable snapshot of the destinations, the silences and the signing keys, indexed for lookups.
+//! An immutable snapshot of what decides deliveries, indexed for lookups: the destinations, the
+//! escalation policies, the rotations, the silences and the signing keys.
 //!
-//! A new snapshot reads only the destinations that have changed, and shares the others with the previous
-//! one.
+//! A new snapshot reads only the destinations that have changed, and shares the others with the
+//! previous one.
 
-use super::destination::{Destination, Path, RouteSource, RouteTarget};
+use super::destination::{Destination, Purpose, is_hidden};
+use crate::oncall::policy::Policies;
+use crate::oncall::rotation::Rotation;
 use hubbub_auth::AccessControl;
 use hubbub_hub::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, VapidKey};
-use hubbub_shared::names::{HUB_ALERTS, Pattern};
+use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_store::repository::destinations::{self, DestinationId, StoredDestination};
+use hubbub_store::repository::oncall;
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::{Error, Sql};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// The names under which the signing keys are stored.
 const VAPID_KEY: &str = "vapid";
 const LINK_KEY: &str = "link";
 
-/// The destinations and silences of one version of the database.
-#[derive(Default)]
+/// One version of the database.
+#[derive(Clone, Default)]
 pub struct DeliveryTable {
     /// The value of [`destinations::version`] at which the table was read. `None` until the first read.
     pub version: Option<i64>,
@@ -27,10 +32,14 @@ pub struct DeliveryTable {
     pub vapid_key: Option<Arc<VapidKey>>,
     /// The key that signs acknowledgment links, once [`SigningKeys::store`] has run.
     pub link_key: Option<Arc<LinkKey>>,
+    pub policies: Policies,
+    /// The rotations, by case-folded name.
+    pub rotations: BTreeMap<Box<str>, Rotation>,
     by_id: BTreeMap<DestinationId, Arc<Destination>>,
-    /// The destinations from channels, by pattern. Like `by_person`, this omits ended destinations.
-    by_pattern: RoutesBySource,
-    by_person: RoutesBySource,
+    /// The enabled destinations, by each of their [`Destination::subscriptions`].
+    by_pattern: Index,
+    /// The enabled contact methods, by the case-folded name of their account.
+    by_person: Index,
     /// The keys of `by_pattern` that have wildcards.
     wildcards: Arc<PatternTree<Wildcard>>,
     silences: Vec<(Pattern, Silence)>,
@@ -38,8 +47,8 @@ pub struct DeliveryTable {
     private: Arc<PrivateChannels>,
 }
 
-/// The destinations of each source, oldest first. No list is empty.
-type RoutesBySource = HashMap<Arc<str>, Arc<Vec<Arc<Destination>>>>;
+/// Lists of destinations, each sorted by delay and then by age. No list is empty.
+type Index = HashMap<Arc<str>, Arc<Vec<Arc<Destination>>>>;
 
 struct Wildcard(Pattern);
 
@@ -103,6 +112,13 @@ impl DeliveryTable {
             ..DeliveryTable::empty(previous.private.clone())
         };
 
+        for policy in parse_all(oncall::policies(sql)?) {
+            table.policies.insert(policy);
+        }
+        for rotation in parse_all::<Rotation>(oncall::rotations(sql)?) {
+            table.rotations.insert(fold_case(&rotation.name), rotation);
+        }
+
         // A key caches the tokens that it has signed, and push services want those reused.
         let public_key =
             |table: &DeliveryTable| table.vapid_key.as_deref().map(VapidKey::public_key);
@@ -115,7 +131,7 @@ impl DeliveryTable {
             None => None,
         };
         let Some(changed) = changed else {
-            table.insert_all(destinations::all(sql)?, previous);
+            table.insert_all(destinations::all(sql)?);
             table.index_wildcards();
             return Ok(table);
         };
@@ -127,11 +143,13 @@ impl DeliveryTable {
         for id in &changed {
             table.remove(*id);
         }
-        table.insert_all(destinations::load(sql, &changed)?, previous);
+        table.insert_all(destinations::load(sql, &changed)?);
 
         let has_wildcards = |id: &DestinationId| {
-            let destination = table.get(*id).or(previous.get(*id));
-            destination.is_some_and(|destination| wildcard_source(destination).is_some())
+            let versions = table.get(*id).into_iter().chain(previous.get(*id));
+            versions
+                .flat_map(|it| it.subscriptions())
+                .any(Pattern::has_wildcards)
         };
         if changed.iter().any(has_wildcards) {
             table.index_wildcards();
@@ -139,17 +157,10 @@ impl DeliveryTable {
         Ok(table)
     }
 
-    /// Adds destinations. Those that are unchanged in `previous` are not parsed again.
-    fn insert_all(&mut self, rows: Vec<StoredDestination>, previous: &DeliveryTable) {
+    fn insert_all(&mut self, rows: Vec<StoredDestination>) {
         for stored in rows {
             let id = stored.id;
-            let destination = match previous.get(id) {
-                Some(destination) if destination.definition == stored.definition => {
-                    Ok(destination.clone())
-                }
-                _ => Destination::parse(stored).map(Arc::new),
-            };
-            match destination {
+            match Destination::parse(stored) {
                 Ok(destination) => self.insert(destination),
                 Err(error) => {
                     log::error!(destination = id; "cannot load a destination: {}", error.message)
@@ -158,34 +169,46 @@ impl DeliveryTable {
         }
     }
 
-    fn insert(&mut self, destination: Arc<Destination>) {
-        if !destination.definition.is_ended {
-            let (index, key) = self.index_of(&destination.source);
-            let destinations = Arc::make_mut(index.entry(key.into()).or_default());
-            let at = destinations.partition_point(|other| other.id < destination.id);
-            destinations.insert(at, destination.clone());
+    /// Adds or replaces a destination. Its subscriptions with wildcards apply only to a table that is
+    /// loaded from the database.
+    pub fn insert(&mut self, destination: Destination) {
+        self.remove(destination.id);
+        let destination = Arc::new(destination);
+        let order = |it: &Destination| (it.definition.after_s, it.id);
+        if destination.is_enabled() {
+            self.update_indexes(&destination, |list| {
+                let at = list.partition_point(|other| order(other) < order(&destination));
+                list.insert(at, destination.clone());
+            });
         }
         self.by_id.insert(destination.id, destination);
     }
 
-    fn remove(&mut self, id: DestinationId) {
-        let Some(destination) = self.by_id.remove(&id) else {
-            return;
-        };
-        let (index, key) = self.index_of(&destination.source);
-        if let Some(destinations) = index.get_mut(key) {
-            Arc::make_mut(destinations).retain(|other| other.id != id);
-            if destinations.is_empty() {
-                index.remove(key);
-            }
+    /// Removes a destination, if it exists.
+    pub fn remove(&mut self, id: DestinationId) {
+        if let Some(destination) = self.by_id.remove(&id) {
+            self.update_indexes(&destination, |list| list.retain(|other| other.id != id));
         }
     }
 
-    /// Returns the index that lists the destinations from `source`, and their key in it.
-    fn index_of<'a>(&mut self, source: &'a RouteSource) -> (&mut RoutesBySource, &'a str) {
-        match source {
-            RouteSource::Channels(pattern) => (&mut self.by_pattern, pattern.as_str()),
-            RouteSource::Person(name) => (&mut self.by_person, name),
+    /// Applies `change` to each list that `destination` belongs in.
+    fn update_indexes(
+        &mut self,
+        destination: &Destination,
+        change: impl Fn(&mut Vec<Arc<Destination>>),
+    ) {
+        let update = |index: &mut Index, key: &str| {
+            let list = Arc::make_mut(index.entry(key.into()).or_default());
+            change(list);
+            if list.is_empty() {
+                index.remove(key);
+            }
+        };
+        if let Some(person) = destination.person() {
+            update(&mut self.by_person, person);
+        }
+        for pattern in destination.subscriptions() {
+            update(&mut self.by_pattern, pattern.as_str());
         }
     }
 
@@ -193,10 +216,10 @@ impl DeliveryTable {
         let mut tree = PatternTree::default();
         let patterns = self
             .by_pattern
-            .values()
-            .filter_map(|destinations| wildcard_source(&destinations[0]));
-        for pattern in patterns {
-            tree.insert(Wildcard(pattern.clone()));
+            .keys()
+            .filter(|key| key.contains(['*', '>']));
+        for pattern in patterns.flat_map(|key| Pattern::parse(key)) {
+            tree.insert(Wildcard(pattern));
         }
         self.wildcards = Arc::new(tree);
     }
@@ -206,7 +229,7 @@ impl DeliveryTable {
         self.by_id.is_empty()
     }
 
-    /// Returns `true` if there is a destination from any person.
+    /// Returns `true` if anybody has a contact method.
     pub(crate) fn has_people(&self) -> bool {
         !self.by_person.is_empty()
     }
@@ -220,98 +243,62 @@ impl DeliveryTable {
         self.by_id.values()
     }
 
-    /// Returns the destinations from the account with this case-folded name.
-    pub fn routes_of(&self, name: &str) -> &[Arc<Destination>] {
-        self.by_person
-            .get(name)
-            .map_or(&[], |destinations| destinations)
+    /// Returns the enabled contact methods of the account with this case-folded name, by delay.
+    pub fn contacts_of(&self, name: &str) -> &[Arc<Destination>] {
+        self.by_person.get(name).map_or(&[], |contacts| contacts)
     }
 
-    /// Returns the paths out of the hub that begin with `first`.
-    pub fn paths_through<'a>(&'a self, first: &'a Destination) -> Vec<Path<'a>> {
-        match &first.endpoint {
-            RouteTarget::External(_) => vec![Path::direct(first)],
-            RouteTarget::Person(name) => {
-                let destinations = self.routes_of(name).iter();
-                destinations.map(|last| Path { first, last }).collect()
-            }
-        }
+    /// Returns the enabled destinations that subscribe to exactly this pattern.
+    pub(crate) fn subscribed_to(&self, pattern: &str) -> &[Arc<Destination>] {
+        self.by_pattern.get(pattern).map_or(&[], |list| list)
     }
 
-    /// Checks that a destination is permitted at `now_ms`, and leads out of the hub. The error explains
-    /// why it sends nothing.
-    pub fn check_route(
+    /// Returns the rotation with this name, ignoring case.
+    pub fn rotation(&self, name: &str) -> Option<&Rotation> {
+        self.rotations.get(&fold_case(name))
+    }
+
+    /// Returns the destinations that may forward a channel's messages at `now_ms`, regardless of their
+    /// conditions. Contact methods come first, so that they prevail over a route to the same address.
+    pub(crate) fn subscribers(
         &self,
-        destination: &Destination,
+        channel: &str,
         access: &AccessControl,
         now_ms: i64,
-    ) -> Result<(), String> {
-        destination.authorize_source(access, now_ms)?;
-        let is_permitted = |last: &Arc<Destination>| last.authorize_source(access, now_ms).is_ok();
-        match &destination.endpoint {
-            RouteTarget::Person(name) if !self.routes_of(name).iter().any(is_permitted) => {
-                Err(format!("{name} has no usable device or address"))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the paths from a channel to targets outside the hub, regardless of their conditions
-    /// and permissions. Paths to a person come first, so that they prevail over another path to the
-    /// same destination. The hub's own alerts also take the destinations from people.
-    pub(crate) fn paths(&self, channel: &str) -> Vec<Path<'_>> {
-        let mut sources = Vec::from_iter(self.by_pattern.get(channel));
+    ) -> Vec<&Destination> {
+        let mut lists = vec![self.subscribed_to(channel)];
         self.wildcards.for_each_match(channel, &mut |wildcard| {
-            sources.extend(self.by_pattern.get(wildcard.0.as_str()));
+            let pattern = &wildcard.0;
+            if !is_hidden(pattern, channel, access) {
+                lists.push(self.subscribed_to(pattern.as_str()));
+            }
         });
 
-        let mut paths: Vec<_> = sources
-            .into_iter()
-            .flat_map(|destinations| destinations.iter())
-            .flat_map(|destination| self.paths_through(destination))
-            .collect();
-        if channel == HUB_ALERTS {
-            // Only admins may read this channel, so only their destinations are authorized.
-            let personal = self
-                .by_person
-                .values()
-                .flat_map(|destinations| destinations.iter());
-            paths.extend(personal.map(|destination| Path::direct(destination)));
-        }
-        paths.sort_by_key(|path| (path.last.person().is_none(), path.first.id));
-        paths
+        let mut subscribers: Vec<_> = lists.into_iter().flatten().map(|it| &**it).collect();
+        subscribers.sort_by_key(|it| (it.person().is_none(), it.id));
+        subscribers.dedup_by_key(|it| it.id);
+        subscribers.retain(|it| it.authorize(Some(channel), access, now_ms).is_ok());
+        subscribers
     }
 
-    /// Returns the paths from a channel that the ACLs permit at `now_ms`, regardless of their
-    /// conditions.
-    pub(crate) fn authorized_paths(
+    /// Returns `true` if `destination` must not learn anything about the alerts of `channel`, except
+    /// that they exist: it is an outside target, and none of its policies names the private channel.
+    pub fn withholds(
         &self,
+        destination: &Destination,
         channel: &str,
         access: &AccessControl,
-        now_ms: i64,
-    ) -> Vec<Path<'_>> {
-        let mut paths = self.paths(channel);
-        paths.retain(|path| path.authorize(Some(channel), access, now_ms).is_ok());
-        paths
-    }
-
-    /// Returns the number of destinations that an alert with this priority reaches, at once or by
-    /// escalation, on the paths that pass `accept`.
-    pub fn alert_target_count(
-        &self,
-        channel: &str,
-        priority: u8,
-        access: &AccessControl,
-        now_ms: i64,
-        accept: impl Fn(&Path<'_>) -> bool,
-    ) -> u64 {
-        let paths = self.authorized_paths(channel, access, now_ms);
-        let destinations: HashSet<_> = paths
-            .iter()
-            .filter(|path| priority >= path.min_priority() && accept(path))
-            .map(|path| &path.last.definition.fingerprint)
-            .collect();
-        destinations.len() as u64
+    ) -> bool {
+        let mut policies = self.policies.iter();
+        destination.purpose == Purpose::PolicyTarget
+            && access.is_private(channel)
+            && !policies.any(|policy| {
+                policy
+                    .channels
+                    .iter()
+                    .any(|pattern| pattern.as_str() == channel)
+                    && policy.targets().any(|id| id == destination.id)
+            })
     }
 
     /// Iterates over the silences that are in effect at `now_ms`.
@@ -335,10 +322,10 @@ impl DeliveryTable {
     }
 }
 
-/// Returns a destination's source if that is a pattern with wildcards.
-fn wildcard_source(destination: &Destination) -> Option<&Pattern> {
-    match &destination.source {
-        RouteSource::Channels(pattern) if pattern.has_wildcards() => Some(pattern),
-        _ => None,
-    }
+/// Parses the stored definitions of policies or rotations.
+fn parse_all<T: DeserializeOwned>(definitions: Vec<String>) -> impl Iterator<Item = T> {
+    definitions.into_iter().filter_map(|json| {
+        let log = |error: &_| log::error!("cannot load a policy or a rotation: {error}");
+        serde_json::from_str(&json).inspect_err(log).ok()
+    })
 }

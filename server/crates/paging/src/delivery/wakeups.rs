@@ -1,6 +1,7 @@
 //! The record of which tasks to wake once a transaction has committed.
 
 use hubbub_engine::Hint;
+use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_store::repository::destinations::DestinationId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +12,8 @@ pub struct Wakeups {
     pub destinations: BTreeMap<DestinationId, NewJobs>,
     /// The hints for other queues, such as those of timers.
     pub hints: BTreeSet<Hint>,
+    /// The pages to show in open clients, each with the name of its account.
+    pub pages: Vec<(Box<str>, PageEvent)>,
 }
 
 /// The jobs that one destination has received.

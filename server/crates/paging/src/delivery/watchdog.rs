@@ -1,7 +1,7 @@
 //! The pings with which the hub proves to an outside monitor that it can page.
 //!
-//! A ping is a job on an ordinary webhook destination, so it takes the same way as a page: through the
-//! database, the destination's queue and a dispatcher. All servers with the same URL share that destination.
+//! A ping is a job on an ordinary webhook route, so it takes the same way as a page: through the
+//! database, the route's queue and a dispatcher. All servers with the same URL share that route.
 
 use super::DeliveryTable;
 use super::job::{DeliveryJob, JobSubject};
@@ -19,7 +19,7 @@ use hubbub_store::{Error, Sql, repository};
 use std::fmt;
 use std::str::FromStr;
 
-/// The source of the destination. No command can add a destination from it, or silence it.
+/// The source of the route. No command can add a route from it, or silence it.
 pub const SOURCE: &str = "$sys.watchdog";
 /// The key of the job, so that a ping replaces the previous one.
 const JOB_KEY: &str = "ping";
@@ -63,53 +63,48 @@ impl fmt::Debug for WatchdogUrl {
     }
 }
 
-/// The destination to an outside monitor, which may not be stored yet.
+/// The route to an outside monitor, which may not be stored yet.
 pub struct Watchdog(Definition);
 
 impl Watchdog {
-    /// Defines the destination. This generates a key, so call it neither on the executor nor in a
+    /// Defines the route. This generates a key, so call it neither on the executor nor in a
     /// transaction.
     pub fn new(url: WatchdogUrl) -> Watchdog {
         Watchdog(Definition {
-            owner: Principal::Operator.to_json(),
-            source: SOURCE.to_owned(),
+            author: Principal::Operator.to_json(),
+            source: Some(SOURCE.to_owned()),
             fingerprint: url.target.fingerprint(),
             target: url.text,
-            person: None,
             conditions: "{}".to_owned(),
             secret: Some(new_signing_secret()),
-            is_device: false,
-            token: None,
-            is_ended: false,
+            is_trusted: true,
+            is_verified: true,
+            ..Definition::default()
         })
     }
 
     /// Returns `true` if no server has recently queued or attempted a ping.
     pub fn is_due(&self, sql: &mut dyn Sql) -> Result<bool, Error> {
-        let Some(destination) = self.find(sql)? else {
+        let Some(route) = self.find(sql)? else {
             return Ok(true);
         };
         let now_ms = repository::now_ms(sql)?;
-        let queued_ms = queue::get(sql, destination.id, JOB_KEY)?.map(|job| job.created_ms);
-        let is_recent = [
-            queued_ms,
-            destination.status.success_ms,
-            destination.status.error_ms,
-        ]
-        .into_iter()
-        .flatten()
-        .any(|at_ms| at_ms.abs_diff(now_ms) < INTERVAL_MS);
-        Ok(!is_recent && !destination.definition.is_ended)
+        let queued_ms = queue::get(sql, route.id, JOB_KEY)?.map(|job| job.created_ms);
+        let is_recent = [queued_ms, route.status.success_ms, route.status.error_ms]
+            .into_iter()
+            .flatten()
+            .any(|at_ms| at_ms.abs_diff(now_ms) < INTERVAL_MS);
+        Ok(!is_recent && !route.definition.is_ended)
     }
 
-    /// Queues a ping if one is due, and creates the destination if it is missing. Requires the hub lock.
+    /// Queues a ping if one is due, and creates the route if it is missing. Requires the hub lock.
     pub fn ping(&self, sql: &mut dyn Sql) -> Result<Wakeups, Error> {
         let mut wakeups = Wakeups::default();
         if !self.is_due(sql)? {
             return Ok(wakeups);
         }
-        let destination = match self.find(sql)? {
-            Some(destination) => destination.id,
+        let route = match self.find(sql)? {
+            Some(route) => route.id,
             None => destinations::create(sql, &self.0)?,
         };
 
@@ -125,7 +120,6 @@ impl Watchdog {
             },
             notification_id: format!("ping_{at_ms}"),
             subject: JobSubject::Message,
-            via: destination,
             more: 0,
         }
         .encode(Some(SOURCE), Item::new(Payload::Text("The hub can page.")));
@@ -133,58 +127,53 @@ impl Watchdog {
             key: Some(JOB_KEY),
             ..job.to_row()
         };
-        queue::enqueue(sql, destination, &[row])?;
-        wakeups.add_destination(destination, row.bytes(), false);
+        queue::enqueue(sql, route, &[row])?;
+        wakeups.add_destination(route, row.bytes(), false);
         Ok(wakeups)
     }
 
     fn find(&self, sql: &mut dyn Sql) -> Result<Option<StoredDestination>, Error> {
-        let destinations = destinations::with_fingerprint(sql, &self.0.fingerprint)?;
-        Ok(destinations
+        let routes = destinations::with_fingerprint(sql, &self.0.fingerprint)?;
+        Ok(routes
             .into_iter()
-            .find(|destination| destination.definition.source == SOURCE))
+            .find(|route| route.definition.source.as_deref() == Some(SOURCE)))
     }
 }
 
-/// Deletes the destinations to other monitors than `current`, which remain from an earlier configuration.
+/// Deletes the routes to other monitors than `current`, which remain from an earlier configuration.
 /// A server that still uses one creates it again. Requires the hub lock.
 pub fn delete_other_routes(sql: &mut dyn Sql, current: Option<&Watchdog>) -> Result<(), Error> {
-    let is_current =
-        |destination: &Definition| current.is_some_and(|own| own.0.target == destination.target);
-    let others: Vec<_> = destinations::owned_by(sql, &Principal::Operator.to_json())?
+    let is_current = |route: &Definition| current.is_some_and(|own| own.0.target == route.target);
+    let others: Vec<_> = destinations::added_by(sql, &Principal::Operator.to_json())?
         .iter()
-        .filter(|destination| {
-            destination.definition.source == SOURCE && !is_current(&destination.definition)
+        .filter(|route| {
+            route.definition.source.as_deref() == Some(SOURCE) && !is_current(&route.definition)
         })
-        .map(|destination| destination.id)
+        .map(|route| route.id)
         .collect();
     destinations::delete(sql, &others)
 }
 
-/// Returns the id of a watchdog's destination whose pings have been failing for two minutes at `now_ms`,
+/// Returns the id of a watchdog's route whose pings have been failing for two minutes at `now_ms`,
 /// in milliseconds since the Unix epoch.
 pub fn failing_route(
     sql: &mut dyn Sql,
     table: &DeliveryTable,
     now_ms: i64,
 ) -> Result<Option<DestinationId>, Error> {
-    let watchdogs = table
-        .destinations()
-        .filter(|destination| destination.definition.source == SOURCE);
-    let ids: Vec<_> = watchdogs.map(|destination| destination.id).collect();
+    let ids: Vec<_> = table
+        .subscribed_to(SOURCE)
+        .iter()
+        .map(|route| route.id)
+        .collect();
     if ids.is_empty() {
         return Ok(None);
     }
-    let failing = destinations::load(sql, &ids)?
-        .into_iter()
-        .find(|destination| {
-            let since_ms = destination
-                .status
-                .success_ms
-                .unwrap_or(destination.created_ms);
-            destination.status.is_failing && now_ms.abs_diff(since_ms) >= MAX_FAILURE_MS
-        });
-    Ok(failing.map(|destination| destination.id))
+    let failing = destinations::load(sql, &ids)?.into_iter().find(|route| {
+        let since_ms = route.status.success_ms.unwrap_or(route.created_ms);
+        route.status.is_failing && now_ms.abs_diff(since_ms) >= MAX_FAILURE_MS
+    });
+    Ok(failing.map(|route| route.id))
 }
 
 /// Returns `true` for a ping that has waited for too long to prove anything.

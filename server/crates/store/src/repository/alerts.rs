@@ -58,6 +58,8 @@ pub struct Alert {
     /// The paging status while the alert is open. It comes with the time of the next page if one is
     /// planned, and otherwise with the time since which it has applied.
     pub paging: Option<(PagingStatus, i64)>,
+    /// The recipients that could not be paged, as JSON. Empty if there are none.
+    pub skipped: String,
     pub acked_by: Option<String>,
     /// The principal behind the latest acknowledgment, as JSON.
     pub acked_principal: Option<String>,
@@ -87,12 +89,11 @@ pub struct NewDelivery {
     pub round: i64,
     /// Distinguishes the notifications that one destination receives in a round.
     pub step: i64,
-    /// Identifies the destination.
+    /// Identifies the address, so that two destinations with the same one send only once.
     pub fingerprint: String,
-    /// The destination that leads to the destination.
     pub destination: QueueId,
-    /// The destination from the alert's channel. It differs from `destination` if it leads to a person.
-    pub via: QueueId,
+    /// The escalation policy that pages the destination, or `None` if the alert is only forwarded.
+    pub policy: Option<String>,
     /// The type of the target.
     pub kind: String,
     /// The case-folded name of the recipient's account.
@@ -138,7 +139,7 @@ macro_rules! select {
                 headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
                 acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal,
                 paging_status, paging_status_ms, announced_priority, next_news_ms,
-                has_deferred_news
+                has_deferred_news, skipped
             FROM alert WHERE ",
             $condition
         )
@@ -148,7 +149,7 @@ macro_rules! select {
 macro_rules! select_deliveries {
     ($condition:literal) => {
         concat!(
-            "SELECT alert, round, step, fingerprint, destination, via, kind, person, reason, state,
+            "SELECT alert, round, step, fingerprint, destination, policy, kind, person, reason, state,
                 attempts, error, queued_ms, updated_ms
             FROM alert_delivery WHERE ",
             $condition
@@ -357,12 +358,14 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
     .map(drop)
 }
 
-/// Stores [`Alert::paging`], which [`update`] does not.
+/// Stores [`Alert::paging`] and [`Alert::skipped`], which [`update`] does not.
 pub fn update_paging(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
-    let update = "UPDATE alert SET paging_status = $2, paging_status_ms = $3 WHERE id = $1";
+    let update = "UPDATE alert SET paging_status = $2, paging_status_ms = $3, skipped = $4
+        WHERE id = $1";
     let (status, at_ms) = alert.paging.unzip();
     let status = status.map(|status| status.to_string());
-    sql.execute(update, &[&alert.id, &status, &at_ms]).map(drop)
+    sql.execute(update, &[&alert.id, &status, &at_ms, &alert.skipped])
+        .map(drop)
 }
 
 /// Sets an alert's timer to `due_ms`, in milliseconds since the Unix epoch.
@@ -467,19 +470,18 @@ pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), 
 /// has one for this round and step.
 ///
 /// An unsent notification is replaced if its obstacle may be gone: it was canceled with an error,
-/// or one of its destinations was deleted.
+/// or its destination was deleted.
 pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<i64>, Error> {
-    let insert = "INSERT INTO alert_delivery (alert, round, step, fingerprint, destination, via, kind,
+    let insert = "INSERT INTO alert_delivery (alert, round, step, fingerprint, destination, policy, kind,
             person, reason, state, queued_ms, updated_ms, thread)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, 'queued', now_ms(), now_ms(),
             (SELECT channel || ' ' || key FROM alert WHERE id = $1))
         ON CONFLICT (alert, round, step, fingerprint) DO UPDATE
-        SET destination = excluded.destination, via = excluded.via, person = excluded.person, state = 'queued',
-            error = NULL, assigners = '', updated_ms = now_ms()
+        SET destination = excluded.destination, policy = excluded.policy, person = excluded.person, state = 'queued',
+            error = NULL, updated_ms = now_ms()
         WHERE alert_delivery.state = 'canceled' AND alert_delivery.error IS NOT NULL
-            OR alert_delivery.state IN ('canceled', 'failed') AND NOT (
-                EXISTS (SELECT 1 FROM destination WHERE queue = alert_delivery.destination)
-                AND EXISTS (SELECT 1 FROM destination WHERE queue = alert_delivery.via))
+            OR alert_delivery.state IN ('canceled', 'failed')
+                AND NOT EXISTS (SELECT 1 FROM destination WHERE queue = alert_delivery.destination)
         RETURNING id";
     let row = sql.query_opt(
         insert,
@@ -489,7 +491,7 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
             &delivery.step,
             &delivery.fingerprint,
             &delivery.destination,
-            &delivery.via,
+            &delivery.policy,
             &delivery.kind,
             &delivery.person,
             &delivery.reason.to_string(),
@@ -498,30 +500,12 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
     row.map(|row| row.get(0)).transpose()
 }
 
-/// Assigns an alert to a person who has a notification about it, which lets them acknowledge it.
-/// `person` is a case-folded account name, and `assigner` is a principal as JSON. The assignment
-/// outlives the destination that caused it.
-pub fn assign(
-    sql: &mut dyn Sql,
-    alert: AlertId,
-    person: &str,
-    assigner: &str,
-) -> Result<(), Error> {
-    let update = "UPDATE alert_delivery SET assigners = assigners || CAST($3 AS TEXT)
-        WHERE alert = $1 AND person = $2 AND strpos(assigners, $3) = 0";
-    let line = format!("{assigner}\n");
-    sql.execute(update, &[&alert, &person, &line]).map(drop)
-}
-
-/// Returns the principals that have [assigned](assign) an alert to a person whom it may have reached.
-pub fn assigners(sql: &mut dyn Sql, alert: AlertId, person: &str) -> Result<Vec<String>, Error> {
-    let select = "SELECT DISTINCT assigners FROM alert_delivery
-        WHERE alert = $1 AND person = $2 AND (state <> 'canceled' OR attempts > 0)";
-    let mut assigners = Vec::new();
-    for row in sql.query(select, &[&alert, &person])? {
-        assigners.extend(row.get::<&str>(0)?.lines().map(str::to_owned));
-    }
-    Ok(assigners)
+/// Returns `true` if an escalation policy has paged the account with this case-folded name about an
+/// alert.
+pub fn has_paged(sql: &mut dyn Sql, alert: AlertId, person: &str) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
+        WHERE alert = $1 AND person = $2 AND policy IS NOT NULL)";
+    sql.query_one(select, &[&alert, &person])?.get(0)
 }
 
 /// Records the outcome of an attempt to send a notification.
@@ -581,7 +565,7 @@ pub(super) fn cancel_deliveries(sql: &mut dyn Sql, destinations: &[QueueId]) -> 
 pub fn reset_failed_deliveries(sql: &mut dyn Sql, destination: QueueId) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET state = 'canceled'
         WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL AND acked_ms IS NULL)
-            AND $1 IN (destination, via) AND state = 'failed'";
+            AND destination = $1 AND state = 'failed'";
     sql.execute(update, &[&destination]).map(drop)
 }
 
@@ -649,40 +633,37 @@ pub fn page_summaries(
 }
 
 /// Finds the open alerts whose first page of the round was queued before `before_ms`, and which have
-/// reached nobody since. Returns the channel, the priority and the first and last destination of their
-/// pending pages, without duplicates.
+/// reached nobody since. Returns the channel, the priority and the destination of their pending
+/// pages, without duplicates. What is only forwarded to a person does not count.
 pub fn overdue_pages(
     sql: &mut dyn Sql,
     before_ms: i64,
-) -> Result<Vec<(String, u8, QueueId, QueueId)>, Error> {
-    let select = "SELECT DISTINCT alert.channel, alert.priority, pending.via, pending.destination
+) -> Result<Vec<(String, u8, QueueId)>, Error> {
+    let select = "SELECT DISTINCT alert.channel, alert.priority, pending.destination
         FROM alert JOIN alert_delivery AS pending
             ON pending.alert = alert.id AND pending.round = alert.round
         WHERE alert.resolved_ms IS NULL AND alert.acked_ms IS NULL AND alert.opened_ms < $1
             AND pending.state IN ('queued', 'retrying') AND pending.step >= 0
+            AND (pending.policy IS NOT NULL OR pending.person IS NULL)
             AND EXISTS (SELECT 1 FROM alert_delivery AS page
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.queued_ms < $1)
             AND NOT EXISTS (SELECT 1 FROM alert_delivery AS page
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.step >= 0
                     AND page.state IN ('accepted', 'bundled'))";
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?));
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
     sql.query(select, &[&before_ms])?
         .iter()
         .map(decode)
         .collect()
 }
 
-/// Returns the pages about `alerts` that are being retried: the alert, the first and the last destination,
-/// and the time of the next attempt, in milliseconds since the Unix epoch.
-pub fn page_retries(
-    sql: &mut dyn Sql,
-    alerts: &[AlertId],
-) -> Result<Vec<(AlertId, QueueId, QueueId, i64)>, Error> {
-    let select =
-        "SELECT alert, via, destination, CASE WHEN due_ms > updated_ms THEN due_ms ELSE updated_ms END
+/// Returns when a failed page about each of `alerts` is next attempted, in milliseconds since the
+/// Unix epoch.
+pub fn next_retries(sql: &mut dyn Sql, alerts: &[AlertId]) -> Result<HashMap<AlertId, i64>, Error> {
+    let select = "SELECT alert, min(CASE WHEN due_ms > updated_ms THEN due_ms ELSE updated_ms END)
         FROM alert_delivery JOIN job ON job.queue = destination AND job.key = 'page-' || alert
-        WHERE alert = ANY($1) AND state = 'retrying'";
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?));
+        WHERE alert = ANY($1) AND state = 'retrying' AND policy IS NOT NULL GROUP BY alert";
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
     sql.query(select, &[&alerts])?.iter().map(decode).collect()
 }
 
@@ -752,6 +733,7 @@ fn decode(row: &Row) -> Result<Alert, Error> {
         announced_priority: row.get(25)?,
         next_news_ms: row.get(26)?,
         has_deferred_news: row.get(27)?,
+        skipped: row.get(28)?,
         acked_ms: row.get(16)?,
         acked_until_ms: row.get(17)?,
         resolved_by: row.get(18)?,
@@ -769,7 +751,7 @@ fn decode_delivery(row: &Row) -> Result<DeliveryRecord, Error> {
             step: row.get(2)?,
             fingerprint: row.get(3)?,
             destination: row.get(4)?,
-            via: row.get(5)?,
+            policy: row.get(5)?,
             kind: row.get(6)?,
             person: row.get(7)?,
             reason: decode_variant(row.get(8)?)?,

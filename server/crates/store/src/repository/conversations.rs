@@ -3,7 +3,7 @@
 //!
 //! Accounts are identified by their case-folded names. Deleting an account deletes its rows.
 
-use super::{lock_hub, now_ms, unread};
+use super::{destinations, lock_hub, now_ms, unread};
 use crate::{Error, Row, Sql};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{is_direct_channel, key_name, participants};
@@ -119,19 +119,36 @@ pub fn remove(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<(), Err
         "DELETE FROM conversation WHERE account = $1 AND channel = $2"
     };
     lock_hub(sql)?;
+    if !is_direct_channel(channel) {
+        set_notify(sql, account, channel, NotifyLevel::default())?;
+    }
     sql.execute(statement, &[&account, &channel]).map(drop)
 }
 
-/// Sets the notification level of an existing conversation.
+/// Sets the notification level of an existing conversation. Requires the hub lock.
+///
+/// Returns `true` if that changes [`destinations::StoredDestination::followed`].
 pub fn set_notify(
     sql: &mut dyn Sql,
     account: &str,
     channel: &str,
     level: NotifyLevel,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
+    let old = sql.query_opt(select!("AND channel = $2"), &[&account, &channel])?;
+    let Some(old) = old.as_ref().map(decode).transpose()? else {
+        return Ok(false);
+    };
     let update = "UPDATE conversation SET notify = $3 WHERE account = $1 AND channel = $2";
-    sql.execute(update, &[&account, &channel, &level.as_str()])
-        .map(drop)
+    sql.execute(update, &[&account, &channel, &level.as_str()])?;
+
+    if (old.notify == NotifyLevel::All) == (level == NotifyLevel::All) {
+        return Ok(false);
+    }
+    let contacts = destinations::contacts_of(sql, account)?;
+    if !contacts.is_empty() {
+        destinations::bump_version(sql, &contacts)?;
+    }
+    Ok(!contacts.is_empty())
 }
 
 /// Advances a read marker to `id`. Returns `false` if it is there or beyond already, or if the

@@ -1,4 +1,5 @@
-//! DeliveryService, and the keys with which they sign what they send.
+//! Destinations, and the keys with which they sign what they send. A destination is a route, a
+//! contact method or an outside target of escalation policies.
 //!
 //! Each destination has one [`queue`] of deliveries. Servers cache the destinations. Every change to a
 //! definition updates [`version`] and is logged for [`changed_between`], but changes to a destination's
@@ -29,27 +30,34 @@ const FEED: &str = "destinations";
 pub type DestinationId = QueueId;
 
 /// The definition of a destination.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Definition {
-    /// The owning principal, as JSON.
-    pub owner: String,
-    /// A channel, a pattern or `person:NAME`.
-    pub source: String,
-    /// `person:NAME`, or a destination outside the hub, which may contain credentials.
-    pub target: String,
-    /// A value that is equal for targets with the same destination.
-    pub fingerprint: String,
-    /// The case-folded name of the account that the source or the target names.
+    /// The principal that added it, as JSON.
+    pub author: String,
+    /// The channel or pattern of a route.
+    pub source: Option<String>,
+    /// The case-folded name of the account of a contact method.
     pub person: Option<String>,
+    /// An address outside the hub, which may contain credentials.
+    pub target: String,
+    /// A value that is equal for targets with the same address.
+    pub fingerprint: String,
     /// The conditions, as JSON.
     pub conditions: String,
+    /// The delay of a contact method, in seconds.
+    pub after_s: u64,
+    pub label: Option<String>,
     /// The key that signs webhooks.
     pub secret: Option<String>,
     /// Whether the target is a browser's push subscription.
     pub is_device: bool,
     /// The id of the token that registered a device.
     pub token: Option<String>,
-    /// Whether the route is disabled, for example because its target no longer exists.
+    /// Whether an admin added it, so that it may be in a private network.
+    pub is_trusted: bool,
+    /// Whether it needs no verification code, or its code has been entered.
+    pub is_verified: bool,
+    /// Whether it is disabled, because its target no longer exists.
     pub is_ended: bool,
 }
 
@@ -64,20 +72,25 @@ pub struct DestinationStatus {
 }
 
 /// A stored destination.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct StoredDestination {
     pub id: DestinationId,
     pub definition: Definition,
     pub status: DestinationStatus,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
+    /// The channels and patterns whose notification level is `all` for a contact method's person.
+    pub followed: Vec<String>,
 }
 
 macro_rules! select {
     ($condition:literal) => {
         concat!(
-            "SELECT queue, owner, source, target, fingerprint, person, conditions, secret,
-                is_device, token, is_ended, is_failing, success_ms, error, error_ms, created_ms
+            "SELECT queue, author, source, target, fingerprint, person, conditions, secret,
+                is_device, token, is_ended, is_failing, success_ms, error, error_ms, created_ms,
+                after_s, label, is_trusted, is_verified, (SELECT string_agg(channel, ' ')
+                    FROM conversation
+                    WHERE account = person AND notify = 'all' AND channel NOT LIKE '$dm.%')
             FROM destination ",
             $condition
         )
@@ -108,7 +121,7 @@ macro_rules! may_send {
     };
 }
 
-/// Returns the [`feed::etag`] of the destinations' definitions, the silences and the signing keys.
+/// Returns the [`feed::etag`] of everything that servers cache for deliveries.
 pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
     feed::etag(sql, FEED)
 }
@@ -137,7 +150,7 @@ pub fn load(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<Vec<StoredDestin
     rows.iter().map(decode).collect()
 }
 
-/// Returns the destinations that lead to one destination.
+/// Returns the destinations that lead to one address.
 pub fn with_fingerprint(
     sql: &mut dyn Sql,
     fingerprint: &str,
@@ -152,23 +165,35 @@ pub fn count(sql: &mut dyn Sql) -> Result<usize, Error> {
         .get(0)
 }
 
-/// Returns the number of destinations that the principal `owner` owns.
-pub fn count_owned(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
-    let select = "SELECT count(*) FROM destination WHERE owner = $1";
-    sql.query_one(select, &[&owner])?.get(0)
-}
-
-/// Returns the number of destinations that have the same source as `destination`, which leads from a person.
-pub fn count_from_person(sql: &mut dyn Sql, destination: &Definition) -> Result<usize, Error> {
-    let select = "SELECT count(*) FROM destination WHERE person = $1 AND source = $2";
-    sql.query_one(select, &[&destination.person, &destination.source])?
-        .get(0)
-}
-
-/// Returns the destinations that the principal `owner` owns.
-pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<StoredDestination>, Error> {
-    let rows = sql.query(select!("WHERE owner = $1"), &[&owner])?;
+/// Returns the destinations that the principal `author` has added, oldest first.
+pub fn added_by(sql: &mut dyn Sql, author: &str) -> Result<Vec<StoredDestination>, Error> {
+    let rows = sql.query(select!("WHERE author = $1 ORDER BY queue"), &[&author])?;
     rows.iter().map(decode).collect()
+}
+
+/// Returns the ids of the contact methods of the account with this case-folded name.
+pub fn contacts_of(sql: &mut dyn Sql, account: &str) -> Result<Vec<DestinationId>, Error> {
+    ids(&sql.query(
+        "SELECT queue FROM destination WHERE person = $1",
+        &[&account],
+    )?)
+}
+
+/// Returns the destinations whose latest attempt has failed.
+pub fn all_failing(sql: &mut dyn Sql) -> Result<Vec<DestinationId>, Error> {
+    ids(&sql.query("SELECT queue FROM destination WHERE is_failing", &[])?)
+}
+
+/// Returns those of `destinations` whose latest attempt has failed, at `since_ms` or later, in
+/// milliseconds since the Unix epoch.
+pub fn failing(
+    sql: &mut dyn Sql,
+    destinations: &[DestinationId],
+    since_ms: i64,
+) -> Result<Vec<DestinationId>, Error> {
+    let select =
+        "SELECT queue FROM destination WHERE queue = ANY($1) AND is_failing AND error_ms >= $2";
+    ids(&sql.query(select, &[&destinations, &since_ms])?)
 }
 
 /// Returns the number of destinations that work, that are failing and that have ended.
@@ -198,15 +223,14 @@ pub fn create(sql: &mut dyn Sql, destination: &Definition) -> Result<Destination
         &[&id, &format!("route/{id}")],
     )?;
 
-    let insert =
-        "INSERT INTO destination (queue, owner, source, target, fingerprint, person, conditions,
-            secret, is_device, token, created_ms)
-        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, now_ms())";
+    let insert = "INSERT INTO destination (queue, author, source, target, fingerprint, person,
+            conditions, secret, is_device, token, after_s, label, is_trusted, is_verified, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, now_ms())";
     sql.execute(
         insert,
         &[
             &id,
-            &destination.owner,
+            &destination.author,
             &destination.source,
             &destination.target,
             &destination.fingerprint,
@@ -215,17 +239,21 @@ pub fn create(sql: &mut dyn Sql, destination: &Definition) -> Result<Destination
             &destination.secret,
             &destination.is_device,
             &destination.token,
+            &destination.after_s,
+            &destination.label,
+            &destination.is_trusted,
+            &destination.is_verified,
         ],
     )?;
     bump_version(sql, &[id])?;
     Ok(id)
 }
 
-/// Replaces the target, conditions, token and `is_ended` flag of a destination.
+/// Replaces the definition of a destination, except for its author, purpose and secret.
 pub fn update(sql: &mut dyn Sql, id: DestinationId, destination: &Definition) -> Result<(), Error> {
     let update =
         "UPDATE destination SET target = $2, fingerprint = $3, conditions = $4, token = $5,
-            is_ended = $6
+            is_ended = $6, after_s = $7, label = $8, is_verified = $9
         WHERE queue = $1";
     sql.execute(
         update,
@@ -236,9 +264,39 @@ pub fn update(sql: &mut dyn Sql, id: DestinationId, destination: &Definition) ->
             &destination.conditions,
             &destination.token,
             &destination.is_ended,
+            &destination.after_s,
+            &destination.label,
+            &destination.is_verified,
         ],
     )?;
     bump_version(sql, &[id])
+}
+
+/// Replaces the verification code of a contact method with one that is valid for `ttl`.
+pub fn set_code(
+    sql: &mut dyn Sql,
+    id: DestinationId,
+    code: &str,
+    ttl: Duration,
+) -> Result<(), Error> {
+    let update =
+        "UPDATE destination SET code = $2, code_expires_ms = now_ms() + $3, code_attempts = 0
+        WHERE queue = $1";
+    sql.execute(update, &[&id, &code, &(ttl.as_millis() as i64)])
+        .map(drop)
+}
+
+/// Counts an attempt to enter a contact method's verification code, and returns that code. Returns
+/// `None` if it has expired or has had `max_attempts`.
+pub fn attempt_code(
+    sql: &mut dyn Sql,
+    id: DestinationId,
+    max_attempts: u32,
+) -> Result<Option<String>, Error> {
+    let update = "UPDATE destination SET code_attempts = code_attempts + 1
+        WHERE queue = $1 AND code_expires_ms > now_ms() AND code_attempts < $2 RETURNING code";
+    let row = sql.query_opt(update, &[&id, &max_attempts])?;
+    row.map(|row| row.get(0)).transpose()
 }
 
 /// Deletes destinations. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
@@ -260,45 +318,19 @@ pub fn delete(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<(), Error> {
     bump_version(sql, ids)
 }
 
-/// Returns the destinations that [`remove_account`] transfers.
-pub fn transferable(
-    sql: &mut dyn Sql,
-    account: &str,
-    owner: &str,
-) -> Result<Vec<DestinationId>, Error> {
-    let select = "SELECT queue FROM destination WHERE owner = $2 AND coalesce(person, '') <> $1
-        ORDER BY queue";
-    ids(&sql.query(select, &[&account, &owner])?)
-}
-
-/// Deletes the destinations from and to an account, and transfers the other destinations of the principal
-/// `owner` to `new_owner`.
-///
-/// Unless the account `was_admin`, the destinations that would gain permissions are disabled: those that
-/// lead out of the hub, and those from a pattern.
+/// Deletes an account's contact methods, and makes `new_author` the author of the other
+/// destinations that the principal `author` has added.
 pub fn remove_account(
     sql: &mut dyn Sql,
     account: &str,
-    owner: &str,
-    new_owner: &str,
-    was_admin: bool,
+    author: &str,
+    new_author: &str,
 ) -> Result<(), Error> {
-    let personal = sql.query(
-        "SELECT queue FROM destination WHERE person = $1",
-        &[&account],
-    )?;
-    delete(sql, &ids(&personal)?)?;
+    let contacts = contacts_of(sql, account)?;
+    delete(sql, &contacts)?;
 
-    if !was_admin {
-        let disable = "UPDATE destination SET is_ended = true, error = $2, error_ms = now_ms()
-            WHERE owner = $1
-                AND (target NOT LIKE 'person:%' OR source LIKE '%*%' OR source LIKE '%>%')";
-        let error = "its owner was deleted; the route is disabled until you retry it";
-        sql.execute(disable, &[&owner, &error])?;
-    }
-
-    let update = "UPDATE destination SET owner = $2 WHERE owner = $1 RETURNING queue";
-    let transferred = ids(&sql.query(update, &[&owner, &new_owner])?)?;
+    let update = "UPDATE destination SET author = $2 WHERE author = $1 RETURNING queue";
+    let transferred = ids(&sql.query(update, &[&author, &new_author])?)?;
     if !transferred.is_empty() {
         bump_version(sql, &transferred)?;
     }
@@ -507,13 +539,30 @@ pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, u8)>, 
     sql.query(select, &[])?.iter().map(decode).collect()
 }
 
-/// Records a failed attempt, and stops the destination's deliveries for `pause`.
+/// Records a failed attempt, and stops the destination's deliveries for `pause`. Unless it has also
+/// failed within [`MAX_PAGE_PAUSE`], the timers of the alerts that wait for it become due, so that
+/// they can escalate.
 pub fn record_error(
     sql: &mut dyn Sql,
     destination: DestinationId,
     error: &str,
     pause: Duration,
 ) -> Result<(), Error> {
+    let escalate = "UPDATE job SET due_ms = now_ms()
+        WHERE queue = (SELECT id FROM queue WHERE name = $2) AND due_ms > now_ms() AND NOT is_leased
+            AND key IN (SELECT CAST(alert AS TEXT) FROM alert_delivery
+                WHERE destination = (SELECT queue FROM destination
+                        WHERE queue = $1 AND NOT (is_failing AND error_ms + $3 > now_ms()))
+                    AND state IN ('queued', 'retrying') AND policy IS NOT NULL)";
+    sql.execute(
+        escalate,
+        &[
+            &destination,
+            &super::alerts::TIMER_QUEUE,
+            &MAX_PAGE_PAUSE_MS,
+        ],
+    )?;
+
     let update = "UPDATE destination SET error = $2, error_ms = now_ms(), is_failing = true,
             paused_until_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3
                 ELSE paused_until_ms END
@@ -522,7 +571,7 @@ pub fn record_error(
         .map(drop)
 }
 
-/// Records that the owner is being notified of a failure. Returns `false` if that has already
+/// Records that somebody is being notified of a failure. Returns `false` if that has already
 /// happened since the destination's last success.
 pub fn mark_failure_reported(sql: &mut dyn Sql, destination: DestinationId) -> Result<bool, Error> {
     let update = "UPDATE destination SET is_failure_reported = true
@@ -568,10 +617,17 @@ fn ids(rows: &[Row]) -> Result<Vec<i64>, Error> {
 }
 
 fn decode(row: &Row) -> Result<StoredDestination, Error> {
+    let followed: Option<&str> = row.get(20)?;
+    let followed = followed.unwrap_or_default().split_whitespace();
     Ok(StoredDestination {
+        followed: followed.map(str::to_owned).collect(),
         id: row.get(0)?,
         definition: Definition {
-            owner: row.get(1)?,
+            author: row.get(1)?,
+            after_s: row.get(16)?,
+            label: row.get(17)?,
+            is_trusted: row.get(18)?,
+            is_verified: row.get(19)?,
             source: row.get(2)?,
             target: row.get(3)?,
             fingerprint: row.get(4)?,

@@ -16,6 +16,7 @@ pub mod liveness;
 mod matching_channels;
 pub mod monitors;
 pub mod mqtt;
+pub mod oncall;
 pub mod peers;
 pub mod queue;
 pub mod retention;

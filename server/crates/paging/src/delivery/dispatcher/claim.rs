@@ -4,20 +4,22 @@ use super::bundle;
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
 use super::scheduler::MAX_WAIT;
-use crate::delivery::destination::{Destination, Path, authorize_ack};
+use crate::delivery::coverage::Coverage;
 use crate::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job_key};
-use crate::delivery::{DeliveryService, watchdog};
+use crate::delivery::{DeliveryService, Destination, authorize_ack, watchdog};
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
-use hubbub_shared::message::ItemBuf;
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::names::overlap;
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::names::{HUB_SENDER, overlap};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::Error;
-use hubbub_store::repository::conversations::{self, ConversationRow};
+use hubbub_store::repository::alerts::{self, Alert};
+use hubbub_store::repository::conversations;
 use hubbub_store::repository::destinations::{self, DestinationId, LEASE_DURATION};
+use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{self, ClaimOrder, Job};
-use hubbub_store::repository::{alerts, envelope};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,11 +156,11 @@ fn check_jobs(
         };
         let mut attempt = Attempt::new(destination, job, Some((&delivery, &message)));
         if destination.definition.is_ended {
-            recorder.fail(&attempt, "the route is disabled")?;
+            recorder.fail(&attempt, "the target no longer exists")?;
             continue;
         }
 
-        let decision = match check_read_marker(recorder, service, destination, job, &delivery)? {
+        let decision = match check_conversation(recorder, service, destination, job, &delivery)? {
             Decision::Send => decide(recorder, destination, job, &delivery, &message)?,
             decision => decision,
         };
@@ -185,8 +187,17 @@ fn check_jobs(
                 if destination.person().is_some() && job.attempts == 1 {
                     buckets.charge(&delivery.subject, recorder.now_ms);
                 }
-                let token = ack_token(recorder, destination, job, &delivery)?;
-                let notification = to_notification(job, delivery, message, token);
+                let is_withheld = (job.channel.as_deref()).is_some_and(|channel| {
+                    recorder
+                        .table
+                        .withholds(destination, channel, recorder.access)
+                });
+                let notification = if is_withheld {
+                    withhold(to_notification(job, delivery, message, None))
+                } else {
+                    let token = ack_token(recorder, destination, &delivery)?;
+                    to_notification(job, delivery, message, token)
+                };
                 jobs.push(Claimed {
                     attempt,
                     notification,
@@ -200,9 +211,9 @@ fn check_jobs(
     })
 }
 
-/// Cancels a notification to a person who has read its message or muted its conversation. If the
-/// person has a client open, the notification first waits for [`READ_GRACE_MS`].
-fn check_read_marker(
+/// Cancels a notification to a person who has read its message, or whose notification level excludes
+/// it. If the person has a client open, it first waits for [`READ_GRACE_MS`]. Pages are not affected.
+fn check_conversation(
     recorder: &mut Recorder<'_>,
     service: &DeliveryService,
     destination: &Destination,
@@ -210,7 +221,10 @@ fn check_read_marker(
     delivery: &DeliveryJob,
 ) -> Result<Decision, Error> {
     // A collapsed notification also stands for messages of other conversations.
-    let is_single_message = delivery.alert().is_none() && delivery.more == 0;
+    let is_chat = delivery
+        .alert()
+        .is_none_or(|notice| notice.is_forwarded && notice.reason.is_page());
+    let is_single_message = is_chat && delivery.more == 0;
     let (Some(person), Some(channel), true) =
         (destination.person(), &job.channel, is_single_message)
     else {
@@ -221,17 +235,22 @@ fn check_read_marker(
         let is_match = overlap(&conversation.channel, channel).is_some();
         conversation.channel == *channel || is_match && !recorder.access.is_private(channel)
     });
-    if containing.is_empty() {
-        return Ok(Decision::Send);
-    }
 
     // The level of the channel itself takes precedence over those of patterns.
-    let is_muted = |conversation: &ConversationRow| conversation.notify == NotifyLevel::Muted;
-    let exact = containing.iter().find(|exact| exact.channel == *channel);
-    if exact.map_or_else(|| containing.iter().all(is_muted), is_muted)
-        || containing.iter().any(|any| any.read >= delivery.message.id)
-    {
+    let exact = containing.iter().position(|it| it.channel == *channel);
+    let deciding = exact.map_or(&containing[..], |index| &containing[index..=index]);
+    let mut levels = deciding.iter().map(|conversation| conversation.notify);
+    let is_wanted = match delivery.subject {
+        JobSubject::Mention | JobSubject::Direct => {
+            deciding.is_empty() || levels.any(|level| level != NotifyLevel::Muted)
+        }
+        _ => levels.any(|level| level == NotifyLevel::All),
+    };
+    if !is_wanted || containing.iter().any(|any| any.read >= delivery.message.id) {
         return Ok(Decision::Cancel(None));
+    }
+    if containing.is_empty() {
+        return Ok(Decision::Send);
     }
     let remaining_ms = job.created_ms + READ_GRACE_MS - recorder.now_ms;
     if (1..=READ_GRACE_MS).contains(&remaining_ms) && service.is_present(person) {
@@ -255,25 +274,24 @@ fn decide(
         return Ok(Decision::Cancel(None));
     }
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
-    // Whoever received a page also learns how the alert ended, even after a rotation.
-    let first = match follow_up {
-        Some(_) => Some(destination),
-        None => table.get(delivery.via).map(|first| &**first),
-    };
-    let path = match find_path(recorder, first, destination, job, delivery, message) {
-        Ok(path) => path,
-        Err(reason) => return Ok(Decision::Cancel(reason)),
-    };
+    if let Err(obstacle) = destination.authorize(channel, recorder.access, now_ms) {
+        let recipient = destination.person().unwrap_or("the route");
+        return Ok(Decision::Cancel(Some(format!(
+            "{recipient} {}",
+            obstacle.predicate()
+        ))));
+    }
     let priority = job::priority(&message.headers);
     let silenced_until = channel.and_then(|channel| table.silenced_until(channel, now_ms));
     // Neither silences nor quiet hours hold a follow-up.
     let held_until = match follow_up {
         Some(_) => None,
-        None => silenced_until.max(path.quiet_until(priority, now_ms)),
+        None => silenced_until.max(destination.filter.quiet_until(priority, now_ms)),
     };
 
     if let Some(notice) = delivery.alert() {
-        let state = recorder.alert_state(notice)?;
+        let alert = alerts::get(recorder.sql, notice.alert)?;
+        let state = alert.as_ref().map(Alert::state);
         let is_open = state == Some(AlertState::Open);
         let is_obsolete = match notice.reason {
             DeliveryReason::Acked => is_open,
@@ -285,6 +303,18 @@ fn decide(
         };
         if is_obsolete {
             return Ok(Decision::Cancel(None));
+        }
+        // Whoever has received a page also learns how the alert ended, even after a hand-over.
+        if let Some(Alert {
+            channel, priority, ..
+        }) = &alert
+            && notice.reason.is_page()
+            && !notice.is_forwarded
+            && let paged = Coverage::new(table, recorder.access).paged(channel, *priority, now_ms)
+            && !paged.iter().any(|other| other.id == destination.id)
+        {
+            let reason = "the escalation policy no longer pages this target";
+            return Ok(Decision::Cancel(Some(reason.to_owned())));
         }
         if await_predecessor(
             recorder,
@@ -341,43 +371,6 @@ fn decide_orphan(
     }
 }
 
-/// Returns an authorized path to `destination`: the one through `first`, or else another that would have
-/// sent the same message. The error explains why `first` is not authorized, unless it was deleted.
-fn find_path<'a, 'b: 'a>(
-    recorder: &Recorder<'b>,
-    first: Option<&'a Destination>,
-    destination: &'a Destination,
-    job: &Job,
-    delivery: &DeliveryJob,
-    message: &ItemBuf<'_>,
-) -> Result<Path<'a>, Option<String>> {
-    let channel = delivery.source(job);
-    let access = recorder.access;
-    let now_ms = recorder.now_ms;
-    let path = first.map(|first| Path {
-        first,
-        last: destination,
-    });
-    let reason = match path.map(|path| path.authorize(channel, access, now_ms).map(|()| path)) {
-        Some(Ok(path)) => return Ok(path),
-        result => result.and_then(Result::err),
-    };
-
-    let is_equivalent = |path: &Path<'_>| {
-        path.last.id == destination.id
-            && job::priority(&message.headers) >= path.min_priority()
-            && match delivery.alert() {
-                Some(notice) => path.after_s() == 0 || notice.reason != DeliveryReason::Opened,
-                None => path.takes_ordinary_messages(),
-            }
-    };
-    channel
-        .into_iter()
-        .flat_map(|channel| recorder.table.authorized_paths(channel, access, now_ms))
-        .find(is_equivalent)
-        .ok_or(reason)
-}
-
 /// Returns `true` if an earlier notification about any occurrence of the same alert is pending on
 /// the destination. They are sent one at a time and in order, so that the last shows the true state.
 ///
@@ -406,23 +399,45 @@ fn await_predecessor(
 fn ack_token(
     recorder: &mut Recorder<'_>,
     destination: &Destination,
-    job: &Job,
     delivery: &DeliveryJob,
 ) -> Result<Option<String>, Error> {
     let access = recorder.access;
-    if let Some((notice, channel)) = delivery.alert().zip(delivery.source(job))
+    if let Some(notice) = delivery.alert()
         && notice.reason.is_page()
-        && let Some(target) = destination.endpoint.target()
-        && target.is_private()
+        && destination.target.is_private()
         && let Some(key) = &recorder.table.link_key
         && let Some(login) = destination.link_login(access)
-        && authorize_ack(recorder.sql, access, Some(&login), channel, notice.alert)?.is_ok()
+        && let Some(alert) = alerts::get(recorder.sql, notice.alert)?
+        && authorize_ack(recorder.sql, access, Some(&login), &alert)?.is_ok()
     {
-        // The time of a page is the time at which its alert opened.
-        let context = destination.link_context(delivery.message.at_ms);
-        return Ok(Some(key.sign(notice.alert, destination.id, &context)));
+        let context = destination.link_context(alert.opened_ms);
+        return Ok(Some(key.sign(alert.id, destination.id, &context)));
     }
     Ok(None)
+}
+
+/// Removes everything from a notification about an alert that comes from its private channel.
+fn withhold(mut notification: OutboundMessage) -> OutboundMessage {
+    let mut headers = Headers::default();
+    headers.set(
+        "priority",
+        &job::priority(&notification.message.headers).to_string(),
+    );
+    if let OutboundKind::Alert(alert) = &mut notification.kind {
+        alert.key = alert.id.to_string();
+        alert.by = None;
+    }
+    OutboundMessage {
+        message_id: None,
+        channel: None,
+        from: HUB_SENDER.to_owned(),
+        message: ItemBuf {
+            payload: Payload::Text("An alert in a private channel").to_buf(),
+            headers,
+            reply: None,
+        },
+        ..notification
+    }
 }
 
 fn to_notification(

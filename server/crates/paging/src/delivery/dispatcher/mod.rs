@@ -17,6 +17,7 @@ use super::{DeliveryService, Destination, Wakeups, send};
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use hubbub_auth::records::Role;
 use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
@@ -255,19 +256,16 @@ impl Dispatcher {
     fn mark_due(&mut self, id: DestinationId, is_urgent: bool) {
         // A destination that is not cached yet is found by a later poll.
         let table = self.service.table();
-        if let Some(destination) = table.get(id)
-            && let Some(target) = destination.endpoint.target()
-        {
-            let serial = destination
-                .owner
-                .principal
-                .account()
-                .map(|owner| owner.serial);
-            let is_admin = self.service.access.is_admin(Some(&destination.owner));
+        if let Some(destination) = table.get(id) {
+            let cache = self.service.access.cache();
+            let account = destination.person().and_then(|name| cache.account(name));
+            let member = account.filter(|account| account.role != Role::Admin);
+            let limited_owner = member.map(|account| account.serial);
+            drop(cache);
             let profile = Profile {
-                max_concurrency: target.max_concurrency(),
+                max_concurrency: destination.target.max_concurrency(),
                 was_working: destination.was_working,
-                limited_owner: if is_admin { None } else { serial },
+                limited_owner,
                 should_yield: is_urgent
                     && self.failing.contains(&id)
                     && !self.service.cluster.serving_peer_names().is_empty(),
@@ -304,13 +302,7 @@ impl Dispatcher {
                 attempt,
                 notification,
             } = job;
-            let outcome = send(
-                &cache.sender,
-                &table,
-                &cache.access,
-                &attempt.destination,
-                &notification,
-            );
+            let outcome = send(&cache.sender, &table, &attempt.destination, &notification);
             DispatchEvent::Sent(attempt, pool, outcome, clock::since(started))
         }));
     }
@@ -335,7 +327,7 @@ impl Dispatcher {
                 log::info!(destination = destination.id; "a destination works again");
             }
         } else if self.failing.insert(destination.id) {
-            let target = destination.endpoint.masked();
+            let target = destination.target.masked();
             log::warn!(
                 destination = destination.id, to = target.as_str();
                 "a destination is failing: {}", outcome.response

@@ -1,7 +1,7 @@
 //! Writes the results of deliveries: acknowledgments, retries, dead letters and the status of
 //! destinations.
 
-use crate::delivery::destination::{Destination, RouteTarget};
+use crate::delivery::destination::Destination;
 use crate::delivery::enqueue::enqueue_report;
 use crate::delivery::job::{self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, alert_job_key};
 use crate::delivery::table::DeliveryTable;
@@ -9,9 +9,9 @@ use crate::delivery::wakeups::Wakeups;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
 use hubbub_engine::{Envelope, JobFailure};
-use hubbub_notify::{SendOutcome, Verdict};
+use hubbub_notify::{SendOutcome, Target, Verdict};
 use hubbub_shared::message::ItemBuf;
-use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::protocol::delivery::DeliveryState;
 use hubbub_store::repository::destinations::{
     self, Definition, DestinationId, MAX_PAGE_PAUSE, PURGE_QUEUE,
@@ -43,8 +43,6 @@ const REPAGE_DELAY_MS: i64 = 1_000;
 #[derive(Clone)]
 pub(super) struct Attempt {
     pub destination: Arc<Destination>,
-    /// The first destination of the job's path.
-    pub via: DestinationId,
     pub lease: Lease,
     /// The number of times that the job has been claimed.
     pub attempts: u32,
@@ -67,7 +65,6 @@ impl Attempt {
     ) -> Attempt {
         Attempt {
             destination: destination.clone(),
-            via: content.map_or(destination.id, |(delivery, _)| delivery.via),
             lease: job.lease,
             attempts: job.attempts,
             created_ms: job.created_ms,
@@ -195,10 +192,10 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    /// Gives up on a job, and notifies the destination's owner unless that has happened since the destination
+    /// Gives up on a job, and tells its person or the admins unless that has happened since the destination
     /// last worked.
     ///
-    /// The job of a destination from a channel becomes a dead letter. What is addressed to a person does
+    /// The job of a route becomes a dead letter. What is addressed to a person does
     /// not, because admins can read dead letters, and neither does a job of a deleted channel.
     pub(super) fn fail(&mut self, attempt: &Attempt, reason: &str) -> Result<(), Error> {
         let Some((metadata, _)) = groups::lock_job(self.sql, attempt.lease)? else {
@@ -211,10 +208,8 @@ impl<'a> Recorder<'a> {
             attempts: attempt.attempts,
         };
         let mut text = format!(
-            "route {} from {} to {} has given up on a notification: {reason}",
-            destination.id,
-            destination.source,
-            destination.endpoint.masked()
+            "{destination} to {} has given up on a notification: {reason}",
+            destination.target.masked()
         );
 
         let dead_letter = envelope::update(&metadata, |envelope: &mut Envelope| {
@@ -225,7 +220,7 @@ impl<'a> Recorder<'a> {
             None => true,
         };
         if let Some(metadata) = dead_letter
-            && destination.person().is_none()
+            && destination.source().is_some()
             && has_channel
         {
             groups::dead_letter(self.sql, attempt.lease.job, &metadata)?;
@@ -272,6 +267,9 @@ impl<'a> Recorder<'a> {
             _ => Duration::ZERO,
         };
         destinations::record_error(self.sql, destination, error, pause)?;
+        if attempt.is_page() {
+            self.wakeups.add_queue(alerts::TIMER_QUEUE);
+        }
         if let Some(notice) = &attempt.alert
             && attempt.has_timed_out
         {
@@ -282,15 +280,14 @@ impl<'a> Recorder<'a> {
         let delay = attempt.retry_delay(pause);
         let must_arrive = self.is_page_of_open_alert(attempt)?;
         let is_overdue = Duration::from_millis(age_ms.max(0) as u64) + delay >= OVERDUE;
-        if must_arrive && (is_overdue || outcome.verdict == Verdict::Gone) {
-            // A member's own destination must not wake the admins during their quiet hours.
-            let via = self.table.get(attempt.via);
-            let priority = if via.is_some_and(|via| self.access.is_admin(Some(&via.owner))) {
-                attempt.priority
-            } else {
-                attempt.priority.min(DEFAULT_ALERT_PRIORITY)
-            };
-            destinations::record_failed_page(self.sql, destination, priority)?;
+        // What a member only follows must not wake the admins.
+        let is_chat = attempt.destination.person().is_some()
+            && attempt
+                .alert
+                .as_ref()
+                .is_some_and(|notice| notice.is_forwarded);
+        if must_arrive && !is_chat && (is_overdue || outcome.verdict == Verdict::Gone) {
+            destinations::record_failed_page(self.sql, destination, attempt.priority)?;
         }
 
         // Without its follow-up, the last that a target knows of an alert would be wrong.
@@ -355,7 +352,7 @@ impl<'a> Recorder<'a> {
         let consequence = if definition.is_device {
             "the device was removed"
         } else {
-            "the route is disabled until you retry it"
+            "it is disabled until you retry it"
         };
         self.fail(attempt, &format!("{error}; {consequence}"))?;
 
@@ -374,13 +371,12 @@ impl<'a> Recorder<'a> {
 
     /// Stores the new address of a target that has moved.
     fn move_destination(&mut self, id: DestinationId, target: &str) -> Result<(), Error> {
-        let (Some(definition), Ok(endpoint)) = (self.definition(id)?, RouteTarget::parse(target))
-        else {
+        let (Some(definition), Ok(parsed)) = (self.definition(id)?, Target::parse(target)) else {
             return Ok(());
         };
         let definition = Definition {
             target: target.to_owned(),
-            fingerprint: endpoint.fingerprint(),
+            fingerprint: parsed.fingerprint(),
             ..definition
         };
         destinations::update(self.sql, id, &definition)
@@ -436,20 +432,15 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    /// Sends a direct message to a destination's owner, or to the admins if the operator owns it. The
-    /// person that the destination leads from receives it too.
+    /// Sends a direct message to a contact method's person, or else to the admins.
     fn notify_owner(&mut self, destination: &Destination, text: &str) -> Result<(), Error> {
-        let owner = destination.owner.principal.account();
-        let recipients: Vec<_> = self
-            .access
-            .cache()
-            .accounts()
-            .filter(|account| {
-                let is_owner = owner.map_or(account.role == Role::Admin, |id| *id == account.id());
-                is_owner || destination.is_for(&account.password_principal())
-            })
-            .map(Account::id)
-            .collect();
+        let is_owner = |account: &&Account| match destination.person() {
+            Some(person) => account.name.eq_ignore_ascii_case(person),
+            None => account.role == Role::Admin,
+        };
+        let cache = self.access.cache();
+        let recipients: Vec<_> = cache.accounts().filter(is_owner).map(Account::id).collect();
+        drop(cache);
 
         enqueue_report(
             self.sql,

@@ -1,0 +1,294 @@
+//! The transaction in which a command changes routes, contact methods, policies or rotations.
+//!
+//! Each change is applied to a copy of the table as well as to the database. The reply can therefore
+//! say how it reduces coverage, and a dry run needs to write nothing.
+
+use super::oncall::reduction_warning;
+use crate::context::{OwnedCall, Result};
+use hubbub_notify::{Target, new_signing_secret};
+use hubbub_paging::delivery::forecast::Forecast;
+use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups};
+use hubbub_paging::oncall::policy::Policy;
+use hubbub_paging::oncall::rotation::Rotation;
+use hubbub_runtime::rt;
+use hubbub_shared::names::{HUB_ALERTS, Pattern, fold_case};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
+use hubbub_store::Sql;
+use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
+use hubbub_store::repository::{self, alerts, lock_hub, oncall};
+use std::sync::Arc;
+
+/// Why a change has stopped. It must be refused before it writes anything.
+pub(super) enum ChangeError {
+    Refused(ProtocolError),
+    Storage(hubbub_store::Error),
+}
+
+pub(super) type ChangeResult<T> = std::result::Result<T, ChangeError>;
+
+impl From<ProtocolError> for ChangeError {
+    fn from(error: ProtocolError) -> ChangeError {
+        ChangeError::Refused(error)
+    }
+}
+
+impl From<hubbub_store::Error> for ChangeError {
+    fn from(error: hubbub_store::Error) -> ChangeError {
+        ChangeError::Storage(error)
+    }
+}
+
+/// A transaction that holds the hub lock.
+pub(super) struct Draft<'a> {
+    pub sql: &'a mut dyn Sql,
+    pub call: &'a OwnedCall,
+    /// The table with the changes so far.
+    pub table: DeliveryTable,
+    /// The database time, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+    pub is_dry_run: bool,
+    keys: &'a SigningKeys,
+    /// The objects and changes for the audit log.
+    audit_entries: Vec<(String, String)>,
+}
+
+/// The result of [`change`].
+pub(super) struct Changed<T> {
+    pub value: T,
+    pub table: DeliveryTable,
+    pub forecast: Forecast,
+    pub now_ms: i64,
+    /// How the change reduces coverage.
+    pub warning: Option<String>,
+}
+
+/// Commits `work`, and waits until all servers have applied it.
+pub(super) async fn change<T: Send + 'static>(
+    call: &Arc<OwnedCall>,
+    is_dry_run: bool,
+    work: impl Fn(&mut Draft<'_>) -> ChangeResult<T> + Send + 'static,
+) -> Result<Changed<T>> {
+    // This also seeds the generator of webhook secrets, off the executor.
+    let keys = rt::unblock(SigningKeys::generate).await;
+    let all_alerts = [Pattern::parse(">")?, Pattern::parse(HUB_ALERTS)?];
+    let write = call.transact(move |sql, call| {
+        lock_hub(sql)?;
+        // A revocation may have committed while this transaction waited for the lock.
+        if let Err(error) = call.reauthorize() {
+            return Ok(Err(error));
+        }
+        let access = &call.server.access;
+        let now_ms = repository::now_ms(sql)?;
+        let table = call.server.delivery.current_table(sql)?;
+        let mut draft = Draft {
+            sql,
+            call,
+            table: DeliveryTable::clone(&table),
+            now_ms,
+            is_dry_run,
+            keys: &keys,
+            audit_entries: Vec::new(),
+        };
+        let value = match work(&mut draft) {
+            Ok(value) => value,
+            Err(ChangeError::Refused(error)) => return Ok(Err(error)),
+            Err(ChangeError::Storage(error)) => return Err(error),
+        };
+
+        // After a member's change, the alerts catch up at a pace that members cannot force.
+        if call.is_admin() && !draft.audit_entries.is_empty() {
+            alerts::expedite_timers(draft.sql, &all_alerts)?;
+        }
+        let before = Forecast::new(draft.sql, &table, access, now_ms)?;
+        let forecast = Forecast::new(draft.sql, &draft.table, access, now_ms)?;
+        let changed = Changed {
+            value,
+            warning: reduction_warning(access, call.caller.login.clone(), &before, &forecast),
+            table: draft.table,
+            forecast,
+            now_ms,
+        };
+        Ok(Ok((changed, draft.audit_entries)))
+    });
+
+    let (changed, audit_entries) = write.await??;
+    for (object, change) in &audit_entries {
+        call.audit(object, change);
+    }
+    if !audit_entries.is_empty() {
+        let delivery = &call.server.delivery;
+        delivery.propagate().await;
+        let mut wakeups = Wakeups::default();
+        wakeups.add_queue(alerts::TIMER_QUEUE);
+        delivery.wake(wakeups);
+    }
+    Ok(changed)
+}
+
+impl Draft<'_> {
+    /// Returns the definition of a new destination that the caller adds, without a purpose.
+    pub(super) fn define(&self, text: &str, target: &Target) -> Definition {
+        Definition {
+            author: self.call.caller.principal().without_credential().to_json(),
+            target: text.to_owned(),
+            fingerprint: target.fingerprint(),
+            conditions: "{}".to_owned(),
+            secret: target.is_signed().then(new_signing_secret),
+            is_trusted: self.call.is_admin(),
+            is_verified: true,
+            ..Definition::default()
+        }
+    }
+
+    /// Fails with `too-many` unless the hub has room for `count` more destinations.
+    pub(super) fn reserve(&self, count: usize) -> Result<()> {
+        // The last tenth of the capacity is reserved for admins.
+        let capacity = MAX_DESTINATIONS / 10 * if self.call.is_admin() { 10 } else { 9 };
+        if count == 0 || self.table.destinations().count() + count <= capacity {
+            return Ok(());
+        }
+        let message =
+            format!("the hub has reached its limit of {capacity} routes and contact methods");
+        Err(ProtocolError::new(Code::TooMany, message))
+    }
+
+    /// Creates a destination, or replaces the definition of the one with this `id`. Returns its id.
+    pub(super) fn put_destination(
+        &mut self,
+        id: Option<DestinationId>,
+        definition: Definition,
+    ) -> ChangeResult<DestinationId> {
+        let old = id.and_then(|id| self.table.get(id));
+        let verb = if old.is_some() { "set" } else { "added" };
+        let id = match old {
+            Some(old) if old.definition == definition => return Ok(old.id),
+            Some(old) if self.is_dry_run => old.id,
+            Some(old) => destinations::update(self.sql, old.id, &definition).map(|()| old.id)?,
+            None if self.is_dry_run => self
+                .table
+                .destinations()
+                .last()
+                .map_or(1, |last| last.id + 1),
+            None => {
+                self.keys.store(self.sql)?;
+                destinations::create(self.sql, &definition)?
+            }
+        };
+        let destination = Destination::parse(StoredDestination {
+            id,
+            definition,
+            ..StoredDestination::default()
+        })?;
+        self.audit_destination(verb, &destination);
+        self.table.insert(destination);
+        Ok(id)
+    }
+
+    /// Deletes a destination with its waiting deliveries.
+    pub(super) fn delete_destination(&mut self, destination: &Destination) -> ChangeResult<()> {
+        if !self.is_dry_run {
+            destinations::delete(self.sql, &[destination.id])?;
+        }
+        self.audit_destination("deleted", destination);
+        self.table.remove(destination.id);
+        Ok(())
+    }
+
+    /// Stores or deletes the policy with this name, and deletes the outside targets that no policy
+    /// uses any more.
+    pub(super) fn put_policy(
+        &mut self,
+        name: &str,
+        policy: Option<Policy>,
+        change: &str,
+    ) -> ChangeResult<()> {
+        if !self.is_dry_run {
+            let json = policy.as_ref().map(to_json);
+            oncall::set_policy(self.sql, &fold_case(name), json.as_deref())?;
+        }
+        self.audit(format!("policy/{name}"), change.to_owned());
+
+        let old = self.table.policies.get(name);
+        let targets: Vec<_> = old.into_iter().flat_map(Policy::targets).collect();
+        self.table.policies.remove(name);
+        if let Some(policy) = policy {
+            self.table.policies.insert(policy);
+        }
+        for id in targets {
+            let is_used = self
+                .table
+                .policies
+                .iter()
+                .flat_map(Policy::targets)
+                .any(|used| used == id);
+            if !is_used && let Some(target) = self.table.get(id).cloned() {
+                self.delete_destination(&target)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores or deletes the rotation with this name.
+    pub(super) fn put_rotation(
+        &mut self,
+        name: &str,
+        rotation: Option<Rotation>,
+        change: &str,
+    ) -> ChangeResult<()> {
+        let key = fold_case(name);
+        if !self.is_dry_run {
+            oncall::set_rotation(self.sql, &key, rotation.as_ref().map(to_json).as_deref())?;
+        }
+        self.audit(format!("rotation/{name}"), change.to_owned());
+        match rotation {
+            Some(rotation) => self.table.rotations.insert(key, rotation),
+            None => self.table.rotations.remove(&key),
+        };
+        Ok(())
+    }
+
+    /// Adds an entry to the audit log, once the change is committed.
+    pub(super) fn audit(&mut self, object: String, change: String) {
+        if !self.is_dry_run {
+            self.audit_entries.push((object, change));
+        }
+    }
+
+    /// Like [`Draft::audit`], for a change that `verb` describes.
+    pub(super) fn audit_destination(&mut self, verb: &str, destination: &Destination) {
+        let Definition {
+            source,
+            person,
+            conditions,
+            after_s,
+            ..
+        } = &destination.definition;
+        let (noun, origin) = match (source, person) {
+            (Some(source), _) => ("route", format!(" from {source}")),
+            (None, Some(person)) => ("contact", format!(" for {person} after {after_s}s")),
+            (None, None) => ("target", String::new()),
+        };
+        let change = format!(
+            "{verb}{origin} to {} {conditions}",
+            destination.target.masked()
+        );
+        self.audit(format!("{noun}/{}", destination.id), change);
+    }
+}
+
+/// Encodes a definition for the database.
+pub(super) fn to_json(definition: &impl serde::Serialize) -> String {
+    serde_json::to_string(definition).expect("a definition serializes to JSON")
+}
+
+/// Describes how the named values of something have changed, as in `changed repeat from 5m to 10m`.
+pub(super) fn describe_changes<const N: usize>(
+    old: [(&str, String); N],
+    new: [(&str, String); N],
+) -> Vec<String> {
+    let changed = std::iter::zip(old, new).filter(|(old, new)| old != new);
+    changed
+        .map(|((name, old), (_, new))| format!("changed {name} from {old} to {new}"))
+        .collect()
+}

@@ -1,0 +1,413 @@
+//! The `contact`, `contacts` and `pushkey` commands.
+
+use super::change::{ChangeResult, Draft, change, to_json};
+use super::{arguments, lists, targets};
+use crate::context::{OwnedCall, Result, SqlResult, validate_short_text};
+use hubbub_auth::{digest, random_secret};
+use hubbub_hub::Principal;
+use hubbub_notify::OutboundKind;
+use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, SigningKeys};
+use hubbub_paging::time::Filter;
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
+use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON, MAX_FIRST_PAGE_DELAY,
+    MAX_VERIFICATION_ATTEMPTS, MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
+};
+use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
+use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::Sql;
+use hubbub_store::repository::destinations::{self, Definition, DestinationId};
+use hubbub_store::repository::lock_hub;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
+    require_account(&call)?;
+    let command = &call.command();
+    let action = command.choice("action", &["add", "verify", "delete", "test", "retry"])?;
+    let is_dry_run = arguments::dry_run(command, action == Some("delete"))?;
+    let table = call.server.delivery.table();
+    match action {
+        Some("add") => {
+            let changed = change(&call, false, add).await?;
+            let mut reply = changed.value;
+            reply.warning = changed.warning;
+            if reply.created && reply.contact.status.state == TargetState::Unverified {
+                let contact = changed.table.get(reply.contact.id as DestinationId);
+                let sent = send_code(&call, contact.ok_or_else(no_such_contact)?).await;
+                reply.code_sent = sent.is_ok();
+                reply.warning = sent.err().map(|error| error.message.into_owned());
+            }
+            Ok(Reply::Contact(Box::new(reply)))
+        }
+        Some("verify") => {
+            let contact = find(&call, &table)?.ok_or_else(no_such_contact)?;
+            let code_sent = !command.has("code") && !contact.definition.is_verified;
+            if code_sent {
+                send_code(&call, &contact).await?;
+            }
+            let reply = change(&call, false, verify).await?.value;
+            Ok(Reply::Contact(Box::new(ContactReply {
+                code_sent,
+                ..reply
+            })))
+        }
+        Some("delete") => {
+            let changed = change(&call, is_dry_run, delete).await?;
+            let Done { summary, warning } = changed.value;
+            let warning = warning.or(changed.warning);
+            Ok(Reply::Done(Done { summary, warning }))
+        }
+        Some("test") => test(&call, &table).await,
+        _ => targets::retry(&call, &*find(&call, &table)?.ok_or_else(no_such_contact)?).await,
+    }
+}
+
+/// Lists the caller's contact methods. An admin sees everybody's.
+pub(crate) async fn contacts(call: Arc<OwnedCall>) -> Result<Reply> {
+    require_account(&call)?;
+    let is_everybody = call.is_admin() && !call.command().has("person");
+    let person = if is_everybody {
+        None
+    } else {
+        Some(person(&call)?.0)
+    };
+
+    let max_bytes = lists::max_bytes(&call.caller)?;
+    let read = call.query(move |sql, call| {
+        let delivery = &call.server.delivery;
+        let table = delivery.current_table(sql)?;
+        let is_listed = |name: &str| person.as_deref().is_none_or(|person| person == name);
+        let listed = table
+            .destinations()
+            .filter(|it| it.person().is_some_and(is_listed));
+        let ids: Vec<_> = listed
+            .map(|contact| contact.id)
+            .take(lists::READ_ROWS)
+            .collect();
+
+        let mut contacts = describe(sql, &table, &ids)?;
+        contacts.sort_by(|a, b| (&a.person, a.after_s).cmp(&(&b.person, b.after_s)));
+        Ok(ContactsReply {
+            truncated: lists::truncate(&mut contacts, max_bytes),
+            contacts,
+            available: delivery
+                .sender
+                .self_service_kinds()
+                .map(Into::into)
+                .collect(),
+        })
+    });
+    read.await.map(Reply::Contacts)
+}
+
+/// Returns the hub's VAPID public key, and generates it on first use.
+pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
+    let cache = &call.server.delivery;
+    if cache.table().vapid_key.is_none() {
+        let keys = rt::unblock(SigningKeys::generate).await;
+        let store = call.transact(move |sql, _| {
+            lock_hub(sql)?;
+            keys.store(sql)
+        });
+        store.await?;
+        cache.refresh().await?;
+    }
+    let key = cache.table().vapid_key.as_ref().map(|key| key.public_key());
+    let key =
+        key.ok_or_else(|| ProtocolError::new(Code::Internal, "the stored push key is corrupt"))?;
+    Ok(Reply::PushKey(PushKeyReply { key }))
+}
+
+/// Checks that the caller may act for a person. A contact method receives whatever its person may
+/// read, so a restricted token must not add one.
+pub(super) fn require_account(call: &OwnedCall) -> Result<()> {
+    if *call.caller.principal() == Principal::Anonymous {
+        let message = "this needs an account; log in first";
+        return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
+    }
+    if call.server.access.is_restricted(call.login()) {
+        let message =
+            "a restricted token cannot change or show how people are paged; log in with a password";
+        return Err(ProtocolError::denied(DenialReason::AccessDenied, message));
+    }
+    Ok(())
+}
+
+/// Returns the case-folded name and the serial number of the account that a command is about.
+fn person(call: &OwnedCall) -> Result<(Box<str>, u64)> {
+    let account = match call.command().text("person")? {
+        Some(name) if !call.is_own_account(&name) => {
+            let access = &call.server.access;
+            access.require_admin(call.login(), "managing the contact methods of others")?;
+            Some(arguments::account(call, &name)?)
+        }
+        _ => call.caller.principal().account().cloned(),
+    };
+    let account = account.ok_or_else(|| {
+        ProtocolError::bad_argument(
+            "the operator has no contact methods; name an account, as in person=ann",
+        )
+    })?;
+    Ok((fold_case(&account.name), account.serial))
+}
+
+/// Returns the contact method that a command names by its id or its target, if the caller may
+/// manage it.
+fn find(call: &OwnedCall, table: &DeliveryTable) -> Result<Option<Arc<Destination>>> {
+    if let Some(id) = arguments::id(&call.command(), "target") {
+        let may_manage = |name: &str| call.is_admin() || call.is_own_account(name);
+        let contact = table.get(id as DestinationId);
+        return Ok(contact
+            .filter(|it| it.person().is_some_and(may_manage))
+            .cloned());
+    }
+    let (person, _) = person(call)?;
+    let fingerprint = targets::parse(&call.command().required("target")?)?.fingerprint();
+    let mut all = table.destinations();
+    Ok(all
+        .find(|it| it.person() == Some(&person) && it.definition.fingerprint == fingerprint)
+        .cloned())
+}
+
+fn no_such_contact() -> ProtocolError {
+    ProtocolError::bad_argument("no such contact method; the contacts command lists yours")
+}
+
+fn describe(
+    sql: &mut dyn Sql,
+    table: &DeliveryTable,
+    ids: &[DestinationId],
+) -> SqlResult<Vec<ContactInfo>> {
+    let mut rows = Vec::new();
+    for stored in destinations::load(sql, ids)? {
+        let Some(contact) = table.get(stored.id) else {
+            continue;
+        };
+        let Purpose::ContactMethod { person, is_own, .. } = &contact.purpose else {
+            continue;
+        };
+        let author = lists::owner_name(&stored.definition.author);
+        rows.push(ContactInfo {
+            id: contact.id as u64,
+            person: person.to_string(),
+            kind: contact.target.kind().to_owned(),
+            target: contact.target.masked(),
+            added_by: (!is_own).then(|| author.unwrap_or_else(|| Principal::Operator.to_string())),
+            after_s: stored.definition.after_s,
+            conditions: contact.filter.conditions(),
+            status: targets::status(sql, &stored)?,
+            created_at: lists::time(stored.created_ms),
+            label: stored.definition.label,
+        });
+    }
+    Ok(rows)
+}
+
+fn reply(draft: &mut Draft<'_>, id: DestinationId) -> ChangeResult<ContactReply> {
+    let contact = describe(draft.sql, &draft.table, &[id])?.pop();
+    Ok(ContactReply {
+        contact: contact.ok_or_else(no_such_contact)?,
+        created: false,
+        code_sent: false,
+        secret: None,
+        warning: None,
+    })
+}
+
+/// Adds a contact method, or changes the options that the command gives.
+fn add(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
+    let call = draft.call;
+    let command = &call.command();
+    let old = find(call, &draft.table)?;
+    let mut definition = match &old {
+        Some(old) => old.definition.clone(),
+        None if arguments::id(command, "target").is_some() => return Err(no_such_contact().into()),
+        None => define(draft)?,
+    };
+    let person = definition.person.clone().unwrap_or_default();
+
+    let old_filter = old
+        .as_ref()
+        .map_or_else(Filter::default, |old| old.filter.clone());
+    definition.conditions = to_json(&arguments::filter(command, &old_filter)?);
+    if let Some(text) = command.text("after")? {
+        definition.after_s =
+            arguments::parse_seconds("after", &text, Duration::ZERO..=MAX_FIRST_PAGE_DELAY)?;
+    }
+    if let Some(label) = command.text("label")? {
+        definition.label =
+            Some(validate_short_text(&label, "a label")?).filter(|label| !label.is_empty());
+    }
+    // An admin vouches for the addresses of others.
+    definition.is_verified |= call.is_admin() && !call.is_own_account(&person);
+    definition.is_ended = false;
+
+    if definition.is_device && arguments::id(command, "target").is_none() {
+        definition.target = command.required("target")?.into_owned();
+        definition.token = call.caller.principal().token().map(str::to_owned);
+        // A browser that somebody else has logged in to must not receive the previous person's
+        // messages.
+        let same = draft
+            .table
+            .destinations()
+            .filter(|it| it.definition.fingerprint == definition.fingerprint);
+        for other in Vec::from_iter(same.filter(|it| it.person() != Some(&person)).cloned()) {
+            draft.delete_destination(&other)?;
+        }
+    }
+    let secret = if old.is_none() {
+        definition.secret.clone()
+    } else {
+        None
+    };
+    let id = draft.put_destination(old.as_ref().map(|old| old.id), definition)?;
+    Ok(ContactReply {
+        created: old.is_none(),
+        secret,
+        ..reply(draft, id)?
+    })
+}
+
+/// Checks that the caller may add the command's target, and returns its definition.
+fn define(draft: &mut Draft<'_>) -> ChangeResult<Definition> {
+    let call = draft.call;
+    let (person, serial) = person(call)?;
+    let text = call.command().required("target")?;
+    let target = targets::parse(&text)?;
+    if !target.is_self_service() {
+        let action = format!("a contact method of the type {}", target.kind());
+        call.server.access.require_admin(call.login(), &action)?;
+    }
+    targets::check(call, &target)?;
+
+    if !destinations::account_exists(draft.sql, &person, serial)? {
+        return Err(arguments::no_such_account(&person).into());
+    }
+    if destinations::contacts_of(draft.sql, &person)?.len() >= MAX_CONTACTS_PER_PERSON {
+        let message = format!(
+            "a person may have at most {MAX_CONTACTS_PER_PERSON} contact methods; delete some with contact delete"
+        );
+        return Err(ProtocolError::new(Code::TooMany, message).into());
+    }
+    draft.reserve(1)?;
+    Ok(Definition {
+        person: Some(person.into()),
+        is_device: target.is_device(),
+        is_verified: target.is_device() || !target.is_self_service(),
+        ..draft.define(&text, &target)
+    })
+}
+
+/// Sends a new verification code to a contact method.
+///
+/// # Errors
+/// `rate-limited`, or `bad-argument` if the target does not accept the message.
+async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<()> {
+    let id = contact.id;
+    let keys = [
+        &call.caller.principal().namespace(),
+        &contact.definition.fingerprint,
+    ];
+    if !keys
+        .iter()
+        .all(|key| call.server.verification_quota.consume(key, 1, clock::now()))
+    {
+        let message = format!(
+            "an account or an address gets at most {MAX_VERIFICATION_CODES_PER_HOUR} codes per hour; \
+             ask for one later with contact verify {id}"
+        );
+        return Err(ProtocolError::new(Code::RateLimited, message));
+    }
+
+    let random = u128::from_str_radix(&digest(&[&random_secret()?]), 16).unwrap_or_default();
+    let code = format!("{:06}", random % 1_000_000);
+    let stored = code.clone();
+    let store = call.transact(move |sql, _| {
+        lock_hub(sql)?;
+        destinations::set_code(sql, id, &stored, VERIFICATION_CODE_TTL)
+    });
+    store.await?;
+
+    let person = contact.person().unwrap_or_default();
+    let text = |_: &Destination| {
+        format!("Enter it to be paged here as {person}. If that is not you, ignore this message.")
+    };
+    let kind = OutboundKind::Verification {
+        contact: id as u64,
+        code,
+    };
+    let results = targets::send_now(call, vec![contact.clone()], kind, text).await?;
+    match results.into_iter().find(|result| !result.accepted) {
+        Some(failure) => Err(ProtocolError::bad_argument(format!(
+            "the code could not be sent: {}; check the address, or try again with contact verify {id}",
+            failure.response
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Checks the command's code, if it has one. Unlike other refusals, a wrong code is recorded.
+fn verify(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
+    let contact = find(draft.call, &draft.table)?.ok_or_else(no_such_contact)?;
+    let id = contact.id;
+    if let Some(entered) = draft.call.command().text("code")?
+        && !contact.definition.is_verified
+    {
+        let problem = match destinations::attempt_code(draft.sql, id, MAX_VERIFICATION_ATTEMPTS)? {
+            Some(code) if code == entered.trim() => None,
+            Some(_) => Some("that is not the latest code; enter its six digits".to_owned()),
+            None => Some(format!(
+                "the code has expired or had too many attempts; get a new one with contact verify {id}"
+            )),
+        };
+        if let Some(problem) = problem {
+            return Err(ProtocolError::bad_argument(problem).into());
+        }
+        let definition = Definition {
+            is_verified: true,
+            ..contact.definition.clone()
+        };
+        draft.put_destination(Some(id), definition)?;
+    }
+    reply(draft, id)
+}
+
+fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
+    let Some(contact) = find(draft.call, &draft.table)? else {
+        return Ok(lists::nothing_deleted(no_such_contact()));
+    };
+    draft.delete_destination(&contact)?;
+    Ok(lists::deleted(&contact.to_string(), draft.is_dry_run))
+}
+
+/// Tests one verified contact method, or all of a person's.
+async fn test(call: &OwnedCall, table: &DeliveryTable) -> Result<Reply> {
+    let mut contacts = if call.command().has("target") {
+        vec![find(call, table)?.ok_or_else(no_such_contact)?]
+    } else {
+        table.contacts_of(&person(call)?.0).to_vec()
+    };
+    contacts.retain(|contact| contact.definition.is_verified);
+    if contacts.is_empty() {
+        let message =
+            "there is no verified contact method to test; see contact add and contact verify";
+        return Err(ProtocolError::bad_argument(message));
+    }
+
+    let account = call.caller.principal().namespace();
+    if !call.is_admin()
+        && !call
+            .server
+            .contact_test_quota
+            .consume(&account, 1, clock::now())
+    {
+        let message = format!("an account may run {MAX_CONTACT_TESTS_PER_HOUR} tests per hour");
+        return Err(ProtocolError::new(Code::RateLimited, message));
+    }
+    targets::test(call, contacts).await
+}

@@ -1,0 +1,422 @@
+//! The `policy` command.
+
+use super::change::{ChangeResult, Draft, change, describe_changes};
+use super::oncall::Viewer;
+use super::rotations::no_such_rotation;
+use super::{arguments, lists, targets};
+use crate::context::{OwnedCall, Result};
+use hubbub_paging::delivery::forecast::example_channel;
+use hubbub_paging::delivery::{DeliveryTable, Purpose};
+use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy, PolicyStep, Recipient};
+use hubbub_paging::oncall::validate_name;
+use hubbub_paging::time::{Zone, parse_next_time};
+use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
+use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, quote};
+use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_FIRST_PAGE_DELAY, MAX_POLICIES, MAX_POLICY_ITEMS, MIN_ALERT_REPEAT,
+};
+use hubbub_shared::protocol::oncall::PolicyReply;
+use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::repository::destinations::{Definition, DestinationId};
+use serde::Deserialize;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest delay of a step, and the longest interval of repeats.
+const MAX_DELAY: Duration = Duration::from_secs(86_400);
+/// The value of `repeat` for an interval that grows.
+const GROWING: &str = "auto";
+const EXAMPLE: &str = "policy set ops channels=ops.> rotation:ops 10m=person:ann,admins";
+
+/// The alert for which `policy set` shows whom the policy would page.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Preview {
+    channel: Option<String>,
+    priority: Option<u8>,
+    at: Option<String>,
+}
+
+pub(crate) async fn policy(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
+    let action = command.choice("action", &["set", "delete", "test"])?;
+    let is_dry_run = arguments::dry_run(command, action != Some("test"))?;
+    match action {
+        Some("set") => set_and_describe(&call, is_dry_run).await,
+        Some("delete") => {
+            let changed = change(&call, is_dry_run, delete).await?;
+            let Done { summary, warning } = changed.value;
+            let warning = warning.or(changed.warning);
+            Ok(Reply::Done(Done { summary, warning }))
+        }
+        _ => test(&call).await,
+    }
+}
+
+async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
+    let command = &call.command();
+    let preview: Preview = match command.value("preview") {
+        Some(Value::Json(json)) if is_dry_run => serde_json::from_str(json).map_err(|_| {
+            ProtocolError::bad_argument(
+                r#"preview must be an object such as {"channel":"ops","priority":4}"#,
+            )
+        })?,
+        _ => Preview::default(),
+    };
+    let changed = change(call, is_dry_run, set).await?;
+    let name = command.required("name")?.into_owned();
+
+    let describe = call.query(move |sql, call| {
+        let table = &changed.table;
+        let mut viewer = match Viewer::new(call, table, changed.now_ms) {
+            Ok(viewer) => viewer,
+            Err(error) => return Ok(Err(error)),
+        };
+        viewer.load_failures(sql)?;
+        let describe = || {
+            let policy = table
+                .policies
+                .get(&name)
+                .ok_or_else(|| no_such_policy(&name))?;
+            let channel = preview
+                .channel
+                .as_deref()
+                .map_or_else(|| viewer.sample_channel(policy), example_channel);
+            let priority = preview.priority.unwrap_or(5);
+            let at_ms = match &preview.at {
+                Some(text) => parse_next_time(text, &Zone::get(None)?, changed.now_ms)?,
+                None => changed.now_ms,
+            };
+            let followed = table.policies.select(&channel, priority, at_ms);
+            let (changes, secrets) = changed.value;
+            Ok(PolicyReply {
+                policy: viewer.policy(policy, &channel, priority, at_ms),
+                changes,
+                dry_run: is_dry_run,
+                follows: followed.map(|policy| policy.name.clone()),
+                problems: viewer.problems(&changed.forecast, &[policy]),
+                secrets: if is_dry_run { Vec::new() } else { secrets },
+                warning: changed.warning,
+            })
+        };
+        Ok(describe())
+    });
+    Ok(Reply::Policy(Box::new(describe.await??)))
+}
+
+fn no_such_policy(name: &str) -> ProtocolError {
+    let message = format!(
+        "there is no policy named {}; the policies command lists them",
+        quote(name)
+    );
+    ProtocolError::bad_argument(message)
+}
+
+/// Creates a policy, or changes what the command gives. Returns the changes, and the secrets of new
+/// webhooks.
+fn set(draft: &mut Draft<'_>) -> ChangeResult<(Vec<String>, Vec<String>)> {
+    let command = &draft.call.command();
+    let name = command.required("name")?;
+    let old = draft.table.policies.get(validate_name(&name)?).cloned();
+    if old.is_none() && draft.table.policies.iter().count() >= MAX_POLICIES {
+        let message =
+            format!("the hub has reached its limit of {MAX_POLICIES} escalation policies");
+        return Err(ProtocolError::new(Code::TooMany, message).into());
+    }
+    let mut policy = old.clone().unwrap_or_else(|| Policy {
+        name: name.to_string(),
+        steps: Vec::new(),
+        ..Policy::default()
+    });
+    parse_options(command, &mut policy)?;
+
+    let mut parser = StepParser {
+        draft,
+        new_targets: Vec::new(),
+    };
+    let steps = parser.parse_steps(command)?;
+    let new_targets = parser.new_targets;
+    if !steps.is_empty() {
+        policy.steps = steps;
+    }
+    check(&policy)?;
+    draft.reserve(new_targets.len())?;
+
+    let mut secrets = Vec::new();
+    for (index, definition) in (1..).zip(new_targets) {
+        let secret = definition.secret.clone();
+        let id = draft.put_destination(None, definition)?;
+        let recipients = policy
+            .steps
+            .iter_mut()
+            .flat_map(|step| &mut step.recipients);
+        for placeholder in recipients.filter(|it| **it == Recipient::Target(-index)) {
+            *placeholder = Recipient::Target(id);
+        }
+        let masked = draft.table.get(id).map(|it| it.target.masked());
+        secrets.extend(
+            masked
+                .zip(secret)
+                .map(|(masked, secret)| format!("{masked} {secret}")),
+        );
+    }
+
+    let mut changes = match &old {
+        Some(old) => describe_changes(
+            summarize(old, &draft.table),
+            summarize(&policy, &draft.table),
+        ),
+        None => vec![format!("created policy {name}")],
+    };
+    if changes.is_empty() && old.as_ref() != Some(&policy) {
+        changes.push("replaced recipients with new ones of the same names".to_owned());
+    }
+    for id in policy.targets() {
+        if let Some(ended) = draft
+            .table
+            .get(id)
+            .filter(|it| it.definition.is_ended)
+            .cloned()
+        {
+            let definition = Definition {
+                is_ended: false,
+                ..ended.definition.clone()
+            };
+            draft.put_destination(Some(id), definition)?;
+            changes.push(format!("enabled {} again", ended.target.masked()));
+        }
+    }
+    if !changes.is_empty() {
+        let [channels, .., steps] = summarize(&policy, &draft.table);
+        let entry = format!(
+            "{}; pages {} for {}",
+            changes.join("; "),
+            steps.1,
+            channels.1
+        );
+        draft.put_policy(&name, Some(policy), &entry)?;
+    }
+    Ok((changes, secrets))
+}
+
+/// Applies the command's channels, conditions and interval to `policy`.
+fn parse_options(command: &Command<'_>, policy: &mut Policy) -> Result<()> {
+    let channels = arguments::list(command, "channels")?;
+    if !channels.is_empty() {
+        policy.channels = channels
+            .iter()
+            .map(|text| Pattern::parse(text))
+            .collect::<Result<_>>()?;
+    }
+    policy.filter = arguments::filter(command, &policy.filter)?;
+    match command.text("repeat")?.as_deref() {
+        None => {}
+        Some(GROWING) => policy.repeat_s = None,
+        Some(text) => {
+            policy.repeat_s = Some(arguments::parse_seconds(
+                "repeat",
+                text,
+                MIN_ALERT_REPEAT..=MAX_DELAY,
+            )?)
+        }
+    }
+    Ok(())
+}
+
+/// Checks the rules that concern a policy as a whole.
+fn check(policy: &Policy) -> Result<()> {
+    let Policy {
+        channels,
+        filter,
+        steps,
+        ..
+    } = policy;
+    let is_default = policy.name == DEFAULT_POLICY;
+    let is_reserved =
+        |pattern: &Pattern| is_system_channel(pattern.as_str()) && pattern.as_str() != HUB_ALERTS;
+    let longest = steps
+        .iter()
+        .map(|step| step.recipients.len())
+        .chain([steps.len(), channels.len()])
+        .max();
+
+    let problem = if is_default
+        && (!channels.is_empty()
+            || filter.has_hours()
+            || filter.min_priority() > DEFAULT_ALERT_PRIORITY)
+    {
+        "the default policy covers all channels at all hours, from priority high or lower; give a narrower policy another name".to_owned()
+    } else if !is_default && channels.is_empty() || steps.is_empty() {
+        format!("a policy needs channels and at least one step, as in: {EXAMPLE}")
+    } else if channels.iter().any(is_reserved) {
+        format!("channels that start with $ have no alerts, except for {HUB_ALERTS}")
+    } else if longest > Some(MAX_POLICY_ITEMS) {
+        format!(
+            "a policy may have {MAX_POLICY_ITEMS} channels, as many steps, and as many recipients in each"
+        )
+    } else if steps[0].after_s > MAX_FIRST_PAGE_DELAY.as_secs() {
+        "the first step must start within an hour".to_owned()
+    } else if !steps.is_sorted_by(|step, next| step.after_s < next.after_s) {
+        format!(
+            "each step needs a longer delay than the one before, counted from the start, as in: {EXAMPLE}"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ProtocolError::bad_argument(problem))
+}
+
+/// Parses steps without writing anything.
+struct StepParser<'a, 'b> {
+    draft: &'a Draft<'b>,
+    /// The outside targets that are not stored yet. The first has the placeholder id -1, and so on.
+    new_targets: Vec<Definition>,
+}
+
+impl StepParser<'_, '_> {
+    fn parse_steps(&mut self, command: &Command<'_>) -> Result<Vec<PolicyStep>> {
+        let mut steps = Vec::new();
+        // One more than the limit suffices for the error.
+        for text in command.words("steps")?.iter().take(MAX_POLICY_ITEMS + 1) {
+            let (after_s, recipients) = match text.split_once('=') {
+                Some((delay, rest)) if !delay.contains(':') => (
+                    arguments::parse_seconds("a step's delay", delay, Duration::ZERO..=MAX_DELAY)?,
+                    rest,
+                ),
+                _ => (0, &**text),
+            };
+            let mut step = PolicyStep {
+                after_s,
+                recipients: Vec::new(),
+            };
+            for text in recipients.split(',').take(MAX_POLICY_ITEMS + 1) {
+                let recipient = self.parse_recipient(text.trim())?;
+                if !step.recipients.contains(&recipient) {
+                    step.recipients.push(recipient);
+                }
+            }
+            steps.push(step);
+        }
+        Ok(steps)
+    }
+
+    fn parse_recipient(&mut self, text: &str) -> Result<Recipient> {
+        let Draft { call, table, .. } = self.draft;
+        let rotation = |name: &str| {
+            let rotation = table.rotation(name).ok_or_else(|| no_such_rotation(name));
+            rotation.map(|rotation| rotation.name.clone())
+        };
+        let mut stored = table
+            .destinations()
+            .filter(|it| it.purpose == Purpose::PolicyTarget);
+        match text.split_once(':') {
+            None if text == "admins" => Ok(Recipient::Admins),
+            Some(("person", name)) => arguments::account(call, name).map(Recipient::Person),
+            Some(("rotation", name)) => match name.strip_suffix("+1") {
+                Some(name) => rotation(name).map(Recipient::NextOnCall),
+                None => rotation(name).map(Recipient::OnCall),
+            },
+            Some(("target", id)) => {
+                let found = stored.find(|it| id.parse() == Ok(it.id));
+                let unknown =
+                    || ProtocolError::bad_argument("no policy has that target; give its address");
+                found.map(|it| Recipient::Target(it.id)).ok_or_else(unknown)
+            }
+            None if text != "ntfy-ios" => Err(ProtocolError::bad_argument(
+                "a recipient is person:NAME, rotation:NAME, rotation:NAME+1, admins or an outside target \
+                 such as https://example.org/hook, in which a comma must be written as %2C",
+            )),
+            _ => {
+                let definition = self
+                    .draft
+                    .define(text, &targets::parse_outside(call, text)?);
+                let is_same = |other: &Definition| other.fingerprint == definition.fingerprint;
+                if let Some(found) = stored.find(|it| it.definition.target == text) {
+                    return Ok(Recipient::Target(found.id));
+                }
+                let index = self
+                    .new_targets
+                    .iter()
+                    .position(is_same)
+                    .unwrap_or(self.new_targets.len());
+                if index == self.new_targets.len() {
+                    self.new_targets.push(definition);
+                }
+                Ok(Recipient::Target(-1 - index as DestinationId))
+            }
+        }
+    }
+}
+
+/// Returns a policy's parts as the command takes them, with outside targets masked.
+fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String); 4] {
+    let or_none = |text: String| {
+        if text.is_empty() {
+            "none".to_owned()
+        } else {
+            text
+        }
+    };
+    let recipient = |recipient: &Recipient| match recipient {
+        Recipient::Target(id) if let Some(stored) = table.get(*id) => stored.target.masked(),
+        _ => recipient.to_string(),
+    };
+    let step = |step: &PolicyStep| {
+        let recipients = Vec::from_iter(step.recipients.iter().map(recipient)).join(",");
+        match step.after_s {
+            0 => recipients,
+            after_s => format!("{}={recipients}", format_seconds(after_s)),
+        }
+    };
+    [
+        (
+            "channels",
+            or_none(Vec::from_iter(policy.channels.iter().map(Pattern::as_str)).join(",")),
+        ),
+        (
+            "conditions",
+            or_none(format_conditions(&policy.filter.conditions())),
+        ),
+        (
+            "repeat",
+            policy.repeat_s.map_or(GROWING.to_owned(), format_seconds),
+        ),
+        (
+            "steps",
+            Vec::from_iter(policy.steps.iter().map(step)).join(" "),
+        ),
+    ]
+}
+
+/// Deletes a policy. The default one pages the admins again.
+fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
+    let name = draft.call.command().required("name")?;
+    if draft.table.policies.get(&name).is_none() {
+        return Ok(lists::nothing_deleted(no_such_policy(&name)));
+    }
+    draft.put_policy(&name, None, "deleted")?;
+    Ok(lists::deleted(&format!("policy {name}"), draft.is_dry_run))
+}
+
+/// Tests a policy's outside targets.
+async fn test(call: &OwnedCall) -> Result<Reply> {
+    let name = call.command().required("name")?;
+    let table = call.server.delivery.table();
+    let policy = table
+        .policies
+        .get(&name)
+        .ok_or_else(|| no_such_policy(&name))?;
+    let used = table
+        .destinations()
+        .filter(|it| policy.targets().any(|id| id == it.id));
+    let used: Vec<_> = used.cloned().collect();
+    if used.is_empty() {
+        let message =
+            "the policy has no outside target; to test a person, use contact test person=NAME";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    targets::test(call, used).await
+}

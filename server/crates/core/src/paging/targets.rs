@@ -1,0 +1,174 @@
+//! What routes, contact methods and the outside targets of policies have in common: their status,
+//! tests and retries.
+
+use super::change::change;
+use super::lists;
+use crate::context::{OwnedCall, Result, SqlResult, text_reply};
+use futures::future::join_all;
+use hubbub_hub::Item;
+use hubbub_hub::quota::Resource;
+use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
+use hubbub_paging::delivery::forecast::example_channel;
+use hubbub_paging::delivery::{self, Destination, Wakeups};
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::Sql;
+use hubbub_store::repository::destinations::{self, Definition, StoredDestination};
+use hubbub_store::repository::{alerts, lock_hub};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Parses a target. Fails with `bad-argument`.
+pub(super) fn parse(text: &str) -> Result<Target> {
+    Target::parse(text).map_err(|error| ProtocolError::bad_argument(error.0))
+}
+
+/// Checks that this server can send to a target for the caller. Fails with `bad-argument`.
+pub(super) fn check(call: &OwnedCall, target: &Target) -> Result<()> {
+    let network = if call.is_admin() {
+        Network::Any
+    } else {
+        Network::Public
+    };
+    let checked = call.server.delivery.sender.check(target, network);
+    checked.map_err(|error| ProtocolError::bad_argument(error.0))
+}
+
+/// Parses and checks a target that belongs to no person. Fails with `bad-argument`.
+pub(super) fn parse_outside(call: &OwnedCall, text: &str) -> Result<Target> {
+    let target = parse(text)?;
+    if target.is_device() {
+        let message = "a device belongs to a person; add it with contact add";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    check(call, &target).map(|()| target)
+}
+
+/// Describes how a destination's deliveries have fared.
+pub(super) fn status(sql: &mut dyn Sql, stored: &StoredDestination) -> SqlResult<TargetStatus> {
+    let StoredDestination {
+        definition, status, ..
+    } = stored;
+    Ok(TargetStatus {
+        state: if !definition.is_verified {
+            TargetState::Unverified
+        } else if definition.is_ended {
+            TargetState::Ended
+        } else if status.is_failing {
+            TargetState::Failing
+        } else if status.success_ms.is_some() {
+            TargetState::Ok
+        } else {
+            TargetState::Untested
+        },
+        waiting: destinations::count_jobs(sql, stored.id)?,
+        last_success_at: status.success_ms.map(lists::time),
+        last_error: status.error.clone(),
+        last_error_at: status.error_ms.map(lists::time),
+    })
+}
+
+/// Sends a test notification to each of `targets`. Conditions and silences are ignored.
+pub(super) async fn test(call: &OwnedCall, targets: Vec<Arc<Destination>>) -> Result<Reply> {
+    let text =
+        |target: &Destination| format!("{} sent this message to test {target}.", call.caller.name);
+    let results = send_now(call, targets, OutboundKind::Test, text).await?;
+    Ok(Reply::Test(TestReply { results }))
+}
+
+/// Makes one attempt to send a notification to each of `targets`, and records the responses.
+///
+/// # Errors
+/// `too-many` if the caller occupies too many threads.
+pub(super) async fn send_now(
+    call: &OwnedCall,
+    targets: Vec<Arc<Destination>>,
+    kind: OutboundKind,
+    text: impl Fn(&Destination) -> String,
+) -> Result<Vec<TestResult>> {
+    let OwnedCall { server, caller, .. } = call;
+    let threads = server
+        .quotas
+        .for_tenant(call.tenant(), clock::now())
+        .acquire(Resource::ContactTests, targets.len())?;
+
+    let send = |destination: Arc<Destination>| {
+        let notification = OutboundMessage {
+            id: format!("test_{}", uuid::Uuid::now_v7().simple()),
+            message_id: None,
+            channel: destination
+                .source()
+                .map(|source| example_channel(source.as_str())),
+            from: caller.name.to_string(),
+            at_ms: clock::unix_ms(),
+            message: Item::new(Payload::Text(&text(&destination))).to_message(),
+            kind: kind.clone(),
+            more: 0,
+            hops: 1,
+        };
+        let service = server.delivery.clone();
+        rt::unblock(move || {
+            let outcome = delivery::send(
+                &service.sender,
+                &service.table(),
+                &destination,
+                &notification,
+            );
+            TestResult {
+                id: destination.id as u64,
+                target: destination.target.masked(),
+                accepted: outcome.verdict == Verdict::Accepted,
+                response: outcome.response,
+            }
+        })
+    };
+    let results = join_all(targets.into_iter().map(send)).await;
+    drop(threads);
+
+    let stored = results.clone();
+    let record = server.store.transact_without_fsync(move |sql| {
+        lock_hub(sql)?;
+        stored.iter().try_for_each(|result| {
+            let id = result.id as i64;
+            if result.accepted {
+                destinations::record_success(sql, &[id])
+            } else {
+                destinations::record_error(sql, id, &result.response, Duration::ZERO)
+            }
+        })
+    });
+    // The responses are of use even if they cannot be stored.
+    let _ = record.await;
+    Ok(results)
+}
+
+/// Sends a destination's waiting deliveries now, along with the open alerts that it has failed to
+/// send. Enables it if it has ended.
+pub(super) async fn retry(call: &Arc<OwnedCall>, destination: &Destination) -> Result<Reply> {
+    let id = destination.id;
+    let retried = change(call, false, move |draft| {
+        if let Some(current) = draft.table.get(id).cloned() {
+            let definition = Definition {
+                is_ended: false,
+                ..current.definition.clone()
+            };
+            draft.put_destination(Some(id), definition)?;
+            draft.audit_destination("retried", &current);
+        }
+        destinations::retry_now(draft.sql, id)?;
+        alerts::reset_failed_deliveries(draft.sql, id)?;
+        Ok(destinations::count_jobs(draft.sql, id)?)
+    });
+    let waiting = retried.await?.value;
+
+    let mut wakeups = Wakeups::default();
+    wakeups.add_destination(id, 0, false);
+    call.server.delivery.wake(wakeups);
+    Ok(text_reply(format!(
+        "retrying {destination}: {waiting} waiting"
+    )))
+}

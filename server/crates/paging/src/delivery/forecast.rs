@@ -1,0 +1,308 @@
+//! Finds the gaps in the [coverage](super::coverage) of the next two weeks.
+
+use super::DeliveryTable;
+use super::coverage::{Coverage, StepCoverage};
+use super::destination::authorize_person;
+use crate::oncall::policy::{Policy, Recipient};
+use crate::time::DAY_MS;
+use hubbub_auth::AccessControl;
+use hubbub_auth::records::EVERYONE;
+use hubbub_hub::{AccountId, Timestamp};
+use hubbub_shared::names::{Pattern, fold_case, overlap};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
+use hubbub_store::repository::{destinations, monitors};
+use hubbub_store::{Error, Sql};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Range;
+
+/// How far ahead the hub looks, in milliseconds.
+pub const HORIZON_MS: i64 = 14 * DAY_MS;
+/// The number of channels per policy that are examined because somebody may not read them.
+const MAX_RESTRICTED_CHANNELS: usize = 10;
+
+/// The problems of all escalation policies.
+pub struct Forecast {
+    problems: BTreeMap<Cause, Extent>,
+    now_ms: i64,
+}
+
+/// Identifies a problem.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Cause {
+    impact: Reverse<Impact>,
+    policy: String,
+    step: usize,
+    recipient: String,
+    person: Option<String>,
+    obstacle: Obstacle,
+    /// The channel, if the obstacle is specific to it.
+    unreadable: Option<String>,
+}
+
+/// Where and when a problem exists.
+struct Extent {
+    /// The first affected channel or pattern, to which the times apply.
+    channel: String,
+    first: Range<i64>,
+    total_ms: i64,
+}
+
+impl Forecast {
+    /// Examines the two weeks from `now_ms`, in milliseconds since the Unix epoch. A destination that
+    /// is failing now is assumed to keep failing.
+    pub fn new(
+        sql: &mut dyn Sql,
+        table: &DeliveryTable,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> Result<Forecast, Error> {
+        let mut coverage = Coverage::new(table, access);
+        coverage.failing.extend(destinations::all_failing(sql)?);
+        Forecast::with_coverage(sql, &coverage, now_ms)
+    }
+
+    /// Like [`Forecast::new`], but `coverage` says which destinations are failing.
+    pub fn with_coverage(
+        sql: &mut dyn Sql,
+        coverage: &Coverage<'_>,
+        now_ms: i64,
+    ) -> Result<Forecast, Error> {
+        let Coverage { table, access, .. } = coverage;
+        let has_private = access.cache().private_channels().len() > 0;
+        let mut monitored = HashSet::new();
+        if has_private
+            && table
+                .policies
+                .iter()
+                .any(|policy| *policy != Policy::default())
+        {
+            monitored.extend(monitors::channels(sql)?);
+        }
+
+        let mut forecast = Forecast {
+            problems: BTreeMap::new(),
+            now_ms,
+        };
+        for policy in table.policies.iter() {
+            for channel in sample_channels(coverage, policy, &monitored, now_ms) {
+                forecast.examine(coverage, policy, &channel);
+            }
+        }
+        Ok(forecast)
+    }
+
+    /// Iterates over the problems, worst first.
+    pub fn problems(&self) -> impl Iterator<Item = CoverageProblem> {
+        self.problems
+            .iter()
+            .map(|(cause, extent)| self.describe(cause, extent))
+    }
+
+    /// Iterates over the problems that are new or last longer than `before`, worst first. Both must
+    /// be of the same time. A problem that has become milder is left out.
+    pub fn reductions(&self, before: &Forecast) -> impl Iterator<Item = CoverageProblem> {
+        let is_worse =
+            |(cause, _): &(&Cause, &Extent)| self.duration_ms(cause) > before.duration_ms(cause);
+        let worse = self.problems.iter().filter(is_worse);
+        worse.map(|(cause, extent)| self.describe(cause, extent))
+    }
+
+    /// Returns for how long a problem has at least the impact of `cause`.
+    fn duration_ms(&self, cause: &Cause) -> i64 {
+        let impacts = [
+            Impact::RecipientSkipped,
+            Impact::StepSkipped,
+            Impact::NobodyPaged,
+        ];
+        let worse = impacts
+            .into_iter()
+            .filter(|impact| *impact >= cause.impact.0);
+        let find = |impact| {
+            self.problems.get(&Cause {
+                impact: Reverse(impact),
+                ..cause.clone()
+            })
+        };
+        worse.filter_map(find).map(|extent| extent.total_ms).sum()
+    }
+
+    fn describe(&self, cause: &Cause, Extent { channel, first, .. }: &Extent) -> CoverageProblem {
+        let time = |at_ms| Timestamp::from_unix_ms(at_ms).to_string();
+        CoverageProblem {
+            policy: cause.policy.clone(),
+            step: cause.step,
+            recipient: cause.recipient.clone(),
+            person: cause.person.clone(),
+            channel: channel.clone(),
+            obstacle: cause.obstacle,
+            impact: cause.impact.0,
+            from: (first.start > self.now_ms).then(|| time(first.start)),
+            until: (first.end < self.now_ms + HORIZON_MS).then(|| time(first.end)),
+        }
+    }
+
+    /// Adds the problems that a policy has in one channel or pattern.
+    fn examine(&mut self, coverage: &Coverage<'_>, policy: &Policy, pattern: &str) {
+        let channel = &example_channel(pattern);
+        let end_ms = self.now_ms + HORIZON_MS;
+        let mut at_ms = self.now_ms;
+        while at_ms < end_ms {
+            let period = at_ms
+                ..coverage
+                    .next_change_ms(Some(policy), channel, at_ms)
+                    .min(end_ms);
+            at_ms = period.end;
+            let select = |priority| {
+                coverage
+                    .table
+                    .policies
+                    .select(channel, priority, period.start)
+            };
+            if !(1..=5)
+                .filter_map(select)
+                .any(|selected| selected.name == policy.name)
+            {
+                continue;
+            }
+
+            let steps = coverage.steps(policy, channel, 5, period.start);
+            for cause in causes(policy, &steps, pattern) {
+                let extent = self.problems.entry(cause).or_insert(Extent {
+                    channel: pattern.to_owned(),
+                    first: period.clone(),
+                    total_ms: 0,
+                });
+                if extent.channel == pattern {
+                    extent.total_ms += period.end - period.start;
+                    if extent.first.end == period.start {
+                        extent.first.end = period.end;
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns a channel that stands for those that a pattern matches.
+pub fn example_channel(pattern: &str) -> String {
+    pattern.replace(['*', '>'], "example")
+}
+
+/// Returns the problems that `steps` show.
+fn causes(policy: &Policy, steps: &[StepCoverage<'_>], channel: &str) -> BTreeSet<Cause> {
+    let is_gap = !steps.iter().any(StepCoverage::reaches_anybody);
+    let mut causes = BTreeSet::new();
+    for (number, step) in (1..).zip(steps) {
+        let impact = match (is_gap, step.reaches_anybody()) {
+            (true, _) => Impact::NobodyPaged,
+            (false, false) => Impact::StepSkipped,
+            (false, true) => Impact::RecipientSkipped,
+        };
+        for reach in &step.reaches {
+            let is_admins = *reach.recipient == Recipient::Admins;
+            let obstacle = match reach.obstacle {
+                // A rotation's hours are intended, and one admin is enough.
+                Some(Obstacle::OffHours) if !is_gap => continue,
+                Some(_) if is_admins && step.reaches_anybody() => continue,
+                Some(obstacle) => obstacle,
+                None => continue,
+            };
+            let is_anonymous = is_admins && obstacle == Obstacle::NoContactMethod;
+            let person = if is_anonymous {
+                None
+            } else {
+                reach.person.as_ref()
+            };
+            causes.insert(Cause {
+                impact: Reverse(impact),
+                policy: policy.name.clone(),
+                step: number,
+                recipient: reach.recipient.to_string(),
+                person: person.map(|account| account.name.to_string()),
+                obstacle,
+                unreadable: (obstacle == Obstacle::CannotRead).then(|| channel.to_owned()),
+            });
+        }
+    }
+    causes
+}
+
+/// Returns a policy's own patterns, and then those within them that one of its people may not read.
+///
+/// Any member can create a private channel within a pattern that starts with a wildcard, so that
+/// counts only if it is `monitored`.
+fn sample_channels(
+    coverage: &Coverage<'_>,
+    policy: &Policy,
+    monitored: &HashSet<String>,
+    now_ms: i64,
+) -> Vec<String> {
+    let mut patterns: Vec<String> = policy.channels.iter().map(Pattern::to_string).collect();
+    if patterns.is_empty() {
+        patterns.push(">".to_owned());
+    }
+    let people = people_of(coverage.table, policy, now_ms);
+    if people.is_empty() {
+        return patterns;
+    }
+
+    let mut restricted = BTreeSet::new();
+    let cache = coverage.access.cache();
+    for name in cache.private_channel_names() {
+        let covers = |pattern: &String| {
+            (!pattern.starts_with(['*', '>']) || monitored.contains(name))
+                && overlap(pattern, name).is_some()
+        };
+        if patterns.iter().any(covers) {
+            restricted.insert(name.to_owned());
+        }
+    }
+    let grantees = people.iter().map(|person| fold_case(&person.name));
+    for rule in grantees
+        .chain([EVERYONE.into()])
+        .flat_map(|name| cache.rules_of(&name))
+    {
+        let subject = &rule.subject;
+        if subject.kind == SubjectKind::Channel
+            && !rule.access.grants(Permission::Read)
+            && patterns
+                .iter()
+                .any(|pattern| overlap(pattern, &subject.pattern) == Some(true))
+        {
+            restricted.insert(subject.pattern.to_string());
+        }
+    }
+    drop(cache);
+
+    restricted.retain(|pattern| !patterns.contains(pattern));
+    let is_unreadable = |pattern: &String| {
+        let channel = example_channel(pattern);
+        let check = |person| authorize_person(person, Some(&channel), coverage.access, now_ms);
+        people
+            .iter()
+            .any(|person| check(person) == Err(Obstacle::CannotRead))
+    };
+    let restricted = restricted.into_iter().filter(is_unreadable);
+    patterns.extend(restricted.take(MAX_RESTRICTED_CHANNELS));
+    patterns
+}
+
+/// Returns the people whom a policy names, directly or in a rotation.
+fn people_of<'a>(
+    table: &'a DeliveryTable,
+    policy: &'a Policy,
+    now_ms: i64,
+) -> HashSet<&'a AccountId> {
+    let mut people = HashSet::new();
+    for recipient in policy.recipients() {
+        if let Recipient::Person(account) = recipient {
+            people.insert(account);
+        } else if let Some(rotation) = recipient.rotation().and_then(|name| table.rotation(name)) {
+            people.extend(rotation.participants(now_ms));
+            people.extend(rotation.overrides(now_ms).map(|it| &it.person));
+        }
+    }
+    people
+}

@@ -1,0 +1,83 @@
+//! Who may respond to an alert, and the record of those whom its escalation has skipped.
+
+use hubbub_auth::AccessControl;
+use hubbub_hub::Login;
+use hubbub_shared::names::{HUB_ALERTS, fold_case};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::oncall::Obstacle;
+use hubbub_store::repository::alerts::{self, Alert};
+use hubbub_store::{Error, Sql};
+use serde::{Deserialize, Serialize};
+
+/// The number of skipped recipients that an alert remembers in each round. Further ones are neither
+/// listed nor paged in their open clients.
+const MAX_SKIPS: usize = 50;
+
+/// A recipient that could not be paged: an element of [`Alert::skipped`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Skip {
+    /// An account, or else the recipient as its policy names it.
+    pub recipient: String,
+    pub obstacle: Obstacle,
+    /// The alert's [`Alert::round`].
+    pub round: i64,
+    /// In milliseconds since the Unix epoch.
+    pub at_ms: i64,
+}
+
+impl Skip {
+    /// Returns the recipients that an alert's latest escalation has skipped, oldest first.
+    pub fn all(alert: &Alert) -> Vec<Skip> {
+        serde_json::from_str(&alert.skipped).unwrap_or_default()
+    }
+
+    /// Adds the skip to an alert, which the caller must store. Returns `false` if it is not news.
+    pub(crate) fn record(self, alert: &mut Alert) -> bool {
+        let mut skips = Skip::all(alert);
+        skips.retain(|old| old.round == self.round);
+        let is_known =
+            |old: &Skip| old.recipient == self.recipient && old.obstacle == self.obstacle;
+        if skips.len() >= MAX_SKIPS || skips.iter().any(is_known) {
+            return false;
+        }
+        skips.push(self);
+        alert.skipped = serde_json::to_string(&skips).expect("skips serialize to JSON");
+        true
+    }
+}
+
+/// Returns the permission on `channel` that it takes to acknowledge, resolve or silence its alerts.
+/// Nobody may write to the channel of the hub's own alerts, and only admins may read it.
+pub fn respond_permission(channel: &str) -> Permission {
+    if channel == HUB_ALERTS {
+        Permission::Read
+    } else {
+        Permission::Write
+    }
+}
+
+/// Checks that `login` may respond in an alert's channel, or that it may read the channel and the
+/// alert's policy has paged its account, if only in open clients.
+pub fn authorize_ack(
+    sql: &mut dyn Sql,
+    access: &AccessControl,
+    login: Option<&Login>,
+    alert: &Alert,
+) -> Result<Result<(), ProtocolError>, Error> {
+    let channel = &alert.channel;
+    let authorize =
+        |permission| access.authorize(login, None, permission, SubjectKind::Channel, channel);
+    let allowed = authorize(respond_permission(channel));
+    if allowed.is_err()
+        && authorize(Permission::Read).is_ok()
+        && let Some(account) = login.and_then(Login::account)
+        && (Skip::all(alert)
+            .iter()
+            .any(|skip| skip.recipient == *account)
+            || alerts::has_paged(sql, alert.id, &fold_case(account))?)
+    {
+        return Ok(Ok(()));
+    }
+    Ok(allowed)
+}

@@ -1,0 +1,197 @@
+//! The text form of the replies about contact methods, rotations and escalation policies.
+//!
+//! Each private function writes the rows of one reply and returns the summary for its `ok` line.
+
+use super::delivery::{format_conditions, format_seconds, status_fields};
+use super::rows::{RowWriter, field, list_summary, pluralize, quoted, with_omission_notes};
+use crate::protocol::oncall::{
+    ContactInfo, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyInfo, PolicyReply,
+    RecipientInfo, RotationInfo, RotationReply, RotationsReply, StepInfo,
+};
+
+/// Describes which alerts a policy covers, such as `policy ops: ops.> priority=4 repeat=5m`. The
+/// result is not escaped.
+pub fn policy_heading(policy: &PolicyInfo) -> String {
+    let channels = match &policy.channels[..] {
+        [] => "every other alert".to_owned(),
+        channels => channels.join(","),
+    };
+    let conditions = format_conditions(&policy.conditions);
+    let heading = format!("policy {}: {channels} {conditions}", policy.name);
+    heading.trim_end().to_owned() + &field("repeat", policy.repeat_s.map(format_seconds))
+}
+
+/// Describes when a step starts, such as `after 10m` or `at once, instead of after 10m`.
+pub fn step_start(step: &StepInfo) -> String {
+    let start = |seconds| match seconds {
+        0 => "at once".to_owned(),
+        _ => format!("after {}", format_seconds(seconds)),
+    };
+    if step.starts_s == step.after_s {
+        return start(step.after_s);
+    }
+    format!(
+        "{}, instead of {}",
+        start(step.starts_s),
+        start(step.after_s)
+    )
+}
+
+/// Describes whom a recipient stands for and how they are paged, such as
+/// `ann (rotation:ops) by webpush, sms after 2m`. The result is not escaped.
+pub fn recipient_summary(info: &RecipientInfo) -> String {
+    let who = match (&info.person, &info.target) {
+        (Some(person), _) if info.recipient.starts_with("person:") => person.clone(),
+        (Some(name), _) | (None, Some(name)) => format!("{name} ({})", info.recipient),
+        (None, None) => info.recipient.clone(),
+    };
+    if let Some(obstacle) = info.obstacle {
+        return format!("{who} {}", obstacle.predicate());
+    }
+    let methods: Vec<_> = (info.methods.iter())
+        .map(|method| match method.starts_s {
+            0 => method.kind.clone(),
+            seconds => format!("{} after {}", method.kind, format_seconds(seconds)),
+        })
+        .collect();
+    format!("{who} by {}", methods.join(", "))
+}
+
+/// Describes a rotation's order and times, such as `rotation ops: ann bob every=7d from=…`. The
+/// result is not escaped.
+pub fn rotation_heading(rotation: &RotationInfo) -> String {
+    let options = [
+        field("every", Some(format_seconds(rotation.every_s))),
+        field("from", Some(quoted(&rotation.from))),
+        field("tz", Some(&rotation.tz)),
+        field("hours", rotation.hours.as_deref().map(quoted)),
+    ];
+    let people = rotation.people.join(" ");
+    format!("rotation {}: {people}{}", rotation.name, options.concat())
+}
+
+pub(super) fn contact(reply: &ContactReply, rows: &mut RowWriter<'_>) -> String {
+    let id = reply.contact.id;
+    if let Some(secret) = &reply.secret {
+        rows.row(&format!("secret: {secret} (shown only once)"));
+    }
+    if reply.code_sent {
+        rows.row(&format!(
+            "enter the code that was sent: contact verify {id} CODE"
+        ));
+    }
+    rows.warning(reply.warning.as_deref());
+    let verb = if reply.created { "added " } else { "" };
+    format!("{verb}contact method {}", contact_row(&reply.contact))
+}
+
+pub(super) fn contacts(list: &ContactsReply, rows: &mut RowWriter<'_>) -> String {
+    for contact in &list.contacts {
+        rows.row(&contact_row(contact));
+    }
+    list_summary(&list.contacts, "contact method", list.truncated, &[])
+}
+
+fn contact_row(contact: &ContactInfo) -> String {
+    let after = (contact.after_s > 0).then(|| format_seconds(contact.after_s));
+    format!(
+        "{} {} -> {} {}{}{}{}{}",
+        contact.id,
+        contact.person,
+        contact.target,
+        contact.status.state,
+        field("label", contact.label.as_deref().map(quoted)),
+        field("after", after),
+        field("added_by", contact.added_by.as_deref().map(quoted)),
+        status_fields(&contact.conditions, &contact.status)
+    )
+}
+
+pub(super) fn rotation(reply: &RotationReply, rows: &mut RowWriter<'_>) -> String {
+    rotation_rows(&reply.rotation, rows);
+    rows.warning(reply.warning.as_deref());
+    change_summary(&reply.changes, reply.dry_run)
+}
+
+pub(super) fn rotations(list: &RotationsReply, rows: &mut RowWriter<'_>) -> String {
+    for rotation in &list.rotations {
+        rotation_rows(rotation, rows);
+    }
+    list_summary(&list.rotations, "rotation", list.truncated, &[])
+}
+
+fn rotation_rows(rotation: &RotationInfo, rows: &mut RowWriter<'_>) {
+    rows.row(&(rotation_heading(rotation) + &field("applies", rotation.applies_at.as_ref())));
+    for shift in &rotation.shifts {
+        let methods = match &shift.methods[..] {
+            [] => "cannot be paged".to_owned(),
+            methods => format!("by {}", methods.join(", ")),
+        };
+        let origin = field("override", shift.override_id);
+        rows.row(&format!(
+            "  {} to {} {} {methods}{origin}",
+            shift.start, shift.end, shift.person
+        ));
+    }
+}
+
+pub(super) fn policy(reply: &PolicyReply, rows: &mut RowWriter<'_>) -> String {
+    policy_rows(&reply.policy, rows);
+    for secret in &reply.secrets {
+        rows.row(&format!("secret: {secret} (shown only once)"));
+    }
+    rows.warning(reply.warning.as_deref());
+    change_summary(&reply.changes, reply.dry_run)
+}
+
+pub(super) fn policies(list: &PoliciesReply, rows: &mut RowWriter<'_>) -> String {
+    for policy in &list.policies {
+        policy_rows(policy, rows);
+    }
+    list_summary(&list.policies, "escalation policy", list.truncated, &[])
+}
+
+fn policy_rows(policy: &PolicyInfo, rows: &mut RowWriter<'_>) {
+    rows.row(&policy_heading(policy));
+    for (number, step) in (1..).zip(&policy.steps) {
+        let recipients: Vec<_> = step.recipients.iter().map(recipient_summary).collect();
+        rows.row(&format!(
+            "  {number}. {}: {}",
+            step_start(step),
+            recipients.join("; ")
+        ));
+    }
+}
+
+pub(super) fn oncall(reply: &OncallReply, rows: &mut RowWriter<'_>) -> String {
+    for rotation in &reply.rotations {
+        rotation_rows(rotation, rows);
+    }
+    for policy in &reply.policies {
+        policy_rows(policy, rows);
+    }
+    if reply.policies.is_empty() {
+        rows.row("no policy pages for this priority");
+    }
+    if let Some(until) = &reply.silenced_until {
+        rows.row(&format!("warning: the channel is silenced until {until}"));
+    }
+    for problem in &reply.problems {
+        rows.row(&format!("problem: {problem}"));
+    }
+    let problems = pluralize(reply.problems.len(), "problem");
+    with_omission_notes(
+        format!("{problems} in the next two weeks"),
+        reply.truncated,
+        &[],
+    )
+}
+
+/// Joins the `changes` of a reply into one line, such as `changed repeat from 5m to 10m`.
+pub fn change_summary(changes: &[String], is_dry_run: bool) -> String {
+    match changes {
+        [] => "nothing changed".to_owned(),
+        _ if is_dry_run => format!("preview, not saved: {}", changes.join("; ")),
+        _ => changes.join("; "),
+    }
+}

@@ -1,0 +1,392 @@
+//! The replies to the commands that say who is paged: contact methods, rotations, escalation
+//! policies and their coverage.
+
+use super::delivery::{Conditions, TargetStatus};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A way to reach one person, such as a device, a mail address or a phone number.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ContactInfo {
+    /// The contact method's id. It is never reused.
+    pub id: u64,
+    /// The account that it reaches.
+    pub person: String,
+    /// The type of the target, as in a route's `kind`.
+    pub kind: String,
+    /// The target, with its secret parts masked.
+    pub target: String,
+    /// A name for people, such as `Pixel 8`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    /// The admin who added it, or `the operator`. Absent if the person did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub added_by: Option<String>,
+    /// How long it waits for an acknowledgment while one of the person's earlier methods works, in
+    /// seconds. A method with a delay receives only pages.
+    pub after_s: u64,
+    /// What it receives.
+    #[serde(flatten)]
+    pub conditions: Conditions,
+    /// Whether it works.
+    #[serde(flatten)]
+    pub status: TargetStatus,
+    /// When it was added (RFC 3339).
+    pub created_at: String,
+}
+
+/// The reply to `contact add` and `contact verify`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ContactReply {
+    /// The contact method.
+    pub contact: ContactInfo,
+    /// Whether it is new.
+    pub created: bool,
+    /// Whether a verification code was sent to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub code_sent: bool,
+    /// The secret that verifies the signatures of a new webhook. It cannot be retrieved again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
+    /// Why no code could be sent, or how the change reduces coverage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The reply to `contacts`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ContactsReply {
+    /// The contact methods, by person and then in the order in which they are tried.
+    pub contacts: Vec<ContactInfo>,
+    /// The types of target that people can add themselves on this hub, such as `mail`.
+    pub available: Vec<String>,
+    /// Whether the list was truncated at a limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// A schedule in which people take turns being on call.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RotationInfo {
+    /// The rotation's name.
+    pub name: String,
+    /// The participants, in order.
+    pub people: Vec<String>,
+    /// The length of a shift, in seconds of local time.
+    pub every_s: u64,
+    /// The local time of the hand-overs, as `rotation set` takes it, such as `Mon 09:00`.
+    pub from: String,
+    /// The IANA time zone.
+    pub tz: String,
+    /// The weekly hours outside of which nobody is on call, such as `Mon-Fri 08:00-20:00`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hours: Option<String>,
+    /// When the fields above take effect (RFC 3339), if an edit is waiting for the next hand-over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applies_at: Option<String>,
+    /// The final shifts, with overrides, in the requested period. Nobody is on call between them.
+    pub shifts: Vec<ShiftInfo>,
+    /// The overrides that have not ended, oldest first.
+    pub overrides: Vec<OverrideInfo>,
+}
+
+/// A period during which one person is on call.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ShiftInfo {
+    /// The account.
+    pub person: String,
+    /// When the shift begins (RFC 3339).
+    pub start: String,
+    /// When the shift ends (RFC 3339).
+    pub end: String,
+    /// The types of the person's verified contact methods. Without any, the person cannot be paged.
+    pub methods: Vec<String>,
+    /// The id of the override that the shift comes from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub override_id: Option<u64>,
+    /// Who would be on call at the start of the shift without that override.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
+}
+
+/// A period during which somebody is on call regardless of a rotation's order and hours.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct OverrideInfo {
+    /// The id within its rotation. Where overrides overlap, the highest wins.
+    pub id: u64,
+    /// The account that is on call.
+    pub person: String,
+    /// When the override begins (RFC 3339).
+    pub start: String,
+    /// When the override ends (RFC 3339).
+    pub end: String,
+}
+
+/// The reply to `rotation set`, `rotation override` and `rotation cancel`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RotationReply {
+    /// The rotation after the command, with its shifts in the next weeks.
+    pub rotation: RotationInfo,
+    /// What the command has changed, or would change, one sentence each. Empty if nothing.
+    pub changes: Vec<String>,
+    /// Whether the change was only previewed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+    /// How the change reduces coverage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The reply to `rotations`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RotationsReply {
+    /// The rotations, sorted by name.
+    pub rotations: Vec<RotationInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// An escalation policy, and whom it would page for one alert at one time.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PolicyInfo {
+    /// The policy's name. The one named `default` applies where no other does.
+    pub name: String,
+    /// The channels and patterns whose alerts it covers, except for those that the caller may not
+    /// read. Empty for the default policy.
+    pub channels: Vec<String>,
+    /// The alerts that it applies to, and when.
+    #[serde(flatten)]
+    pub conditions: Conditions,
+    /// The interval at which its pages repeat, in seconds. If absent, it grows from 5 minutes to an
+    /// hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeat_s: Option<u64>,
+    /// The steps, in order.
+    pub steps: Vec<StepInfo>,
+}
+
+/// One step of an escalation policy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StepInfo {
+    /// The configured delay, in seconds from the opening of the alert.
+    pub after_s: u64,
+    /// The delay that would apply. It is shorter if the previous step reaches nobody.
+    pub starts_s: u64,
+    /// Whom the step would page. `admins` has one entry for each admin.
+    pub recipients: Vec<RecipientInfo>,
+}
+
+/// A person or an outside target in a step of an escalation policy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RecipientInfo {
+    /// The recipient as `policy set` takes it: `person:NAME`, `rotation:NAME`, `rotation:NAME+1`,
+    /// `admins`, or `target:ID` for an outside target that is already stored.
+    pub recipient: String,
+    /// The account that it stands for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub person: Option<String>,
+    /// An outside target, with its secret parts masked. Only admins see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// How the recipient would be paged, in order.
+    pub methods: Vec<MethodInfo>,
+    /// Why no page would arrive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<Obstacle>,
+}
+
+/// A contact method or an outside target, without its address.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct MethodInfo {
+    /// The type of the target, as in a route's `kind`.
+    pub kind: String,
+    /// When it would first be paged, in seconds from the start of its step.
+    pub starts_s: u64,
+}
+
+/// Why a recipient cannot be paged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Obstacle {
+    /// The rotation has not begun, or has nobody besides the person on call.
+    NobodyOnCall,
+    /// The time is outside the rotation's weekly hours.
+    OffHours,
+    /// The account was deleted.
+    Deleted,
+    /// The account is banned.
+    Banned,
+    /// The person may not read the alert's channel.
+    CannotRead,
+    /// The person has no verified contact method.
+    NoContactMethod,
+    /// The person's contact methods take only higher priorities.
+    BelowPriority,
+    /// The person's contact methods are in their quiet hours.
+    QuietHours,
+    /// The latest attempt of each contact method, or of the outside target, has failed.
+    Failing,
+}
+
+impl Obstacle {
+    /// Returns the words that follow the recipient's name, such as `has no contact method`.
+    pub fn predicate(self) -> &'static str {
+        match self {
+            Obstacle::NobodyOnCall => "has nobody on call",
+            Obstacle::OffHours => "is outside its hours",
+            Obstacle::Deleted => "was deleted",
+            Obstacle::Banned => "is banned",
+            Obstacle::CannotRead => "may not read the channel",
+            Obstacle::NoContactMethod => "has no contact method",
+            Obstacle::BelowPriority => "is paged only for higher priorities",
+            Obstacle::QuietHours => "has quiet hours",
+            Obstacle::Failing => "cannot be reached, because deliveries fail",
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// A recipient of an escalation policy that cannot be paged at some time in the next two weeks, even
+/// for the highest priority.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct CoverageProblem {
+    /// The policy's name.
+    pub policy: String,
+    /// The step's number, from 1.
+    pub step: usize,
+    /// The recipient, as in a step.
+    pub recipient: String,
+    /// The account that it stands for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub person: Option<String>,
+    /// The first affected channel or pattern.
+    pub channel: String,
+    /// The cause.
+    pub obstacle: Obstacle,
+    /// The consequence.
+    pub impact: Impact,
+    /// When the problem first begins (RFC 3339). Absent if it exists now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// When it first ends (RFC 3339). Absent if it lasts beyond the two weeks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+}
+
+/// What follows when a recipient cannot be paged, from the mildest to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Impact {
+    /// The step still reaches others.
+    RecipientSkipped,
+    /// The step reaches nobody, but another does.
+    StepSkipped,
+    /// No step reaches anybody.
+    NobodyPaged,
+}
+
+impl fmt::Display for CoverageProblem {
+    /// Writes one sentence, such as `policy ops pages nobody: ann has no contact method`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let CoverageProblem { policy, step, .. } = self;
+        match self.impact {
+            Impact::RecipientSkipped => write!(f, "step {step} of policy {policy} skips somebody")?,
+            Impact::StepSkipped => write!(f, "step {step} of policy {policy} reaches nobody")?,
+            Impact::NobodyPaged => write!(f, "policy {policy} pages nobody")?,
+        }
+        for (word, at) in [("from", &self.from), ("until", &self.until)] {
+            if let Some(at) = at {
+                write!(f, " {word} {}Z", at.get(..16).unwrap_or(at))?;
+            }
+        }
+        let who = self.person.as_ref().unwrap_or(&self.recipient);
+        match self.obstacle {
+            Obstacle::CannotRead => write!(f, ": {who} may not read {}", self.channel),
+            Obstacle::NoContactMethod if self.person.is_none() => {
+                f.write_str(": no admin has a contact method")
+            }
+            obstacle => write!(f, ": {who} {}", obstacle.predicate()),
+        }
+    }
+}
+
+/// The reply to `policy set`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PolicyReply {
+    /// The policy after the command.
+    pub policy: PolicyInfo,
+    /// What the command has changed, or would change, one sentence each. Empty if nothing.
+    pub changes: Vec<String>,
+    /// Whether the change was only previewed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+    /// The policy that the previewed alert would follow, which may be another one. Without the
+    /// argument `preview`, that alert has priority 5 and opens now in the policy's first channel.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follows: Option<String>,
+    /// The policy's problems in the next two weeks.
+    pub problems: Vec<CoverageProblem>,
+    /// For each new webhook, its masked URL and the secret that verifies its signatures, separated
+    /// by a space. They cannot be retrieved again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
+    /// How the change reduces coverage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The reply to `policies`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PoliciesReply {
+    /// The policies, sorted by name, and then the default one. Each shows whom it would page now for
+    /// the highest priority in its first channel.
+    pub policies: Vec<PolicyInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// The reply to `oncall`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct OncallReply {
+    /// The time that the reply describes (RFC 3339).
+    pub at: String,
+    /// With a channel, the policy that its alert would follow, which is none if the priority is too
+    /// low. Otherwise all policies.
+    pub policies: Vec<PolicyInfo>,
+    /// The rotations, each with its current and its next shift. With a channel, only those of its
+    /// policy.
+    pub rotations: Vec<RotationInfo>,
+    /// The problems of those policies in the next two weeks, worst first.
+    pub problems: Vec<CoverageProblem>,
+    /// When the silence that covers the channel at that time ends (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silenced_until: Option<String>,
+    /// Whether a list was truncated at a limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
