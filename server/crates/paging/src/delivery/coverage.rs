@@ -5,7 +5,7 @@
 
 use super::DeliveryTable;
 use super::destination::{Destination, authorize_person};
-use crate::oncall::policy::{Policy, Recipient};
+use crate::oncall::policy::{Policy, PolicyStep, Recipient};
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
 use hubbub_hub::AccountId;
@@ -74,7 +74,8 @@ impl<'a> Coverage<'a> {
 
     /// Returns whom `policy` pages at `at_ms` for an alert with this channel and priority.
     ///
-    /// If it reaches nobody for one of the hub's own alerts, a further step pages the admins.
+    /// For the hub's own alerts, a further step pages the admins at once, unless the policy names their
+    /// channel and reaches somebody.
     pub fn steps(
         &self,
         policy: &'a Policy,
@@ -83,37 +84,53 @@ impl<'a> Coverage<'a> {
         at_ms: i64,
     ) -> Vec<StepCoverage<'a>> {
         let mut steps: Vec<StepCoverage<'a>> = Vec::new();
-        let add = |steps: &mut Vec<StepCoverage<'a>>, after_s, recipients: &'a [Recipient]| {
+        for PolicyStep {
+            after_s,
+            recipients,
+        } in &policy.steps
+        {
             let skipped = steps.last().filter(|previous| !previous.reaches_anybody());
             let reaches = recipients
                 .iter()
                 .flat_map(|it| self.resolve(it, channel, priority, at_ms));
             steps.push(StepCoverage {
-                after_s,
-                starts_s: skipped.map_or(after_s, |previous| previous.starts_s),
+                after_s: *after_s,
+                starts_s: skipped.map_or(*after_s, |previous| previous.starts_s),
                 reaches: reaches.collect(),
             });
-        };
-        for step in &policy.steps {
-            add(&mut steps, step.after_s, &step.recipients);
         }
+        let is_named = !policy.channels.is_empty();
         if channel == HUB_ALERTS
-            && !steps.iter().any(StepCoverage::reaches_anybody)
-            && !policy.recipients().any(|it| *it == Recipient::Admins)
+            && *policy != Policy::default()
+            && !(is_named && steps.iter().any(StepCoverage::reaches_anybody))
         {
-            add(&mut steps, 0, &[Recipient::Admins]);
+            steps.push(StepCoverage {
+                after_s: 0,
+                starts_s: 0,
+                reaches: self.resolve(&Recipient::Admins, channel, priority, at_ms),
+            });
         }
         steps
     }
 
-    /// Returns the destinations that an alert's policy pages at `at_ms`, in any step. Each
-    /// appears once.
+    /// Returns the destinations that an alert's policy may page at `at_ms`, in any step and whichever
+    /// of them fail. Each appears once.
     pub fn paged(&self, channel: &str, priority: u8, at_ms: i64) -> Vec<&'a Destination> {
         let policy = self.table.policies.select(channel, priority, at_ms);
         let steps = policy.map(|policy| self.steps(policy, channel, priority, at_ms));
+        let mut reaches: Vec<_> = steps
+            .into_iter()
+            .flatten()
+            .flat_map(|step| step.reaches)
+            .collect();
+        if channel == HUB_ALERTS {
+            reaches.extend(self.resolve(&Recipient::Admins, channel, priority, at_ms));
+        }
         let mut seen = HashSet::new();
-        paged_destinations(&steps.unwrap_or_default())
-            .filter(|destination| seen.insert(destination.id))
+        let methods = reaches.into_iter().flat_map(|reach| reach.methods);
+        methods
+            .map(|(destination, _)| destination)
+            .filter(|it| seen.insert(it.id))
             .collect()
     }
 
