@@ -649,7 +649,8 @@ pub fn overdue_pages(
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.queued_ms < $1)
             AND NOT EXISTS (SELECT 1 FROM alert_delivery AS page
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.step >= 0
-                    AND page.state IN ('accepted', 'bundled'))";
+                    AND page.state IN ('accepted', 'bundled')
+                    AND (page.policy IS NOT NULL OR page.person IS NULL))";
     let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
     sql.query(select, &[&before_ms])?
         .iter()

@@ -159,12 +159,6 @@ pub fn with_fingerprint(
     rows.iter().map(decode).collect()
 }
 
-/// Returns the number of destinations.
-pub fn count(sql: &mut dyn Sql) -> Result<usize, Error> {
-    sql.query_one("SELECT count(*) FROM destination", &[])?
-        .get(0)
-}
-
 /// Returns the destinations that the principal `author` has added, oldest first.
 pub fn added_by(sql: &mut dyn Sql, author: &str) -> Result<Vec<StoredDestination>, Error> {
     let rows = sql.query(select!("WHERE author = $1 ORDER BY queue"), &[&author])?;
