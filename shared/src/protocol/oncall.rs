@@ -265,8 +265,8 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// A recipient of an escalation policy that cannot be paged at some time in the next two weeks, even
-/// for the highest priority.
+/// A recipient of an escalation policy that cannot be paged at some time in the next two weeks, for
+/// an alert of priority 4 or else the nearest that the policy takes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CoverageProblem {
@@ -343,7 +343,7 @@ pub struct PolicyReply {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// The policy that the previewed alert would follow, which may be another one. Without the
-    /// argument `preview`, that alert has priority 5 and opens now in the policy's first channel.
+    /// argument `preview`, that alert has priority 4 or more and opens now in the policy's first channel.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<String>,
     /// The policy's problems in the next two weeks.
@@ -362,7 +362,7 @@ pub struct PolicyReply {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PoliciesReply {
     /// The policies, sorted by name, and then the default one. Each shows whom it would page now for
-    /// the highest priority in its first channel.
+    /// priority 4, or its own higher one, in its first channel.
     pub policies: Vec<PolicyInfo>,
     /// Whether the list was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

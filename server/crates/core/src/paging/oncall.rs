@@ -32,7 +32,7 @@ pub(crate) async fn policies(call: Arc<OwnedCall>) -> Result<Reply> {
         policies,
         truncated,
         ..
-    } = describe(&call, None, 5).await?;
+    } = describe(&call, None, None).await?;
     Ok(Reply::Policies(PoliciesReply {
         policies,
         truncated,
@@ -49,12 +49,7 @@ pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
     if let Some(channel) = &channel {
         call.authorize(Permission::Read, &example_channel(channel.as_str()))?;
     }
-    let default = if channel.is_some() {
-        DEFAULT_ALERT_PRIORITY
-    } else {
-        5
-    };
-    let priority = arguments::priority(command)?.unwrap_or(default);
+    let priority = arguments::priority(command)?;
     Ok(Reply::Oncall(Box::new(
         describe(&call, channel, priority).await?,
     )))
@@ -64,7 +59,7 @@ pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
 async fn describe(
     call: &Arc<OwnedCall>,
     channel: Option<Pattern>,
-    priority: u8,
+    priority: Option<u8>,
 ) -> Result<OncallReply> {
     let max_bytes = lists::max_bytes(&call.caller)? / 3;
     let read = call.query(move |sql, call| {
@@ -88,7 +83,11 @@ async fn describe(
 
         let channel = channel.map(|pattern| example_channel(pattern.as_str()));
         let policies: Vec<_> = match &channel {
-            Some(channel) => Vec::from_iter(table.policies.select(channel, priority, at_ms)),
+            Some(channel) => Vec::from_iter(table.policies.select(
+                channel,
+                priority.unwrap_or(DEFAULT_ALERT_PRIORITY),
+                at_ms,
+            )),
             None => table
                 .policies
                 .iter()
@@ -108,7 +107,12 @@ async fn describe(
             let channel = channel
                 .clone()
                 .unwrap_or_else(|| viewer.sample_channel(policy));
-            viewer.policy(policy, &channel, priority, at_ms)
+            viewer.policy(
+                policy,
+                &channel,
+                priority.unwrap_or(policy.typical_priority()),
+                at_ms,
+            )
         };
         let silenced_ms = channel
             .as_ref()

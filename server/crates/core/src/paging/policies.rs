@@ -85,7 +85,7 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
                 .channel
                 .as_deref()
                 .map_or_else(|| viewer.sample_channel(policy), example_channel);
-            let priority = preview.priority.unwrap_or(5);
+            let priority = preview.priority.unwrap_or(policy.typical_priority());
             let at_ms = match &preview.at {
                 Some(text) => parse_next_time(text, &Zone::get(None)?, changed.now_ms)?,
                 None => changed.now_ms,

@@ -20,7 +20,7 @@ use hubbub_shared::names::{ClientName, HUB_ALERTS};
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
-use hubbub_shared::protocol::oncall::Impact;
+use hubbub_shared::protocol::oncall::{Impact, Obstacle};
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::{destinations, liveness, peers, usage};
 use hubbub_store::{DiskSpace, Sql};
@@ -134,11 +134,12 @@ impl Inspection<'_> {
             .filter(|it| it.impact >= Impact::StepSkipped && is_stored(&it.policy));
         for mut gap in gaps.take(MAX_ALERT_MEMBERS) {
             gap.channel = self.public_name(&gap.channel).to_owned();
-            let priority = if gap.impact == Impact::NobodyPaged {
-                DEFAULT_ALERT_PRIORITY
-            } else {
-                3
-            };
+            let priority =
+                if gap.impact == Impact::NobodyPaged && gap.obstacle != Obstacle::QuietHours {
+                    DEFAULT_ALERT_PRIORITY
+                } else {
+                    3
+                };
             lines.push((gap.to_string(), priority));
             // A gap that recurs is not news each time.
             (gap.from, gap.until) = (None, None);

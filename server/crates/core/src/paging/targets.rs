@@ -8,7 +8,6 @@ use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::Resource;
 use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
-use hubbub_paging::delivery::forecast::example_channel;
 use hubbub_paging::delivery::{self, Destination, Wakeups};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -102,7 +101,7 @@ pub(super) async fn send_now(
             message_id: None,
             channel: destination
                 .source()
-                .map(|source| example_channel(source.as_str())),
+                .map(|source| source.as_str().replace(['*', '>'], "test")),
             from: caller.name.to_string(),
             at_ms: clock::unix_ms(),
             message: Item::new(Payload::Text(&text(&destination))).to_message(),

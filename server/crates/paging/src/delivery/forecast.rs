@@ -5,9 +5,10 @@ use super::coverage::{Coverage, StepCoverage};
 use super::destination::authorize_person;
 use crate::oncall::policy::{Policy, Recipient};
 use crate::time::DAY_MS;
-use hubbub_auth::AccessControl;
 use hubbub_auth::records::EVERYONE;
+use hubbub_auth::{AccessControl, digest, random_secret};
 use hubbub_hub::{AccountId, Timestamp};
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
@@ -16,6 +17,7 @@ use hubbub_store::{Error, Sql};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
+use std::sync::LazyLock;
 
 /// How far ahead the hub looks, in milliseconds.
 pub const HORIZON_MS: i64 = 14 * DAY_MS;
@@ -149,25 +151,31 @@ impl Forecast {
         let end_ms = self.now_ms + HORIZON_MS;
         let mut at_ms = self.now_ms;
         while at_ms < end_ms {
-            let period = at_ms
+            let mut period = at_ms
                 ..coverage
                     .next_change_ms(Some(policy), channel, at_ms)
                     .min(end_ms);
-            at_ms = period.end;
-            let select = |priority| {
-                coverage
-                    .table
-                    .policies
-                    .select(channel, priority, period.start)
+            let applies = |priority: &u8| {
+                let selected = coverage.table.policies.select(channel, *priority, at_ms);
+                selected.is_some_and(|selected| selected.name == policy.name)
             };
-            if !(1..=5)
-                .filter_map(select)
-                .any(|selected| selected.name == policy.name)
-            {
-                continue;
+            let priority = [DEFAULT_ALERT_PRIORITY, 5, 3, 2, 1]
+                .into_iter()
+                .find(applies);
+            let steps = priority.map_or_else(Vec::new, |priority| {
+                coverage.steps(policy, channel, priority, at_ms)
+            });
+            for reach in steps.iter().flat_map(|step| &step.reaches) {
+                let closing = reach
+                    .methods
+                    .iter()
+                    .map(|(it, _)| it.filter.is_open(at_ms).1);
+                period.end = closing
+                    .chain(reach.quiet_until_ms)
+                    .fold(period.end, i64::min);
             }
+            at_ms = period.end;
 
-            let steps = coverage.steps(policy, channel, 5, period.start);
             for cause in causes(policy, &steps, pattern) {
                 let extent = self.problems.entry(cause).or_insert(Extent {
                     channel: pattern.to_owned(),
@@ -185,9 +193,12 @@ impl Forecast {
     }
 }
 
-/// Returns a channel that stands for those that a pattern matches.
+/// Returns a channel that stands for those that a pattern matches. It is random, so that nobody can
+/// make it private, and long, so that a pattern with `*` does not take the place of one with `>`.
 pub fn example_channel(pattern: &str) -> String {
-    pattern.replace(['*', '>'], "example")
+    static TOKEN: LazyLock<String> =
+        LazyLock::new(|| digest(&[&random_secret().unwrap_or_default()])[..12].to_owned());
+    pattern.replace('>', "*.*.*").replace('*', &TOKEN)
 }
 
 /// Returns the problems that `steps` show.
@@ -203,8 +214,12 @@ fn causes(policy: &Policy, steps: &[StepCoverage<'_>], channel: &str) -> BTreeSe
         for reach in &step.reaches {
             let is_admins = *reach.recipient == Recipient::Admins;
             let obstacle = match reach.obstacle {
-                // A rotation's hours are intended, and one admin is enough.
-                Some(Obstacle::OffHours) if !is_gap => continue,
+                // Hours and priorities are intended, and one admin is enough.
+                Some(Obstacle::OffHours | Obstacle::QuietHours | Obstacle::BelowPriority)
+                    if !is_gap =>
+                {
+                    continue;
+                }
                 Some(_) if is_admins && step.reaches_anybody() => continue,
                 Some(obstacle) => obstacle,
                 None => continue,

@@ -2,6 +2,7 @@
 
 use crate::time::Filter;
 use hubbub_hub::AccountId;
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_store::repository::destinations::DestinationId;
 use serde::{Deserialize, Serialize};
@@ -78,6 +79,11 @@ impl Policy {
             Recipient::Target(id) => Some(*id),
             _ => None,
         })
+    }
+
+    /// Returns the priority that alerts have by default, or else the lowest that the policy takes.
+    pub fn typical_priority(&self) -> u8 {
+        DEFAULT_ALERT_PRIORITY.max(self.filter.min_priority())
     }
 
     /// Returns `true` if a step names the rotation with this name.
