@@ -6,7 +6,7 @@ use super::oncall::Viewer;
 use super::{arguments, lists};
 use crate::context::{OwnedCall, Result};
 use hubbub_paging::delivery::forecast::HORIZON_MS;
-use hubbub_paging::oncall::rotation::{Rotation, RotationSchedule};
+use hubbub_paging::oncall::rotation::{Override, Rotation, RotationSchedule};
 use hubbub_paging::oncall::validate_name;
 use hubbub_paging::time::{Hours, TimeSpec, Zone, parse_next_time};
 use hubbub_shared::clock;
@@ -133,12 +133,21 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
                 changes
                     .push("replaced deleted accounts with new ones of the same names".to_owned());
             }
+            let is_removed = |it: &&Override| {
+                latest.people.contains(&it.person) && !schedule.people.contains(&it.person)
+            };
+            for Override { id, person, .. } in old.overrides(now_ms).filter(is_removed) {
+                changes.push(format!(
+                    "{} keeps override {id} until you cancel it",
+                    person.name
+                ));
+            }
             let mut rotation = old.clone();
             if command.flag("immediately")? == Some(true)
                 && (!changes.is_empty() || applies_ms > now_ms)
             {
                 rotation.restart(schedule, now_ms);
-                changes.push("the order starts again now".to_owned());
+                changes.push("this applies at once, as if the rotation were new".to_owned());
             } else if !changes.is_empty() {
                 rotation.edit(schedule, now_ms);
                 let applies_ms = rotation.schedule().1;

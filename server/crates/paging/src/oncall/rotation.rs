@@ -151,9 +151,15 @@ impl Rotation {
             None => order.into_iter().flatten().next().unwrap_or(0),
         };
         let (start, first) = match schedule.from {
-            from if from == old.from => (hand_over, next),
-            TimeSpec::Once(start) => (start, 0),
-            from => (from.nearest(hand_over), next),
+            TimeSpec::Once(start) if schedule.from != old.from => (start, 0),
+            from if from == old.from && schedule.every_s == old.every_s => (hand_over, next),
+            from => {
+                // Of the hand-overs that `from` implies, the one closest to the next takes its place.
+                let every_ms = schedule.every_s as i64 * 1000;
+                let latest = hand_over.0 + every_ms / 2;
+                let excess_ms = (latest - from.nearest(hand_over).0).rem_euclid(every_ms);
+                (LocalTime(latest - excess_ms), next)
+            }
         };
         // The old schedule continues until a start date that is further away.
         let applies_ms = match schedule.from {
@@ -291,11 +297,11 @@ impl Rotation {
     /// nobody is on call.
     pub fn next_person(&self, at_ms: i64) -> Option<&AccountId> {
         let on_call = self.shift_at(at_ms).person?;
-        let version = self
-            .versions
-            .iter()
-            .rfind(|version| version.applies_ms <= at_ms)?;
-        let mut people = version.people_from(version.shift_number(at_ms) + 1);
+        let version_at = |at_ms| self.versions.iter().rfind(|it| it.applies_ms <= at_ms);
+        let current = version_at(at_ms)?;
+        let hand_over_ms = current.shift_start_ms(current.shift_number(at_ms) + 1);
+        let next = version_at(hand_over_ms)?;
+        let mut people = next.people_from(next.shift_number(hand_over_ms));
         people.find(|person| *person != on_call)
     }
 
@@ -388,6 +394,26 @@ mod tests {
             assert_eq!(order(&rotation, now_ms, 4), expected, "{people} {from}");
             assert_eq!(rotation.shift_at(now_ms).period.end, at("2027-01-18T08:00"));
             assert!(rotation.shift_at(at("2027-01-18T08:00")).period.end >= at("2027-01-25T08:00"));
+        }
+    }
+
+    #[test]
+    fn edited_hand_over_falls_on_the_given_time() {
+        // A Wednesday.
+        let now_ms = at("2027-01-06T12:00");
+        for (every_s, from, end) in [
+            (WEEK_S, "Mon 09:00", "2027-01-11T08:00"),
+            (86_400, "Mon 10:00", "2027-01-08T09:00"),
+        ] {
+            let daily = schedule("a b c", 86_400, "Mon 09:00");
+            let mut rotation = Rotation::new("ops".into(), daily, now_ms);
+            rotation.edit(schedule("a c", every_s, from), now_ms);
+            assert_eq!(order(&rotation, now_ms, 3), "a c a");
+            assert_eq!(rotation.next_person(now_ms), Some(&person("c")));
+            assert_eq!(
+                rotation.shift_at(at("2027-01-07T08:00")).period.end,
+                at(end)
+            );
         }
     }
 
