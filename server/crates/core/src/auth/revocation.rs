@@ -92,7 +92,8 @@ pub(super) fn write(
     }
 
     let mut warnings = abbreviate(resumed);
-    if !old_table.is_empty() {
+    // A logout matters only if it removes a device.
+    if !old_table.is_empty() && (changes.affects_acl() || table.version != old_table.version) {
         let [before, after] = comparison.forecasts(sql, &old_table, &table)?;
         let entries = after.reductions(&before).take(MAX_LISTED);
         let entries =

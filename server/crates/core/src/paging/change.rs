@@ -78,7 +78,6 @@ pub(super) async fn change<T: Send + 'static>(
         if let Err(error) = call.reauthorize() {
             return Ok(Err(error));
         }
-        let access = &call.server.access;
         let now_ms = repository::now_ms(sql)?;
         let table = call.server.delivery.current_table(sql)?;
         let mut draft = Draft {
@@ -100,19 +99,10 @@ pub(super) async fn change<T: Send + 'static>(
         if call.is_admin() && !draft.audit_entries.is_empty() {
             alerts::expedite_timers(draft.sql, &all_alerts)?;
         }
-        let before = Forecast::new(draft.sql, &table, access, now_ms)?;
-        let forecast = Forecast::new(draft.sql, &draft.table, access, now_ms)?;
-        let changed = Changed {
-            value,
-            warning: reduction_warning(access, call.caller.login.clone(), &before, &forecast),
-            table: draft.table,
-            forecast,
-            now_ms,
-        };
-        Ok(Ok((changed, draft.audit_entries)))
+        Ok(Ok((value, table, draft.table, now_ms, draft.audit_entries)))
     });
 
-    let (changed, audit_entries) = write.await??;
+    let (value, old_table, table, now_ms, audit_entries) = write.await??;
     for (object, change) in &audit_entries {
         call.audit(object, change);
     }
@@ -123,7 +113,21 @@ pub(super) async fn change<T: Send + 'static>(
         wakeups.add_queue(alerts::TIMER_QUEUE);
         delivery.wake(wakeups);
     }
-    Ok(changed)
+
+    // This can take a while, so it does not hold the hub lock.
+    let compare = call.query(move |sql, call| {
+        let access = &call.server.access;
+        let before = Forecast::new(sql, &old_table, access, now_ms)?;
+        let forecast = Forecast::new(sql, &table, access, now_ms)?;
+        Ok(Changed {
+            value,
+            warning: reduction_warning(access, call.caller.login.clone(), &before, &forecast),
+            table,
+            forecast,
+            now_ms,
+        })
+    });
+    compare.await
 }
 
 impl Draft<'_> {
