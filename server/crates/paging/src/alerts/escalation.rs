@@ -415,7 +415,11 @@ impl<'a> Pager<'a> {
         {
             let filter = &destination.filter;
             let fingerprint = &destination.definition.fingerprint;
-            if alert.priority < filter.min_priority() || round.pages.contains_key(fingerprint) {
+            // A page to the same address may have withheld the text of a private channel.
+            let is_withheld =
+                destination.source().is_some() && self.access.is_private(&alert.channel);
+            let is_paged = round.pages.contains_key(fingerprint) && !is_withheld;
+            if alert.priority < filter.min_priority() || is_paged {
                 continue;
             }
             if let Some(until_ms) = filter.quiet_until(alert.priority, self.now_ms) {

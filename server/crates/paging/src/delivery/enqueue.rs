@@ -94,6 +94,8 @@ pub fn enqueue_messages(
     }
 
     let subscribed = table.subscribers(channel, access, now_ms);
+    let (routes, followers) =
+        subscribed.split_at(subscribed.partition_point(|it| it.person().is_none()));
     // Mentions are collapsed separately from the other messages.
     let mut batches = BTreeMap::<(DestinationId, bool), Vec<PendingDelivery<'_>>>::new();
     for (envelope, item) in messages {
@@ -103,10 +105,11 @@ pub fn enqueue_messages(
         let names = mentions::candidates(item.payload);
         let mentioned = mentioned_contacts(&table, access, channel, &names, now_ms);
         let is_sender = |person: &str| person.eq_ignore_ascii_case(&envelope.from);
-        let followers = subscribed
+        let followers = followers
             .iter()
             .filter(|it| !it.person().is_some_and(is_sender));
-        let recipients = (mentioned.iter().map(|it| (it, JobSubject::Mention)))
+        let recipients = (routes.iter().map(|it| (it, JobSubject::Message)))
+            .chain(mentioned.iter().map(|it| (it, JobSubject::Mention)))
             .chain(followers.map(|it| (it, JobSubject::Message)));
 
         let mut addresses = HashSet::new();

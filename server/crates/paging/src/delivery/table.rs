@@ -259,7 +259,8 @@ impl DeliveryTable {
     }
 
     /// Returns the destinations that may forward a channel's messages at `now_ms`, regardless of their
-    /// conditions. Contact methods come first, so that they prevail over a route to the same address.
+    /// conditions. Routes come first, because a contact method with the same address skips what its
+    /// person has read.
     pub(crate) fn subscribers(
         &self,
         channel: &str,
@@ -275,7 +276,7 @@ impl DeliveryTable {
         });
 
         let mut subscribers: Vec<_> = lists.into_iter().flatten().map(|it| &**it).collect();
-        subscribers.sort_by_key(|it| (it.person().is_none(), it.id));
+        subscribers.sort_by_key(|it| (it.person().is_some(), it.id));
         subscribers.dedup_by_key(|it| it.id);
         subscribers.retain(|it| it.authorize(Some(channel), access, now_ms).is_ok());
         subscribers
