@@ -47,7 +47,7 @@ pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
         .map(Pattern::parse)
         .transpose()?;
     if let Some(channel) = &channel {
-        call.authorize(Permission::Read, &example_channel(channel.as_str()))?;
+        call.authorize(Permission::Read, channel.as_str())?;
     }
     let priority = arguments::priority(command)?;
     Ok(Reply::Oncall(Box::new(
