@@ -45,14 +45,14 @@ class Features:
             with self.subTest(check.__name__):
                 check()
 
-    def add_route(self, source, target):
-        """Adds a route to a new path, and returns the reply and a function that lists the requests for that path."""
+    def add_target(self, *command, target):
+        """Runs a command with a target at a new path, and returns the reply and a function that lists the requests for that path."""
         path = f"/{uuid.uuid4()}"
-        route = self.query("route", "add", source, target.format(path=path))
-        return route, lambda: [request[1:] for request in Webhooks.requests if request[0] == path]
+        reply = self.query(*command, target.format(path=path))
+        return reply, lambda: [request[1:] for request in Webhooks.requests if request[0] == path]
 
     def check_webhook_and_alert(self):
-        route, requests = self.add_route("disks", "https://hook.test:8443{path}")
+        route, requests = self.add_target("route", "add", "disks", target="https://hook.test:8443{path}")
         alert = self.query("alert", "disks", "disk full")["alert"]
         wait_until("the alert's webhook", requests)
         self.hubbub("alerts", "resolve", "disks", alert["key"])
@@ -63,7 +63,7 @@ class Features:
         self.assertTrue(events[0]["url"].startswith(self.url), events[0])
 
     def check_certificate_verification(self):
-        route, requests = self.add_route("unused", "https://impostor.test:8443{path}")
+        route, requests = self.add_target("route", "add", "unused", target="https://impostor.test:8443{path}")
         with self.assertRaisesRegex(AssertionError, "certificate"):
             self.hubbub("route", "test", route["route"]["id"])
         self.assertEqual(requests(), [])
@@ -84,8 +84,9 @@ class Features:
     def check_web_push(self):
         # The server's public key is also a valid key for a browser.
         key = self.push_key()
-        route, requests = self.add_route("person:ann", f"webpush:https://hook.test:8443{{path}}#p256dh={key}&auth={'A' * 22}")
-        self.hubbub("route", "test", route["route"]["id"])
+        target = f"webpush:https://hook.test:8443{{path}}#p256dh={key}&auth={'A' * 22}"
+        added, requests = self.add_target("contact", "add", "--person", "ann", target=target)
+        self.hubbub("contact", "test", added["contact"]["id"])
 
         [(headers, _)] = requests()
         self.assertEqual(headers["content-encoding"], "aes128gcm")

@@ -1,7 +1,9 @@
 //! Command-line definition, parsing and dispatch.
 
 use crate::commands::admin::{access, accounts, drain, mqtt};
-use crate::commands::alerting::{alerts, monitors, open, routes, silences};
+use crate::commands::alerting::{
+    alerts, contacts, monitors, oncall, open, policies, rotations, routes, silences,
+};
 use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
 use crate::commands::people::{directory, invite, private, signup};
@@ -86,23 +88,27 @@ pub(crate) enum CliCommand {
     Alert(Box<open::AlertArgs>),
     /// List, show, acknowledge or resolve alerts
     Alerts(alerts::AlertsArgs),
-    /// Manage the routes that send messages to people, webhooks and other services
+    /// Show who is on call, whom an alert would page and how, and what is wrong with that
+    Oncall(oncall::OncallArgs),
+    /// Manage the contact methods by which you are paged
+    Contact(Box<contacts::ContactArgs>),
+    /// Manage the rotations in which people take turns being on call
     #[command(
         subcommand,
         after_help = "\
 Examples:
-  hubbub route add 'builds.>' https://ci.example/hook
-  hubbub route add ops person:bob --after 15m
-  hubbub route test 3
-  hubbub route delete 3"
+  hubbub rotation set ops ann bob carol --every 1w --from 'Mon 09:00'
+  hubbub rotation override ops dan --from 2027-01-08T18:00 --for 2d"
     )]
-    Route(routes::RouteCommand),
-    /// List routes with their backlog, last success and last error
-    Routes(routes::RoutesArgs),
-    /// Stop the routes of a channel or pattern for a time
-    Silence(silences::SilenceArgs),
-    /// List the silences in effect
-    Silences(silences::SilencesArgs),
+    Rotation(rotations::RotationCommand),
+    /// Manage the escalation policies, which say who is paged for an alert
+    #[command(
+        subcommand,
+        after_help = "\
+Example:
+  hubbub policy set ops --channels 'ops.>' --step rotation:ops --step 10m=admins"
+    )]
+    Policy(policies::PolicyCommand),
     /// Manage monitors that open an alert when a job or a device does not report in time
     #[command(
         subcommand,
@@ -112,7 +118,35 @@ Examples:
   hubbub monitor delete backups.db"
     )]
     Monitor(monitors::MonitorCommand),
-    /// List monitors
+    /// Manage the routes that forward messages to webhooks and other services
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub route add 'builds.>' https://ci.example/hook
+  hubbub route list
+  hubbub route test 3
+  hubbub route delete 3"
+    )]
+    Route(routes::RouteCommand),
+    /// Stop the routes of a channel or pattern for a time
+    Silence(silences::SilenceArgs),
+    /// List the silences in effect
+    Silences(silences::SilencesArgs),
+    /// The same as contact list
+    #[command(hide = true)]
+    Contacts,
+    /// The same as rotation list
+    #[command(hide = true)]
+    Rotations(rotations::RotationsArgs),
+    /// The same as policy list
+    #[command(hide = true)]
+    Policies,
+    /// The same as route list
+    #[command(hide = true)]
+    Routes(routes::RoutesArgs),
+    /// The same as monitor list
+    #[command(hide = true)]
     Monitors(monitors::MonitorsArgs),
     /// List clients
     Clients(lists::ClientsArgs),
@@ -217,8 +251,6 @@ Examples:
     Ping(ping::PingArgs),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
-    /// Show or set a welcome message
-    Welcome(properties::WelcomeArgs),
     /// Import messages exported with history --export
     Import(transfer::ImportArgs),
     /// Manage retained MQTT messages and persistent sessions
@@ -232,6 +264,8 @@ Examples:
   hubbub mqtt discard 17"
     )]
     Mqtt(mqtt::MqttCommand),
+    /// Show or set a welcome message
+    Welcome(properties::WelcomeArgs),
     /// Disconnect all clients gracefully and stop the server
     #[command(alias = "shutdown")]
     Drain(drain::DrainArgs),
@@ -288,7 +322,7 @@ const HELP_HEADINGS: [(&str, &str); 6] = [
 
 /// Commands that share a row so that `--help` fits on one screen, as (names, description). Commands
 /// that share a row must be adjacent in [`CliCommand`].
-const COMBINED_ROWS: [(&str, &str); 23] = [
+const COMBINED_ROWS: &[(&str, &str)] = &[
     (
         "msg, edit, redact",
         "Send a direct message; edit or delete a message",
@@ -304,14 +338,18 @@ const COMBINED_ROWS: [(&str, &str); 23] = [
     ),
     ("alert, alerts", "Open, list, acknowledge or resolve alerts"),
     (
-        "route, routes",
-        "Send messages on to people, webhooks and chat services",
+        "oncall, contact",
+        "Show who is on call, or say how you are reached",
+    ),
+    (
+        "rotation, policy",
+        "Manage rotations and escalation policies",
+    ),
+    (
+        "monitor, route",
+        "Watch jobs and devices, or forward messages",
     ),
     ("silence, silences", "Pause the routes of some channels"),
-    (
-        "monitor, monitors",
-        "Open an alert when a channel falls silent",
-    ),
     (
         "clients, who, whois",
         "List clients or subscribers, or show one client",
@@ -340,6 +378,10 @@ const COMBINED_ROWS: [(&str, &str); 23] = [
     (
         "import, mqtt",
         "Import exported messages, or manage stored MQTT state",
+    ),
+    (
+        "welcome, drain",
+        "Set a welcome message, or stop the server",
     ),
     (
         "completions, man",
@@ -411,12 +453,23 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Serve(args) => serve::run(globals, args).await,
         CliCommand::Alert(args) => open::run(globals, *args).await,
         CliCommand::Alerts(args) => alerts::run(globals, args).await,
+        CliCommand::Oncall(args) => oncall::run(globals, args).await,
+        CliCommand::Contact(args) => contacts::run(globals, *args).await,
+        CliCommand::Contacts => contacts::list(globals, None).await,
+        CliCommand::Rotation(command) => rotations::run(globals, command).await,
+        CliCommand::Rotations(args) => {
+            rotations::run(globals, rotations::RotationCommand::List(args)).await
+        }
+        CliCommand::Policy(command) => policies::run(globals, command).await,
+        CliCommand::Policies => policies::run(globals, policies::PolicyCommand::List).await,
         CliCommand::Route(command) => routes::route(globals, command).await,
-        CliCommand::Routes(args) => routes::routes(globals, args).await,
+        CliCommand::Routes(args) => routes::route(globals, routes::RouteCommand::List(args)).await,
         CliCommand::Silence(args) => silences::silence(globals, args).await,
         CliCommand::Silences(args) => silences::silences(globals, args).await,
         CliCommand::Monitor(command) => monitors::monitor(globals, command).await,
-        CliCommand::Monitors(args) => monitors::monitors(globals, args).await,
+        CliCommand::Monitors(args) => {
+            monitors::monitor(globals, monitors::MonitorCommand::List(args)).await
+        }
         CliCommand::Clients(args) | CliCommand::List(List::Clients(args)) => {
             lists::clients(globals, args).await
         }

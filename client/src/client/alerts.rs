@@ -1,12 +1,10 @@
-//! Opening, acknowledging, resolving and awaiting alerts, and testing the routes that send them.
+//! Opening, acknowledging, resolving and awaiting alerts.
 
-use crate::client::{Client, parse_reply};
-use crate::connection::line::CommandLine;
+use crate::client::Client;
 use crate::error::Error;
 use crate::rt;
-use crate::session::CommandKind;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, TestReply};
+use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply};
 use hubbub_shared::{Code, ProtocolError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,8 +14,6 @@ use std::time::Duration;
 
 /// The delay between two queries for an alert's state, and between two attempts of a command.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// The minimum timeout of a route test: twice the time that the hub gives a target to respond.
-const ROUTE_TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Selects the alerts that [`Client::alerts`] lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -199,23 +195,6 @@ impl Client {
 
         let result = rt::timeout(timeout, self.poll_while_open(alert)).await;
         result.unwrap_or_else(|| Err(Error::timeout("waiting for an acknowledgment", timeout)))
-    }
-
-    /// Sends a test notification through the route with this ID, and returns the response of each
-    /// target. Waits for at least 30 s, regardless of the command timeout.
-    ///
-    /// # Errors
-    /// Returns [`Error::Rejected`] if there is no such route, or the client may not manage it. A
-    /// target's failure is not an error.
-    pub async fn test_route(&self, id: u64) -> Result<TestReply, Error> {
-        let line = CommandLine::new("route")
-            .text("action", "test")
-            .number("route_id", id);
-        let timeout = ROUTE_TEST_TIMEOUT.max(self.handle.shared.options.command_timeout);
-        let reply = self
-            .exchange("route", line, CommandKind::Other, timeout)
-            .await?;
-        parse_reply("route", &reply)
     }
 
     async fn poll_while_open(&self, alert: &AlertInfo) -> Result<AlertInfo, Error> {

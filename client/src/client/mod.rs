@@ -47,6 +47,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
+/// The minimum timeout of a command that waits for an outside target: twice the time that the hub
+/// gives a target to respond.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Added to the client-side timeout of a request, so that the hub's timeout error arrives first.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 
@@ -240,6 +244,9 @@ impl Client {
     /// [`crate::reply`], [`crate::delivery`], [`crate::conversation`] and [`crate::people`]. Use
     /// [`serde::de::IgnoredAny`] to discard the reply.
     ///
+    /// A command that sends a test notification or a verification code waits for at least 30 s,
+    /// regardless of the command timeout. The hub runs later commands only after it.
+    ///
     /// # Errors
     /// - [`Error::BadArgument`] for `hello`, `subscribe`, `unsubscribe`, `serve`, `unserve` and
     ///   `close`. These change the client's state and have dedicated methods.
@@ -282,7 +289,12 @@ impl Client {
             )));
         }
 
-        let reply = self.call_raw(op, CommandLine::with_args(op, args)?).await?;
+        let line = CommandLine::with_args(op, &args)?;
+        let mut timeout = self.handle.shared.options.command_timeout;
+        if known_op.is_some_and(|op| waits_for_target(op, &args)) {
+            timeout = timeout.max(TARGET_TIMEOUT);
+        }
+        let reply = self.exchange(op, line, CommandKind::Other, timeout).await?;
         if known_op == Some(Op::Name) {
             let NameReply { name } = parse_reply(op, &reply)?;
             self.with_session(|session| session.rename(name));
@@ -899,4 +911,16 @@ where
 
 fn parse_reply<T: DeserializeOwned>(op: &str, reply: &RawValue) -> Result<T, Error> {
     serde_json::from_str(reply.get()).map_err(|error| Error::BadReply(format!("{op}: {error}")))
+}
+
+/// Returns `true` if the hub replies to a command only once an outside target has responded.
+fn waits_for_target(op: Op, args: impl Serialize) -> bool {
+    let actions: &[&str] = match op {
+        Op::Route | Op::Policy => &["test"],
+        Op::Contact => &["test", "add", "verify"],
+        _ => return false,
+    };
+    let args = serde_json::to_value(args).unwrap_or_default();
+    let action = args["action"].as_str().unwrap_or_default();
+    actions.iter().any(|it| it.eq_ignore_ascii_case(action))
 }

@@ -118,14 +118,6 @@ impl HubCommand {
             .and_then(Value::as_str)
             .unwrap_or_default()
     }
-
-    /// Returns the route's ID if this is `route test ID`, which takes longer than other commands.
-    pub(crate) fn tested_route(&self) -> Option<u64> {
-        let is_test = self.op == Op::Route
-            && self.text("action").eq_ignore_ascii_case("test")
-            && self.text("target").is_empty();
-        is_test.then_some(self.text("source").parse().ok()?)
-    }
 }
 
 /// Parses one line of input.
@@ -371,7 +363,7 @@ fn to_action(
             name: command.spec.name,
             args: json_arguments(command),
             requires_operator: command.spec.required_access == RequiredAccess::Admin
-                || matches!(op, Op::Route | Op::Routes)
+                || matches!(op, Op::Routes | Op::Contact | Op::Contacts | Op::Rotation)
                 || sets_server_welcome(command),
         }),
     })
@@ -441,6 +433,8 @@ pub(crate) fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
 /// The arguments that are sent as JSON numbers. Other arguments remain strings even if they look
 /// numeric, because a client can be named `7`.
 const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms", "alert_id"];
+/// The arguments that are sent as JSON booleans.
+const BOOLEAN_ARGS: &[&str] = &["dry_run", "immediately"];
 
 fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
     let mut args = Map::new();
@@ -450,6 +444,11 @@ fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
         };
         let value = match text.parse::<u64>() {
             Ok(number) if NUMERIC_ARGS.contains(&arg.name) => Value::from(number),
+            _ if BOOLEAN_ARGS.contains(&arg.name)
+                && let Ok(flag) = command.flag(arg.name) =>
+            {
+                Value::from(flag)
+            }
             _ if arg.kind == ArgKind::Words => text::split_arguments(text).collect(),
             _ => Value::from(*text),
         };

@@ -18,7 +18,7 @@ fn start_as_owner(hub: &Hub, line: &str) -> Program {
 }
 
 /// Starts an HTTP server that answers one request with each status, and returns its URL.
-fn start_webhook(statuses: &'static [&'static str]) -> String {
+pub(super) fn start_webhook(statuses: &'static [&'static str]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/s3cret-path", listener.local_addr().unwrap());
     thread::spawn(move || {
@@ -92,7 +92,7 @@ fn alert_is_opened_acknowledged_and_resolved() {
         "alert db1 in ops resolved by bob\n"
     );
     assert_eq!(run(&hub, "alerts").ok(), "");
-    assert!(run(&hub, "alerts --resolved").ok().contains(" bob "));
+    assert!(run(&hub, "alerts list --resolved").ok().contains(" bob "));
     run(&hub, "alerts show ops db2").failed(EXIT_REJECTED);
 }
 
@@ -135,11 +135,11 @@ fn wait_ends_with_timeout_or_resolution() {
 fn routes_are_managed_without_login_on_local_hub() {
     let hub = Hub::start();
     let run = |line: &str| start_as_owner(&hub, line).finish();
-    let mut add = start_as_owner(&hub, "route add ops - --alerts-only");
+    let mut add = start_as_owner(&hub, "route add ops - --priority high");
     add.feed(start_webhook(&["204 No Content", "403 Forbidden"]) + "\n");
     let added = add.finish();
     assert!(
-        added.ok().contains("(after=0s)\nsecret: whsec_"),
+        added.ok().contains("(priority=4)\nsecret: whsec_"),
         "{added:?}"
     );
 
@@ -149,9 +149,9 @@ fn routes_are_managed_without_login_on_local_hub() {
     assert_eq!(refused.code, Some(EXIT_REJECTED));
     assert!(refused.stdout.contains("403"), "{refused:?}");
 
-    let table = run("routes");
+    let table = run("route list");
     assert!(
-        table.ok().contains("after=0s") && !table.ok().contains("s3cret"),
+        table.ok().contains("priority=4") && !table.ok().contains("s3cret"),
         "{table:?}"
     );
     run(&format!("route delete {id}")).ok();
@@ -159,7 +159,7 @@ fn routes_are_managed_without_login_on_local_hub() {
 }
 
 #[test]
-fn heartbeat_monitor_is_added_and_deleted() {
+fn monitor_is_added_and_deleted() {
     let hub = Hub::start();
     run(&hub, "monitor add backups").failed(EXIT_USAGE);
     assert!(
@@ -167,7 +167,7 @@ fn heartbeat_monitor_is_added_and_deleted() {
             .ok()
             .contains("/v1/ping/hb_")
     );
-    assert!(run(&hub, "monitors").ok().contains(" every 1d "));
+    assert!(run(&hub, "monitor list").ok().contains(" every 1d "));
     run(&hub, "monitor add backups --every 1d --kind activity").ok();
     run(&hub, "publish backups done").ok();
     assert!(run(&hub, "monitors backups").ok().contains(" success "));

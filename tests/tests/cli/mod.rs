@@ -7,6 +7,7 @@ mod bench;
 mod conversations;
 mod interactive;
 mod legacy;
+mod oncall;
 mod publish;
 mod queries;
 mod reconnect;

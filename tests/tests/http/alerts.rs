@@ -214,7 +214,7 @@ fn own_route_gives_reader_no_acknowledgment_link() {
 }
 
 /// Accepts one mail over SMTP, and returns it without quoted-printable's soft line breaks.
-fn receive_mail(relay: &TcpListener) -> String {
+pub(crate) fn receive_mail(relay: &TcpListener) -> String {
     let (mut stream, _) = relay.accept().unwrap();
     let mut lines = BufReader::new(stream.try_clone().unwrap())
         .lines()

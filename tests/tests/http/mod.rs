@@ -1,6 +1,6 @@
 //! HTTP requests, streams and WebSockets, as used by ntfy clients, browsers and curl.
 
-mod alerts;
+pub(crate) mod alerts;
 mod attachments;
 mod browsers;
 mod commands;

@@ -127,7 +127,7 @@ pub(crate) async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<()
     hub.print(Op::Channels, params, print_channels).await
 }
 
-fn print_channels(list: &ChannelsReply, out: &mut Output) -> Result<(), Failure> {
+pub(crate) fn print_channels(list: &ChannelsReply, out: &mut Output) -> Result<(), Failure> {
     let table = Table::new(&list.channels)
         .left("NAME", |channel| {
             let note = if channel.private { " (private)" } else { "" };

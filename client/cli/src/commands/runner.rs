@@ -54,34 +54,42 @@ impl<'a> Runner<'a> {
         Ok(Runner { globals, client })
     }
 
-    /// Runs a command and prints its reply: verbatim with `--json`, otherwise through `print`.
+    /// Runs a command and returns its reply.
     ///
     /// `params` is an object, or `()` for no arguments. Members that are `None` are not sent. If
     /// the hub requires a login and this user runs the server, retries as the operator.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        op: Op,
+        params: impl Serialize,
+    ) -> Result<T, Failure> {
+        let Runner { globals, client } = self;
+        let params = present_arguments(op, params);
+        match client.command(op.spec().name, &params).await {
+            Err(Error::Rejected(error)) if error.requires_login() => {
+                let token = globals.local_operator_token(client)?.ok_or(error)?;
+                client.login_with_token(&token).await?;
+                Ok(client.command(op.spec().name, &params).await?)
+            }
+            reply => Ok(reply?),
+        }
+    }
+
+    /// Like [`Self::call`], but prints the reply: verbatim with `--json`, otherwise through `print`.
     pub(crate) async fn print<T: DeserializeOwned>(
         self,
         op: Op,
         params: impl Serialize,
         print: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let Runner { globals, client } = self;
-        let params = present_arguments(op, params);
-        let reply: Box<RawValue> = match client.command(op.spec().name, &params).await {
-            Err(Error::Rejected(error)) if error.requires_login() => {
-                let token = globals.local_operator_token(&client)?.ok_or(error)?;
-                client.login_with_token(&token).await?;
-                client.command(op.spec().name, &params).await?
-            }
-            reply => reply?,
-        };
-
-        print_result(globals.json, &reply, |out| {
+        let reply: Box<RawValue> = self.call(op, params).await?;
+        print_result(self.globals.json, &reply, |out| {
             let parsed = serde_json::from_str(reply.get());
             print(&parsed.map_err(|e| Error::BadReply(e.to_string()))?, out)
         })?;
 
         // The command succeeded, so an error while closing is irrelevant.
-        let _ = client.close().await;
+        let _ = self.client.close().await;
         Ok(())
     }
 

@@ -217,9 +217,7 @@ impl ChatSession {
         };
         match parse_line(line, context) {
             Ok(ParsedLine::Quit) => Execution::Quit,
-            Ok(ParsedLine::Forward(command))
-                if command.op == Op::Request || command.tested_route().is_some() =>
-            {
+            Ok(ParsedLine::Forward(command)) if command.op == Op::Request => {
                 Execution::Concurrent(self.forward(command))
             }
             Ok(action) => Execution::Exclusive(self.perform(action)),
@@ -493,8 +491,8 @@ impl ChatSession {
                 resolve_channel_argument(&client, &mut command.args).await?;
             }
 
-            let reply: Box<RawValue> = match (command.op, command.tested_route()) {
-                (Op::Request, _) => {
+            let reply: Box<RawValue> = match command.op {
+                Op::Request => {
                     let timeout = globals.timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT);
                     let data = command.text("data");
                     let response = client
@@ -503,9 +501,7 @@ impl ChatSession {
                     let reply = RawValue::from_string(format!("{{\"data\":{}}}", response.get()));
                     reply.map_err(|e| Error::BadReply(e.to_string()))?
                 }
-                (_, Some(id)) => to_raw_value(&client.test_route(id).await?)
-                    .map_err(|e| Error::BadReply(e.to_string()))?,
-                (Op::Invite, _) if command.text("action").eq_ignore_ascii_case("create") => {
+                Op::Invite if command.text("action").eq_ignore_ascii_case("create") => {
                     let mut reply: InviteReply = client.command("invite", &command.args).await?;
                     reply
                         .url

@@ -6,7 +6,7 @@ use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
 use chrono::{DateTime, Local};
 use clap::{Args, Subcommand};
-use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryInfo, PagingStatus};
+use hubbub_client::delivery::{AlertInfo, AlertReply, PagingStatus};
 use hubbub_client::{AlertFilter, Client};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
@@ -30,6 +30,14 @@ Examples:
   hubbub alerts ack ops db1-disk --for 2h
   hubbub alerts resolve ops db1-disk")]
 pub(crate) struct AlertsArgs {
+    #[command(flatten)]
+    list: ListArgs,
+    #[command(subcommand)]
+    action: Option<AlertsCommand>,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+struct ListArgs {
     /// List only channels that match this pattern
     pattern: Option<String>,
     /// Also list resolved alerts
@@ -38,13 +46,14 @@ pub(crate) struct AlertsArgs {
     /// List only resolved alerts
     #[arg(long)]
     resolved: bool,
-    #[command(subcommand)]
-    action: Option<AlertsCommand>,
 }
 
 #[derive(Debug, Subcommand)]
 enum AlertsCommand {
-    /// Show an alert and the notifications that were sent about it
+    /// List alerts; this is the default
+    #[command(after_help = "Example:\n  hubbub alerts list 'ops.>' --all")]
+    List(ListArgs),
+    /// Show an alert, the notifications that were sent about it, and who was skipped
     #[command(after_help = "\
 Example:
   hubbub alerts show ops db1-disk
@@ -80,7 +89,7 @@ struct AlertKeyArgs {
 
 /// Runs `hubbub alerts`.
 pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failure> {
-    if args.action.is_some() && (args.pattern.is_some() || args.all || args.resolved) {
+    if args.action.is_some() && args.list != ListArgs::default() {
         return Err(Failure::usage(
             "the action must come first, as in hubbub alerts ack ops db1-disk",
         ));
@@ -88,7 +97,8 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
 
     let client = Runner::connect(globals, TokenUse::Author).await?.client;
     match &args.action {
-        None => list(globals, &client, &args).await?,
+        None => list(globals, &client, &args.list).await?,
+        Some(AlertsCommand::List(args)) => list(globals, &client, args).await?,
         Some(AlertsCommand::Show(alert)) => show(globals, &client, alert).await?,
         Some(AlertsCommand::Ack { alert, duration }) => {
             let key = alert.alert_key.as_deref();
@@ -104,7 +114,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
     Ok(())
 }
 
-async fn list(globals: &Globals, client: &Client, args: &AlertsArgs) -> Result<(), Failure> {
+async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(), Failure> {
     let (filter, empty_notice) = match (args.all, args.resolved) {
         (true, _) => (AlertFilter::All, "no alerts"),
         (_, true) => (AlertFilter::Resolved, "no resolved alerts"),
@@ -156,8 +166,8 @@ async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Re
 
     print_result(globals.json, &alert, |out| {
         out.text(&key_values(details(&alert), out.style))?;
-        if !alert.deliveries.is_empty() {
-            out.text(&format!("\n{}", timeline(&alert.deliveries, out.style)))?;
+        if !alert.deliveries.is_empty() || !alert.skipped.is_empty() {
+            out.text(&format!("\n{}", timeline(&alert, out.style)))?;
         }
         Ok(())
     })
@@ -206,6 +216,7 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
         ),
         ("silenced by", alert.silenced_by.clone()),
         ("silence ends", time(&alert.silenced_until)),
+        ("policy", alert.policy.clone()),
         ("paging", alert.paging.map(|status| status.to_string())),
         ("next page", time(&alert.next_page_at)),
     ];
@@ -214,22 +225,58 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
         .filter_map(|(name, value)| Some((name, value?)))
 }
 
-fn timeline(deliveries: &[DeliveryInfo], style: Style) -> String {
+/// A notification about an alert, or a recipient that was skipped.
+struct TimelineRow<'a> {
+    at: &'a str,
+    reason: String,
+    policy: Option<&'a str>,
+    recipient: String,
+    outcome: String,
+}
+
+fn timeline(alert: &AlertInfo, style: Style) -> String {
     // Deliveries can be seconds apart, so relative times would be too coarse.
     let exact_time = |at: &str| match DateTime::parse_from_rfc3339(at) {
         Ok(time) => time.with_timezone(&Local).format("%-d %b %T").to_string(),
         Err(_) => at.to_owned(),
     };
-    Table::new(deliveries)
-        .left("QUEUED", |delivery| exact_time(&delivery.queued_at))
-        .left("REASON", |delivery| delivery.reason)
-        .right("ROUTE", |delivery| delivery.destination)
-        .left("TYPE", |delivery| &delivery.kind)
-        .left("PERSON", |delivery| or_dash(delivery.person.as_ref()))
-        .left("STATE", |delivery| delivery.state)
-        .left("SINCE", |delivery| exact_time(&delivery.updated_at))
-        .right("ATTEMPTS", |delivery| delivery.attempts)
-        .left("ERROR", |delivery| delivery.error.as_deref().unwrap_or(""))
+    let skipped = alert.skipped.iter().map(|skip| TimelineRow {
+        at: &skip.at,
+        reason: "skipped".to_owned(),
+        policy: None,
+        recipient: skip.recipient.clone(),
+        outcome: skip.obstacle.predicate().to_owned(),
+    });
+    let sent = alert.deliveries.iter().map(|delivery| {
+        let mut outcome = format!("{} {}", delivery.state, exact_time(&delivery.updated_at));
+        if delivery.attempts > 1 {
+            outcome += &format!(" after {} attempts", delivery.attempts);
+        }
+        if let Some(error) = &delivery.error {
+            outcome += &format!(": {error}");
+        }
+        let target = format!("{} {}", delivery.kind, delivery.destination);
+        TimelineRow {
+            at: &delivery.queued_at,
+            reason: delivery.reason.to_string(),
+            policy: delivery.policy.as_deref(),
+            recipient: match &delivery.person {
+                Some(person) => format!("{person} ({target})"),
+                None => target,
+            },
+            outcome,
+        }
+    });
+    // The sort is stable, so a skip precedes the page that it has brought forward.
+    let mut rows: Vec<_> = skipped.chain(sent).collect();
+    rows.sort_by_key(|row| DateTime::parse_from_rfc3339(row.at).ok());
+
+    Table::new(&rows)
+        .left("TIME", |row| exact_time(row.at))
+        .left("EVENT", |row| &row.reason)
+        .left("POLICY", |row| or_dash(row.policy))
+        .left("RECIPIENT", |row| &row.recipient)
+        .left("OUTCOME", |row| &row.outcome)
         .render(style)
 }
 

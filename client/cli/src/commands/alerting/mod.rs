@@ -1,15 +1,26 @@
-//! Subcommands for alerts, routes, silences and monitors.
+//! Subcommands for alerts, monitors, silences and routes, and for who is paged.
 
 pub(crate) mod alerts;
+pub(crate) mod contacts;
 pub(crate) mod monitors;
+pub(crate) mod oncall;
 pub(crate) mod open;
+pub(crate) mod policies;
+pub(crate) mod rotations;
 pub(crate) mod routes;
 pub(crate) mod silences;
+mod targets;
 
 use crate::commands::messaging::schedules::format_timestamp;
+use crate::commands::runner::Runner;
+use hubbub_client::reply::Done;
+use hubbub_console::exit::Failure;
 use hubbub_console::table::or_dash;
+use hubbub_console::units::parse_duration;
+use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::PRIORITIES;
+use serde::Serialize;
 use std::time::Duration;
 
 /// Formats a duration as the argument of a command.
@@ -19,6 +30,32 @@ fn duration_argument(duration: Duration) -> String {
     } else {
         format!("{}ms", duration.as_millis())
     }
+}
+
+/// Parses a duration into the argument of a command.
+fn parse_duration_argument(text: &str) -> Result<String, String> {
+    parse_duration(text).map(duration_argument)
+}
+
+/// Runs a command that deletes `what`, or previews that.
+async fn confirm_deletion(
+    hub: Runner<'_>,
+    op: Op,
+    params: impl Serialize,
+    what: &str,
+    is_dry_run: bool,
+) -> Result<(), Failure> {
+    hub.print(op, params, |reply: &Done, out| {
+        // A warning may say that there was nothing to delete.
+        match (is_dry_run, &reply.warning) {
+            (true, Some(_)) => out.line("preview, nothing was deleted")?,
+            (true, None) => out.line(&format!("would delete {what}"))?,
+            (false, Some(_)) => {}
+            (false, None) => out.line(&format!("deleted {what}"))?,
+        }
+        oncall::print_problems(out, reply.warning.as_deref())
+    })
+    .await
 }
 
 /// Formats an optional RFC 3339 timestamp as a table cell.

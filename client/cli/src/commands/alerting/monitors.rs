@@ -1,5 +1,5 @@
-//! `hubbub monitor` and `hubbub monitors`: manage the monitors that open an alert when a
-//! job or a device does not report in time.
+//! `hubbub monitor`: manages the monitors that open an alert when a job or a device does not report
+//! in time.
 
 use super::{duration_argument, time_cell};
 use crate::commands::lists::print_list;
@@ -23,6 +23,8 @@ use std::time::Duration;
 pub(crate) enum MonitorCommand {
     /// Add a monitor and print its ping URL, or replace the schedule of an existing one
     Add(AddMonitorArgs),
+    /// List monitors
+    List(MonitorsArgs),
     /// Delete a monitor
     #[command(after_help = "Example:\n  hubbub monitor delete backups.db")]
     Delete {
@@ -66,13 +68,11 @@ pub(crate) struct AddMonitorArgs {
     priority: Option<String>,
 }
 
-/// List monitors
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  hubbub monitors
-  hubbub monitors 'backups.>'
-  hubbub monitors backups.db      (also shows the latest runs)")]
+  hubbub monitor list 'backups.>'
+  hubbub monitor list backups.db      (also shows the latest runs)")]
 pub(crate) struct MonitorsArgs {
     /// List only channels that match this pattern
     pattern: Option<String>,
@@ -82,6 +82,11 @@ pub(crate) struct MonitorsArgs {
 pub(crate) async fn monitor(globals: &Globals, command: MonitorCommand) -> Result<(), Failure> {
     match command {
         MonitorCommand::Add(args) => add(globals, args).await,
+        MonitorCommand::List(args) => {
+            let hub = Runner::connect(globals, TokenUse::User).await?;
+            let params = json!({ "match": args.pattern });
+            hub.print(Op::Monitors, params, print_monitors).await
+        }
         MonitorCommand::Delete { channel } => {
             let hub = Runner::connect(globals, TokenUse::Author).await?;
             let params = json!({ "action": "delete", "channel": channel });
@@ -89,13 +94,6 @@ pub(crate) async fn monitor(globals: &Globals, command: MonitorCommand) -> Resul
             hub.confirm(Op::Monitor, params, &message).await
         }
     }
-}
-
-/// Runs `hubbub monitors`.
-pub(crate) async fn monitors(globals: &Globals, args: MonitorsArgs) -> Result<(), Failure> {
-    let params = json!({ "match": args.pattern });
-    let hub = Runner::connect(globals, TokenUse::User).await?;
-    hub.print(Op::Monitors, params, print_monitors).await
 }
 
 fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure> {
@@ -159,8 +157,7 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         if reply.targets == 0 {
             out.flush()?;
             print_error(&format!(
-                "warning: {} has no route that pages somebody within an hour; add one with \
-                 hubbub route add --alerts-only",
+                "warning: its alert would page nobody; see hubbub oncall {}",
                 escape_text(&monitor.channel)
             ));
         }

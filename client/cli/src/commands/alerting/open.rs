@@ -106,6 +106,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertArgs) -> Result<(), Failur
 fn reject_action_as_channel(channel: &str) -> Result<(), Failure> {
     let correction = match channel {
         "open" => "hubbub alert CHANNEL TEXT".to_owned(),
+        "list" => "hubbub alerts list".to_owned(),
         "ack" | "resolve" | "show" => format!("hubbub alerts {channel} CHANNEL [KEY]"),
         _ => return Ok(()),
     };
@@ -122,18 +123,17 @@ fn warn_if_unnoticed(reply: &AlertReply) {
     let channel = escape_text(&reply.alert.channel);
     if reply.subscribers == 0 && reply.targets == 0 {
         print_error(&format!(
-            "warning: {channel} has no subscriber, and no route leads to a target at this \
-             priority, so nobody is notified; see hubbub routes and hubbub route add --help"
+            "warning: {channel} has no subscriber, and neither a policy nor a route leads to a \
+             target at this priority, so nobody is notified; see hubbub oncall {channel}"
         ));
     } else if reply.targets > 0 && reply.alert.paging == Some(PagingStatus::Nobody) {
         print_error(&format!(
-            "warning: the routes of {channel} page nobody within an hour; add one with \
-             --alerts-only"
+            "warning: the alert pages nobody; see hubbub oncall {channel}"
         ));
     }
     if let Some(until) = &reply.alert.silenced_until {
         print_error(&format!(
-            "warning: {channel} is silenced; its routes resume {}",
+            "warning: {channel} is silenced; its pages and routes resume {}",
             format_timestamp(until)
         ));
     }

@@ -1,39 +1,35 @@
-//! `hubbub route` and `hubbub routes`: manage the routes that send messages to outside targets.
+//! `hubbub route`: manages the routes that forward messages to outside targets.
 
-use super::{duration_argument, time_cell};
+use super::targets::{self, ConditionArgs, print_secret, read_target, status_columns};
 use crate::commands::lists::print_list;
-use crate::commands::messaging::publish::parse_priority;
 use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::{RouteInfo, RouteReply, RoutesReply};
 use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, print_error, print_notice, print_result};
-use hubbub_console::prompt;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{Output, print_warning};
 use hubbub_console::table::{Table, or_dash};
-use hubbub_console::units::{parse_duration, parse_timeout};
 use hubbub_shared::Op;
-use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::format_conditions;
-use hubbub_shared::encoding::text::pluralize;
 use serde_json::json;
-use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RouteCommand {
     /// Add a route, or replace the conditions of an existing one
     Add(Box<AddRouteArgs>),
+    /// List routes with their backlog, last success and last error
+    List(RoutesArgs),
     /// Delete a route and the notifications that wait for it
     #[command(
-        after_help = "Examples:\n  hubbub route delete 3\n  hubbub route delete ops person:ann"
+        after_help = "Examples:\n  hubbub route delete 3\n  hubbub route delete ops ntfy-ios"
     )]
     Delete(DeleteRouteArgs),
-    /// Send a test notification and print the response of each target
+    /// Send a test notification and print the response of the target
     #[command(after_help = "\
 Example:
   hubbub route test 3
 
-Exits with 1 unless every target accepted the notification.")]
+Exits with 1 unless the target accepted the notification.")]
     Test(RouteIdArg),
     /// Send a route's waiting notifications now, instead of at their next retry
     #[command(after_help = "Example:\n  hubbub route retry 3")]
@@ -42,16 +38,16 @@ Exits with 1 unless every target accepted the notification.")]
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteRouteArgs {
-    /// Route ID, as shown by hubbub routes, or the route's source
+    /// Route ID, as shown by hubbub route list, or the route's source
     #[arg(value_name = "ID|SOURCE")]
     route: String,
-    /// With a source: the target. A route with --after can only be deleted by its ID
+    /// With a source: the target
     target: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RouteIdArg {
-    /// Route ID, as shown by hubbub routes
+    /// Route ID, as shown by hubbub route list
     id: u64,
 }
 
@@ -59,7 +55,6 @@ pub(crate) struct RouteIdArg {
 #[command(after_help = "\
 Targets:
   https://HOST/PATH            a signed webhook; its secret is printed once
-  person:NAME                  the devices and other routes of an account
   mailto:ADDRESS               e-mail; the server needs --smtp
   slack:URL, discord:URL       an incoming webhook of that service
   telegram:BOT_TOKEN/CHAT_ID   a Telegram chat
@@ -69,47 +64,25 @@ Targets:
 Examples:
   hubbub route add 'builds.>' https://ci.example/hook
   hubbub route add ops - --priority high < slack-target.txt
-  hubbub route add ops person:ann --hours 8-22      (what reaches Ann)
-  hubbub route add person:ann mailto:ann@example.org    (how she is reached)
-  hubbub route add ops person:ann --repeat 5m
-  hubbub route add ops person:bob --after 15m       (escalation)")]
+  hubbub route add ops mailto:team@example.org --hours 8-22
+
+A route forwards each message and alert once. To page people until somebody acknowledges, use \
+hubbub policy.")]
 pub(crate) struct AddRouteArgs {
-    /// Channel, pattern or person:NAME
+    /// Channel or pattern
     source: String,
     /// Where to send the messages, or `-` to read it from standard input, which keeps a secret URL
     /// out of the shell's history
     target: String,
-    /// Send only messages with at least this priority: min, low, default, high or max
-    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
-    priority: Option<String>,
-    /// Send only during these hours, such as 8-22; priority max is always sent
-    #[arg(long, value_name = "FROM-TO")]
-    hours: Option<String>,
-    /// Time zone of --hours, such as Europe/Berlin [default: the server's]
-    #[arg(long, value_name = "ZONE", requires = "hours")]
-    tz: Option<String>,
-    /// Send only alerts; the same as --after 0s
-    #[arg(long, conflicts_with = "after")]
-    alerts_only: bool,
-    /// Send only alerts, once they have been unacknowledged for this long
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    after: Option<Duration>,
-    /// Send an unacknowledged alert again at this interval, which must be at least 30s
-    /// [default: 5m, growing to 1h; never for a route that forwards a channel to a shared target]
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
-    repeat: Option<Duration>,
-    /// Stop repeating after this time [default: once the alert is acknowledged]
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, requires = "repeat")]
-    until: Option<Duration>,
+    #[command(flatten)]
+    conditions: ConditionArgs,
 }
 
-/// List routes with their backlog, last success and last error
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  hubbub routes
-  hubbub routes 'ops.>'
-  hubbub routes --json | jq '.routes[] | select(.state != \"ok\")'")]
+  hubbub route list 'ops.>'
+  hubbub route list --json | jq '.routes[] | select(.state != \"ok\")'")]
 pub(crate) struct RoutesArgs {
     /// List only routes whose source matches this pattern
     pattern: Option<String>,
@@ -119,7 +92,12 @@ pub(crate) struct RoutesArgs {
 pub(crate) async fn route(globals: &Globals, command: RouteCommand) -> Result<(), Failure> {
     let (params, confirmation) = match command {
         RouteCommand::Add(args) => return add(globals, *args).await,
-        RouteCommand::Test(RouteIdArg { id }) => return test(globals, id).await,
+        RouteCommand::List(args) => return list(globals, args).await,
+        RouteCommand::Test(RouteIdArg { id }) => {
+            let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
+            let params = json!({ "action": "test", "route_id": id });
+            return targets::test(globals, hub, Op::Route, params).await;
+        }
         RouteCommand::Delete(DeleteRouteArgs { route, target }) => {
             // The target may contain a secret, so it is not printed.
             let confirmation = match target {
@@ -138,45 +116,23 @@ pub(crate) async fn route(globals: &Globals, command: RouteCommand) -> Result<()
     hub.confirm(Op::Route, params, &confirmation).await
 }
 
-/// Runs `hubbub routes`.
-pub(crate) async fn routes(globals: &Globals, args: RoutesArgs) -> Result<(), Failure> {
+async fn list(globals: &Globals, args: RoutesArgs) -> Result<(), Failure> {
     let params = json!({ "match": args.pattern });
     let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     hub.print(Op::Routes, params, print_routes).await
 }
 
 async fn add(globals: &Globals, args: AddRouteArgs) -> Result<(), Failure> {
-    let target = if args.target == "-" {
-        prompt::read_secret("Target")?.trim().to_owned()
-    } else {
-        args.target
-    };
-    let after = args.after.or(args.alerts_only.then_some(Duration::ZERO));
-    let params = json!({
-        "action": "add",
-        "source": args.source,
-        "target": target,
-        "priority": args.priority,
-        "hours": args.hours,
-        "tz": args.tz,
-        "after": after.map(duration_argument),
-        "repeat": args.repeat.map(duration_argument),
-        "until": args.until.map(duration_argument),
-    });
+    let mut params = json!(args.conditions);
+    params["action"] = "add".into();
+    params["source"] = args.source.into();
+    params["target"] = read_target(&args.target)?.into();
 
     let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     hub.print(Op::Route, params, |reply: &RouteReply, out| {
         out.line(&confirmation(reply))?;
-        if let Some(secret) = &reply.secret {
-            out.line(&format!("secret: {secret}"))?;
-            out.flush()?;
-            print_notice("the secret verifies the webhook's signatures; it is shown only once");
-        }
-        if let Some(warning) = &reply.warning {
-            out.flush()?;
-            print_error(&format!("warning: {}", escape_text(warning)));
-        }
-        Ok(())
+        print_secret(out, reply.secret.as_deref())?;
+        print_warning(out, reply.warning.as_deref())
     })
     .await
 }
@@ -193,35 +149,6 @@ fn confirmation(reply: &RouteReply) -> String {
     }
 }
 
-async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
-    let client = Runner::connect(globals, TokenUse::PreferOperator)
-        .await?
-        .client;
-    let reply = client.test_route(id).await?;
-    let _ = client.close().await;
-
-    let outcome = |accepted| if accepted { "accepted" } else { "failed" };
-    let table = Table::new(&reply.results)
-        .right("ROUTE", |result| result.id)
-        .left("TARGET", |result| &result.target)
-        .left("RESULT", |result| outcome(result.accepted))
-        .left("RESPONSE", |result| &result.response);
-    print_result(globals.json, &reply, |out| {
-        out.text(&table.render(out.style))
-    })?;
-
-    let failures = reply.results.iter().filter(|result| !result.accepted);
-    let message = match (failures.count(), reply.results.len()) {
-        (_, 0) => format!("route {id} leads to no target, so nothing was sent"),
-        (0, _) => return Ok(()),
-        (failed, total) => format!(
-            "{failed} of {} did not accept the test",
-            pluralize(total, "target")
-        ),
-    };
-    Err(Failure::new(Exit::Rejected, message))
-}
-
 fn print_routes(list: &RoutesReply, out: &mut Output) -> Result<(), Failure> {
     let table = Table::new(&list.routes)
         .right("ID", |route| route.id)
@@ -230,15 +157,7 @@ fn print_routes(list: &RoutesReply, out: &mut Output) -> Result<(), Failure> {
         .left("CONDITIONS", |route| {
             or_dash(Some(format_conditions(&route.conditions)).filter(|text| !text.is_empty()))
         })
-        .left("ADDED BY", |route| or_dash(route.added_by.as_ref()))
-        .left("STATE", |route| route.status.state)
-        .right("WAITING", |route| route.status.waiting)
-        .left("LAST SUCCESS", |route| {
-            time_cell(&route.status.last_success_at)
-        })
-        .left("LAST ERROR", |route| match &route.status.last_error {
-            Some(error) => format!("{}: {error}", time_cell(&route.status.last_error_at)),
-            None => time_cell(&route.status.last_error_at),
-        });
+        .left("ADDED BY", |route| or_dash(route.added_by.as_ref()));
+    let table = status_columns(table, |route| &route.status);
     print_list(out, &table, "no routes", list.truncated, &[])
 }

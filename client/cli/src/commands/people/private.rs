@@ -1,12 +1,14 @@
 //! `hubbub private` and `hubbub members`, which manage and list the members of a channel.
 
+use crate::commands::lists::print_channels;
 use crate::commands::runner::{Runner, TokenUse};
 use crate::commands::target;
 use clap::{Args, Subcommand};
 use hubbub_client::people::MembersReply;
+use hubbub_client::reply::ChannelsReply;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice};
+use hubbub_console::output::{Output, print_notice, print_result};
 use hubbub_console::render;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
@@ -27,6 +29,9 @@ The name must be unused, unless you own the channel or are an admin.")]
         #[arg(value_name = "NAME")]
         members: Vec<String>,
     },
+    /// List the private channels that you can use
+    #[command(after_help = "Example:\n  hubbub private list")]
+    List,
     /// Add members, who can then read the whole history
     #[command(after_help = "Example:\n  hubbub private add leads carol")]
     Add(ChangeMembersArgs),
@@ -53,6 +58,7 @@ pub(crate) struct ChangeMembersArgs {
 /// Runs `hubbub private`.
 pub(crate) async fn private(globals: &Globals, command: PrivateCommand) -> Result<(), Failure> {
     let (action, channel, members) = match command {
+        PrivateCommand::List => return list(globals).await,
         PrivateCommand::Create { channel, members } => ("create", channel, members),
         PrivateCommand::Add(args) => ("add", args.channel, args.members),
         PrivateCommand::Remove(args) => ("remove", args.channel, args.members),
@@ -74,6 +80,14 @@ pub(crate) async fn private(globals: &Globals, command: PrivateCommand) -> Resul
         out.line(&format!("{channel} is {status}"))
     })
     .await
+}
+
+async fn list(globals: &Globals) -> Result<(), Failure> {
+    let hub = Runner::connect(globals, TokenUse::PreferAccount).await?;
+    let mut list: ChannelsReply = hub.call(Op::Channels, ()).await?;
+    let _ = hub.client.close().await;
+    list.channels.retain(|channel| channel.private);
+    print_result(globals.json, &list, |out| print_channels(&list, out))
 }
 
 /// List the members of a private channel, or the followers of a public one

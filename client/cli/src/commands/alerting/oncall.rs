@@ -1,0 +1,196 @@
+//! `hubbub oncall`: shows who is on call, whom an alert would page, and what is wrong with that.
+
+use crate::commands::messaging::publish::parse_priority;
+use crate::commands::runner::{Runner, TokenUse};
+use chrono::{DateTime, Datelike, Local, NaiveDateTime};
+use clap::Args;
+use console::measure_text_width;
+use hubbub_client::oncall::{OncallReply, PolicyInfo, RotationInfo, ShiftInfo};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{Output, print_notice, print_warning};
+use hubbub_shared::encoding::text::oncall::{policy_heading, recipient_summary, step_start};
+use hubbub_shared::{Op, clock, datetime};
+use serde::Serialize;
+
+/// The width at which sentences are wrapped, in columns.
+const WIDTH: usize = 80;
+
+/// Show who is on call, whom an alert would page and how, and what is wrong with that
+#[derive(Debug, Args, Serialize)]
+#[command(after_help = "\
+Examples:
+  hubbub oncall
+  hubbub oncall ops.db --priority max --at 'Saturday 3:00'")]
+pub(crate) struct OncallArgs {
+    /// Show only what applies to an alert in this channel
+    channel: Option<String>,
+    /// Priority of the alert: min, low, default, high or max [default: high with a CHANNEL, or
+    /// else max]
+    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
+    priority: Option<String>,
+    /// A time in your zone, such as 'tomorrow 9:30' or 2027-01-08T18:00 [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse_local_time)]
+    at: Option<String>,
+}
+
+/// Runs `hubbub oncall`.
+pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failure> {
+    let hub = Runner::connect(globals, TokenUse::PreferAccount).await?;
+    hub.print(Op::Oncall, &args, |reply: &OncallReply, out| {
+        print_answer(&args, reply, out)?;
+
+        if reply.problems.is_empty() {
+            out.text("\nNo problems in the next two weeks.\n")?;
+        } else {
+            let heading = out.style.error("Problems in the next two weeks:");
+            out.text(&format!("\n{heading}\n"))?;
+        }
+        for problem in &reply.problems {
+            print_wrapped(out, 2, &localize(&problem.to_string()))?;
+        }
+
+        if !reply.policies.is_empty() {
+            out.line("")?;
+        }
+        print_policies(&reply.policies, reply.truncated, out)
+    })
+    .await
+}
+
+fn print_answer(args: &OncallArgs, reply: &OncallReply, out: &mut Output) -> Result<(), Failure> {
+    let heading = match args.at {
+        Some(_) => format!("On call on {}:", local_time(&reply.at)),
+        None => "On call now:".to_owned(),
+    };
+    out.text(&(out.style.name(&heading) + "\n"))?;
+    for rotation in &reply.rotations {
+        print_wrapped(out, 2, &current_shift(rotation, &reply.at))?;
+    }
+    if args.channel.is_some() || reply.rotations.is_empty() {
+        for policy in &reply.policies {
+            print_wrapped(out, 2, &first_page(policy))?;
+        }
+    }
+    if reply.policies.is_empty() {
+        print_wrapped(out, 2, "nobody is paged at this priority")?;
+    }
+    if let Some(until) = &reply.silenced_until {
+        let text = format!("a silence holds all pages until {}", local_time(until));
+        print_wrapped(out, 2, &text)?;
+    }
+    Ok(())
+}
+
+/// Describes who is on call in `rotation` at the RFC 3339 time `at`, and who follows.
+fn current_shift(rotation: &RotationInfo, at: &str) -> String {
+    let parse = |time: &str| DateTime::parse_from_rfc3339(time).ok();
+    let mut shifts = rotation.shifts.iter().peekable();
+    let current = shifts.next_if(|shift| parse(&shift.start) <= parse(at));
+    let mut text = match current {
+        Some(shift) => {
+            let until = local_time(&shift.end);
+            format!("{} until {until}, {}", shift.person, reached_by(shift))
+        }
+        None => "nobody".to_owned(),
+    };
+    if let Some(next) = shifts.next() {
+        text += &format!("; then {}", next.person);
+        if current.is_none_or(|shift| shift.end != next.start) {
+            text += &format!(" from {}", local_time(&next.start));
+        }
+    }
+    format!("rotation {}: {text}", rotation.name)
+}
+
+/// Describes the first step of `policy` that reaches somebody.
+fn first_page(policy: &PolicyInfo) -> String {
+    for step in &policy.steps {
+        let reached = step.recipients.iter().filter(|it| it.obstacle.is_none());
+        let reached: Vec<_> = reached.map(recipient_summary).collect();
+        if !reached.is_empty() {
+            return format!("policy {} first pages {}", policy.name, reached.join("; "));
+        }
+    }
+    format!("policy {} pages nobody", policy.name)
+}
+
+/// Describes how the person of a shift is paged, such as `by webpush, sms`.
+pub(super) fn reached_by(shift: &ShiftInfo) -> String {
+    match &shift.methods[..] {
+        [] => "no contact method".to_owned(),
+        methods => format!("by {}", methods.join(", ")),
+    }
+}
+
+/// Rewrites the times in a sentence about coverage, such as `2027-01-04T08:00Z`, in the user's zone.
+fn localize(sentence: &str) -> String {
+    let localize_word = |word: &str| match NaiveDateTime::parse_and_remainder(word, "%FT%RZ") {
+        Ok((time, rest)) => local_time(&time.and_utc().to_rfc3339()) + rest,
+        Err(_) => word.to_owned(),
+    };
+    Vec::from_iter(sentence.split(' ').map(localize_word)).join(" ")
+}
+
+/// Like [`print_warning`], but with one line for each coverage problem, and in the user's zone.
+pub(super) fn print_problems(out: &mut Output, warning: Option<&str>) -> Result<(), Failure> {
+    let lines = localize(warning.unwrap_or_default())
+        .replace("; step ", "\nstep ")
+        .replace("; policy ", "\npolicy ");
+    lines
+        .lines()
+        .try_for_each(|line| print_warning(out, Some(line)))
+}
+
+/// Prints each policy with its steps, and whom they would page.
+pub(super) fn print_policies(
+    policies: &[PolicyInfo],
+    truncated: bool,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    for policy in policies {
+        print_wrapped(out, 0, &policy_heading(policy))?;
+        for (number, step) in (1..).zip(&policy.steps) {
+            print_wrapped(out, 2, &format!("{number}. {}", step_start(step)))?;
+            for recipient in &step.recipients {
+                print_wrapped(out, 5, &recipient_summary(recipient))?;
+            }
+        }
+    }
+    if truncated {
+        out.flush()?;
+        print_notice("output truncated; use hubbub oncall CHANNEL to narrow it");
+    }
+    Ok(())
+}
+
+/// Prints `text` indented by `indent` columns, and wrapped between words with a hanging indent.
+pub(super) fn print_wrapped(out: &mut Output, indent: usize, text: &str) -> Result<(), Failure> {
+    let mut words = text.split(' ');
+    let mut line = " ".repeat(indent) + words.next().unwrap_or_default();
+    for word in words {
+        if measure_text_width(&line) + 1 + measure_text_width(word) > WIDTH {
+            out.line(&line)?;
+            line = " ".repeat(indent + 3);
+        }
+        line.extend([" ", word]);
+    }
+    out.line(&line)
+}
+
+/// Formats an RFC 3339 time in the user's zone, such as `Mon 4 Jan 09:00`. The year is included if
+/// it is not obvious.
+pub(super) fn local_time(at: &str) -> String {
+    let Ok(time) = DateTime::parse_from_rfc3339(at) else {
+        return at.to_owned();
+    };
+    let time = time.with_timezone(&Local);
+    let days = time.num_days_from_ce() - clock::local().num_days_from_ce();
+    let year = if days.abs() > 180 { " %Y" } else { "" };
+    time.format(&format!("%a %-d %b{year} %H:%M")).to_string()
+}
+
+/// Parses a time in the user's zone into RFC 3339.
+pub(super) fn parse_local_time(text: &str) -> Result<String, String> {
+    datetime::parse(text, &clock::local()).map(|time| time.to_rfc3339())
+}

@@ -1,0 +1,146 @@
+//! Contact methods, rotations, escalation policies and `hubbub oncall`.
+
+use crate::cli::accounts::run_as_operator;
+use crate::cli::alerts::start_webhook;
+use crate::cli::{EXIT_REJECTED, EXIT_USAGE};
+use crate::http::alerts::receive_mail;
+use hubbub_tests::process::program::hubbub_command;
+use hubbub_tests::{Finished, Hub, Program, Terminal};
+use std::net::TcpListener;
+
+/// Creates the admin `root`, and members with these names.
+fn add_people(hub: &Hub, names: &[&str]) {
+    let mut operator = hub.operator();
+    operator.call("account add root role=admin").ok();
+    for name in names {
+        operator
+            .call(&format!("account add {name} can=read-write=>"))
+            .ok();
+    }
+}
+
+fn token_of(hub: &Hub, name: &str) -> String {
+    let reply = hub.operator().call(&format!("token create {name}"));
+    reply.json()["token"].as_str().unwrap().to_owned()
+}
+
+/// Runs `hubbub` as the operator with the words of `line`, in which `_` stands for a space.
+fn run(hub: &Hub, line: &str, input: &str) -> Finished {
+    let words: Vec<_> = line.split(' ').map(|it| it.replace('_', " ")).collect();
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    run_as_operator(hub, &words, input)
+}
+
+#[test]
+fn person_adds_and_verifies_own_address_on_the_servers_machine() {
+    let relay = TcpListener::bind("127.0.0.1:0").unwrap();
+    let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
+    let hub = Hub::with(["--smtp", &smtp, "--smtp-from", "hub@example.org"]);
+    add_people(&hub, &["ann"]);
+    let nobody = run(&hub, "contact add mailto:ann@example.org", "");
+    assert!(nobody.failed(EXIT_USAGE).contains("--person NAME"));
+
+    let terminal = Terminal::builder()
+        .hub(&hub)
+        .env("HUBBUB_TOKEN", &token_of(&hub, "ann"))
+        .args(["--run-dir", hub.run_dir().to_str().unwrap()])
+        .args(["contact", "add", "mailto:ann@example.org", "--after", "5m"])
+        .start();
+    let mail = receive_mail(&relay);
+    let (_, body) = mail.split_once("\n\n").unwrap();
+    let mut numbers = body.split(|c: char| !c.is_ascii_digit());
+    let code = numbers.find(|digits| digits.len() == 6).expect(&mail);
+    terminal.wait_for_text("(after=5m), not verified");
+    terminal.wait_for_text("Code (or press Enter");
+    terminal.type_line(code);
+    terminal.wait_for_text("(after=5m), verified");
+    assert_eq!(terminal.exit_code(), 0);
+
+    let list = run(&hub, "contact list --json", "").json();
+    assert_eq!(list[0]["contacts"][0]["person"], "ann");
+    assert!(list[0]["contacts"][0].get("added_by").is_none());
+    drop(relay);
+    let refused = run(&hub, "contact test --person ann", "");
+    assert_eq!(refused.code, Some(EXIT_REJECTED));
+    assert!(refused.stdout.contains(" failed "), "{refused:?}");
+}
+
+#[test]
+fn policy_is_set_explained_and_followed() {
+    let hub = Hub::start();
+    add_people(&hub, &["ann", "bob", "dan"]);
+    let webhook = start_webhook(&["204 No Content", "204 No Content"]) + "\n";
+    run(&hub, "contact add - --person bob", &webhook).ok();
+    let rotation = "rotation set ops ann bob --every 1w --from Mon_09:00 --tz Europe/Berlin";
+    assert!(run(&hub, rotation, "").ok().starts_with("created rotation"));
+    assert!(run(&hub, rotation, "").ok().starts_with("nothing changed"));
+
+    let policy = "policy set ops --channels ops.> --repeat 5m --step rotation:ops \
+                  --step 10m=rotation:ops+1 --step 30m=person:dan,-";
+    let preview = run(&hub, &format!("{policy} --dry-run"), &webhook);
+    assert!(preview.ok().starts_with("preview, not saved: created"));
+    let set = run(&hub, policy, &webhook);
+    assert!(set.ok().starts_with("created policy ops\n"), "{set:?}");
+    assert!(set.stdout.contains("whsec_") && !set.stdout.contains("s3cret"));
+    let warning = "* warning: step 1 of policy ops reaches nobody until Mon ";
+    assert!(set.stderr.contains(warning), "{set:?}");
+    assert!(run(&hub, "policy test ops", "").ok().contains(" accepted "));
+
+    let oncall = run(&hub, "oncall ops.db", "");
+    let expected = [
+        "rotation ops: ann until Mon",
+        "policy ops first pages bob (rotation:ops+1) by webhook",
+        "reaches nobody",
+        "2. at once, instead of after 10m",
+    ];
+    let positions = expected.map(|text| oncall.ok().find(text).expect(oncall.ok()));
+    assert!(positions.is_sorted(), "{oncall:?}");
+    assert!(oncall.ok().lines().all(|line| line.len() <= 80));
+
+    run(&hub, "alert ops.db full", "").ok();
+    let shown = run(&hub, "alerts show ops.db", "");
+    let positions = ["has no contact method", "bob (webhook "]
+        .map(|text| shown.ok().find(text).expect(shown.ok()));
+    assert!(positions.is_sorted(), "{shown:?}");
+
+    assert!(!run(&hub, "policy delete opps", "").ok().contains("deleted"));
+    run(&hub, "policy delete ops --dry-run", "").ok();
+    run(&hub, "rotation delete ops", "").failed(EXIT_REJECTED);
+    run(&hub, "policy delete ops", "").ok();
+    assert_eq!(
+        run(&hub, "rotation delete ops", "").ok(),
+        "deleted rotation ops\n"
+    );
+}
+
+#[test]
+fn override_is_the_users_own_and_times_are_in_their_zone() {
+    let hub = Hub::start();
+    add_people(&hub, &["ann", "bob"]);
+    run(&hub, "rotation set ops ann bob --tz UTC", "").ok();
+    let token = token_of(&hub, "bob");
+    let bob = |args: &[&str]| {
+        let mut command = hubbub_command();
+        command.env("TZ", "JST-9").args(args);
+        command.args(["--server", &hub.addr().to_string(), "--token", &token]);
+        Program::start(command).finish()
+    };
+
+    bob(&[
+        "rotation",
+        "override",
+        "ops",
+        "--from",
+        "2060-01-09T18:00",
+        "--for",
+        "1h",
+    ])
+    .ok();
+    let oncall = bob(&["oncall", "--at", "2060-01-10T03:30"]);
+    let expected = "rotation ops: bob until Sat 10 Jan 2060 04:00, no contact method";
+    assert!(oncall.ok().contains(expected), "{oncall:?}");
+
+    assert!(bob(&["rotation", "list"]).ok().contains("override 1: bob"));
+    bob(&["rotation", "cancel", "ops", "1"]).ok();
+    assert!(!bob(&["rotations"]).ok().contains("override"));
+}
