@@ -74,7 +74,8 @@ fn is_saved(line: &str) -> bool {
     }
 }
 
-/// Returns `true` if `line` is a command that may contain a password, a token or a route's target.
+/// Returns `true` if `line` is a command that may contain a password, a token, a verification code
+/// or a target.
 pub(crate) fn contains_secret(line: &str) -> bool {
     let mut words = line
         .trim_start()
@@ -82,9 +83,19 @@ pub(crate) fn contains_secret(line: &str) -> bool {
         .split_ascii_whitespace();
     match words.next().and_then(CommandSpec::find).map(|spec| spec.op) {
         Some(Op::Login | Op::Account | Op::Password | Op::Signup) => true,
-        // Any argument with a colon may be a target, even in a mistyped command.
-        Some(Op::Route) => words.any(|word| word.contains(':') && !word.starts_with("person:")),
+        Some(Op::Route | Op::Contact | Op::Policy) => {
+            let mut parts = words.flat_map(|word| word.split([',', '=']));
+            parts.any(is_target_or_code)
+        }
         _ => false,
+    }
+}
+
+/// Returns `true` if `text` may be a target or a verification code, even a mistyped one.
+fn is_target_or_code(text: &str) -> bool {
+    match text.split_once(':') {
+        Some((scheme, _)) => !matches!(scheme, "person" | "rotation" | "target"),
+        None => text.bytes().filter(u8::is_ascii_digit).count() >= 3,
     }
 }
 
@@ -152,12 +163,23 @@ mod tests {
     }
 
     #[test]
-    fn route_targets_are_secrets() {
-        assert!(contains_secret(
-            "/route add ops slack:https://hooks/T0/s3cret"
-        ));
-        assert!(contains_secret("/route add https://ci.example/s3cret"));
-        assert!(!contains_secret("/route add ops person:ann") && !contains_secret("/route test 3"));
+    fn targets_and_codes_are_secrets() {
+        for (line, is_secret) in [
+            ("/route add ops slack:https://hooks/T0/s3cret", true),
+            ("/route add https://ci.example/s3cret", true),
+            ("/route test 3", false),
+            ("/contact add pushover:s3cret", true),
+            ("/contact verify 3 492817", true),
+            ("/contact verify 3 492 817", true),
+            ("/contact verify 3", false),
+            (
+                "/policy set ops 5m=person:ann,https://ci.example/s3cret",
+                true,
+            ),
+            ("/policy set ops rotation:ops 5m=person:ann,target:3", false),
+        ] {
+            assert_eq!(contains_secret(line), is_secret, "{line}");
+        }
     }
 
     #[test]

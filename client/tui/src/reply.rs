@@ -34,7 +34,7 @@ pub(crate) fn push_reply(
             welcome.text = "no welcome message is set".into();
         }
         Reply::Help(help) => *help = without_json_only(help.clone()),
-        Reply::Done(done) => done.summary = confirmation(command),
+        Reply::Done(done) => done.summary = confirmation(command, done.warning.is_some()),
         other => make_readable(other),
     }
     text::push_ok(&reply, out);
@@ -84,9 +84,10 @@ fn make_readable(reply: &mut Reply) {
 }
 
 /// Describes the effect of a command whose reply is empty.
-fn confirmation(command: &HubCommand) -> String {
+fn confirmation(command: &HubCommand, has_warning: bool) -> String {
     let arg = |key| command.text(key);
     let channel = arg("channel");
+    let is_dry_run = command.args.get("dry_run") == Some(&true.into());
     match command.op {
         Op::Edit => "edited the message".into(),
         Op::Redact => "deleted the message".into(),
@@ -98,7 +99,17 @@ fn confirmation(command: &HubCommand) -> String {
             name => format!("created the account {name}; log in with /login {name}"),
         },
         Op::Unretain => format!("deleted the retained message of {channel}"),
-        Op::Route if arg("action").eq_ignore_ascii_case("retry") => "retrying the route".into(),
+        Op::Route | Op::Contact if arg("action").eq_ignore_ascii_case("retry") => {
+            "retrying the waiting notifications".into()
+        }
+        Op::Contact | Op::Rotation | Op::Policy if is_dry_run => {
+            "preview, nothing was deleted".into()
+        }
+        // A warning may say that there was nothing to delete.
+        Op::Contact if !has_warning => "deleted the contact method".into(),
+        Op::Rotation | Op::Policy if !has_warning => {
+            format!("deleted {} {}", command.name, arg("name"))
+        }
         Op::Route => "deleted the route".into(),
         Op::Silence => format!("ended the silence of {channel}"),
         Op::Monitor => format!("deleted the monitor of {channel}"),
@@ -183,6 +194,14 @@ mod tests {
         assert_eq!(
             render("/deny ann ops", r#"{"warning":"ann is an admin"}"#),
             "  warning: ann is an admin\nok deny: done\n"
+        );
+        assert_eq!(
+            render("/policy delete ops", "{}"),
+            "ok deleted policy ops\n"
+        );
+        assert_eq!(
+            render("/policy delete ops dry_run=on", "{}"),
+            "ok preview, nothing was deleted\n"
         );
         let direct = r#"{"conversations":[{"channel":"$dm.ann~1.bob~2","with":"ann",
             "notify":"mentions","read":"000000000000","unread":2,"mentions":2,"revision":0}]}"#;

@@ -139,7 +139,9 @@ pub(crate) fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
         (ArgKind::RestOfLine | ArgKind::Data, ..) => ArgType::Text,
         (_, "channel" | "channels", _) => ArgType::Channel,
         (_, "service", _) => ArgType::Service,
-        (_, "to" | "members", _) | (_, "name", Op::Whois | Op::People) => ArgType::User,
+        (_, "to" | "members" | "people" | "person", _) | (_, "name", Op::Whois | Op::People) => {
+            ArgType::User
+        }
         _ => ArgType::Other,
     }
 }
