@@ -1,12 +1,15 @@
-//! Shorthands for the alert commands, and the rule for which alert messages notify the user.
+//! Shorthands for the alert commands, the text of a page, and the rule for which alert messages
+//! notify the user.
 
+use hubbub_client::conversation::PageEvent;
+use hubbub_console::ansi::plain_text;
 use hubbub_shared::duration;
-use hubbub_shared::encoding::text::{quoted, split_arguments};
+use hubbub_shared::encoding::text::{pluralize, quoted, split_arguments};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::protocol::command::Op;
 
-/// Returns whether an alert message or a heartbeat ping should notify the user, regardless of its
+/// Returns whether an alert message or a monitor's ping should notify the user, regardless of its
 /// priority and text. Returns `None` for any other message.
 pub(crate) fn notifies(headers: &Headers<'_>) -> Option<bool> {
     match AlertState::from_headers(headers.as_json()) {
@@ -14,6 +17,21 @@ pub(crate) fn notifies(headers: &Headers<'_>) -> Option<bool> {
         Some(_) => Some(false),
         None => headers.get(alert::HEARTBEAT).map(|_| false),
     }
+}
+
+/// Returns the lines that announce a page and say how to acknowledge it. They are not escaped.
+pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
+    let mut summary = format!("PAGE in {}: {}", page.channel, plain_text(&page.summary));
+    if page.more > 0 {
+        summary += &format!(" (and {}; see /alerts)", pluralize(page.more, "more alert"));
+    }
+    // Unlike `/ack`, this form works without a current channel.
+    let command = format!(
+        "/alert ack {} key={}",
+        quoted(&page.channel),
+        quoted(&page.key)
+    );
+    [summary, format!("acknowledge with {command}")]
 }
 
 /// Expands `/ack [KEY]`, `/alert ack|resolve [KEY]` and `/silence TIME` to commands for `channel`,

@@ -1,12 +1,16 @@
 //! Formats incoming items for the line-based front ends.
 
+use crate::alerts::page_lines;
 use crate::inbox::{InboxItem, ServiceRequest};
+use hubbub_client::conversation::ConversationChange;
 use hubbub_client::{Event, Message};
 use hubbub_console::output::{OutputFormat, push_json};
 use hubbub_console::render;
 use hubbub_console::style::Style;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::{Payload, json, text};
+
+const BELL: u8 = 7;
 
 /// Appends `incoming` to `out` as lines of text or JSON.
 pub(crate) fn push_incoming(
@@ -24,6 +28,14 @@ pub(crate) fn push_incoming(
         InboxItem::Unsubscribed(pattern) => {
             let message = format!("unsubscribed from {pattern}: the hub rejected the subscription");
             push_notice("error", &message, format, style, out);
+        }
+        InboxItem::Change(ConversationChange::Paged(page)) => {
+            for line in page_lines(page) {
+                let line = style.error(&format!("! {}", escape_text(&line)));
+                out.extend_from_slice(format!("{line}\n").as_bytes());
+            }
+            // The line editor prints only complete lines.
+            out.insert(out.len() - 1, BELL);
         }
         InboxItem::Change(_) | InboxItem::Replayed(..) | InboxItem::Closed => {}
     }

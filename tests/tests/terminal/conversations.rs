@@ -216,3 +216,32 @@ fn direct_messages_have_history_files_and_amendments() {
         assert_eq!(screen.matches(text).count(), count, "{text}:\n{screen}");
     }
 }
+
+#[test]
+fn page_rings_in_both_interfaces_without_joining_its_channel() {
+    let hub = Hub::start();
+    let (mut ann, _) = add_account(&hub, "ann", "admin");
+    let (_, token) = add_account(&hub, "bob", "member");
+    ann.call("contact add person=bob http://127.0.0.1:9/").ok();
+    ann.call("policy set db channels=db person:bob").ok();
+    let full = terminal_of(&hub, &token).start();
+    let plain = terminal_of(&hub, &token).args(["--plain"]).start();
+    plain.wait_for_text("no unread messages");
+    // The other interface shows this conversation only once it follows the account's changes.
+    plain.type_line("/conversation add ops");
+    wait_for_sidebar_entry(&full, 2, "ops");
+
+    plain.type_line("/contact delete 1 dry_run=on");
+    plain.wait_for_text("ok preview, nothing was deleted");
+
+    ann.call("alert open db key=db1 disk full").ok();
+    for terminal in [&full, &plain] {
+        terminal.wait_for_text("PAGE in db: disk full");
+        terminal.wait_for_text("acknowledge with /alert ack db key=db1");
+        wait::until("the bell", || (terminal.bells() == 1).then_some(()));
+    }
+    full.type_line("/alert ack db key=db1");
+    wait::until("the acknowledgment", || {
+        (ann.call("alerts db").json()["alerts"][0]["acked_by"] == "bob").then_some(())
+    });
+}

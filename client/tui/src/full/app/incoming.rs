@@ -1,19 +1,21 @@
 //! Routes incoming messages and events to their conversations, and decides when to ring the bell.
 
 use super::{App, HubQuery, SessionIdentity};
+use crate::alerts::page_lines;
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
 use crate::full::text::mention;
 use crate::inbox::{InboxItem, ServiceRequest};
 use crate::session::SentDirect;
-use hubbub_client::conversation::NotifyLevel;
+use hubbub_client::conversation::{NotifyLevel, PageEvent};
 use hubbub_client::direct::is_direct_channel;
 use hubbub_client::{Event, Gap, Message};
 use hubbub_console::render;
 use hubbub_console::style::Style;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::encoding::{Payload, json as wire};
+use hubbub_shared::message::alert;
 use hubbub_shared::message::mentions;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::protocol::event::Direct;
@@ -21,6 +23,8 @@ use hubbub_shared::protocol::event::Direct;
 /// How long after the last input the user is presumed to be watching the screen, unless the
 /// terminal reports that it lost focus.
 const ATTENTION_WINDOW_MS: i64 = 10_000;
+/// How far apart an alert's message and its first page may arrive. Repeats are at least 30 s apart.
+const SAME_ALERT_WINDOW_MS: i64 = 5_000;
 
 /// The importance of a message, which determines whether it rings the bell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,8 +79,46 @@ impl App {
                 self.push_live(other, message.clone());
             }
         }
-        if let Some(urgency) = self.push_live(index, message) {
-            self.notify(index, urgency);
+        let alert_id = message
+            .headers
+            .get(alert::ID)
+            .and_then(|id| id.parse().ok());
+        if let Some(urgency) = self.push_live(index, message)
+            && self.should_ring(index, urgency)
+        {
+            match alert_id {
+                Some(id) => self.ring_for_alert(id),
+                None => self.ring_bell(),
+            }
+        }
+    }
+
+    /// Shows a page wherever the user is, and rings unless the bell is disabled.
+    pub(super) fn handle_paged(&mut self, page: &PageEvent) {
+        let lines = page_lines(page);
+        let now = self.now;
+        self.update_hub_and_active(|c| {
+            for line in &lines {
+                c.scrollback
+                    .push(now, EntryKind::Error(line.as_str().into()));
+            }
+        });
+        self.count_hub_mention();
+        // The newest entries may be scrolled out of view, or covered by a popup.
+        self.flash(&lines[0]);
+        if self.config.bell != BellPolicy::Never {
+            self.ring_for_alert(page.alert_id);
+        }
+    }
+
+    /// Rings once for an alert's message and its page, whichever arrives first.
+    fn ring_for_alert(&mut self, id: u64) {
+        match self.last_alert_bell.take() {
+            Some((last, at)) if last == id && self.now - at < SAME_ALERT_WINDOW_MS => {}
+            _ => {
+                self.last_alert_bell = Some((id, self.now));
+                self.ring_bell();
+            }
         }
     }
 
@@ -202,11 +244,15 @@ impl App {
     }
 
     fn notify_hub_conversation(&mut self) {
+        self.count_hub_mention();
+        self.notify(0, Urgency::Mention);
+    }
+
+    fn count_hub_mention(&mut self) {
         if self.active_index != 0 {
             self.conversations[0].unread += 1;
             self.conversations[0].mentions += 1;
         }
-        self.notify(0, Urgency::Mention);
     }
 
     /// Returns `true` if new messages in this conversation are immediately visible to the user.
@@ -339,12 +385,18 @@ impl App {
         }
     }
 
-    /// Rings the bell for a message in conversation `index`, unless the conversation is muted, the
-    /// user is watching it or the bell policy excludes `urgency`.
     fn notify(&mut self, index: usize, urgency: Urgency) {
+        if self.should_ring(index, urgency) {
+            self.ring_bell();
+        }
+    }
+
+    /// Returns `true` for a message in conversation `index`, unless the conversation is muted, the
+    /// user is watching it or the bell policy excludes `urgency`.
+    fn should_ring(&self, index: usize, urgency: Urgency) -> bool {
         let level = self.conversations[index].notify;
         if level == NotifyLevel::Muted {
-            return;
+            return false;
         }
         let is_active = index == self.active_index && self.active().is_following();
         let is_watching =
@@ -355,9 +407,7 @@ impl App {
             BellPolicy::Mentions => urgency == Urgency::Mention,
             BellPolicy::Never => false,
         };
-        if should_ring && !is_watching {
-            self.ring_bell();
-        }
+        should_ring && !is_watching
     }
 
     /// Handles the terminal gaining or losing focus.

@@ -245,6 +245,8 @@ pub(super) struct App {
     /// When Ctrl-C was last pressed. Cleared by other keys.
     interrupted_at: Option<i64>,
     last_bell_at: i64,
+    /// The id of the alert that last rang the bell, and when.
+    last_alert_bell: Option<(u64, i64)>,
     /// The index of the conversation that received the last channel message, cached to speed up the
     /// next lookup.
     last_channel_index: usize,
@@ -319,6 +321,7 @@ impl App {
             last_input_at: now,
             interrupted_at: None,
             last_bell_at: 0,
+            last_alert_bell: None,
             last_channel_index: 0,
             focused: true,
             mouse_released: false,

@@ -260,7 +260,7 @@ impl App {
                 Some(index) => self.conversations[index].sync.stale = true,
                 None => self.sync.list_stale = true,
             },
-            ConversationChange::Paged(_) => {}
+            ConversationChange::Paged(page) => self.handle_paged(&page),
             ConversationChange::Removed { channel } => {
                 if let Some(index) = self.find_synced(&channel) {
                     self.drop_conversation(index);

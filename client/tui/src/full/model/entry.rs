@@ -81,7 +81,7 @@ pub(crate) struct ChatMessage {
     pub mention: bool,
     /// Whether it is a mention, contains a `highlight` word, has a high priority or opens an alert.
     pub important: bool,
-    /// For an alert's message or a heartbeat ping, whether it should notify the user.
+    /// For an alert's message or a monitor's ping, whether it should notify the user.
     pub notifies: Option<bool>,
     /// The notification priority, from 1 to 5.
     pub priority: u8,

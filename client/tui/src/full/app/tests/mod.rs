@@ -332,6 +332,30 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
 }
 
 #[test]
+fn page_rings_even_if_muted_but_not_twice_with_its_message() {
+    let rings = |app: &mut App, is_page: bool, id: u64| {
+        advance_clock(app, 2_000);
+        if is_page {
+            let page = json!({
+                "change": "paged", "alert_id": id, "channel": "dev", "key": "db1",
+                "summary": "disk full", "priority": 4, "more": 0,
+            });
+            app.handle_incoming(InboxItem::Change(serde_json::from_value(page).unwrap()));
+        } else {
+            receive_notification(app, json!({ "alert": "open", "alert-id": id.to_string() }));
+        }
+        app.take_effects().contains(&UiEffect::Bell)
+    };
+    let mut app = app_in_ops();
+    assert!(rings(&mut app, false, 1) && !rings(&mut app, true, 1));
+    assert!(rings(&mut app, true, 2) && !rings(&mut app, false, 2));
+    press(&mut app, "alt-3 alt-m");
+    assert!(!rings(&mut app, false, 3) && rings(&mut app, true, 3));
+    advance_clock(&mut app, 30_000);
+    assert!(rings(&mut app, true, 3), "a repeat rings again");
+}
+
+#[test]
 fn notification_shows_metadata_and_rings_by_priority() {
     let rings = |app: &mut App, headers| {
         advance_clock(app, 2_000);
