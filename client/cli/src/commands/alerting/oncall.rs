@@ -25,8 +25,7 @@ Examples:
 pub(crate) struct OncallArgs {
     /// Show only what applies to an alert in this channel
     channel: Option<String>,
-    /// Priority of the alert: min, low, default, high or max [default: high with a CHANNEL, or
-    /// else max]
+    /// Priority of the alert: min, low, default, high or max [default: high]
     #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
     priority: Option<String>,
     /// A time in your zone, such as 'tomorrow 9:30' or 2027-01-08T18:00 [default: now]
