@@ -18,6 +18,7 @@ pub struct Receiver;
 #[derive(Default)]
 struct Endpoint {
     response: Option<Response>,
+    body: String,
     /// The requests that the test has not taken yet.
     requests: VecDeque<Request>,
 }
@@ -35,6 +36,11 @@ impl Receiver {
     /// Sets the response to future requests for `path`. A request that is held always times out.
     pub fn respond(&self, path: &str, response: Response) {
         with_endpoint(path, |endpoint| endpoint.response = Some(response));
+    }
+
+    /// Sets the body of future responses for `path`.
+    pub fn set_body(&self, path: &str, body: &str) {
+        with_endpoint(path, |endpoint| body.clone_into(&mut endpoint.body));
     }
 
     /// Removes and returns the oldest request for `path`, waiting for one if necessary.
@@ -69,16 +75,16 @@ pub(crate) fn serve(
             String::from_utf8_lossy(value.as_bytes()).into_owned(),
         )
     });
-    let response = with_endpoint(&head.uri.path()[1..], |endpoint| {
+    let (response, body) = with_endpoint(&head.uri.path()[1..], |endpoint| {
         let response = endpoint.response.unwrap_or(Response::OK);
         endpoint.requests.push_back(Request {
             headers: headers.collect(),
             body,
             response,
         });
-        response
+        (response, endpoint.body.clone())
     });
-    log::info!("POST {}: {response:?}", head.uri.path());
+    log::info!("{} {}: {response:?}", head.method, head.uri.path());
 
     let builder = http::Response::builder();
     let builder = match response {
@@ -90,7 +96,7 @@ pub(crate) fn serve(
         }
     };
     executor::elapse(RESPONSE_TIME);
-    Ok(builder.body(Body::builder().data(""))?)
+    Ok(builder.body(Body::builder().data(body))?)
 }
 
 fn with_endpoint<T>(path: &str, f: impl FnOnce(&mut Endpoint) -> T) -> T {
