@@ -32,7 +32,7 @@ OPERATIONS = {
     if method != "parameters"
 }
 # A valid link exists only in a mail or a push notification, so only the errors of these operations are validated.
-NEEDS_NOTIFICATION = {"ack_link", "ack_link_get"}
+NEEDS_NOTIFICATION = {"ack_link", "ack_link_get", "ack_call"}
 CALLED_OPERATIONS, COVERED_SCHEMAS = set(), set()
 for name, schema in DOCUMENT["components"]["schemas"].items():
     assert schema["description"], name

@@ -103,6 +103,8 @@ pub struct Config {
     pub proxy_protocol: Vec<ipnet::IpNet>,
     /// The relay and the sender's address for routes to e-mail addresses.
     pub mail: Option<(hubbub_notify::SmtpUrl, hubbub_notify::MailFrom)>,
+    /// The accounts through which phones are reached.
+    pub providers: hubbub_notify::Providers,
     /// The outside monitor to ping while the hub can page.
     pub watchdog: Option<hubbub_core::WatchdogUrl>,
     /// Additional listeners that each serve one protocol, as pairs of protocol name and address.
@@ -303,7 +305,8 @@ impl Resolver {
         let web = self.web();
         let proxy_protocol = self.networks("proxy-protocol", Vec::new());
         let mail = self.mail();
-        let watchdog = self.optional("watchdog");
+        let providers = self.providers();
+        let watchdog = self.optional("watchdog", str::parse);
         let legacy = self.legacy(insecure);
         let allow_shutdown =
             self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
@@ -402,6 +405,7 @@ impl Resolver {
             web,
             proxy_protocol,
             mail,
+            providers,
             watchdog,
             ports,
             store,

@@ -123,6 +123,16 @@ options! {
          configuration file, because flags are visible to all local users";
     "smtp-from" "ADDRESS" ["none"]
         "Sender of the hub's e-mail, such as hub@example.org or Hubbub <hub@example.org>";
+    "twilio" "URL" ["none"]
+        "Twilio account for sms: and call: targets, as \
+         https://SID:TOKEN@api.twilio.com?from=+12025550100. Set it in the configuration file, \
+         because flags are visible to all local users";
+    "pushover" "URL" ["none"]
+        "Pushover application for pushover: targets, as https://APP_TOKEN@api.pushover.net. Set it \
+         in the configuration file, because flags are visible to all local users";
+    "telegram" "URL" ["none"]
+        "The hub's bot for telegram:CHAT_ID targets, as https://BOT_TOKEN@api.telegram.org. Set it \
+         in the configuration file, because flags are visible to all local users";
     "watchdog" "URL" ["none"]
         "Ping URL of an outside monitor, such as Healthchecks or another hub. It gets a request \
          every minute while this hub can page. Set it in the configuration file, because flags \

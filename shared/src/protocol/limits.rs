@@ -209,6 +209,19 @@ pub const MAX_SCHEDULED_BYTES_PER_TENANT: usize = 8 << 20;
 pub const MAX_DESTINATIONS: usize = 10_000;
 /// The maximum number of one person's contact methods.
 pub const MAX_CONTACTS_PER_PERSON: usize = 20;
+/// The maximum number of one person's numbers for calls, and of those for text messages.
+pub const MAX_PHONES_PER_PERSON: usize = 2;
+/// The shortest interval between two pages by call, or by text message, to one contact method.
+pub const MIN_PAID_PAGE_INTERVAL: Duration = Duration::from_secs(60);
+/// The sliding window of [`MAX_CALLS_PER_WINDOW`] and [`MAX_SMS_PER_WINDOW`].
+pub const PAID_PAGE_WINDOW: Duration = Duration::from_secs(900);
+/// The maximum number of pages by call to one contact method. Further ones wait, and are bundled.
+pub const MAX_CALLS_PER_WINDOW: usize = 3;
+/// The maximum number of pages by text message to one contact method.
+pub const MAX_SMS_PER_WINDOW: usize = 5;
+/// The maximum number of calls and text messages per day that a non-admin account causes with tests
+/// and verification codes, on each server (`rate-limited`).
+pub const MAX_PAID_TESTS_PER_DAY: u64 = 10;
 /// The longest delay of a contact method, and of the first step of an escalation policy.
 pub const MAX_FIRST_PAGE_DELAY: Duration = Duration::from_secs(3_600);
 /// The maximum number of verification codes per hour for one account, and for one address, on each

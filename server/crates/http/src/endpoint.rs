@@ -41,8 +41,8 @@ pub(super) enum Endpoint<'r> {
         channel: &'r str,
         signal: Option<&'r str>,
     },
-    /// `/v1/ack/TOKEN`.
-    Ack { token: &'r str },
+    /// `/v1/ack/TOKEN`, or `/v1/ack/TOKEN/call` for the key that is pressed during a call.
+    Ack { token: &'r str, is_call: bool },
 }
 
 impl<'r> Endpoint<'r> {
@@ -77,7 +77,10 @@ impl<'r> Endpoint<'r> {
                 channel,
                 signal: path.get(3).copied(),
             },
-            ["ack", token] => Endpoint::Ack { token },
+            ["ack", token] | ["ack", token, "call"] => Endpoint::Ack {
+                token,
+                is_call: path.len() == 3,
+            },
             _ => return None,
         })
     }

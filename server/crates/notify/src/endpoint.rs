@@ -65,6 +65,12 @@ impl PostUrl {
         self
     }
 
+    /// Adds a parameter to the URL's query.
+    pub(crate) fn with_query(mut self, name: &str, value: &str) -> Self {
+        self.url.query_pairs_mut().append_pair(name, value);
+        self
+    }
+
     /// Adds a text to redact from responses.
     pub(crate) fn with_secret(mut self, secret: &str) -> Self {
         self.secrets.push(secret.to_owned());

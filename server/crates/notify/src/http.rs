@@ -24,6 +24,8 @@ use ureq::{Agent, Body, SendBody};
 
 const USER_AGENT: &str = concat!("Hubbub/", env!("CARGO_PKG_VERSION"));
 
+pub(crate) const FORM_HEADER: (&str, &str) = ("content-type", "application/x-www-form-urlencoded");
+
 /// How much of a response body is read. A longer body costs the connection.
 const MAX_BODY_BYTES: u64 = 16 << 10;
 /// How long to wait for a response body. The status alone determines the verdict.
@@ -59,11 +61,11 @@ pub(crate) struct HttpClient {
     any: OnceLock<Agent>,
 }
 
-/// A POST request.
+/// A POST request, or a GET request if it has no body.
 pub(crate) struct PostRequest<'a> {
     pub(crate) endpoint: &'a PostUrl,
     pub(crate) headers: &'a [(&'a str, &'a str)],
-    pub(crate) body: &'a [u8],
+    pub(crate) body: Option<&'a [u8]>,
     pub(crate) network: Network,
     pub(crate) hops: u8,
     pub(crate) deadline: Instant,
@@ -117,9 +119,12 @@ impl HttpClient {
                 .endpoint
                 .authorization()
                 .map(|value| ("authorization", value));
-            let builder = agent
-                .post(request.endpoint.url().as_str())
-                .header(HOPS_HTTP_HEADER, u16::from(request.hops));
+            let url = request.endpoint.url().as_str();
+            let builder = match request.body {
+                Some(_) => agent.post(url),
+                None => agent.get(url).force_send_body(),
+            };
+            let builder = builder.header(HOPS_HTTP_HEADER, u16::from(request.hops));
             let headers = request.headers.iter().copied().chain(authorization);
             let builder = headers.fold(builder, |builder, (name, value)| {
                 builder.header(name, value)
@@ -128,12 +133,12 @@ impl HttpClient {
             builder.config().timeout_global(Some(time_left))
         };
 
-        let result = match build().build().send(request.body) {
+        let body = request.body.unwrap_or_default();
+        let result = match build().build().send(body) {
             // The server may have closed a pooled connection just as it was reused.
-            Err(error) if is_disconnect(&error) => build()
-                .max_idle_age(Duration::ZERO)
-                .build()
-                .send(request.body),
+            Err(error) if is_disconnect(&error) => {
+                build().max_idle_age(Duration::ZERO).build().send(body)
+            }
             result => result,
         };
         let secrets = request.endpoint.secrets();
@@ -270,6 +275,13 @@ impl PostResponse {
         let seconds = self.json_field(pointer).and_then(|value| value.as_f64());
         self.retry_after = seconds.map(bounded_delay).or(self.retry_after);
     }
+}
+
+/// Encodes the body of a request with [`FORM_HEADER`].
+pub(crate) fn encode_form(fields: &[(&str, &str)]) -> String {
+    url::form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(fields)
+        .finish()
 }
 
 /// Resolves hosts, and fails if any of their addresses is outside the permitted network. The

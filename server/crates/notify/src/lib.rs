@@ -11,6 +11,7 @@ mod jwt_cache;
 mod keys;
 mod notification;
 mod outcome;
+mod provider;
 mod sender;
 mod smtp;
 mod targets;
@@ -21,11 +22,12 @@ mod transport;
 pub use address::Network;
 pub use http::HttpOverride;
 pub use keys::{LinkKey, VapidKey, new_signing_secret};
-pub use notification::{AlertDetails, OutboundKind, OutboundMessage};
+pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage};
 pub use outcome::{SendOutcome, Verdict};
+pub use provider::{Provider, Providers};
 pub use sender::{Context, SEND_TIMEOUT, Sender, SenderConfig};
 pub use smtp::{MailFrom, SmtpUrl};
-pub use targets::Target;
+pub use targets::{EMERGENCY_DURATION, Target};
 
 /// The error for a target or a setting that cannot be used. The message gives an example of a valid
 /// one, and contains no secret.

@@ -84,6 +84,16 @@ pub struct AlertDetails {
     /// The credential in the link `/v1/ack/TOKEN`, which acknowledges the alert without a login.
     /// Only [private](crate::Target::is_private) targets may reveal it.
     pub ack_token: Option<String>,
+    pub emergency: Option<Emergency>,
+}
+
+/// Makes a page ring until it is acknowledged, if the target [can](crate::Target::has_emergencies).
+#[derive(Debug, Clone)]
+pub struct Emergency {
+    /// Identifies the pages of one alert to one target. It contains only ASCII letters and digits.
+    pub tag: String,
+    /// Whether an earlier page with this tag may be ringing, which this one replaces.
+    pub is_ringing: bool,
 }
 
 /// The plain text below a title.

@@ -23,6 +23,8 @@ pub struct SendOutcome {
     /// The text of a target that replaces this one, if the service reported that it has moved.
     /// It contains the target's secrets.
     pub moved_to: Option<String>,
+    /// The receipt of an [`Emergency`](crate::Emergency) message.
+    pub receipt: Option<String>,
 }
 
 /// What to do after an attempt.
@@ -47,6 +49,7 @@ impl SendOutcome {
             verdict,
             response,
             moved_to: None,
+            receipt: None,
         }
     }
 }

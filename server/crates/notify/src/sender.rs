@@ -1,11 +1,11 @@
 //! The configuration and the connections that all attempts share.
 
 use crate::endpoint::PostUrl;
-use crate::http::{HttpClient, HttpOverride, PostRequest, PostResponse};
+use crate::http::{FORM_HEADER, HttpClient, HttpOverride, PostRequest, PostResponse, encode_form};
 use crate::jwt_cache::JwtCache;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
-use crate::{MailFrom, Network, OutboundMessage, SendOutcome, SmtpUrl, VapidKey};
+use crate::{MailFrom, Network, OutboundMessage, Providers, SendOutcome, SmtpUrl, VapidKey};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -31,6 +31,7 @@ pub struct SenderConfig {
     pub local_url: String,
     /// The mail relay and the sender's address.
     pub mail: Option<(SmtpUrl, MailFrom)>,
+    pub providers: Providers,
     pub http_override: Option<HttpOverride>,
 }
 
@@ -98,7 +99,7 @@ impl SendAttempt<'_> {
         let response = self.sender.http.post(&PostRequest {
             endpoint,
             headers,
-            body,
+            body: Some(body),
             network: self.context.network,
             hops: self.notification.hops,
             deadline: self.deadline,
@@ -118,6 +119,15 @@ impl SendAttempt<'_> {
             &[("content-type", "application/json")],
             body.to_string().as_bytes(),
         )
+    }
+
+    /// Like [`SendAttempt::post`], with a form.
+    pub(crate) fn post_form(
+        &self,
+        endpoint: &PostUrl,
+        fields: &[(&str, &str)],
+    ) -> Result<PostResponse, SendOutcome> {
+        self.post(endpoint, &[FORM_HEADER], encode_form(fields).as_bytes())
     }
 
     /// Renders the notification for a chat service, in at most `max_bytes`.

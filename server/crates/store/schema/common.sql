@@ -346,6 +346,7 @@ CREATE TABLE destination (
     failed_priority BIGINT NOT NULL DEFAULT 0, -- the highest priority of the pages that were overdue since the last success
     paused_until_ms BIGINT NOT NULL DEFAULT 0,
     bucket_full_ms BIGINT NOT NULL DEFAULT 0, -- when the token bucket for pages is full again
+    paid_pages TEXT NOT NULL DEFAULT '', -- the times of the latest calls or text messages, separated by spaces
     success_ms BIGINT,
     error TEXT,
     error_ms BIGINT

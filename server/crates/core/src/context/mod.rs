@@ -50,8 +50,8 @@ use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     Limits, MAX_COMMAND_CHANNELS, MAX_CONTACT_TESTS_PER_HOUR, MAX_DIRECT_BYTES_PER_DAY,
-    MAX_PEOPLE_CHANGES_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_TOKENS_PER_DAY,
-    MAX_VERIFICATION_CODES_PER_HOUR,
+    MAX_PAID_TESTS_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY,
+    MAX_TOKENS_PER_DAY, MAX_VERIFICATION_CODES_PER_HOUR,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Database;
@@ -145,6 +145,8 @@ pub struct Server {
     pub effects: Arc<EffectContext>,
     /// Limits the number of `contact test` commands that each non-admin account runs per hour.
     pub(super) contact_test_quota: WindowQuota,
+    /// Limits the calls and text messages that each non-admin account causes per day.
+    pub(super) paid_test_quota: WindowQuota,
     /// Limits the number of verification codes per hour, by account and by address.
     pub(super) verification_quota: WindowQuota,
     /// Limits the bytes of direct messages that each non-admin account stores per day.
@@ -242,6 +244,7 @@ impl Server {
                 MAX_CONTACT_TESTS_PER_HOUR,
                 Duration::from_secs(3_600),
             ),
+            paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, Duration::from_secs(86_400)),
             verification_quota: WindowQuota::new(
                 MAX_VERIFICATION_CODES_PER_HOUR,
                 Duration::from_secs(3_600),

@@ -15,7 +15,8 @@ use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON, MAX_FIRST_PAGE_DELAY,
-    MAX_VERIFICATION_ATTEMPTS, MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
+    MAX_PAID_TESTS_PER_DAY, MAX_PHONES_PER_PERSON, MAX_VERIFICATION_ATTEMPTS,
+    MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
 };
 use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
@@ -294,6 +295,17 @@ fn define(draft: &mut Draft<'_>) -> ChangeResult<Definition> {
         );
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
+    let is_alike =
+        |it: &&Arc<Destination>| it.person() == Some(&person) && it.target.kind() == target.kind();
+    if target.is_paid()
+        && draft.table.destinations().filter(is_alike).count() >= MAX_PHONES_PER_PERSON
+    {
+        let message = format!(
+            "a person may have at most {MAX_PHONES_PER_PERSON} contact methods of the type {}; delete one with contact delete",
+            target.kind()
+        );
+        return Err(ProtocolError::new(Code::TooMany, message).into());
+    }
     draft.reserve(1)?;
     Ok(Definition {
         person: Some(person.into()),
@@ -323,6 +335,8 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
         );
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
+
+    charge_paid(call, std::slice::from_ref(contact))?;
 
     let random = u128::from_str_radix(&digest(&[&random_secret()?]), 16).unwrap_or_default();
     let code = format!("{:06}", random % 1_000_000);
@@ -409,5 +423,20 @@ async fn test(call: &OwnedCall, table: &DeliveryTable) -> Result<Reply> {
         let message = format!("an account may run {MAX_CONTACT_TESTS_PER_HOUR} tests per hour");
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
+    charge_paid(call, &contacts)?;
     targets::test(call, contacts).await
+}
+
+/// Charges a member for the calls and text messages to `contacts`. Fails with `rate-limited`.
+fn charge_paid(call: &OwnedCall, contacts: &[Arc<Destination>]) -> Result<()> {
+    let count = contacts.iter().filter(|it| it.target.is_paid()).count() as u64;
+    let account = call.caller.principal().namespace();
+    let quota = &call.server.paid_test_quota;
+    if count == 0 || call.is_admin() || quota.consume(&account, count, clock::now()) {
+        return Ok(());
+    }
+    let message = format!(
+        "an account gets at most {MAX_PAID_TESTS_PER_DAY} tests and codes per day by call or text message"
+    );
+    Err(ProtocolError::new(Code::RateLimited, message))
 }

@@ -5,7 +5,8 @@
 
 use super::alerts::{AlertChange, describe};
 use crate::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
-use hubbub_hub::Login;
+use crate::publish::PublishFuture;
+use hubbub_hub::{Login, TurnContext};
 use hubbub_notify::LinkKey;
 use hubbub_paging::delivery::authorize_ack;
 use hubbub_runtime::logging::audit::Actor;
@@ -15,17 +16,25 @@ use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_store::repository::alerts::{self, Alert};
 use std::future::Future;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The alert that a valid link leads to.
 pub struct LinkedAlert {
     /// The alert, without its timeline.
     pub alert: AlertInfo,
-    /// The account or the e-mail address that the link was sent to.
+    /// The account or the outside target that the link was sent to.
     pub recipient: String,
     row: Alert,
-    /// On whose behalf the link acknowledges, or why it may not. For a link to an e-mail address,
+    /// On whose behalf the link acknowledges, or why it may not. For an outside target,
     /// this is the operator.
     actor: Result<Login>,
+}
+
+impl LinkedAlert {
+    /// Returns `true` if the link's recipient is allowed to acknowledge the alert.
+    pub(super) fn may_acknowledge(&self) -> bool {
+        self.actor.is_ok()
+    }
 }
 
 impl Server {
@@ -62,7 +71,7 @@ impl Server {
                 };
                 let recipient = match destination.person() {
                     Some(_) => login.account().map(str::to_owned),
-                    None => destination.target.mail_address(),
+                    None => destination.target.recipient(),
                 };
                 let allowed = authorize_ack(sql, &access, Some(&login), &row)?;
                 let retries = alerts::next_retries(sql, &[row.id])?;
@@ -81,6 +90,33 @@ impl Server {
             }
         }
     }
+
+    /// Publishes an acknowledgment in the name of a link's recipient, who has connected from `addr`.
+    pub(super) fn acknowledge_as_recipient(
+        &self,
+        link: LinkedAlert,
+        addr: Option<IpAddr>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
+        let login = link.actor?;
+        let ip = addr.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let tenant = self.tenant(Some(&login), ip);
+        self.quotas.charge(tenant, 1, 0, turn.now.instant);
+        let change = AlertChange {
+            tenant,
+            state: AlertState::Acked,
+            ack_for_s: None,
+            // An address is not a valid name, so the hub publishes on its behalf.
+            from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::relay()),
+            by: Actor {
+                id: link.recipient.clone(),
+                name: link.recipient,
+                principal: login.principal,
+                addr,
+            },
+        };
+        self.change_alert(&link.row, change, turn)
+    }
 }
 
 /// Acknowledges an alert in the name of a link's recipient. Does nothing unless the alert is open.
@@ -89,23 +125,8 @@ pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Ou
         return reply_done("");
     }
 
-    let login = link.actor?;
-    let tenant = ctx.server.tenant(Some(&login), ctx.caller.client()?.ip());
-    ctx.server.quotas.charge(tenant, 1, 0, ctx.turn.now.instant);
-    let change = AlertChange {
-        tenant,
-        state: AlertState::Acked,
-        ack_for_s: None,
-        // An address is not a valid name, so the hub publishes on its behalf.
-        from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::relay()),
-        by: Actor {
-            id: link.recipient.clone(),
-            name: link.recipient,
-            principal: login.principal,
-            ..ctx.caller.actor()
-        },
-    };
-    let published = ctx.server.change_alert(&link.row, change, ctx.turn)?;
+    let addr = Some(ctx.caller.client()?.ip());
+    let published = ctx.server.acknowledge_as_recipient(link, addr, ctx.turn)?;
     spawn_then(ctx, published, |_, published| {
         published.and_then(|_| reply_done(""))
     })

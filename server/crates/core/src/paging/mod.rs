@@ -15,6 +15,7 @@ pub(crate) mod timer_tasks;
 
 mod arguments;
 mod change;
+mod emergencies;
 mod lists;
 mod problems;
 mod targets;

@@ -137,6 +137,10 @@ fn add(draft: &mut Draft<'_>) -> ChangeResult<RouteReply> {
     let source = parse_source(&command.required("source")?)?;
     let text = command.required("target")?;
     check_route(draft.call, &source, &text)?;
+    if targets::parse(&text)?.is_paid() {
+        let message = "calls and text messages only page; add the number with contact add, or to a step of a policy";
+        return Err(ProtocolError::bad_argument(message).into());
+    }
     let target = targets::parse_outside(draft.call, &text)?;
     let filter = arguments::filter(command, &Filter::default())?;
 

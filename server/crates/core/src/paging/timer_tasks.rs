@@ -6,6 +6,7 @@ use crate::context::{Result, Server};
 use futures::future::join_all;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
+use hubbub_paging::delivery::emergency;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::conversation::{ConversationChange, PageEvent};
@@ -48,6 +49,16 @@ pub(crate) async fn start(server: &Arc<Server>) {
         let server = handler.clone();
         async move { server.handle_monitor_timers(timers).await }
     }));
+    if server.delivery.sender.has_emergencies() {
+        let handler = server.clone();
+        rt::spawn(run(server.clone(), emergency::TIMER_QUEUE, move |timers| {
+            let server = handler.clone();
+            async move {
+                server.handle_emergency_timers(timers).await;
+                Ok(Vec::new())
+            }
+        }));
+    }
 }
 
 /// Passes the due timers of a queue to `handle`, and publishes the messages that it returns, until

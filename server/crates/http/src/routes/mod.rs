@@ -136,7 +136,11 @@ impl HttpSession {
                 channel,
                 signal,
             } => self.ping(credential, channel, signal, request, body).await,
-            Endpoint::Ack { token } => self.open_ack_link(token, request, body).await,
+            Endpoint::Ack {
+                token,
+                is_call: true,
+            } => self.press_key(token, body).await,
+            Endpoint::Ack { token, .. } => self.open_ack_link(token, request, body).await,
         }
     }
 

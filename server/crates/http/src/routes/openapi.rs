@@ -398,6 +398,15 @@ impl Builder {
         ] {
             self.add(route, id, summary, responses.clone())["security"] = json!([]);
         }
+
+        let mut responses = responses;
+        responses["200"] = text_response("text/xml", "What the call says next, as TwiML.");
+        let summary = "acknowledge a call's alert, if the key 1 was pressed";
+        let call = self.add("POST /v1/ack/{token}/call", "ack_call", summary, responses);
+        let form = json!({"type": "object", "properties": {"Digits": {"type": "string"}}});
+        call["security"] = json!([]);
+        call["requestBody"] =
+            json!({"content": {"application/x-www-form-urlencoded": {"schema": form}}});
     }
 
     /// Adds a subscription endpoint. OpenAPI 3.1 cannot describe streams, so the schema describes a

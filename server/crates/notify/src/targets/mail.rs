@@ -73,7 +73,7 @@ impl Notifier for Mail {
         true
     }
 
-    fn mail_address(&self) -> Option<String> {
+    fn recipient(&self) -> Option<String> {
         Some(self.0.to_string())
     }
 }
@@ -126,7 +126,8 @@ fn compose(
     ))
 }
 
-fn escape_html(text: &str) -> String {
+/// Escapes text for HTML or XML, in an element or a double-quoted attribute.
+pub(super) fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")

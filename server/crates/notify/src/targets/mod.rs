@@ -7,10 +7,16 @@ mod discord;
 mod mail;
 mod notifier;
 mod ntfy_ios;
+mod pushover;
 mod slack;
 mod telegram;
+mod twilio;
 mod web_push;
 mod webhook;
+
+pub use self::pushover::EMERGENCY_DURATION;
+pub(crate) use self::telegram::bot_endpoint;
+pub(crate) use self::twilio::parse_number;
 
 use self::notifier::{Notifier, Parsed};
 use crate::keys::sha256_hex;
@@ -26,7 +32,7 @@ use std::sync::Arc;
 /// The maximum size of a target's text. The longest push endpoints have several hundred bytes.
 const MAX_TARGET_BYTES: usize = 2 << 10;
 
-static TARGET_TYPES: [TargetType; 8] = [
+static TARGET_TYPES: [TargetType; 11] = [
     TargetType {
         kind: "webhook",
         schemes: &["https", "http"],
@@ -59,8 +65,29 @@ static TARGET_TYPES: [TargetType; 8] = [
         kind: "telegram",
         schemes: &["telegram"],
         parse: telegram::parse,
-        form: "telegram:BOT_TOKEN/CHAT_ID",
-        example: "telegram:123456:ABC-DEF/-1001234567890",
+        form: "telegram:[BOT_TOKEN/]CHAT_ID",
+        example: "telegram:123456789 or telegram:123456:ABC-DEF/-1001234567890",
+    },
+    TargetType {
+        kind: "pushover",
+        schemes: &["pushover"],
+        parse: pushover::parse,
+        form: "pushover:USER_KEY",
+        example: "pushover:u123456789abcdefghijklmnopqrst",
+    },
+    TargetType {
+        kind: "sms",
+        schemes: &["sms"],
+        parse: twilio::parse,
+        form: "sms:NUMBER",
+        example: "sms:+12025550187",
+    },
+    TargetType {
+        kind: "call",
+        schemes: &["call"],
+        parse: twilio::parse,
+        form: "call:NUMBER",
+        example: "call:+12025550187",
     },
     TargetType {
         kind: "apprise",
@@ -86,11 +113,19 @@ static TARGET_TYPES: [TargetType; 8] = [
 ];
 
 /// The types of target that people may add for themselves, each with whether a server supports it.
-const SELF_SERVICE: [(&str, IsConfigured); 3] = [
+const SELF_SERVICE: [(&str, IsConfigured); 6] = [
     ("webpush", |_| true),
     ("mail", |settings| settings.mail.is_some()),
-    ("telegram", |_| true),
+    ("telegram", |settings| settings.providers.telegram.is_some()),
+    ("pushover", |settings| settings.providers.pushover.is_some()),
+    ("sms", |settings| settings.providers.twilio.is_some()),
+    ("call", |settings| {
+        settings.providers.twilio.is_some() && settings.base_url.is_some()
+    }),
 ];
+
+/// The types of target that are phone numbers. The operator pays for each notification.
+const PHONES: [&str; 2] = ["sms", "call"];
 
 type IsConfigured = fn(&SenderConfig) -> bool;
 
@@ -139,7 +174,9 @@ impl Target {
             )));
         };
 
-        let parsed = if rest.contains(|c: char| c.is_whitespace() || c.is_control()) {
+        let parsed = if PHONES.contains(&row.kind) {
+            (row.parse)(&scheme, &rest.replace(char::is_whitespace, ""))
+        } else if rest.contains(|c: char| c.is_whitespace() || c.is_control()) {
             Err(Invalid::new(
                 "a target cannot contain whitespace or control characters",
             ))
@@ -184,6 +221,16 @@ impl Target {
         SELF_SERVICE.iter().any(|(kind, _)| *kind == self.kind)
     }
 
+    /// Returns `true` if each notification costs the operator money.
+    pub fn is_paid(&self) -> bool {
+        PHONES.contains(&self.kind)
+    }
+
+    /// Returns `true` if the target can repeat a page by itself; see [`Emergency`](crate::Emergency).
+    pub fn has_emergencies(&self) -> bool {
+        self.notifier.has_emergencies()
+    }
+
     /// Returns `true` if only the recipient sees what is sent, so that it may contain a credential.
     pub fn is_private(&self) -> bool {
         self.notifier.is_private()
@@ -199,9 +246,9 @@ impl Target {
         self.notifier.needs_channel()
     }
 
-    /// Returns the recipient's address, if the target is a mailbox.
-    pub fn mail_address(&self) -> Option<String> {
-        self.notifier.mail_address()
+    /// Returns a name for the recipient that others may see, if the target has one.
+    pub fn recipient(&self) -> Option<String> {
+        self.notifier.recipient()
     }
 
     /// Returns the number of deliveries that may be in progress at once.
@@ -234,7 +281,7 @@ impl Sender {
     }
 
     /// Checks, without I/O, that this sender is configured for a target and may connect to it.
-    /// Mail goes through the operator's relay, so `network` does not restrict it.
+    /// `network` does not restrict the operator's mail relay and [`Providers`](crate::Providers).
     ///
     /// # Errors
     ///
@@ -253,8 +300,11 @@ impl Sender {
         &self,
         target: &Target,
         notification: &OutboundMessage,
-        context: Context<'_>,
+        mut context: Context<'_>,
     ) -> SendOutcome {
+        if target.notifier().endpoint().is_none() {
+            context.network = Network::Any;
+        }
         if let Err(Invalid(reason)) = check_address(target, context.network) {
             return SendOutcome::new(Verdict::Rejected, &reason);
         }

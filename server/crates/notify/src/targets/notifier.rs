@@ -15,7 +15,7 @@ pub(crate) trait Notifier: Send + Sync {
 
     fn masked(&self) -> String;
 
-    /// Returns the URL that the address policy applies to, if the target uses HTTP.
+    /// Returns the URL that the address policy applies to, unless the operator has chosen it.
     fn endpoint(&self) -> Option<&PostUrl>;
 
     /// Returns a text, possibly secret, that identifies the final destination within this type.
@@ -37,6 +37,10 @@ pub(crate) trait Notifier: Send + Sync {
         false
     }
 
+    fn has_emergencies(&self) -> bool {
+        false
+    }
+
     fn is_signed(&self) -> bool {
         false
     }
@@ -45,7 +49,7 @@ pub(crate) trait Notifier: Send + Sync {
         false
     }
 
-    fn mail_address(&self) -> Option<String> {
+    fn recipient(&self) -> Option<String> {
         None
     }
 

@@ -1,12 +1,12 @@
 //! Telegram's Bot API.
 //!
 //! The target is `telegram:BOT_TOKEN/CHAT_ID`, optionally followed by `?api=URL` for a self-hosted
-//! Bot API server.
+//! Bot API server. `telegram:CHAT_ID` uses the hub's own bot.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::sender::SendAttempt;
-use crate::{Invalid, SendOutcome, Verdict};
+use crate::{Invalid, SendOutcome, SenderConfig, Verdict};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -15,9 +15,14 @@ const DEFAULT_API: &str = "https://api.telegram.org";
 /// Telegram accepts 4,096 characters.
 const MAX_TEXT_BYTES: usize = 4096;
 
+const NOT_SET_UP: &str = "the hub's Telegram bot is not set up; it needs the server option \
+                          --telegram, or name a bot, as in telegram:BOT_TOKEN/CHAT_ID";
+
 struct Telegram {
-    endpoint: PostUrl,
-    token: String,
+    /// `None` for the hub's bot.
+    endpoint: Option<PostUrl>,
+    /// What precedes the chat id in the target's text.
+    prefix: String,
     /// A number, or `@` and the name of a public chat.
     chat: String,
     /// What follows the chat id in the target's text.
@@ -26,18 +31,14 @@ struct Telegram {
 
 pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     let (address, options) = text.split_at(text.find('?').unwrap_or(text.len()));
-    let (token, chat) = address.split_once('/').unwrap_or((address, ""));
-
-    let (bot, secret) = token.split_once(':').unwrap_or_default();
-    if bot.parse::<u64>().is_err() || !is_word(secret) {
-        return Err(Invalid::new(
-            "the bot token must be a number, a colon and a secret",
-        ));
-    }
+    let (prefix, chat) = address.split_at(address.find('/').map_or(0, |slash| slash + 1));
     if chat.parse::<i64>().is_err() && !chat.strip_prefix('@').is_some_and(is_word) {
         return Err(Invalid::new("the chat id must be a number or @NAME"));
     }
+
+    let token = prefix.strip_suffix('/');
     let api = match options.strip_prefix("?api=") {
+        Some(_) if token.is_none() => return Err(Invalid::new("?api=URL needs a bot token")),
         Some(url) if url.contains("://") => url.to_owned(),
         Some(encoded) => percent_decode(encoded),
         None if options.is_empty() => DEFAULT_API.to_owned(),
@@ -45,17 +46,38 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     };
 
     Ok(Arc::new(Telegram {
-        endpoint: PostUrl::parse(&api)?
-            .join(&format!("bot{token}/sendMessage"))
-            .with_secret(secret),
-        token: token.to_owned(),
+        endpoint: token.map(|token| bot_endpoint(&api, token)).transpose()?,
+        prefix: prefix.to_owned(),
         chat: chat.to_owned(),
         options: options.to_owned(),
     }))
 }
 
+/// Returns the URL at which the bot with this token sends messages.
+pub(crate) fn bot_endpoint(api: &str, token: &str) -> Result<PostUrl, Invalid> {
+    let (bot, secret) = token.split_once(':').unwrap_or_default();
+    if bot.parse::<u64>().is_err() || !is_word(secret) {
+        return Err(Invalid::new(
+            "the bot token must be a number, a colon and a secret",
+        ));
+    }
+    let endpoint = PostUrl::parse(api)?.join(&format!("bot{token}/sendMessage"));
+    Ok(endpoint.with_secret(secret))
+}
+
+impl Telegram {
+    fn bot<'a>(&'a self, settings: &'a SenderConfig) -> Result<&'a PostUrl, Invalid> {
+        let hub = settings.providers.telegram.as_ref().map(|bot| &bot.api);
+        let endpoint = self.endpoint.as_ref().or(hub);
+        endpoint.ok_or_else(|| Invalid::new(NOT_SET_UP))
+    }
+}
+
 impl Notifier for Telegram {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
+        let endpoint = self
+            .bot(&attempt.sender.settings)
+            .map_err(|error| SendOutcome::new(Verdict::Retry(None), &error.0))?;
         // Without a `parse_mode`, the text needs no escaping.
         let body = json!({
             "chat_id": self.chat.parse::<i64>().map_or_else(|_| json!(self.chat), |id| json!(id)),
@@ -63,7 +85,7 @@ impl Notifier for Telegram {
             "disable_notification": attempt.notification.is_silent(),
             "link_preview_options": { "is_disabled": true },
         });
-        let mut response = attempt.post_json(&self.endpoint, &body)?;
+        let mut response = attempt.post_json(endpoint, &body)?;
 
         // A group gets a new id when it becomes a supergroup.
         let new_chat = response
@@ -73,7 +95,7 @@ impl Notifier for Telegram {
             && response.status.is_client_error()
         {
             return Ok(SendOutcome {
-                moved_to: Some(format!("telegram:{}/{chat}{}", self.token, self.options)),
+                moved_to: Some(format!("telegram:{}{chat}{}", self.prefix, self.options)),
                 ..response.with_verdict(Verdict::Retry(None))
             });
         }
@@ -83,19 +105,21 @@ impl Notifier for Telegram {
     }
 
     fn masked(&self) -> String {
-        format!("telegram:…/{}", self.chat)
+        let bot = if self.endpoint.is_some() { "…/" } else { "" };
+        format!("telegram:{bot}{}", self.chat)
     }
 
     fn endpoint(&self) -> Option<&PostUrl> {
-        Some(&self.endpoint)
+        self.endpoint.as_ref()
     }
 
     fn identity(&self) -> String {
-        format!(
-            "{} {}",
-            self.endpoint.identity(),
-            self.chat.to_ascii_lowercase()
-        )
+        let bot = self.endpoint().map(PostUrl::identity).unwrap_or_default();
+        format!("{bot} {}", self.chat.to_ascii_lowercase())
+    }
+
+    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
+        self.bot(settings).map(drop)
     }
 }
 

@@ -53,6 +53,7 @@ pub(crate) fn alert(reason: DeliveryReason) -> OutboundMessage {
         count: 1,
         by: (!reason.is_page()).then(|| "ann".into()),
         ack_token: Some("ACKTOKEN".into()),
+        emergency: None,
     });
     OutboundMessage {
         kind,
@@ -69,7 +70,7 @@ fn sender_with(timeout: Duration, smtp: Option<&str>) -> Sender {
         base_url: Some(HUB_URL.into()),
         local_url: "http://127.0.0.1:1".into(),
         mail: smtp.map(|url| (url.parse().expect("the URL is valid"), from)),
-        http_override: None,
+        ..SenderConfig::default()
     };
     Sender::with_options(
         settings,

@@ -32,6 +32,10 @@ fn targets_are_masked() {
             "discord:https://discord.com/…",
         ),
         ("telegram:1:SECRET/-100", "telegram:…/-100"),
+        ("telegram:-100", "telegram:-100"),
+        ("pushover:u123456789abcdefghijklmnopqrst", "pushover:u123…"),
+        ("sms:+1 (202) 555-01.42", "sms:+12025550142"),
+        ("call:+44 (0)20 7946 0958", "call:+442079460958"),
         (
             "apprise:http://apprise:8000/notify/SECRET",
             "apprise:http://apprise:8000/…",
@@ -62,6 +66,10 @@ fn errors_give_an_example_and_never_quote_the_target() {
         "telegram:1:SECRET",
         "telegram:SECRET/1",
         "telegram:1:SECRET/1?x=y",
+        "telegram:1?api=https://SECRET",
+        "pushover:SECRET",
+        "sms:2025550142",
+        "call:+1202555SECRET",
         "apprise:http://SECRET",
         "webpush:https://example.org/SECRET",
         &device("https://example.org").replace("BCVx", "BCVy"),
@@ -99,6 +107,9 @@ fn missing_options_are_named() {
     for (text, option) in [
         ("mailto:ann@example.org", "--smtp-from"),
         ("ntfy-ios", "--base-url"),
+        ("telegram:1", "--telegram"),
+        ("pushover:u123456789abcdefghijklmnopqrst", "--pushover"),
+        ("sms:+12025550142", "--twilio"),
     ] {
         assert!(
             sender

@@ -150,8 +150,8 @@ impl<'a> Pager<'a> {
 
     /// Notifies the recipients of an alert that the message `id` has acknowledged or resolved it.
     ///
-    /// Everyone whom a page has reached learns of the resolution. An acknowledgment goes only to
-    /// routes. Pages that are still waiting are dropped.
+    /// Everyone whom a page has reached learns of the resolution, unless that costs money. An
+    /// acknowledgment goes only to routes. Pages that are still waiting are dropped.
     pub(super) fn follow_up(
         &mut self,
         alert: &Alert,
@@ -165,6 +165,7 @@ impl<'a> Pager<'a> {
             };
             let is_pending = self.withdraw_page(alert, destination)?;
             if destination.definition.is_ended
+                || destination.target.is_paid()
                 || reason == DeliveryReason::Acked && destination.source().is_none()
                 || !is_pending && !alerts::wants_follow_up(self.sql, alert.id, destination.id)?
             {

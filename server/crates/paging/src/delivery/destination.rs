@@ -104,7 +104,7 @@ impl Destination {
 
     /// Returns `false` if the destination receives only pages.
     pub(crate) fn takes_chat(&self) -> bool {
-        self.definition.after_s == 0
+        self.definition.after_s == 0 && !self.target.is_paid()
     }
 
     /// Returns `true` if a message passes the priority filter and is outside the quiet hours.

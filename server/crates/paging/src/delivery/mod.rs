@@ -8,6 +8,7 @@
 pub mod coverage;
 mod destination;
 pub mod dispatcher;
+pub mod emergency;
 mod enqueue;
 pub mod forecast;
 pub mod health;

@@ -27,6 +27,7 @@ pub fn send(
         verdict: Verdict::Rejected,
         response: "internal error; see the server's log".to_owned(),
         moved_to: None,
+        receipt: None,
     });
     metrics::record(target.kind(), outcome.verdict, clock::since(started));
     outcome

@@ -436,6 +436,32 @@ pub fn set_bucket_full_ms(
     sql.execute(update, &[&destination, &full_ms]).map(drop)
 }
 
+/// Returns the times of the latest pages that a destination was charged for, oldest first, in
+/// milliseconds since the Unix epoch.
+pub fn paid_pages(sql: &mut dyn Sql, destination: DestinationId) -> Result<Vec<i64>, Error> {
+    let select = "SELECT paid_pages FROM destination WHERE queue = $1";
+    let Some(row) = sql.query_opt(select, &[&destination])? else {
+        return Ok(Vec::new());
+    };
+    Ok(row
+        .get::<&str>(0)?
+        .split(' ')
+        .flat_map(str::parse)
+        .collect())
+}
+
+/// Sets [`paid_pages`].
+pub fn set_paid_pages(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    times_ms: &[i64],
+) -> Result<(), Error> {
+    let times: Vec<_> = times_ms.iter().map(i64::to_string).collect();
+    let update = "UPDATE destination SET paid_pages = $2 WHERE queue = $1";
+    sql.execute(update, &[&destination, &times.join(" ")])
+        .map(drop)
+}
+
 /// Postpones a destination's due pages of at most this priority to `until_ms`, in milliseconds since the
 /// Unix epoch. `owner` selects one sender's.
 ///

@@ -6,6 +6,7 @@ mod crashes;
 mod monitors;
 mod news;
 mod people;
+mod phones;
 mod retries;
 mod routes;
 mod self_check;

@@ -1,4 +1,4 @@
-//! Acknowledgment links, which mail and push notifications carry.
+//! Acknowledgment links, which mail, push notifications, text messages and calls carry.
 //!
 //! The token in the URL is the only credential. `GET` shows a button and only `POST` acknowledges,
 //! because mail scanners open links.
@@ -28,19 +28,46 @@ impl HttpSession {
         body.discard_if_unread(MAX_HEAD).await;
 
         if request.method != "GET" {
-            let acknowledged = self.execute(None, |server, caller, turn| {
-                let ctx = RequestContext {
-                    server,
-                    caller,
-                    id: None,
-                    turn,
-                };
-                hubbub_core::acknowledge_link(ctx, link)
-            });
-            response::into_result(acknowledged.await?).await?;
+            self.acknowledge(link).await?;
             link = self.find_link(token).await?;
         }
         Ok(page::alert(&link, clock::unix_ms()))
+    }
+
+    /// Handles the form that Twilio posts during a call, and returns what to say next, as TwiML.
+    /// Only the digit 1 acknowledges, because voicemail also answers calls.
+    pub(super) async fn press_key(
+        &mut self,
+        token: &str,
+        body: &mut RequestBody,
+    ) -> Result<Response, HttpError> {
+        let link = self.find_link(token).await?;
+        let server = &self.shared.server;
+        server.admit_public(&self.client, clock::now())?;
+        let form = body.peek_all(MAX_HEAD).await?;
+
+        let mut fields = form_urlencoded::parse(&form);
+        let text = if fields.any(|(name, value)| name == "Digits" && value == "1") {
+            self.acknowledge(link).await?;
+            "Acknowledged"
+        } else {
+            "Not acknowledged"
+        };
+        let twiml = format!("<Response><Say>{text}. Goodbye.</Say></Response>");
+        Ok(response::ok("text/xml", twiml))
+    }
+
+    async fn acknowledge(&mut self, link: LinkedAlert) -> Result<(), HttpError> {
+        let acknowledged = self.execute(None, |server, caller, turn| {
+            let ctx = RequestContext {
+                server,
+                caller,
+                id: None,
+                turn,
+            };
+            hubbub_core::acknowledge_link(ctx, link)
+        });
+        response::into_result(acknowledged.await?).await.map(drop)
     }
 
     async fn find_link(&self, token: &str) -> Result<LinkedAlert, HttpError> {

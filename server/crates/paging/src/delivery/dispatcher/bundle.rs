@@ -3,9 +3,14 @@
 //! Each destination has a token bucket for pages, which all servers share. The higher its priority, the
 //! further a page may drain the bucket, so warnings always leave tokens for a critical alert.
 //!
+//! Calls and text messages have a stricter limit instead, which no priority or wait overrides.
+//!
 //! The bundled pages stay in the queue until the page that counts them is accepted.
 
 use crate::delivery::destination::Destination;
+use hubbub_shared::protocol::limits::{
+    MAX_CALLS_PER_WINDOW, MAX_SMS_PER_WINDOW, MIN_PAID_PAGE_INTERVAL, PAID_PAGE_WINDOW,
+};
 use hubbub_store::repository::destinations;
 use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::{Error, Sql};
@@ -23,6 +28,9 @@ const MAX_WAIT_MS: i64 = 30_000;
 /// hide another's alert. More would ring too often.
 const MAX_SENDERS: usize = 4;
 
+/// Pages below this priority leave the last call or text message of a window to the others.
+const RESERVED_PRIORITY: u8 = 4;
+
 /// Takes a token for a page with this priority, which has been claimed from a destination's queue. Returns
 /// the other pages that it must count, because the tokens do not suffice for them.
 ///
@@ -35,6 +43,10 @@ pub(super) fn admit(
     priority: u8,
     now_ms: i64,
 ) -> Result<Option<Vec<Lease>>, Error> {
+    if destination.target.is_paid() {
+        return admit_paid(sql, destination, job, priority, now_ms);
+    }
+
     let cost_ms = if destination.person().is_none() && priority >= 4 {
         SHARED_REFILL_MS
     } else {
@@ -67,6 +79,52 @@ pub(super) fn admit(
         return Ok(Some(Vec::new()));
     }
     destinations::hold_pages(sql, destination.id, priority, owner, now_ms + REFILL_MS).map(Some)
+}
+
+/// Returns the charge for a destination's latest page, which has certainly not been sent.
+pub(super) fn refund(sql: &mut dyn Sql, destination: &Destination) -> Result<(), Error> {
+    if !destination.target.is_paid() {
+        return Ok(());
+    }
+    let mut sent = destinations::paid_pages(sql, destination.id)?;
+    sent.pop();
+    destinations::set_paid_pages(sql, destination.id, &sent)
+}
+
+/// Like [`admit`], with a sliding window. A page counts all that are due, whoever has sent them.
+fn admit_paid(
+    sql: &mut dyn Sql,
+    destination: &Destination,
+    job: &Job,
+    priority: u8,
+    now_ms: i64,
+) -> Result<Option<Vec<Lease>>, Error> {
+    let interval_ms = MIN_PAID_PAGE_INTERVAL.as_millis() as i64;
+    let window_ms = PAID_PAGE_WINDOW.as_millis() as i64;
+    let limit = match destination.target.kind() {
+        "call" => MAX_CALLS_PER_WINDOW,
+        _ => MAX_SMS_PER_WINDOW,
+    } - usize::from(priority < RESERVED_PRIORITY);
+
+    // Times in the future mean that the clock was set back.
+    let mut sent = destinations::paid_pages(sql, destination.id)?;
+    sent.retain(|at_ms| (0..window_ms).contains(&(now_ms - at_ms)));
+    let after_interval_ms = sent.last().map(|at_ms| at_ms + interval_ms);
+    let after_window_ms = sent
+        .iter()
+        .nth_back(limit - 1)
+        .map(|at_ms| at_ms + window_ms);
+    if let Some(until_ms) = after_interval_ms.max(after_window_ms)
+        && until_ms > now_ms
+    {
+        queue::release(sql, &[job.lease])?;
+        destinations::hold_pages(sql, destination.id, priority, None, until_ms)?;
+        return Ok(None);
+    }
+
+    sent.push(now_ms);
+    destinations::set_paid_pages(sql, destination.id, &sent)?;
+    destinations::hold_pages(sql, destination.id, priority, None, now_ms + interval_ms).map(Some)
 }
 
 /// Returns `true` if a page, or one that it would count, has waited for [`MAX_WAIT_MS`].

@@ -5,6 +5,7 @@ use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
 use super::scheduler::MAX_WAIT;
 use crate::delivery::coverage::Coverage;
+use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job_key};
 use crate::delivery::{DeliveryService, Destination, authorize_ack, watchdog};
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
@@ -28,6 +29,9 @@ const MAX_CLAIM_BYTES: usize = 256 << 10;
 /// The longest that a held job waits before it is checked again, because a silence may be lifted
 /// early.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A call or a text message that has waited this long is dropped. The next repeat makes a new one.
+const MAX_PAID_AGE_MS: i64 = 3_600_000;
 
 /// How long a person who has a client open has to read a message before their devices are notified.
 const READ_GRACE_MS: i64 = 5_000;
@@ -192,12 +196,15 @@ fn check_jobs(
                         .table
                         .withholds(destination, channel, recorder.access)
                 });
-                let notification = if is_withheld {
+                let mut notification = if is_withheld {
                     withhold(to_notification(job, delivery, message, None))
                 } else {
                     let token = ack_token(recorder, destination, &delivery)?;
                     to_notification(job, delivery, message, token)
                 };
+                if service.sender.has_emergencies() {
+                    mark_emergency(recorder, &mut attempt, &mut notification)?;
+                }
                 jobs.push(Claimed {
                     attempt,
                     notification,
@@ -270,7 +277,8 @@ fn decide(
     let table = recorder.table;
     let channel = delivery.source(job);
     let now_ms = recorder.now_ms;
-    if watchdog::is_stale_ping(job, now_ms) {
+    let is_stale_call = destination.target.is_paid() && now_ms - job.created_ms >= MAX_PAID_AGE_MS;
+    if is_stale_call || watchdog::is_stale_ping(job, now_ms) {
         return Ok(Decision::Cancel(None));
     }
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
@@ -416,6 +424,25 @@ fn ack_token(
     Ok(None)
 }
 
+/// Turns an urgent page into an emergency message, if its target has them.
+fn mark_emergency(
+    recorder: &mut Recorder<'_>,
+    attempt: &mut Attempt,
+    notification: &mut OutboundMessage,
+) -> Result<(), Error> {
+    if attempt.destination.target.has_emergencies()
+        && attempt.priority >= emergency::MIN_PRIORITY
+        && let Some(notice) = attempt.alert.as_ref().filter(|notice| !notice.is_forwarded)
+        && let OutboundKind::Alert(details) = &mut notification.kind
+        && let Some(alert) = alerts::get(recorder.sql, notice.alert)?
+    {
+        let timer = EmergencyTimer::new(&alert, &attempt.destination, details.ack_token.clone());
+        details.emergency = Some(timer.start(recorder.sql, recorder.now_ms)?);
+        attempt.emergency = Some(timer.into());
+    }
+    Ok(())
+}
+
 /// Removes everything from a notification about an alert that comes from its private channel.
 fn withhold(mut notification: OutboundMessage) -> OutboundMessage {
     let mut headers = Headers::default();
@@ -458,6 +485,7 @@ fn to_notification(
             count: notice.count,
             by: notice.by,
             ack_token,
+            emergency: None,
         }),
     };
     OutboundMessage {

@@ -1,7 +1,9 @@
 //! Writes the results of deliveries: acknowledgments, retries, dead letters and the status of
 //! destinations.
 
+use super::bundle;
 use crate::delivery::destination::Destination;
+use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::enqueue::enqueue_report;
 use crate::delivery::job::{self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, alert_job_key};
 use crate::delivery::table::DeliveryTable;
@@ -53,6 +55,8 @@ pub(super) struct Attempt {
     pub priority: u8,
     /// The other pages that this one counts.
     pub bundled: Arc<[Lease]>,
+    /// Set if the page is sent as an emergency message.
+    pub emergency: Option<Box<EmergencyTimer>>,
     /// Whether the send has run out of time, so that the target may have received it after all.
     pub has_timed_out: bool,
 }
@@ -71,6 +75,7 @@ impl Attempt {
             alert: content.and_then(|(delivery, _)| delivery.alert().cloned()),
             priority: content.map_or(0, |(delivery, message)| delivery.priority(&message.headers)),
             bundled: Arc::default(),
+            emergency: None,
             has_timed_out: false,
         }
     }
@@ -141,6 +146,10 @@ impl<'a> Recorder<'a> {
                 working.insert(destination);
                 self.close(attempt, DeliveryState::Accepted, None)?;
                 self.close_bundle(attempt)?;
+                if let Some(timer) = attempt.emergency.clone() {
+                    timer.poll(self.sql, outcome.receipt.clone(), self.now_ms)?;
+                    self.wakeups.add_queue(emergency::TIMER_QUEUE);
+                }
                 continue;
             }
 
@@ -269,6 +278,9 @@ impl<'a> Recorder<'a> {
         destinations::record_error(self.sql, destination, error, pause)?;
         if attempt.is_page() {
             self.wakeups.add_queue(alerts::TIMER_QUEUE);
+            if !attempt.has_timed_out {
+                bundle::refund(self.sql, &attempt.destination)?;
+            }
         }
         if let Some(notice) = &attempt.alert
             && attempt.has_timed_out

@@ -1,0 +1,88 @@
+//! Follows the emergency messages that ring on phones: an acknowledgment in the app acknowledges
+//! the alert, and a message stops once its alert no longer pages.
+//!
+//! A timer that is left alone fires again when its lease expires, which is the polling interval.
+
+use crate::context::{Result, Server};
+use futures::{StreamExt, stream};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Now, TurnContext};
+use hubbub_notify::EMERGENCY_DURATION;
+use hubbub_paging::delivery::emergency::EmergencyTimer;
+use hubbub_runtime::rt;
+use hubbub_shared::message::alert::AlertState;
+use hubbub_store::repository::queue::{self, Job};
+use hubbub_store::repository::{self, alerts};
+
+/// Pushover asks for at most two requests at once.
+const CONCURRENCY: usize = 2;
+
+impl Server {
+    /// Handles timers of emergency messages, and deletes those that are done.
+    pub(super) async fn handle_emergency_timers(&self, timers: Vec<Job>) {
+        let handle = |job: Job| async move {
+            if let Ok(true) = self.follow_emergency(&job).await {
+                let store = &self.store;
+                let delete = store.transact_without_fsync(move |sql| queue::ack(sql, &[job.lease]));
+                let _ = delete.await;
+            }
+        };
+        stream::iter(timers)
+            .for_each_concurrent(CONCURRENCY, handle)
+            .await;
+    }
+
+    /// Polls or cancels the message of a timer. Returns `true` once it rings no more.
+    async fn follow_emergency(&self, job: &Job) -> Result<bool> {
+        let Ok(timer) = serde_json::from_str::<EmergencyTimer>(&job.metadata) else {
+            return Ok(true);
+        };
+        let EmergencyTimer {
+            tag,
+            alert,
+            destination,
+            ack_token,
+            receipt,
+        } = timer;
+
+        let service = self.delivery.clone();
+        let read = self.store.query(Tenant::default().id, move |sql| {
+            let now_ms = repository::now_ms(sql)?;
+            let table = service.current_table(sql)?;
+            let should_ring = alerts::get(sql, alert)?.is_some_and(|alert| {
+                let channel = Some(&*alert.channel);
+                alert.state() == AlertState::Open
+                    && table.silenced_until(&alert.channel, now_ms).is_none()
+                    && (table.get(destination))
+                        .is_some_and(|it| it.authorize(channel, &service.access, now_ms).is_ok())
+            });
+            Ok((should_ring, now_ms))
+        });
+        let (should_ring, now_ms) = read.await?;
+        let has_expired = now_ms - job.created_ms > EMERGENCY_DURATION.as_millis() as i64;
+
+        let service = self.delivery.clone();
+        let request = rt::unblock(move || match receipt {
+            _ if !should_ring => service.sender.cancel_emergency(&tag).map(|()| true),
+            Some(receipt) => service.sender.is_acknowledged(&receipt),
+            None => Ok(false),
+        });
+        let has_stopped = request.await.unwrap_or_else(|outcome| {
+            log::warn!(destination; "cannot follow an emergency message: {}", outcome.response);
+            false
+        });
+
+        if should_ring
+            && has_stopped
+            && let Some(token) = ack_token
+            && let Some(link) = self.linked_alert(&token, Tenant::default().id).await?
+            && link.may_acknowledge()
+        {
+            let mut turn = TurnContext::new(Now::read());
+            let published = self.acknowledge_as_recipient(link, None, &mut turn);
+            self.writer.finish_turn(turn).await;
+            published?.await?;
+        }
+        Ok(has_stopped || has_expired)
+    }
+}

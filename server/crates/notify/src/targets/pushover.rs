@@ -1,0 +1,185 @@
+//! Pushover, through the operator's application.
+//!
+//! An *emergency message* rings again and again, until somebody acknowledges it in the app, it is
+//! canceled by its tag, or it expires. Its *receipt* tells whether it has been acknowledged.
+
+use super::notifier::{Notifier, Parsed};
+use crate::endpoint::PostUrl;
+use crate::http::{FORM_HEADER, PostRequest, PostResponse, encode_form};
+use crate::notification::truncate;
+use crate::provider::{Provider, is_token};
+use crate::sender::SendAttempt;
+use crate::{Invalid, Network, SendOutcome, Sender, SenderConfig, Verdict};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long an emergency message rings. Pushover repeats it at most 50 times.
+pub const EMERGENCY_DURATION: Duration = Duration::from_secs(50 * RETRY_S);
+/// The interval at which an emergency message rings, in seconds.
+const RETRY_S: u64 = 60;
+
+/// Pushover accepts this many characters.
+const MAX_TITLE_BYTES: usize = 250;
+const MAX_TEXT_BYTES: usize = 1024;
+const MAX_URL_BYTES: usize = 512;
+const USER_KEY_BYTES: usize = 30;
+
+const NOT_SET_UP: &str = "Pushover is not set up; it needs the server option --pushover";
+
+/// The key of a user or a group.
+struct Pushover(String);
+
+pub(super) fn parse(_scheme: &str, key: &str) -> Parsed {
+    if key.len() != USER_KEY_BYTES || !is_token(key) {
+        return Err(Invalid::new("a user key has 30 letters and digits"));
+    }
+    Ok(Arc::new(Pushover(key.to_owned())))
+}
+
+impl Notifier for Pushover {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
+        let sender = attempt.sender;
+        let pushover = sender.pushover()?;
+        let notification = attempt.notification;
+        let emergency = notification.alert().and_then(|it| it.emergency.as_ref());
+
+        let title = notification.title();
+        let title = truncate(&title, MAX_TITLE_BYTES);
+        let text = notification.body().fit(MAX_TEXT_BYTES);
+        let (url_title, url) = match notification.ack_link(sender.hub_url()) {
+            Some(link) => ("Acknowledge", link),
+            None => ("Open in Hubbub", notification.link(sender.hub_url())),
+        };
+        let priority = match notification.priority() {
+            _ if emergency.is_some() => "2",
+            ..3 => "-1",
+            3 => "0",
+            _ => "1",
+        };
+        let mut form = vec![
+            ("token", pushover.sender.as_str()),
+            ("user", &self.0),
+            ("title", &title),
+            ("message", if text.is_empty() { &title } else { &text }),
+            ("priority", priority),
+        ];
+        if url.len() <= MAX_URL_BYTES {
+            form.extend([("url", url.as_str()), ("url_title", url_title)]);
+        }
+
+        let retry = RETRY_S.to_string();
+        let expire = EMERGENCY_DURATION.as_secs().to_string();
+        if let Some(emergency) = emergency {
+            form.extend([
+                ("retry", retry.as_str()),
+                ("expire", &expire),
+                ("tags", &emergency.tag),
+            ]);
+            if emergency.is_ringing {
+                // If this fails, two messages ring until the tag is canceled.
+                let _ = sender.cancel_until(&emergency.tag, attempt.deadline);
+            }
+        }
+
+        let endpoint = pushover.api.clone().join("1/messages.json");
+        let response = attempt.post_form(&endpoint.with_secret(&self.0), &form)?;
+        let receipt = response.json_field("/receipt");
+        let receipt = receipt.as_ref().and_then(|value| value.as_str());
+        Ok(SendOutcome {
+            receipt: receipt.filter(|it| is_token(it)).map(str::to_owned),
+            ..response.outcome()
+        })
+    }
+
+    fn masked(&self) -> String {
+        format!("pushover:{}…", &self.0[..4])
+    }
+
+    fn endpoint(&self) -> Option<&PostUrl> {
+        None
+    }
+
+    fn identity(&self) -> String {
+        self.0.clone()
+    }
+
+    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
+        if settings.providers.pushover.is_none() {
+            return Err(Invalid::new(NOT_SET_UP));
+        }
+        Ok(())
+    }
+
+    fn recipient(&self) -> Option<String> {
+        Some(self.masked())
+    }
+
+    fn is_private(&self) -> bool {
+        true
+    }
+
+    fn has_emergencies(&self) -> bool {
+        true
+    }
+}
+
+impl Sender {
+    /// Returns `true` if this sender can check and cancel emergency messages.
+    pub fn has_emergencies(&self) -> bool {
+        self.pushover().is_ok()
+    }
+
+    /// Asks whether the emergency message with this [receipt](SendOutcome::receipt) has been
+    /// acknowledged. Blocks like [`Sender::send`], and fails with the outcome of the request.
+    pub fn is_acknowledged(&self, receipt: &str) -> Result<bool, SendOutcome> {
+        let pushover = self.pushover()?;
+        let endpoint = pushover
+            .api
+            .clone()
+            .join(&format!("1/receipts/{receipt}.json"))
+            .with_query("token", &pushover.sender);
+        let response = self.request(&endpoint, None, self.http.deadline())?;
+        Ok(response.json_field("/acknowledged") == Some(1.into()))
+    }
+
+    /// Stops the emergency messages with this [tag](crate::Emergency::tag). Blocks like
+    /// [`Sender::send`], and fails with the outcome of the request.
+    pub fn cancel_emergency(&self, tag: &str) -> Result<(), SendOutcome> {
+        self.cancel_until(tag, self.http.deadline())
+    }
+
+    fn cancel_until(&self, tag: &str, deadline: Instant) -> Result<(), SendOutcome> {
+        let pushover = self.pushover()?;
+        let path = format!("1/receipts/cancel_by_tag/{tag}.json");
+        let form = encode_form(&[("token", &pushover.sender)]);
+        self.request(&pushover.api.clone().join(&path), Some(&form), deadline)
+            .map(drop)
+    }
+
+    fn pushover(&self) -> Result<&Provider, SendOutcome> {
+        let pushover = self.settings.providers.pushover.as_ref();
+        pushover.ok_or_else(|| SendOutcome::new(Verdict::Retry(None), NOT_SET_UP))
+    }
+
+    /// Posts a form, or sends a GET request if there is none. Fails unless the service accepts it.
+    fn request(
+        &self,
+        endpoint: &PostUrl,
+        form: Option<&str>,
+        deadline: Instant,
+    ) -> Result<PostResponse, SendOutcome> {
+        let response = self.http.post(&PostRequest {
+            endpoint,
+            headers: &[FORM_HEADER],
+            body: form.map(str::as_bytes),
+            network: Network::Any,
+            hops: 1,
+            deadline,
+        })?;
+        if response.status.is_success() {
+            Ok(response)
+        } else {
+            Err(response.outcome())
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Text messages and calls, through the operator's Twilio account.
+
+use super::mail::escape_html;
+use super::notifier::{Notifier, Parsed};
+use crate::endpoint::PostUrl;
+use crate::sender::SendAttempt;
+use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome, SenderConfig, Verdict};
+use hubbub_shared::message::notification::shorten;
+use std::sync::Arc;
+
+/// With a link, a title of this size fits into two segments, each of which is billed.
+const MAX_SMS_TITLE_BYTES: usize = 140;
+/// How long a text message may wait in Twilio's queue, in seconds. The default is ten hours.
+const VALIDITY_PERIOD_S: &str = "300";
+/// The longest that a call lasts, in seconds.
+const TIME_LIMIT_S: &str = "120";
+
+const NEEDS_BASE_URL: &str = "calls are not set up; a key press needs the server option \
+                              --base-url, set to a URL that Twilio can reach";
+
+struct Phone {
+    /// In the format of E.164.
+    number: String,
+    is_call: bool,
+}
+
+pub(super) fn parse(scheme: &str, text: &str) -> Parsed {
+    Ok(Arc::new(Phone {
+        number: parse_number(text)?,
+        is_call: scheme == "call",
+    }))
+}
+
+/// Converts an international phone number to the format of E.164, such as `+12025550142`.
+pub(crate) fn parse_number(text: &str) -> Result<String, Invalid> {
+    // The trunk prefix in `+44 (0)20 …` is not dialed from abroad.
+    let number = text.replace("(0)", "").replace(['-', '.', '(', ')'], "");
+    let Some(digits) = number.strip_prefix('+').filter(|it| !it.starts_with('0')) else {
+        return Err(Invalid::new(
+            "start with the country code, such as +1 202 555 0187",
+        ));
+    };
+    if !(7..=15).contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(Invalid::new("a phone number has 7 to 15 digits"));
+    }
+    Ok(number)
+}
+
+impl Phone {
+    fn not_set_up(&self) -> String {
+        let service = if self.is_call {
+            "calls"
+        } else {
+            "text messages"
+        };
+        format!("{service} are not set up; they need the server option --twilio")
+    }
+}
+
+impl Notifier for Phone {
+    fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
+        let settings = &attempt.sender.settings;
+        let Some(twilio) = &settings.providers.twilio else {
+            return Err(SendOutcome::new(Verdict::Retry(None), &self.not_set_up()));
+        };
+
+        let (resource, content, limit) = if self.is_call {
+            let twiml = twiml(attempt.notification, settings.base_url.as_deref());
+            ("Calls.json", ("Twiml", twiml), ("TimeLimit", TIME_LIMIT_S))
+        } else {
+            let body = sms_text(attempt.notification, attempt.sender.hub_url());
+            let limit = ("ValidityPeriod", VALIDITY_PERIOD_S);
+            ("Messages.json", ("Body", body), limit)
+        };
+        let form = [
+            ("To", self.number.as_str()),
+            ("From", &twilio.sender),
+            (content.0, &content.1),
+            limit,
+        ];
+        let response = attempt.post_form(&twilio.api.clone().join(resource), &form)?;
+        Ok(response.outcome())
+    }
+
+    fn masked(&self) -> String {
+        let scheme = if self.is_call { "call" } else { "sms" };
+        format!("{scheme}:{}", self.number)
+    }
+
+    fn endpoint(&self) -> Option<&PostUrl> {
+        None
+    }
+
+    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
+        if settings.providers.twilio.is_none() {
+            return Err(Invalid(self.not_set_up()));
+        }
+        if self.is_call && settings.base_url.is_none() {
+            return Err(Invalid::new(NEEDS_BASE_URL));
+        }
+        Ok(())
+    }
+
+    fn recipient(&self) -> Option<String> {
+        // Whoever reads the alert sees this name.
+        let last_digits = &self.number[self.number.len() - 4..];
+        Some(format!("phone …{last_digits}"))
+    }
+
+    fn is_private(&self) -> bool {
+        true
+    }
+}
+
+fn sms_text(notification: &OutboundMessage, hub_url: &str) -> String {
+    // One character outside the GSM alphabet would halve the size of each segment.
+    let title = shorten(&notification.title(), MAX_SMS_TITLE_BYTES)
+        .replace("[…]", "...")
+        .replace('…', "...");
+    match notification.ack_link(hub_url) {
+        Some(link) => format!("{title}\nAcknowledge: {link}"),
+        None => format!("{title}\n{}", notification.link(hub_url)),
+    }
+}
+
+/// Returns the script of a call. Without a `base_url`, it cannot ask for a key press.
+fn twiml(notification: &OutboundMessage, base_url: Option<&str>) -> String {
+    let text = match &notification.kind {
+        OutboundKind::Verification { code, .. } => {
+            let digits: Vec<_> = code.chars().map(String::from).collect();
+            format!("Your Hubbub verification code is {}", digits.join(", "))
+        }
+        // XML cannot represent these two characters, and a title has no control characters.
+        _ => escape_html(&notification.title().replace(['\u{fffe}', '\u{ffff}'], "")),
+    };
+    let Some(link) = base_url.and_then(|url| notification.ack_link(url)) else {
+        return format!(r#"<Response><Say loop="2">{text}.</Say></Response>"#);
+    };
+
+    let which = if notification.more > 0 {
+        "the first alert"
+    } else {
+        "it"
+    };
+    format!(
+        "<Response><Gather numDigits=\"1\" timeout=\"10\" action=\"{}/call\">\
+         <Say loop=\"3\">This is Hubbub. {text}. Press 1 to acknowledge {which}.</Say></Gather>\
+         <Say>The alert is not acknowledged.</Say></Response>",
+        escape_html(&link)
+    )
+}

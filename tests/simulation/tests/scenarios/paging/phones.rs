@@ -1,0 +1,352 @@
+//! Calls, text messages, Pushover and the hub's Telegram bot. The receiver plays the services.
+
+use crate::fixture::Fixture;
+use hubbub_simulation::{Builder, DAY, HOUR, MINUTE, Receiver, SECOND, World, simulate};
+use hubbub_tests::environment::receiver::{Request, Response};
+use serde_json::{Value, json};
+use std::collections::HashMap;
+
+simulate!(
+    members_verify_phones_within_limits,
+    missing_options_are_named,
+    only_a_key_press_acknowledges_a_call,
+    paid_pages_are_limited_and_bundled,
+    warnings_leave_a_call_for_a_critical_alert,
+    hour_old_call_is_not_retried,
+    receipt_acknowledges_the_alert,
+    emergency_stops_on_any_server,
+);
+
+const HUB: &str = "https://hub.example.org";
+const CALLS: &str = "2010-04-01/Accounts/AC1/Calls.json";
+const TEXTS: &str = "2010-04-01/Accounts/AC1/Messages.json";
+const PUSHES: &str = "1/messages.json";
+const RECEIPT: &str = "1/receipts/r1.json";
+
+const CALL: &str = "call:+12025550142";
+const SMS: &str = "sms:+12025550142";
+const PUSHOVER: &str = "pushover:u123456789abcdefghijklmnopqrst";
+
+type Form = HashMap<String, String>;
+
+fn start(builder: Builder<'_>) -> Fixture {
+    Fixture::start(builder.args([
+        "--twilio=http://AC1:secret@127.0.0.1:8080?from=+12025550100",
+        "--pushover=http://app1@127.0.0.1:8080",
+        "--telegram=http://12:secret@127.0.0.1:8080",
+        &format!("--base-url={HUB}"),
+    ]))
+}
+
+/// Starts a hub that pages `ann` for the channel `ops`, through `contacts`.
+fn on_call(world: &World, repeat: &str, contacts: &[&str]) -> Fixture {
+    Receiver.set_body(PUSHES, r#"{"status":1,"receipt":"r1"}"#);
+    let mut f = start(world.hub());
+    f.run("account add root role=admin");
+    f.run("account add ann can=read=ops");
+    for contact in contacts {
+        f.run(&format!("contact add person=ann {contact}"));
+    }
+    f.run(&format!(
+        "policy set ops channels=ops repeat={repeat} person:ann"
+    ));
+    f
+}
+
+fn open(f: &mut Fixture, key: &str, priority: u8) {
+    f.run(&format!(
+        "alert open ops key={key} priority={priority} {key} is down"
+    ));
+}
+
+fn alert(f: &mut Fixture, key: &str) -> Value {
+    f.run(&format!("alerts ops {key}"))["alerts"][0].clone()
+}
+
+fn form(request: &Request) -> Form {
+    form_urlencoded::parse(&request.body).into_owned().collect()
+}
+
+/// Returns one field of each request for `path` that has arrived so far.
+fn sent(path: &str, field: &str) -> Vec<String> {
+    let requests = Receiver.take(path);
+    requests.iter().map(|it| form(it)[field].clone()).collect()
+}
+
+fn cancellation(push: &Form) -> String {
+    format!("1/receipts/cancel_by_tag/{}.json", push["tags"])
+}
+
+fn members_verify_phones_within_limits(world: &World) {
+    let mut f = start(world.hub());
+    f.run("account add root role=admin");
+    let mut ann = f.account("ann", "can=read=ops");
+    assert_eq!(
+        ann.call("contacts").json()["available"],
+        json!(["webpush", "telegram", "pushover", "sms", "call"])
+    );
+    let (_, error) = ann.call("contact add sms:202-555-0142").error();
+    assert!(error.starts_with("start with the country code"), "{error}");
+
+    // A member's messages reach the operator's addresses, although those are private.
+    ann.call("contact add telegram:42").json();
+    assert_eq!(
+        Receiver.next("bot12:secret/sendMessage").json()["chat_id"],
+        42
+    );
+
+    ann.call_json(json!({"op": "contact", "action": "add", "target": "call:+1 (202) 555-0142"}))
+        .json();
+    let request = Receiver.next(CALLS);
+    assert_eq!(request.headers["authorization"], "Basic QUMxOnNlY3JldA==");
+    let call = form(&request);
+    assert_eq!(
+        [&call["To"], &call["From"]],
+        ["+12025550142", "+12025550100"]
+    );
+    let spoken =
+        call["Twiml"].strip_prefix(r#"<Response><Say loop="2">Your Hubbub verification code is "#);
+    let digits: Vec<_> = spoken.unwrap()[..16].split(", ").collect();
+    assert_eq!(digits.len(), 6);
+    ann.call(&format!("contact verify {CALL} {}", digits.concat()))
+        .json();
+
+    ann.call(&format!("contact add {SMS}")).json();
+    ann.call("contact add sms:+12025550143").json();
+    assert_eq!(ann.call("contact add sms:+12025550144").code(), "too-many");
+    ann.call(&format!("contact verify {SMS}")).json();
+    assert_eq!(
+        ann.call(&format!("contact verify {SMS}")).code(),
+        "rate-limited"
+    );
+    assert_eq!(Receiver.take(TEXTS).len(), 3);
+
+    // Four codes have been paid for.
+    for _ in 0..6 {
+        ann.call("contact test").json();
+    }
+    assert_eq!(ann.call("contact test").code(), "rate-limited");
+    assert_eq!(Receiver.take(CALLS).len(), 6);
+    world.fast_forward(2 * HOUR);
+    let token = f.run("token create ann")["token"].clone();
+    let mut ann = f.login(token.as_str().unwrap());
+    assert_eq!(
+        ann.call(&format!("contact verify {SMS}")).code(),
+        "rate-limited"
+    );
+
+    f.run("msg ann lunch?");
+    world.fast_forward(DAY);
+    assert!(Receiver.take(CALLS).is_empty() && Receiver.take(TEXTS).is_empty());
+    let mut ann = f.login(token.as_str().unwrap());
+    ann.call("contact test").json();
+    let (_, error) = f.operator.call(&format!("route add ops {SMS}")).error();
+    assert!(error.contains("only page"), "{error}");
+}
+
+fn missing_options_are_named(world: &World) {
+    let twilio = "--twilio=http://AC1:secret@127.0.0.1:8080?from=%2B12025550100";
+    let mut f = Fixture::start(world.hub().args([twilio]));
+    let mut ann = f.account("ann", "role=admin");
+    assert_eq!(
+        ann.call("contacts").json()["available"],
+        json!(["webpush", "sms"])
+    );
+    for (target, option) in [
+        (CALL, "--base-url"),
+        (PUSHOVER, "--pushover"),
+        ("telegram:42", "--telegram"),
+    ] {
+        let (_, error) = ann.call(&format!("contact add {target}")).error();
+        assert!(
+            error.contains("not set up; ") && error.contains(option),
+            "{error}"
+        );
+    }
+}
+
+fn only_a_key_press_acknowledges_a_call(world: &World) {
+    let mut f = on_call(world, "1h", &[CALL, SMS, PUSHOVER]);
+    f.run("alert open ops key=db </Say> & more");
+    let twiml = form(&Receiver.next(CALLS))["Twiml"].clone();
+    assert!(
+        twiml.contains("Alert: &lt;/Say&gt; &amp; more (ops). Press 1"),
+        "{twiml}"
+    );
+    let action = twiml
+        .split('"')
+        .find_map(|part| part.strip_prefix(HUB))
+        .unwrap();
+    let link = action.strip_suffix("/call").unwrap();
+
+    let text = form(&Receiver.next(TEXTS));
+    let start = format!("Alert: </Say> & more (ops)\nAcknowledge: {HUB}/v1/ack/");
+    assert!(text["Body"].starts_with(&start), "{text:?}");
+    assert_eq!(text["ValidityPeriod"], "300");
+    let push = form(&Receiver.next(PUSHES));
+
+    let post = |f: &Fixture, path: &str, body: &str| {
+        let header = "Content-Type: application/x-www-form-urlencoded";
+        f.hub.http(&format!("POST {path}"), &[header], body)
+    };
+    for body in ["", "CallStatus=completed", "Digits=", "Digits=7"] {
+        assert_eq!(post(&f, action, body).status, 200);
+    }
+    assert_eq!(post(&f, &format!("{link}A/call"), "Digits=1").status, 404);
+    world.advance(30 * SECOND);
+    assert_eq!(alert(&mut f, "db")["state"], "open");
+    assert!(Receiver.take(&cancellation(&push)).is_empty());
+
+    assert_eq!(post(&f, action, "CallSid=CA1&Digits=1").status, 200);
+    assert_eq!(alert(&mut f, "db")["acked_by"], "ann");
+    world.advance(30 * SECOND);
+    assert_eq!(sent(&cancellation(&push), "token"), ["app1"]);
+
+    // Only the free method learns of the resolution.
+    f.run("alert resolve ops key=db");
+    world.fast_forward(HOUR);
+    assert_eq!(sent(PUSHES, "priority"), ["-1"]);
+    assert!(Receiver.take(CALLS).is_empty() && Receiver.take(TEXTS).is_empty());
+}
+
+fn paid_pages_are_limited_and_bundled(world: &World) {
+    let mut f = on_call(world, "1h", &[CALL, SMS]);
+    let _other = start(world.hub_named("other"));
+
+    // A critical alert opens every 20 seconds for 6 minutes, with a crash in between.
+    let mut calls = Vec::new();
+    for number in 0..18 {
+        if number == 10 {
+            f.hub.kill();
+            f = start(world.hub());
+        }
+        open(&mut f, &format!("db{number}"), 5);
+        world.advance(20 * SECOND + SECOND / 2);
+        calls.extend(
+            sent(CALLS, "Twiml")
+                .into_iter()
+                .map(|twiml| (number, twiml)),
+        );
+    }
+    assert_eq!(
+        Vec::from_iter(calls.iter().map(|(number, _)| *number)),
+        [0, 2, 5]
+    );
+    assert!(
+        calls[2].1.contains("db3 is down (ops) and 2 more alerts"),
+        "{calls:?}"
+    );
+    assert_eq!(Receiver.take(TEXTS).len(), 5);
+
+    world.fast_forward(8 * MINUTE);
+    assert!(Receiver.take(CALLS).is_empty() && Receiver.take(TEXTS).is_empty());
+    world.fast_forward(10 * MINUTE);
+    let calls = sent(CALLS, "Twiml");
+    assert!(
+        calls.len() == 1 && calls[0].contains("and 11 more alerts"),
+        "{calls:?}"
+    );
+    let texts = sent(TEXTS, "Body");
+    assert!(
+        texts.len() == 1 && texts[0].contains("and 5 more alerts"),
+        "{texts:?}"
+    );
+}
+
+fn warnings_leave_a_call_for_a_critical_alert(world: &World) {
+    let mut f = on_call(world, "1h", &[CALL]);
+    for key in ["a", "b", "c"] {
+        open(&mut f, key, 3);
+        world.fast_forward(2 * MINUTE);
+    }
+    assert_eq!(Receiver.take(CALLS).len(), 2);
+
+    open(&mut f, "db", 5);
+    world.advance(2 * SECOND);
+    assert!(sent(CALLS, "Twiml")[0].contains("db is down"));
+}
+
+fn hour_old_call_is_not_retried(world: &World) {
+    let mut f = on_call(world, "30m", &[CALL]);
+    Receiver.respond(CALLS, Response::Status(503));
+    open(&mut f, "db", 5);
+    // Refused attempts do not count toward the limit.
+    world.fast_forward(5 * MINUTE);
+    assert!(Receiver.take(CALLS).len() > 5);
+
+    f.hub.kill();
+    Receiver.respond(CALLS, Response::OK);
+    world.fast_forward(HOUR);
+    let _f = start(world.hub());
+    world.fast_forward(31 * MINUTE);
+    let calls = sent(CALLS, "Twiml");
+    assert!(
+        calls.len() == 1 && calls[0].contains("Still open: db"),
+        "{calls:?}"
+    );
+}
+
+fn receipt_acknowledges_the_alert(world: &World) {
+    let mut f = on_call(world, "1m", &[PUSHOVER]);
+    f.run(&format!("route add news {PUSHOVER}"));
+    f.run("alert open news priority=5 only forwarded");
+    assert_eq!(form(&Receiver.next(PUSHES))["priority"], "1");
+    open(&mut f, "disk", 3);
+    assert_eq!(form(&Receiver.next(PUSHES))["priority"], "0");
+    f.run("alert ack ops key=disk");
+
+    Receiver.set_body(RECEIPT, r#"{"status":1,"acknowledged":0}"#);
+    open(&mut f, "db", 4);
+    let push = form(&Receiver.next(PUSHES));
+    assert_eq!(
+        [&push["priority"], &push["retry"], &push["expire"]],
+        ["2", "60", "3000"]
+    );
+    assert!(Receiver.take(&cancellation(&push)).is_empty());
+
+    // A repeat replaces the message that is ringing.
+    world.advance(90 * SECOND);
+    assert_eq!(sent(PUSHES, "tags"), [push["tags"].as_str()]);
+    assert_eq!(Receiver.take(&cancellation(&push)).len(), 1);
+    assert!((5..=12).contains(&Receiver.take(RECEIPT).len()));
+    assert_eq!(alert(&mut f, "db")["state"], "open");
+
+    Receiver.set_body(RECEIPT, r#"{"status":1,"acknowledged":1}"#);
+    world.advance(12 * SECOND);
+    assert_eq!(alert(&mut f, "db")["acked_by"], "ann");
+    world.fast_forward(HOUR);
+    assert_eq!(Receiver.take(RECEIPT).len(), 1);
+    assert!(Receiver.take(PUSHES).is_empty());
+}
+
+fn emergency_stops_on_any_server(world: &World) {
+    on_call(world, "1h", &[PUSHOVER]).hub.stop();
+    // The first message times out, and so has no receipt.
+    Receiver.respond(PUSHES, Response::Hold);
+    let delete = format!("contact delete person=ann {PUSHOVER}");
+    for (key, command) in [
+        ("a", "alert ack ops key=a"),
+        ("b", "alert resolve ops key=b"),
+        ("c", "silence ops 1m"),
+        ("d", &delete),
+    ] {
+        let mut f = start(world.hub());
+        Receiver.take(PUSHES);
+        open(&mut f, key, 5);
+        let push = form(&Receiver.next(PUSHES));
+        world.advance(SECOND);
+        f.hub.kill();
+        Receiver.respond(PUSHES, Response::OK);
+
+        let path = cancellation(&push);
+        Receiver.respond(&path, Response::Status(500));
+        let mut f = start(world.hub_named("other"));
+        f.run(command);
+        Receiver.next(&path);
+        Receiver.respond(&path, Response::OK);
+        world.advance(25 * SECOND);
+        assert_eq!(Receiver.take(&path).len(), 1, "{command}");
+        f.run(&format!("alert resolve ops key={key}"));
+        world.fast_forward(2 * MINUTE);
+    }
+}
