@@ -51,28 +51,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not linked to all of its peers"
           description: "Messages are not forwarded between unlinked servers. Run hubbub servers to see the state of each peer."
-      # Every server reports the routes and queues of the whole cluster, so these rules take the maximum.
-      # Send them to a receiver other than the hub, whose routes may be the ones that fail.
-      - alert: HubbubRoutesFailing
-        expr: max by (job) (hubbub_routes{state="failing"}) > 0
+      # Every server reports the destinations and queues of the whole cluster, so these rules take the maximum.
+      # Send them to a receiver other than the hub, whose destinations may be the ones that fail.
+      - alert: HubbubDestinationsFailing
+        expr: max by (job) (hubbub_destinations{state="failing"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} routes are failing"
-          description: "Notifications are not reaching their targets. Run hubbub routes to see the last error of each route."
+          summary: "{{ $value }} routes, contact methods or targets of escalation policies are failing"
+          description: "Notifications are not reaching their targets. Run hubbub route list, hubbub contact list and hubbub oncall to find them."
       - alert: HubbubDeliveryBacklog
-        expr: max by (job) (hubbub_queue_jobs{kind="route"}) > 1000
+        expr: max by (job) (hubbub_queue_jobs{kind="delivery"}) > 1000
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} deliveries are waiting"
-          description: "A target is down or slower than its channel. Run hubbub routes to see the backlog of each route."
+          description: "A target is down or slower than its channel. Run hubbub route list and hubbub contact list to see the backlogs."
       - alert: HubbubDeliveriesRejected
         expr: sum by (job, kind) (increase(hubbub_deliveries_total{result="rejected"}[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.kind }} targets are rejecting notifications"
-          description: "Run hubbub routes to see the last error of each route."
+          description: "Run hubbub route list, hubbub contact list and hubbub oncall to find them."
       - alert: HubbubAlertsUnacknowledged
         expr: max by (job) (hubbub_alerts{state="open"}) > 0
         for: 1h

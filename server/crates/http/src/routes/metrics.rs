@@ -28,7 +28,7 @@ const QUEUES: [(&str, &str); 5] = [
     ("schedule", schedule::QUEUE),
     ("inbox", "inbox/%"),
     ("mqtt", "mqtt/session/%"),
-    ("route", "route/%"),
+    ("delivery", "route/%"),
 ];
 /// The maximum number of jobs to count for each kind of queue. Counting this many is estimated to
 /// occupy a database connection for 10 ms.
@@ -294,7 +294,11 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     let help = "Jobs in the cluster's durable queues, counted up to 100,000 per kind";
     registry.register("queue_jobs", help, gauges("kind", counts.jobs));
     for (name, help, values) in [
-        ("routes", "Routes in the cluster", counts.routes),
+        (
+            "destinations",
+            "Routes, contact methods and outside targets of escalation policies",
+            counts.destinations,
+        ),
         ("alerts", "Unresolved alerts in the cluster", counts.alerts),
         ("monitors", "Monitors in the cluster", counts.monitors),
     ] {
@@ -306,7 +310,7 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
 #[derive(Default)]
 struct StoredCounts {
     jobs: Vec<(&'static str, i64)>,
-    routes: Vec<(&'static str, i64)>,
+    destinations: Vec<(&'static str, i64)>,
     alerts: Vec<(&'static str, i64)>,
     monitors: Vec<(&'static str, i64)>,
 }
@@ -320,12 +324,13 @@ impl StoredCounts {
             .map(depth)
             .collect::<Result<_, Error>>()?;
 
-        let [ok, failing, ended] = destinations::count_by_state(sql)?.map(|count| count as i64);
+        let states = ["unverified", "untested", "ok", "failing", "ended"];
+        let counts = destinations::count_by_state(sql)?.map(|count| count as i64);
         let [open, acked] = alerts::count_unresolved(sql)?.map(|count| count as i64);
         let [up, down] = monitors::count_by_state(sql)?.map(|count| count as i64);
         Ok(StoredCounts {
             jobs,
-            routes: vec![("ok", ok), ("failing", failing), ("ended", ended)],
+            destinations: states.into_iter().zip(counts).collect(),
             alerts: vec![("open", open), ("acked", acked)],
             monitors: vec![("up", up), ("down", down)],
         })

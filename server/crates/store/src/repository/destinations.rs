@@ -190,14 +190,16 @@ pub fn failing(
     ids(&sql.query(select, &[&destinations, &since_ms])?)
 }
 
-/// Returns the number of destinations that work, that are failing and that have ended.
-pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 3], Error> {
-    let select = "SELECT count(CASE WHEN NOT is_ended AND NOT is_failing THEN 1 END),
-            count(CASE WHEN NOT is_ended AND is_failing THEN 1 END),
-            count(CASE WHEN is_ended THEN 1 END)
-        FROM destination";
-    let row = sql.query_one(select, &[])?;
-    Ok([row.get(0)?, row.get(1)?, row.get(2)?])
+/// Returns the number of destinations that are unverified, untested, working, failing and ended.
+pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 5], Error> {
+    let select = "SELECT CAST(CASE WHEN NOT is_verified THEN 0 WHEN is_ended THEN 4
+            WHEN is_failing THEN 3 WHEN success_ms IS NULL THEN 1 ELSE 2 END AS BIGINT), count(*)
+        FROM destination GROUP BY 1";
+    let mut counts = [0; 5];
+    for row in sql.query(select, &[])? {
+        counts[row.get::<usize>(0)?] = row.get(1)?;
+    }
+    Ok(counts)
 }
 
 /// Returns `true` if the account with this case-folded name and serial number exists.
