@@ -227,6 +227,7 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
         Op::Edit | Op::Redact | Op::Conversation | Op::Private => true,
         Op::Profile => command.value("display_name").is_some(),
         Op::Route | Op::Alert | Op::Silence | Op::Monitor => true,
+        Op::Contact | Op::Rotation | Op::Policy => true,
         Op::Topic => command.value("topic").is_some(),
         Op::Welcome => command.value("text").is_some(),
         Op::Name => command.value("name").is_some(),
