@@ -122,13 +122,12 @@ fn describe(
 }
 
 fn parse_source(text: &str) -> Result<Pattern> {
-    let pattern = Pattern::parse(text)?;
-    if pattern.as_str().starts_with(SubjectKind::Person.prefix()) {
+    if text.starts_with(SubjectKind::Person.prefix()) {
         let message =
             "a route starts at a channel; to say how a person is reached, use contact add";
         return Err(ProtocolError::bad_argument(message));
     }
-    Ok(pattern)
+    Pattern::parse(text)
 }
 
 fn add(draft: &mut Draft<'_>) -> ChangeResult<RouteReply> {
