@@ -8,7 +8,7 @@ use super::transport::{HttpActivity, SharedSocket, Transport};
 use futures::future::{BoxFuture, FutureExt};
 use hubbub_hub::{Client, Pipe, Stream, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
-use hubbub_net::writer::{Recipient, Writer};
+use hubbub_net::writer::{WriteTarget, Writer};
 use hubbub_runtime::{rt, supervisor};
 use hubbub_shared::clock;
 use hyper::body::Incoming;

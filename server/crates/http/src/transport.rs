@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes};
 use hubbub_hub::{Client, Hub, Pipe, Stream};
 use hubbub_net::connection_handler::{classify_read_error, return_read_buffer, take_read_buffer};
-use hubbub_net::writer::Recipient;
+use hubbub_net::writer::WriteTarget;
 use hubbub_shared::clock;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use parking_lot::Mutex;

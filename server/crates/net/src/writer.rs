@@ -326,7 +326,7 @@ enum WriteStatus {
 }
 
 /// A client or peer (another server) whose outbox the [`Writer`] flushes.
-pub trait Recipient: Clone + Send + 'static {
+pub trait WriteTarget: Clone + Send + 'static {
     fn outbox(&self) -> &Outbox;
     /// Returns the stream to write to, or `None` in tests.
     fn output(&self) -> Option<&dyn Stream>;
@@ -338,7 +338,7 @@ pub trait Recipient: Clone + Send + 'static {
     fn on_stalled(&self, writer: &Arc<Writer>, timeout: Duration);
 }
 
-impl Recipient for Arc<Client> {
+impl WriteTarget for Arc<Client> {
     fn outbox(&self) -> &Outbox {
         &self.outbox
     }
@@ -370,7 +370,7 @@ impl Recipient for Arc<Client> {
     }
 }
 
-impl Recipient for Arc<dyn Remote> {
+impl WriteTarget for Arc<dyn Remote> {
     fn outbox(&self) -> &Outbox {
         Remote::outbox(&**self)
     }
@@ -399,7 +399,7 @@ impl Writer {
     /// of bytes written.
     ///
     /// Must be called by the task whose push returned [`hubbub_hub::outbox::PushResult::Flush`].
-    pub fn flush(self: &Arc<Self>, recipient: &impl Recipient) -> usize {
+    pub fn flush(self: &Arc<Self>, recipient: &impl WriteTarget) -> usize {
         let mut completed = Chunk::default();
         let mut bytes = 0;
         loop {
@@ -432,7 +432,7 @@ impl Writer {
 
     /// Writes whenever the stream is writable, until the outbox is empty, the recipient stalls or
     /// the connection fails.
-    async fn drain<R: Recipient>(self: Arc<Self>, recipient: R, mut chunk: Chunk) {
+    async fn drain<R: WriteTarget>(self: Arc<Self>, recipient: R, mut chunk: Chunk) {
         let stall_timeout = Duration::from_secs(self.hub.limits.stall_timeout_s);
         let mut close_deadline: Option<Instant> = None;
         loop {
@@ -477,7 +477,7 @@ impl Writer {
         }
     }
 
-    fn try_write(&self, recipient: &impl Recipient, chunk: &mut Chunk) -> WriteStatus {
+    fn try_write(&self, recipient: &impl WriteTarget, chunk: &mut Chunk) -> WriteStatus {
         let Some(stream) = recipient.output() else {
             return WriteStatus::Failed;
         };
@@ -517,14 +517,14 @@ impl Writer {
 
 /// Half-closes the stream after the final message. The read task waits for the client to close its
 /// side.
-fn shutdown_write(recipient: &impl Recipient) {
+fn shutdown_write(recipient: &impl WriteTarget) {
     if let Some(stream) = recipient.output() {
         stream.shutdown(Shutdown::Write);
     }
 }
 
 /// Aborts a failed connection and wakes its read task.
-fn abort(recipient: &impl Recipient) {
+fn abort(recipient: &impl WriteTarget) {
     recipient.outbox().fail();
     recipient.wake();
     if let Some(stream) = recipient.output() {
