@@ -61,13 +61,13 @@ impl Network {
         };
         if !may_be_public {
             return Err(Invalid::new(
-                "only an admin's route may reach a private address; use a public one, such as \
+                "only an admin may add a target with a private address; use a public one, such as \
                  https://example.org/hook",
             ));
         }
         if url.scheme() != "https" {
             return Err(Invalid::new(
-                "only an admin's route may use unencrypted HTTP; use a URL such as \
+                "only an admin may add a target with unencrypted HTTP; use a URL such as \
                  https://example.org/hook",
             ));
         }

@@ -296,7 +296,7 @@ struct PolicyResolver {
 type DnsCache = HashMap<(String, u16), (Instant, Vec<SocketAddr>)>;
 
 #[derive(Debug, thiserror::Error)]
-#[error("the host has a private address, which only an admin's route may reach")]
+#[error("the host has a private address, which only a target that an admin has added may reach")]
 struct PrivateAddress;
 
 impl PolicyResolver {
