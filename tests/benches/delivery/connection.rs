@@ -86,6 +86,10 @@ impl Connection {
     pub(crate) fn add_route(&mut self, source: &str, target: &str) -> Result<()> {
         self.call(json!({ "op": "route", "action": "add", "source": source, "target": target }))
     }
+
+    pub(crate) fn add_contact(&mut self, person: &str, target: &str) -> Result<()> {
+        self.call(json!({ "op": "contact", "action": "add", "person": person, "target": target }))
+    }
 }
 
 /// Encodes a command that publishes `text` without asking for a reply.

@@ -84,7 +84,7 @@ fn start_variants(backend: Backend, before: Option<&Path>) -> Result<Vec<Variant
     variants.push(Variant::new("no routes", Server::start(backend)?)?);
 
     let routed = Variant::new(
-        "100 routes elsewhere, and a person's route",
+        "100 routes elsewhere, and a contact method",
         Server::start(backend)?,
     )?;
     let mut operator = Connection::open(&routed.server.hub)?;
@@ -92,14 +92,14 @@ fn start_variants(backend: Backend, before: Option<&Path>) -> Result<Vec<Variant
         operator.add_route(&format!("builds.{index}"), UNUSED_URL)?;
         operator.add_route(&format!("teams.{index}.>"), UNUSED_URL)?;
     }
-    operator.add_route("person:ann", UNUSED_URL)?;
+    operator.add_contact("ann", UNUSED_URL)?;
     variants.push(routed);
     Ok(variants)
 }
 
 impl Variant {
-    /// Adds an account, which a person's route needs. Every hub gets it, so that they differ only
-    /// in their routes.
+    /// Adds an account, which a contact method needs. Every hub gets it, so that they differ only
+    /// in their destinations.
     fn new(name: &'static str, server: Server) -> Result<Variant> {
         Connection::open(&server.hub)?.call(json!({
             "op": "account", "action": "add", "name": "ann", "role": "admin",

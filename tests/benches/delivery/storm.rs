@@ -23,8 +23,10 @@ pub(crate) fn measure(_: &Options, backend: Backend, report: &mut Report) -> Res
     let mut operator = Connection::open(&server.hub)?;
     let arrivals = Arc::<Arrivals>::default();
     operator.call(json!({ "op": "account", "action": "add", "name": "ann", "role": "admin" }))?;
-    operator.add_route("person:ann", &Receiver::start(&arrivals)?.url())?;
-    operator.add_route(CHANNEL, "person:ann")?;
+    operator.add_contact("ann", &Receiver::start(&arrivals)?.url())?;
+    operator.call(json!({
+        "op": "policy", "action": "set", "name": "ops", "channels": CHANNEL, "steps": ["person:ann"],
+    }))?;
 
     // The critical alerts have the lowest numbers.
     let mut senders = Vec::new();

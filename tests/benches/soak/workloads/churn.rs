@@ -74,6 +74,8 @@ fn mqtt_session(worker: &mut Worker, tokens: &Tokens) {
 
 /// Creates and deletes one of each kind of object.
 fn configuration(worker: &mut Worker, tokens: &Tokens) {
+    const UNUSED_URL: &str = "http://127.0.0.1:9/";
+
     worker.pause(10_000);
     let name = new_name(worker);
     let mut client = Client::connect(worker.addrs().client, Encoding::Json);
@@ -84,6 +86,11 @@ fn configuration(worker: &mut Worker, tokens: &Tokens) {
     for command in [
         format!("token delete {token}"),
         format!("account add u{name} {PASSWORD}"),
+        format!("contact add person=u{name} {UNUSED_URL}"),
+        format!("rotation set r{name} u{name}"),
+        format!("policy set p{name} channels=rooms.{name} rotation:r{name} 5m={UNUSED_URL}"),
+        format!("policy delete p{name}"),
+        format!("rotation delete r{name}"),
         format!("account delete u{name}"),
         format!("publish durable.builds.{name} started"),
         format!("create teams.{name}"),
@@ -94,8 +101,8 @@ fn configuration(worker: &mut Worker, tokens: &Tokens) {
         format!("silence rooms.{name} 10s"),
         format!("schedule rooms.{name} key=later 1m hello"),
         format!("cancel channel=rooms.{name} key=later"),
-        format!("route add rooms.{name} person:bob"),
-        format!("route delete rooms.{name} person:bob"),
+        format!("route add rooms.{name} {UNUSED_URL}"),
+        format!("route delete rooms.{name} {UNUSED_URL}"),
         format!("subscribe rooms.{name} group={name} ack=on"),
         format!("group delete {name} rooms.{name}"),
     ] {

@@ -1,4 +1,4 @@
-//! Routes to a webhook receiver that sometimes fails, alerts, and monitors.
+//! Routes and an escalation policy to a webhook receiver that sometimes fails, alerts, and monitors.
 
 use super::{Spawner, Tokens, array, string};
 use crate::ledger::{Promise, find_tag, tag};
@@ -13,14 +13,15 @@ const ALERTS: &str = "alerts.ops";
 const FLAKY_MONITOR: &str = "beats.flaky";
 const STEADY_MONITORS: usize = 5;
 
-/// The receiver's paths, with the source and the options of the route to each.
-const ROUTES: [(&str, &str, &str); 5] = [
-    ("ordinary", "hooks.>", ""),
-    ("durable", "durable.hooks", ""),
-    ("pages", ALERTS, ""),
-    ("escalations", ALERTS, " after=5s"),
-    ("monitors", FLAKY_MONITOR, ""),
+/// The receiver's paths, with the source of the route to each.
+const ROUTES: [(&str, &str); 4] = [
+    ("ordinary", "hooks.>"),
+    ("durable", "durable.hooks"),
+    ("pages", ALERTS),
+    ("monitors", FLAKY_MONITOR),
 ];
+/// The receiver's path that an escalation policy pages.
+const ESCALATIONS: &str = "escalations";
 
 /// The receiver fails for [`OUTAGE_S`] in each period of this many seconds. A route's second retry,
 /// after about 35 s, never meets the next outage.
@@ -29,12 +30,14 @@ const OUTAGE_S: u64 = 4;
 
 pub(super) fn start(spawner: &mut Spawner<'_>, operator: &mut Client) {
     let receiver = Receiver::start();
-    for (path, source, options) in ROUTES {
+    for (path, source) in ROUTES {
         let url = receiver.url(path);
-        operator
-            .call(&format!("route add {source} {url}{options}"))
-            .ok();
+        operator.call(&format!("route add {source} {url}")).ok();
     }
+    let url = receiver.url(ESCALATIONS);
+    operator
+        .call(&format!("policy set ops channels={ALERTS} 5s={url}"))
+        .ok();
     let mut add_monitor = |channel: &str, every: &str| {
         let reply = operator.call(&format!("monitor add {channel} every={every}"));
         let url = string(&reply.json()["ping_url"]);
@@ -83,7 +86,11 @@ fn receive(worker: &mut Worker, receiver: &Receiver, elapsed_s: u64) {
     } else {
         Response::OK
     };
-    for (path, ..) in ROUTES {
+    for path in ROUTES
+        .map(|(path, _)| path)
+        .into_iter()
+        .chain([ESCALATIONS])
+    {
         receiver.respond(path, response);
         for request in receiver.take(path) {
             // A held request is accepted when the outage ends.
@@ -103,7 +110,7 @@ fn record(worker: &Worker, path: &str, request: &Request) {
         ("ordinary" | "durable", "message") => (&body["data"], Promise::Webhook),
         ("pages", "alert.opened") => (&body["alert"]["key"], Promise::AlertPage),
         ("pages", "alert.resolved") => (&body["alert"]["key"], Promise::AlertResolution),
-        ("escalations", "alert.escalated") => (&body["alert"]["key"], Promise::AlertEscalation),
+        (ESCALATIONS, "alert.escalated") => (&body["alert"]["key"], Promise::AlertEscalation),
         ("monitors", "alert.opened") => {
             for (id, _) in ledger.awaiting(Promise::MissedHeartbeat, Duration::from_secs(3)) {
                 ledger.arrive(id, Promise::MissedHeartbeat);
