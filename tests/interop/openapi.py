@@ -186,7 +186,7 @@ def server():
 
 def alerting():
     # The hub is its own webhook receiver.
-    route = command("route", action="add", source="ops", target=f"http://{ADDRESS}/hooks", after="0s", repeat="1h")["route"]
+    route = command("route", action="add", source="ops", target=f"http://{ADDRESS}/hooks")["route"]
     assert command("route", action="test", route_id=route["id"])["results"][0]["accepted"]
     alert = command("alert", action="open", channel="ops", key="db1", title="db1", text="disk full")["alert"]
     wait_until(lambda: query("alerts", alert_id=alert["id"])["alerts"][0].get("deliveries"))
@@ -245,6 +245,27 @@ def people():
     assert query("members", channel="leads")["members"] == ["bob"]
 
 
+def on_call():
+    hook = f"http://:{TOKEN}@{ADDRESS}/hooks"
+    contact = command("contact", action="add", person="bob", target=hook, label="Pager", priority="2")["contact"]
+    assert command("contact", action="test", person="bob")["results"][0]["accepted"]
+    assert query("contacts", person="bob")["contacts"][0]["state"] == "ok"
+    command("rotation", action="set", name="day", people=["ann", "bob"], every="1d", tz="UTC")
+    assert command("rotation", action="override", name="day", people=["bob"], **{"for": "1h"})["rotation"]["overrides"]
+    assert query("rotations", name="day")["rotations"][0]["shifts"]
+
+    policy = {"action": "set", "name": "leads", "channels": "leads", "steps": ["person:ann", f"5m=rotation:day,{hook}"]}
+    assert command("policy", dry_run=True, preview={"priority": 4}, **policy)["follows"] == "leads"
+    assert command("policy", repeat="10m", **policy)["secrets"]
+    assert command("policy", action="test", name="leads")["results"][0]["accepted"]
+    assert query("policies")["policies"] and query("oncall", channel="leads")["problems"]
+    assert command("alert", action="open", channel="leads", text="disk full")["alert"]["skipped"]
+    command("alert", action="resolve", channel="leads")
+    assert command("contact", action="delete", target=str(contact["id"]))["warning"]
+    command("policy", action="delete", name="leads")
+    command("rotation", action="delete", name="day")
+
+
 def conversations():
     bob = client(ADDRESS, command("token", action="create", of="bob")["token"])
     command("conversation", bob, action="add", channel="leads", notify="mentions")
@@ -257,7 +278,7 @@ def conversations():
     command("redact", bob, **sent)
 
 
-for scenario in (ntfy_api, channels, mqtt, server, alerting, inbound_webhooks, accounts, people, conversations):
+for scenario in (ntfy_api, channels, mqtt, server, alerting, inbound_webhooks, accounts, people, on_call, conversations):
     scenario()
 command("drain")
 command("shutdown", client(SECOND_ADDRESS, SECOND_TOKEN))

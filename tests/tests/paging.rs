@@ -7,7 +7,7 @@
 use hubbub_tests::client::http;
 use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::process::third_party::{install_dir, program, python};
-use hubbub_tests::{Hub, Program, Socket, hub, port, wait};
+use hubbub_tests::{Backend, Encoding, Hub, Program, Socket, hub, port, wait};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -20,11 +20,7 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
     let mut relay = MailRelay::start();
     let addr = port::reserve();
     let base_url = format!("http://{addr}");
-    let builder = hub::builder()
-        .listen(addr)
-        .args(["--base-url", &base_url, "--smtp", &relay.url])
-        .args(["--smtp-from", "hub@example.org"])
-        .env("SSL_CERT_FILE", relay.certificate.to_str().unwrap());
+    let builder = relay.configure(hub::builder().listen(addr).args(["--base-url", &base_url]));
     let (hub, token) = with_accounts(builder.start());
     let alertmanager = Alertmanager::start(json!({
         "webhook_configs": [{
@@ -33,14 +29,12 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
         }],
     }));
     let mut firefox = Firefox::start(&base_url);
-    for mut route in [
-        json!({"source": "ops", "target": "person:ann", "repeat": "30s"}),
-        json!({"source": "ops", "target": "person:bob", "after": "1s"}),
-        json!({"source": "person:bob", "target": "mailto:bob@example.org"}),
-        json!({"source": "control", "target": "person:ann", "repeat": "30s"}),
+    for command in [
+        "contact add person=bob mailto:bob@example.org",
+        "policy set ops channels=ops repeat=30s person:ann 1s=person:bob",
+        "policy set control channels=control repeat=30s person:ann",
     ] {
-        route["action"] = json!("add");
-        call(&hub, "route", route);
+        hub.operator().call(command).ok();
     }
 
     // Ann is paged, and does not react.
@@ -112,6 +106,53 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
             "bob mail escalated accepted",
             "bob mail resolved accepted",
         ]
+    );
+}
+
+#[test]
+fn member_verifies_a_mail_address_and_is_paged_there() {
+    let mut relay = MailRelay::start();
+    let storage = Backend::Postgres.storage();
+    let builder = storage
+        .hub()
+        .args(["--base-url", "https://hub.example.org"]);
+    let (hub, _) = with_accounts(relay.configure(builder).start());
+    let mut operator = hub.operator();
+    operator
+        .call("account add mia role=member correct-horse")
+        .ok();
+    operator.call("policy set ops channels=ops person:mia").ok();
+    let mut mia = hub.client(Encoding::Json);
+    mia.call("login mia correct-horse").ok();
+
+    let added = mia.call("contact add mailto:mia@example.org");
+    let id = &added.json()["contact"]["id"];
+    assert_eq!(added.json()["contact"]["state"], "unverified");
+    let mail = relay.next_mail();
+    assert_eq!(mail["to"], json!(["mia@example.org"]));
+    let code = mail["subject"]
+        .as_str()
+        .unwrap()
+        .rsplit(' ')
+        .next()
+        .unwrap();
+    let link = format!("https://hub.example.org/?contacts={id}-{code}");
+    assert!(mail["text"].as_str().unwrap().contains(&link), "{mail}");
+
+    // Until then, the address may be a stranger's.
+    operator.call("msg mia too early").ok();
+    assert_eq!(mia.call("contact test").code(), "bad-argument");
+    let wrong = mia.call(&format!("contact verify {id} 0{code}"));
+    assert_eq!(wrong.code(), "bad-argument");
+    assert_eq!(storage.sql("SELECT code_attempts FROM destination"), ["1"]);
+    let verified = mia.call(&format!("contact verify {id} {code}"));
+    assert_eq!(verified.json()["contact"]["state"], "ok");
+
+    operator.call(&format!("alert open ops {SUMMARY}")).ok();
+    let page = relay.next_mail();
+    assert!(
+        page["subject"].as_str().unwrap().contains(SUMMARY),
+        "{page}"
     );
 }
 
@@ -274,8 +315,14 @@ fn http_ece_decrypts_push_of_maximum_size() {
     let key = call(&hub, "pushkey", json!({}))["key"].take();
     let mut device = python("paging/decrypt_push.py", &[key.as_str().unwrap()]);
     let target = next_report(&mut device)["target"].take();
-    add_route(&hub, "person:ann", target.as_str().unwrap());
-    add_route(&hub, "ops", "person:ann");
+    call(
+        &hub,
+        "contact",
+        json!({"action": "add", "person": "ann", "target": target}),
+    );
+    let mut ann = hub.client(Encoding::Json);
+    ann.call("login ann correct-horse").ok();
+    ann.call("conversation add ops notify=all").ok();
 
     // Characters that grow in UTF-8 or in JSON, followed by ones that can fill the last byte.
     let start = "ü\"🎉\\".repeat(100);
@@ -342,8 +389,8 @@ const FIRING: &str = "2200-01-01T00:00:00Z";
 fn paged_by_alertmanager() -> (Hub, Receiver, Value) {
     let hub = Hub::start();
     let receiver = Receiver::start();
-    let route = format!("route add ops {} after=0s", receiver.url("pager"));
-    hub.operator().call(&route).ok();
+    let policy = format!("policy set ops channels=ops {}", receiver.url("pager"));
+    hub.operator().call(&policy).ok();
     let url = format!("http://{}/v1/alertmanager/ops", hub.addr());
     (hub, receiver, json!({"webhook_configs": [{"url": url}]}))
 }
@@ -584,6 +631,13 @@ impl MailRelay {
             script,
             _dir: dir,
         }
+    }
+
+    /// Makes a hub send its mail through the server.
+    fn configure(&self, builder: hub::Builder) -> hub::Builder {
+        builder
+            .args(["--smtp", &self.url, "--smtp-from", "hub@example.org"])
+            .env("SSL_CERT_FILE", self.certificate.to_str().unwrap())
     }
 
     fn next_mail(&mut self) -> Value {

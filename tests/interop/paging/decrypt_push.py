@@ -2,7 +2,7 @@
 
 Usage: python3 decrypt_push.py VAPID_PUBLIC_KEY
 
-Prints JSON lines: the route target of the device, and then the size and the payload of each push.
+Prints JSON lines: the target of the device, and then the size and the payload of each push.
 """
 
 import json

@@ -85,8 +85,8 @@ fn only_the_participants_can_read_them(storage: &Storage) {
     let mut bob = team.add("bob");
     let eve = team.add("eve");
     let mut root = team.login("root", 0);
-    let route = format!("route add person:ann {}", receiver.url("spy"));
-    root.call(&route).ok();
+    let contact = format!("contact add person=ann {}", receiver.url("spy"));
+    root.call(&contact).ok();
     let mut watcher = team.servers[0].operator();
     watcher.call("subscribe >").ok();
 
@@ -102,12 +102,14 @@ fn only_the_participants_can_read_them(storage: &Storage) {
     for command in [
         format!("publish {channel} forged"),
         format!("subscribe {channel} group=g ack=on"),
-        format!("route add {channel} person:ann"),
         format!("delete {channel}"),
         format!("edit {channel} {id} forged"),
     ] {
         assert_eq!(ann.call(&command).code(), "not-allowed", "{command}");
     }
+
+    let route = format!("route add {channel} {}", receiver.url("spy"));
+    assert_eq!(root.call(&route).code(), "not-allowed");
 
     let script = team.login("ann can=read-write=>", 0);
     let mut outsiders = vec![eve, root, watcher, script];

@@ -154,7 +154,7 @@ fn reading_or_muting_cancels_a_pending_push(storage: &Storage) {
     let receiver = Receiver::start();
     let mut ann = team.add("ann");
     let mut bob = team.add("bob");
-    team.run(&format!("route add person:ann {}", receiver.url("phone")));
+    team.run(&format!("contact add person=ann {}", receiver.url("phone")));
     ann.call("conversation add ops").ok();
     ann.call("conversation add noise.* notify=muted").ok();
     follow_changes(&mut ann);
@@ -166,8 +166,8 @@ fn reading_or_muting_cancels_a_pending_push(storage: &Storage) {
     ann.call(&format!("read ops {seen}")).ok();
     ann.call(&format!("read {}", text(&direct["channel"]))).ok();
 
-    wait::until("the route's queue to empty", || {
-        (team.run("routes")["routes"][0]["waiting"] == 0).then_some(())
+    wait::until("the contact method's queue to empty", || {
+        (team.run("contacts")["contacts"][0]["waiting"] == 0).then_some(())
     });
     let sent = receiver.take("phone");
     let sent: Vec<_> = sent

@@ -15,10 +15,13 @@ on_every_store!(
 
 fn every_publisher_can_open_an_alert(storage: &Storage) {
     let mut f = Fixture::start(storage.hub().args(["--nats", "127.0.0.1:0"]));
-    let hook = f.webhook("from.*", "hook", "after=0s");
+    f.run(&format!(
+        "policy set any channels=from.* {}",
+        f.receiver.url("hook")
+    ));
     let expect = |name: &str| {
         assert_eq!(
-            summary(&f.receiver.next(&hook.path)),
+            summary(&f.receiver.next("hook")),
             format!("alert.opened {name}")
         )
     };

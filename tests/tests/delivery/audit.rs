@@ -38,10 +38,40 @@ fn changes_name_the_account_instead_of_the_connection() {
         ("silence > 1h", "silence/>", "set until"),
         ("silence logs 1h", "silence/logs", "set until"),
         ("silence logs off", "silence/logs", "lifted"),
-        ("route add ops person:root", "route/", "added from ops"),
-        ("route add ops person:root priority=5", "route/", "set"),
-        ("route retry ops person:root", "route/", "retried"),
-        ("route delete ops person:root", "route/", "deleted from ops"),
+        ("route add ops http://a.invalid", "route/", "added from ops"),
+        ("route add ops http://a.invalid priority=5", "route/", "set"),
+        ("route retry ops http://a.invalid", "route/", "retried"),
+        (
+            "route delete ops http://a.invalid",
+            "route/",
+            "deleted from ops",
+        ),
+        (
+            "contact add person=root http://a.invalid",
+            "contact/",
+            "added for root",
+        ),
+        (
+            "contact add person=root after=5m http://a.invalid",
+            "contact/",
+            "set",
+        ),
+        (
+            "contact delete person=root http://a.invalid",
+            "contact/",
+            "deleted",
+        ),
+        ("rotation set day root", "rotation/day", "created"),
+        ("rotation override day", "rotation/day", "added override 1"),
+        ("rotation cancel day 1", "rotation/day", "canceled"),
+        (
+            "policy set db channels=db rotation:day",
+            "policy/db",
+            "created",
+        ),
+        ("policy set db http://a.invalid", "target/", "added"),
+        ("policy delete db", "policy/db", "deleted"),
+        ("rotation delete day", "rotation/day", "deleted"),
         ("monitor add backup", "monitor/backup", "added"),
         ("monitor add backup every=9d", "monitor/backup", "set"),
         ("monitor delete backup", "monitor/backup", "deleted"),
@@ -131,13 +161,16 @@ fn silences_and_acknowledgments_end_with_their_authors_access(storage: &Storage)
 }
 
 fn admins_are_told_what_a_departure_affects(storage: &Storage) {
-    let mut f = Fixture::with_accounts(storage.hub());
-    let phone = f.webhook("person:root", "phone", "");
+    let mut f = Fixture::with_accounts(storage.hub().args(["--log-format", "json"]));
+    let phone = f.contact("root", "phone");
     f.run("account add bob role=member");
     let mut ann = f.account("ann", "role=admin can=read=ops");
+    let chat = f.receiver.url("chat");
     for command in [
-        &format!("route add person:bob {}", f.receiver.url("pager")),
-        &format!("route add ops {}", f.receiver.url("chat")),
+        &format!("contact add person=bob {}", f.receiver.url("pager")),
+        &format!("route add ops {chat}"),
+        "rotation set day bob",
+        "policy set ops channels=ops rotation:day 10m=person:bob",
         "monitor add backup",
         "token create bob",
         "allow everyone status read",
@@ -145,29 +178,32 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
     ] {
         ann.call(command).ok();
     }
-    let on_call = f.run("route add ops person:bob after=0s")["route"]["id"].as_u64();
 
     let warning = text(&f.run("account change ann role=user")["warning"]);
     let report = summary(&f.next(&phone));
     for part in [
         "ban/192.0.2.9 rule/everyone/status",
-        "belongs to the former admin ann",
-        "from ops to person:bob sends nothing",
+        "keeps sending: [contact method",
+        "of bob (webhook)] [route",
         "monitor/backup rejects pings",
         "from ann to bob",
     ] {
         assert!(report.contains(part), "{report}");
         assert!(warning.contains(part), "{warning}");
     }
-    assert_eq!(f.route(on_call.unwrap()).unwrap()["state"], "failing");
+    for action in ["add", "test", "delete"] {
+        let reply = ann.call(&format!("route {action} ops {chat}"));
+        assert_eq!(reply.code(), "not-allowed");
+    }
 
-    f.webhook("person:bob", "new-pager", "");
-    f.run("account delete bob");
-    let report = summary(&f.next(&phone));
-    assert!(
-        report.contains("from ops to person:bob has ended"),
-        "{report}"
-    );
+    let warning = text(&f.run("account delete bob")["warning"]);
+    let gap = "policy ops pages nobody: bob was deleted";
+    assert!(warning.contains(gap), "{warning}");
+    assert_eq!(logged_author(&f.hub, "policy/ops", gap), "$operator");
+    // The gap also pages the admins.
+    let mut sent = std::iter::repeat_with(|| summary(&f.next(&phone)));
+    let report = sent.find(|text| text.starts_with("direct")).unwrap();
+    assert!(report.contains("policy:ops rotation:day"), "{report}");
 }
 
 fn acknowledgments_end_with_a_revocation_but_not_with_a_logout(storage: &Storage) {
@@ -211,20 +247,6 @@ fn password_change_reports_the_lifted_silences() {
         bob.call("password new-password").json()["warning"],
         "silence/ops was lifted, because bob set it with a revoked password or token"
     );
-}
-
-#[test]
-fn end_of_a_failing_route_is_reported() {
-    let mut f = with_json_log();
-    f.run("account add bob role=member");
-    let mut zed = f.account("zed", "role=member");
-    zed.call("route add ops.> person:bob after=10m").ok();
-
-    let change = "from ops.> to person:bob has ended";
-    assert!(text(&f.run("account delete zed")["warning"]).contains(change));
-    assert_eq!(logged_author(&f.hub, "route/", change), "$operator");
-    let error = text(&f.run("routes")["routes"][0]["last_error"]);
-    assert!(error.starts_with("its owner was deleted"), "{error}");
 }
 
 #[test]

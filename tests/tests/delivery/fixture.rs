@@ -14,10 +14,12 @@ pub(crate) struct Fixture {
     pub receiver: Receiver,
 }
 
-/// A route to a path of the receiver.
+/// A destination whose target is a path of the receiver.
 pub(crate) struct Webhook {
     pub id: u64,
     pub path: String,
+    /// Whether `routes` or `contacts` lists it, unlike the target of an escalation policy.
+    is_listed: bool,
 }
 
 impl Fixture {
@@ -98,6 +100,34 @@ impl Fixture {
         Webhook {
             id: reply["route"]["id"].as_u64().unwrap(),
             path: path.to_owned(),
+            is_listed: true,
+        }
+    }
+
+    /// Adds `path` on the receiver as a contact method of `person`.
+    #[track_caller]
+    pub(crate) fn contact(&mut self, person: &str, path: &str) -> Webhook {
+        let url = self.receiver.url(path);
+        let reply = self.run(&format!("contact add person={person} {url}"));
+        Webhook {
+            id: reply["contact"]["id"].as_u64().unwrap(),
+            path: path.to_owned(),
+            is_listed: true,
+        }
+    }
+
+    /// Sets a policy that is named after `channel`, and pages `path` on the receiver after `delay`.
+    #[track_caller]
+    pub(crate) fn pager(&mut self, channel: &str, path: &str, delay: &str) -> Webhook {
+        let url = self.receiver.url(path);
+        let reply = self.run(&format!(
+            "policy set {channel} channels={channel} {delay}={url}"
+        ));
+        let recipient = text(&reply["policy"]["steps"][0]["recipients"][0]["recipient"]);
+        Webhook {
+            id: recipient.strip_prefix("target:").unwrap().parse().unwrap(),
+            path: path.to_owned(),
+            is_listed: false,
         }
     }
 
@@ -105,38 +135,56 @@ impl Fixture {
         self.receiver.respond(&webhook.path, response);
     }
 
-    /// Waits for the next request of a route.
+    /// Waits for the next request of a destination.
     pub(crate) fn next(&self, webhook: &Webhook) -> Request {
         self.receiver.next(&webhook.path)
     }
 
-    /// Waits until a route's queue is empty, and returns the [`summary`] of each request that has
-    /// not been taken yet. They are sorted, because a route may send concurrently.
+    /// Waits until a destination's queue is empty, and returns the [`summary`] of each request that has
+    /// not been taken yet. They are sorted, because it may send concurrently.
     pub(crate) fn sent(&mut self, webhook: &Webhook) -> Vec<String> {
-        self.wait_for_route(webhook.id, "waiting", 0);
+        if webhook.is_listed {
+            self.wait_for(webhook.id, "waiting", 0);
+        } else {
+            wait::until("the pages", || {
+                (!self.has_pending_page(webhook.id)).then_some(())
+            });
+        }
         let requests = self.receiver.take(&webhook.path);
         let mut summaries: Vec<_> = requests.iter().map(summary).collect();
         summaries.sort();
         summaries
     }
 
-    /// Returns a route's row in the list of routes.
-    pub(crate) fn route(&mut self, id: u64) -> Option<Value> {
-        let reply = self.run("routes");
-        let routes = reply["routes"].as_array().unwrap();
-        routes.iter().find(|route| route["id"] == id).cloned()
+    /// Returns `true` if the timeline of any alert has an unsent notification to a destination.
+    fn has_pending_page(&mut self, id: u64) -> bool {
+        let alerts = self.run("alerts state=all");
+        alerts["alerts"].as_array().unwrap().iter().any(|alert| {
+            let reply = self
+                .operator
+                .call_json(json!({"op": "alerts", "alert_id": alert["id"]}));
+            let deliveries = reply.json()["alerts"][0]["deliveries"].as_array();
+            deliveries.into_iter().flatten().any(|delivery| {
+                delivery["destination"] == id
+                    && (delivery["state"] == "queued" || delivery["state"] == "retrying")
+            })
+        })
     }
 
-    /// Waits until a route's `field` equals `value`, and returns the route.
-    pub(crate) fn wait_for_route(
-        &mut self,
-        id: u64,
-        field: &str,
-        value: impl Into<Value>,
-    ) -> Value {
+    /// Returns the row of a route or a contact method in its list.
+    pub(crate) fn destination(&mut self, id: u64) -> Option<Value> {
+        ["routes", "contacts"].into_iter().find_map(|list| {
+            let reply = self.run(list);
+            let rows = reply[list].as_array().unwrap();
+            rows.iter().find(|row| row["id"] == id).cloned()
+        })
+    }
+
+    /// Waits until a `field` of a route or a contact method equals `value`, and returns its row.
+    pub(crate) fn wait_for(&mut self, id: u64, field: &str, value: impl Into<Value>) -> Value {
         let value = value.into();
-        wait::until(&format!("{field}={value} in route {id}"), || {
-            self.route(id).filter(|route| route[field] == value)
+        wait::until(&format!("{field}={value} in destination {id}"), || {
+            self.destination(id).filter(|row| row[field] == value)
         })
     }
 

@@ -19,7 +19,7 @@ fn monitor_cannot_be_acknowledged_in_advance(storage: &Storage) {
     f.run("alert open backup key=heartbeat decoy");
     f.run("alert ack backup heartbeat");
 
-    let hook = f.webhook("backup", "hook", "after=0s");
+    let hook = f.pager("backup", "hook", "0s");
     f.publish("backup", "disk full", json!({"heartbeat": "fail"}));
     expect(&mut f, &hook, "alert.opened The job failed: disk full");
 

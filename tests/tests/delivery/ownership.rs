@@ -104,7 +104,7 @@ fn invitation_and_route_name_owner_of_private_channel() {
     eve.call("private create hr ann").ok();
     assert_owned_by_eve(&mut f, "invite create channels=hr");
     ann.call("invite create channels=hr").ok();
-    let warning = f.run("route add hr person:root")["warning"].to_string();
+    let warning = f.run("route add hr https://example.org/hook")["warning"].to_string();
     assert!(warning.contains("belongs to eve"), "{warning}");
 }
 

@@ -5,10 +5,9 @@ use hubbub_tests::{Client, Storage, hub, on_every_store};
 use serde_json::json;
 
 on_every_store!(
-    assignment_ends_when_its_last_assigner_is_banned,
     channel_owner_cannot_remove_the_alerts_of_others,
     one_reporter_cannot_suppress_the_pages_of_another,
-    only_route_of_another_writer_assigns_alert,
+    following_a_channel_does_not_let_a_reader_acknowledge,
     channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit,
     edit_cannot_outgrow_history,
 );
@@ -18,25 +17,22 @@ fn first_id(client: &mut Client, channel: &str) -> String {
     text(&client.call(&format!("history {channel}")).json()["messages"][0]["id"])
 }
 
-fn only_route_of_another_writer_assigns_alert(storage: &Storage) {
+fn following_a_channel_does_not_let_a_reader_acknowledge(storage: &Storage) {
     let mut f = Fixture::with_accounts(storage.hub());
     let mut reader = f.account("reader", "can=read=ops");
-    let mut friend = f.account("friend", "can=read=ops,write=person:reader");
-    let phone = f.webhook("person:reader", "phone", "");
-    reader.call("route add ops person:reader").ok();
-    friend.call("route add ops person:reader").ok();
-    f.run("route add ops person:reader after=1h");
+    let phone = f.contact("reader", "phone");
+    f.contact("root", "pager");
+    reader.call("conversation add ops notify=all").ok();
+    f.run("policy set ops channels=ops admins 1h=person:reader");
     f.run("alert open ops key=a fire");
     assert_eq!(f.sent(&phone), ["alert.opened fire"]);
     assert_eq!(reader.call("alert ack ops a").code(), "not-allowed");
-    reader.call("route delete ops person:reader").ok();
-    assert_eq!(reader.call("alert ack ops a").code(), "not-allowed");
 
-    // An assignment outlasts the end of the shift.
-    f.run("route add ops person:reader");
+    // The right that a page gives outlasts the end of the shift.
+    f.run("policy set ops person:reader");
     f.run("alert open ops key=b flood");
     f.sent(&phone);
-    f.run("route delete ops person:reader");
+    f.run("policy delete ops");
     reader.call("alert ack ops b").ok();
 }
 
@@ -44,8 +40,8 @@ fn only_route_of_another_writer_assigns_alert(storage: &Storage) {
 fn reader_cannot_flood_channel_with_snoozes() {
     let mut f = Fixture::with_accounts(hub::builder());
     let mut reader = f.account("reader", "can=read=ops");
-    f.webhook("person:reader", "phone", "");
-    f.run("route add ops person:reader");
+    f.contact("reader", "phone");
+    f.run("policy set ops channels=ops person:reader");
     f.run(&format!("alert open ops key=a {}", "x".repeat(4_000)));
     for _ in 0..7 {
         reader.call("alert ack ops key=a for=1h").ok();
@@ -183,7 +179,7 @@ fn member_is_warned_that_disk_limit_overrides_retention() {
 fn one_reporter_cannot_suppress_the_pages_of_another(storage: &Storage) {
     let mut f = Fixture::with_accounts(storage.hub());
     let mut eve = f.account("eve", "role=member");
-    let hook = f.webhook("ops", "hook", "after=0s");
+    let hook = f.pager("ops", "hook", "0s");
     eve.call("alert open ops key=a decoy").ok();
     assert_eq!(f.sent(&hook), ["alert.opened decoy"]);
     f.run("alert open ops key=a priority=5 fire");
@@ -247,27 +243,6 @@ fn deleting_a_report_keeps_the_same_report_of_another_account() {
     let id = text(&f.run("history ops")["messages"][0]["id"]);
     eve.call(&format!("redact ops {id}")).ok();
     assert_eq!(f.run("history ops")["messages"][2]["data"], "fire");
-}
-
-fn assignment_ends_when_its_last_assigner_is_banned(storage: &Storage) {
-    let mut f = Fixture::with_accounts(storage.hub());
-    let mut reader = f.account("reader", "can=read=ops");
-    let phone = f.webhook("person:reader", "phone", "");
-    for (name, source) in [("ann", "ops"), ("bob", "*")] {
-        let mut member = f.account(name, "role=member");
-        member
-            .call(&format!("route add {source} person:reader"))
-            .ok();
-    }
-    for key in ["a", "b"] {
-        f.run(&format!("alert open ops key={key} fire"));
-        assert_eq!(f.sent(&phone), ["alert.opened fire"]);
-    }
-
-    f.run("ban ann");
-    reader.call("alert ack ops a").ok();
-    f.run("ban bob");
-    assert_eq!(reader.call("alert ack ops b").code(), "not-allowed");
 }
 
 #[test]

@@ -15,7 +15,7 @@ on_every_store!(
 fn permanent_failures_become_dead_letters(storage: &Storage) {
     let mut f = Fixture::start(storage.hub());
     let mut root = f.account("root", "role=admin");
-    let phone = f.webhook("person:root", "phone", "");
+    let phone = f.contact("root", "phone");
     let hook = f.webhook("ops", "hook", "");
     let mut dead = f.subscriber(&format!("$dead.route-{}", hook.id));
 
@@ -37,7 +37,7 @@ fn permanent_failures_become_dead_letters(storage: &Storage) {
     f.run("publish ops four");
     let report = text(root.event().get("data"));
     assert!(report.contains("disabled"), "{report}");
-    f.wait_for_route(hook.id, "state", "ended");
+    f.wait_for(hook.id, "state", "ended");
     f.run("publish ops five");
     assert_eq!(f.sent(&hook), ["message four"]);
 
@@ -58,14 +58,14 @@ fn backlog_is_bounded_and_delays_nobody_else(storage: &Storage) {
 
     f.run("publish ops prompt");
     assert_eq!(f.sent(&healthy), ["message prompt"]);
-    let route = f.route(hanging.id).unwrap();
+    let route = f.destination(hanging.id).unwrap();
     assert!(
         route["last_error"].is_null(),
         "waited for the timeout: {route}"
     );
 
     f.respond(&hanging, Response::RetryAfter(3_600));
-    f.wait_for_route(hanging.id, "state", "failing");
+    f.wait_for(hanging.id, "state", "failing");
     f.run("alert open logs key=a spared");
     for number in 0..10 {
         f.run(&format!("publish logs {number}{}", "x".repeat(20_000)));
@@ -76,7 +76,7 @@ fn backlog_is_bounded_and_delays_nobody_else(storage: &Storage) {
         .collect();
     evicted.sort();
     assert_eq!(String::from_iter(evicted), "0123456h");
-    f.wait_for_route(hanging.id, "waiting", 4);
+    f.wait_for(hanging.id, "waiting", 4);
 
     f.respond(&hanging, Response::Hold);
     f.run(&format!("route retry {}", hanging.id));
@@ -98,7 +98,7 @@ fn routing_loop_ends(storage: &Storage) {
     for hops in [json!(null), json!("1"), json!("2"), json!("3")] {
         assert_eq!(subscriber.message().json["headers"]["hops"], hops);
     }
-    f.wait_for_route(id, "waiting", 0);
+    f.wait_for(id, "waiting", 0);
     subscriber.assert_no_events();
 
     let hook = f.webhook("ops", "hook", "");

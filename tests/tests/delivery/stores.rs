@@ -8,20 +8,37 @@ use std::process::Command;
 
 #[test]
 #[cfg(feature = "system")]
-fn migration_carries_routes_alerts_and_monitors() {
+fn migration_carries_everything_that_pages() {
     let target = Backend::Postgres.storage();
     let mut f = Fixture::start(hub::builder().name("alpha").data_dir(target.path()));
     let hook = f.webhook("ops", "hook", "");
-    let late = f.webhook("ops", "late", "after=1h");
-    let backup = f.webhook("backup", "backup", "after=0s");
+    let late = f.pager("ops", "late", "1h");
+    f.run("account add root role=admin");
+    let mut ann = f.account("ann", "role=member");
+    let backup = f.contact("ann", "backup");
+    ann.call("conversation add chat notify=all").ok();
+    drop(ann);
+    f.run("rotation set day ann");
+    f.run("rotation override day for=2d ann");
+    f.run("policy set backup channels=backup repeat=10m rotation:day");
     f.respond(&hook, Response::RetryAfter(3_600));
     let alert = f.run("alert open ops key=a fire")["alert"]["id"].clone();
     let attempt = f.next(&hook);
-    f.wait_for_route(hook.id, "state", "failing");
+    f.wait_for(hook.id, "state", "failing");
     f.run("monitor add backup every=1h grace=1s kind=activity");
     f.run("silence quiet 1d");
     let lists = |f: &mut Fixture| {
-        ["routes", "alerts ops a", "monitors", "silences", "pushkey"].map(|list| f.run(list))
+        let rotation = f.run("rotations")["rotations"][0].take();
+        let lists = [
+            "routes",
+            "contacts",
+            "policies",
+            "alerts ops a",
+            "monitors",
+            "silences",
+            "pushkey",
+        ];
+        (lists.map(|list| f.run(list)), rotation["overrides"].clone())
     };
     let before = lists(&mut f);
 
@@ -45,9 +62,17 @@ fn migration_carries_routes_alerts_and_monitors() {
     advance_time(&target, 90);
     assert_eq!(f.next(&hook).id(), attempt.id());
     assert_eq!(summary(&f.next(&late)), "alert.escalated fire");
-    assert_eq!(f.next(&backup).json()["type"], "alert.opened");
+    let page = f.next(&backup).json();
+    assert_eq!(
+        [&page["type"], &page["channel"]],
+        ["alert.opened", "backup"],
+        "{page}"
+    );
     f.run("publish backup done");
-    assert_eq!(f.next(&backup).json()["type"], "alert.resolved");
+    let follow_up = f.next(&backup).json();
+    assert_eq!(follow_up["type"], "alert.resolved", "{follow_up}");
+    f.run("publish chat followed");
+    assert_eq!(summary(&f.next(&backup)), "message followed");
     assert_ne!(f.run("alert open ops key=b new")["alert"]["id"], alert);
 }
 
@@ -59,6 +84,9 @@ fn cluster_without_a_database_refuses_routes_and_alerts() {
     let mut operator = hub.operator();
     for command in [
         "route add ops https://example.org/hook",
+        "contact add person=ann https://example.org/hook",
+        "rotation set ops ann",
+        "policy set ops channels=ops admins",
         "alert open ops fire",
         "silence ops 1h",
         "monitor add ops every=1h",

@@ -122,8 +122,8 @@ fn link_acknowledges_by_post_without_login() {
     let mail = std::thread::spawn(move || receive_mail(&relay));
     add_ann(&hub);
     for request_line in [
-        "POST /v1/route?action=add&source=person:ann&target=mailto:ann@example.org",
-        "POST /v1/route?action=add&source=ops&target=person:ann",
+        "POST /v1/contact?action=add&person=ann&target=mailto:ann@example.org",
+        "POST /v1/policy?action=set&name=ops&channels=ops&steps=person:ann",
         "POST /ops?alert=open&title=%3Cb%3Edb1&message=a+%26+%3Cscript%3E",
     ] {
         as_operator(&hub, request_line);
@@ -190,7 +190,7 @@ fn link_is_invalid_once_its_ids_are_reused() {
 }
 
 #[test]
-fn own_route_gives_reader_no_acknowledgment_link() {
+fn following_a_channel_gives_reader_no_acknowledgment_link() {
     let relay = TcpListener::bind("127.0.0.1:0").unwrap();
     let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
     let hub = Hub::with(["--smtp", &smtp, "--smtp-from", "hub@example.org"]);
@@ -199,10 +199,10 @@ fn own_route_gives_reader_no_acknowledgment_link() {
     let mut operator = hub.operator();
     operator.call("allow ann ops read").ok();
     operator
-        .call("route add person:ann mailto:ann@example.org")
+        .call("contact add person=ann mailto:ann@example.org")
         .ok();
-    let add_route = "POST /v1/route?action=add&source=ops&target=person:ann";
-    hub.http(add_route, &[&login], "").ok();
+    let follow = "POST /v1/conversation?action=add&channel=ops&notify=all";
+    hub.http(follow, &[&login], "").ok();
     operator.call("alert open ops fire").ok();
 
     wait::until("the mail", || mail.is_finished().then_some(()));

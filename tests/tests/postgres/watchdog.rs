@@ -25,7 +25,8 @@ fn hub_pages_when_the_database_of_the_hub_that_it_watches_is_stopped() {
     // The hub pings a minute after its last ping. Forgetting that makes it ping at its next check.
     for _ in 0..2 {
         pings.message();
-        let forget = "UPDATE hubbub.route SET success_ms = NULL WHERE success_ms > 0 RETURNING 1";
+        let forget =
+            "UPDATE hubbub.destination SET success_ms = NULL WHERE success_ms > 0 RETURNING 1";
         wait::until("the record of the ping", || {
             pg.sql(&url, forget).starts_with('1').then_some(())
         });

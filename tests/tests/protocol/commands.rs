@@ -121,6 +121,15 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                     let line = format!("{word} add builds https://ci.example.org/hook");
                     hub.operator().call(&line).ok();
                 }
+                "contact" | "contacts" => {
+                    let line = format!("{word} test");
+                    assert_eq!(bob.call(&line).code(), "not-allowed")
+                }
+                "rotation" => assert_eq!(bob.call("rotation override ops").code(), "not-allowed"),
+                "policy" => {
+                    let line = "policy set ops channels=ops admins";
+                    hub.operator().call(line).ok();
+                }
                 "retained" | "sessions" | "routes" => {
                     hub.operator().call(&format!("{word} ops")).ok();
                 }

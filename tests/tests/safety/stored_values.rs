@@ -1,4 +1,4 @@
-//! A rule, a route or a ban means the same after it has been stored as when it was authorized.
+//! A rule, a route, a policy or a ban means the same after it has been stored as when it was authorized.
 
 use crate::safety::fixture::{add_account, add_admin, create_token, login};
 use hubbub_tests::{Hub, Storage, on_every_store};
@@ -10,7 +10,12 @@ fn channel_named_like_a_person_stays_a_channel(storage: &Storage) {
     let token = add_account(&mut add_admin(&hub), "eve", "read-write=>");
     let mut eve = login(&hub, &token);
     let restricted = create_token(&mut eve, "eve can=read=#person:,write=#person:ann");
-    eve.call("route add #person:ann person:eve").ok();
+    let route = "#person:ann http://127.0.0.1:9/";
+    let mut operator = hub.operator();
+    operator.call(&format!("route add {route}")).ok();
+    operator
+        .call("policy set odd channels=#person:ann person:eve")
+        .ok();
     hub.kill();
 
     let hub = storage.hub().start();
@@ -18,12 +23,11 @@ fn channel_named_like_a_person_stays_a_channel(storage: &Storage) {
     script.call("publish person:ann hello").ok();
     assert_eq!(script.call("msg ann hello").code(), "not-allowed");
 
-    let mut eve = login(&hub, &token);
-    assert_eq!(
-        eve.call("routes").json()["routes"][0]["source"],
-        "#person:ann"
-    );
-    eve.call("route delete #person:ann person:eve").ok();
+    let mut operator = hub.operator();
+    let alert = operator.call("alert open #person:ann fire");
+    assert_eq!(alert.json()["alert"]["policy"], "odd");
+    assert_eq!(alert.json()["alert"]["deliveries"][0]["kind"], "webhook");
+    operator.call(&format!("route delete {route}")).ok();
 }
 
 #[test]

@@ -165,9 +165,14 @@ fn critical_alerts_page(fill: impl Fn(&mut Client, &Tmpfs)) {
     let receiver = Receiver::start();
     let mut admin = hub.operator();
     admin.call("account add ann role=admin").ok();
-    for (source, path) in [("person:ann", "ann"), ("ops", "pager")] {
-        let route = format!("route add {source} {} after=0s", receiver.url(path));
-        admin.call(&route).ok();
+    for (command, path) in [
+        ("contact add person=ann", "ann"),
+        ("policy set noise channels=noise", "noise"),
+        ("policy set ops channels=ops", "pager"),
+    ] {
+        admin
+            .call(&format!("{command} {}", receiver.url(path)))
+            .ok();
     }
 
     fill(&mut admin, &tmpfs);

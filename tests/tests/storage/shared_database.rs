@@ -647,6 +647,9 @@ fn memory_store_supports_stateful_commands_only_when_standalone() {
         "history chat before=1h",
         "members chat",
         "private create leads ann",
+        "contact delete 1",
+        "policy delete ops",
+        "rotation delete ops",
         "route delete 1",
         "schedules",
         "search hello",
@@ -660,7 +663,18 @@ fn memory_store_supports_stateful_commands_only_when_standalone() {
         );
     }
     for list in [
-        "access", "alerts", "channels", "groups", "monitors", "retained", "routes", "sessions",
+        "access",
+        "alerts",
+        "channels",
+        "groups",
+        "monitors",
+        "contacts",
+        "oncall",
+        "policies",
+        "retained",
+        "rotations",
+        "routes",
+        "sessions",
         "silences",
     ] {
         cluster.hub(0).operator().call(list).ok();

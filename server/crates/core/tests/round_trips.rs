@@ -1,6 +1,6 @@
 //! Every public type that is stored as text is loaded as the value that was stored.
 //!
-//! The private types, such as the source of a route, have the same test in their own modules.
+//! The private types have the same test in their own modules.
 
 use hubbub_auth::records::Role;
 use hubbub_hub::quota::{Tenant, Tier};
@@ -11,7 +11,7 @@ use hubbub_shared::names::direct::{account_key, direct_channel, other_participan
 use hubbub_shared::names::{ChannelName, ClientName, Pattern};
 use hubbub_shared::protocol::access::{Rule, Subject};
 use hubbub_shared::protocol::conversation::NotifyLevel;
-use hubbub_shared::protocol::delivery::RouteConditions;
+use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_store::repository::queue::{Job, Lease};
 use hubbub_store::repository::{envelope, inbox};
 use proptest::prelude::*;
@@ -95,12 +95,8 @@ proptest! {
     }
 
     #[test]
-    fn route_conditions(
-        priority: Option<u8>,
-        [hours, tz] in any::<[Option<String>; 2]>(),
-        [after_s, repeat_s, until_s] in any::<[Option<u64>; 3]>(),
-    ) {
-        let conditions = RouteConditions { priority, hours, tz, after_s, repeat_s, until_s };
+    fn conditions(priority: Option<u8>, [hours, tz] in any::<[Option<String>; 2]>()) {
+        let conditions = Conditions { priority, hours, tz };
         prop_assert_eq!(through_json(&conditions), conditions);
     }
 

@@ -70,6 +70,12 @@ fn hidden_rows_do_not_displace_visible_ones(storage: &Storage) {
 #[test]
 fn lists_name_only_people_whom_the_caller_may_look_up() {
     let mut team = Team::start(Hub::start(), |_| {});
+    team.put_on_call();
+    wait::until("Bob to be skipped", || {
+        let reply = team.operator.call("alerts ops.db disk");
+        let skipped = reply.json()["alerts"][0]["skipped"].to_string();
+        skipped.contains("bob").then_some(())
+    });
     team.bob.call("name bob-phone").ok();
     team.bob.call("alert ack ops.db").ok();
     let [mut member, mut reader, mut writer, mut anonymous] = team.outsiders();
@@ -84,7 +90,10 @@ fn lists_name_only_people_whom_the_caller_may_look_up() {
         "clients",
         "monitors",
         "members ops.db",
+        "oncall",
         "people",
+        "policies",
+        "rotations",
         "schedules",
         "silences",
         "topic ops.db",
@@ -106,22 +115,98 @@ fn lists_name_only_people_whom_the_caller_may_look_up() {
 #[test]
 fn errors_reveal_no_hidden_account() {
     let mut team = Team::start(Hub::start(), |_| {});
-    team.operator.call("deny bob ops.jobs").ok();
+    team.put_on_call();
     team.operator.call("allow rita ops.> read-write").ok();
     let mut rita = team.login("rita");
-    let route = rita.call("routes").json()["routes"][0].clone();
-    assert_eq!(route["state"], "failing");
-    assert!(!route.to_string().contains("bob"), "{route}");
-
     let (_, message) = rita.call("private create ops.shared").error();
     assert!(message.contains("belongs to another account"), "{message}");
-    for command in ["private create ops.new", "private add ops.shared"] {
+    for command in [
+        "private create ops.new ",
+        "private add ops.shared ",
+        "rotation override day ",
+        "contacts ",
+        "contact test person=",
+    ] {
         let [existing, missing] = ["mia", "zoe"].map(|name| {
-            let (code, message) = rita.call(&format!("{command} {name}")).error();
+            let (code, message) = rita.call(&format!("{command}{name}")).error();
             (code, message.replace(name, ""))
         });
         assert_eq!(existing, missing);
     }
+}
+
+#[test]
+fn policies_reveal_no_hidden_channel_and_no_address() {
+    let mut team = Team::start(Hub::start(), |_| {});
+    team.put_on_call();
+    pipeline(
+        &mut team.operator,
+        &[
+            "policy set ops channels=ops.>,denied",
+            "policy set layoffs channels=leads person:mia 1h=https://pager.invalid",
+            "policy set db channels=ops.db 1h=https://pager.invalid",
+        ],
+    );
+    let hidden = ["denied", "ops.secret", "layoffs", "leads", "pager.invalid"];
+    let for_admin = team.operator.call("oncall").json().to_string();
+    assert!(
+        hidden.iter().all(|word| for_admin.contains(word)),
+        "{for_admin}"
+    );
+
+    for mut client in team.outsiders() {
+        for line in ["oncall", "oncall ops.db", "oncall ops.>", "policies"] {
+            let reply = client.call(line).raw_json()["ok"].to_string();
+            assert!(!hidden.iter().any(|word| reply.contains(word)), "{reply}");
+        }
+    }
+}
+
+#[test]
+fn warnings_and_contact_methods_name_nothing_hidden() {
+    let mut team = Team::start(Hub::start(), |_| {});
+    team.login("ann")
+        .call("contact add person=mia https://pager.invalid")
+        .ok();
+    pipeline(
+        &mut team.operator,
+        &[
+            "contact add person=bob https://pager.invalid/bob",
+            "policy set default person:bob",
+            "deny mia person:>",
+        ],
+    );
+    let mut member = team.login("mia");
+    member.call("create new").ok();
+    member.call("monitor add new").ok();
+    let contact = member.call("contacts").json()["contacts"][0].clone();
+    assert_eq!(contact["added_by"], "(hidden)");
+
+    let warning = member.call("private create new").json()["warning"].to_string();
+    assert!(warning.contains("(hidden) may not read new"), "{warning}");
+    assert!(!warning.contains("bob"), "{warning}");
+}
+
+#[test]
+fn page_rings_only_in_clients_that_may_read_its_channel() {
+    let mut team = Team::start(Hub::start(), |_| {});
+    let policy = "policy set all channels=leads,denied,open person:mia";
+    team.operator.call(policy).ok();
+    let mut member = team.login("mia");
+    let reply = member.call("conversations");
+    let subscribe = format!("subscribe {}", reply.json()["changes"].as_str().unwrap());
+    member.call(&subscribe).ok();
+    let mut script = team.login("mia can=read=ops.db");
+    assert_eq!(script.call(&subscribe).code(), "not-allowed");
+
+    for channel in ["leads", "denied", "open"] {
+        team.bob.call(&format!("alert open {channel} fire")).ok();
+    }
+    let page = member.message().get("data").clone();
+    assert_eq!(
+        [&page["channel"], &page["more"]],
+        [&json!("open"), &json!(0)]
+    );
 }
 
 #[test]
@@ -214,7 +299,6 @@ impl Team {
             "schedule ops.db 1h later",
             "silence ops.chat 1h",
             "monitor add ops.backup",
-            "route add ops.jobs person:rita",
             "alert open ops.db key=disk over budget",
             "publish ops.chat the budget",
         ] {
@@ -223,6 +307,17 @@ impl Team {
         interlude(&mut bob);
         publish_and_edit(&mut bob, "ops.db");
         Team { hub, operator, bob }
+    }
+
+    /// Makes Bob, and then Rita, responsible for all that is below `ops`.
+    fn put_on_call(&mut self) {
+        pipeline(
+            &mut self.operator,
+            &[
+                "rotation set day bob rita",
+                "policy set ops channels=ops.> rotation:day 10m=person:bob,rotation:day+1",
+            ],
+        );
     }
 
     fn login(&mut self, account: &str) -> Client {
@@ -293,9 +388,9 @@ fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
         _ if spec.required_access == RequiredAccess::Admin => &[],
         "publish" | "hello" | "create" | "delete" | "unsubscribe" | "ack" | "nack" | "working"
         | "group" | "msg" | "edit" | "redact" | "conversation" | "read" | "private"
-        | "schedule" | "cancel" | "route" | "alert" | "silence" | "monitor" | "request"
-        | "serve" | "unserve" | "respond" | "quiet" | "close" | "login" | "signup" | "password"
-        | "token" => &[],
+        | "schedule" | "cancel" | "contact" | "rotation" | "alert" | "silence" | "monitor"
+        | "request" | "serve" | "unserve" | "respond" | "quiet" | "close" | "login" | "signup"
+        | "password" | "token" => &[],
         "search" => &[
             "budget",
             "layoffs",
@@ -318,6 +413,7 @@ fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
         "channels" | "conversations" | "schedules" | "retained" => &["", "ops.>", "$dm.>"],
         "topic" | "who" | "members" => &["ops.db", "ops.shared", "ops.secret", "denied"],
         "alerts" => &["", "state=all", "ops.db disk", "denied", "alert_id=2"],
+        "oncall" => &["", "ops.db", "ops.>", "ops.secret", "denied"],
         "whois" | "reverse" => &["mia"],
         "people" => &["", "bob"],
         _ if spec.args.iter().all(|arg| !arg.required) => &[""],

@@ -36,14 +36,17 @@ fn extreme_values() -> Vec<String> {
 
 /// Returns a valid value for `arg`, so that the command is not rejected before the server evaluates
 /// the argument under test, `tested`. Returns `None` if `arg` can be omitted.
-fn valid_value(arg: &Arg, tested: &Arg) -> Option<&'static str> {
+fn valid_value(op: Op, arg: &Arg, tested: &Arg) -> Option<&'static str> {
     let needs_group = ["ack", "in_flight", "wait", "attempts"].contains(&tested.name);
     Some(match (arg.name, arg.kind) {
+        ("action", _) if op == Op::Rotation && tested.name == "for" => "override",
         (_, ArgKind::Choice(choices)) => choices[0],
-        ("channels", _) => "ops",
+        ("channels" | "source", _) => "ops",
+        ("target", _) if matches!(op, Op::Route | Op::Contact) => "http://127.0.0.1:9/",
+        ("steps", _) => "admins",
         ("group", _) if needs_group => "workers",
         ("ack", _) if needs_group => "true",
-        ("who" | "target" | "of" | "to", _) => "ann",
+        ("who" | "target" | "of" | "to" | "person" | "people", _) => "ann",
         ("access" | "permission", _) => "read",
         ("at", _) => "1h",
         ("service", _) => "fibonacci",
@@ -63,7 +66,7 @@ fn encode_commands(spec: &CommandSpec, tested: &Arg, value: &str, encoding: Enco
             let value = if is_tested {
                 value
             } else {
-                valid_value(arg, tested)?
+                valid_value(spec.op, arg, tested)?
             };
             Some(match (encoding, arg.kind) {
                 (Encoding::Text, ArgKind::JsonOnly) => return None,
@@ -117,6 +120,12 @@ fn native_commands_tolerate_extreme_arguments() {
         operator.call("account add ann role=admin").ok();
         operator.call("allow everyone > read-write").ok();
         operator.call("publish ops first").ok();
+        if matches!(spec.op, Op::Rotation | Op::Rotations | Op::Oncall) {
+            operator.call("rotation set ops hours=8-22 ann").ok();
+            operator
+                .call("policy set ops channels=ops hours=9-17 rotation:ops")
+                .ok();
+        }
 
         let mut values = extreme_values();
         // Skip the short values: a valid deadline would stop the server.

@@ -1,5 +1,6 @@
 //! Tests that one account cannot take a shared resource away from the others.
 
+use crate::delivery::fixture::device;
 use crate::safety::fixture::{PASSWORD, add_admin, create_token, history, login, try_login};
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::client::http;
@@ -7,7 +8,7 @@ use hubbub_tests::{Cluster, Hub, Storage, on_every_store};
 
 on_every_store!(
     rejected_message_evicts_no_attachment,
-    route_change_leaves_claimed_alert_timers_alone,
+    members_change_leaves_claimed_alert_timers_alone,
 );
 
 /// Adds the members `eve` and `bob`, and returns their tokens.
@@ -110,7 +111,7 @@ fn rejected_message_evicts_no_attachment(storage: &Storage) {
     assert_eq!(hub.http(&download, &[], "").status, 404);
 }
 
-fn route_change_leaves_claimed_alert_timers_alone(storage: &Storage) {
+fn members_change_leaves_claimed_alert_timers_alone(storage: &Storage) {
     let hub = storage.hub().start();
     let [eve, _] = add_members(&hub);
     hub.operator().call("alert open ops disk full").ok();
@@ -120,8 +121,27 @@ fn route_change_leaves_claimed_alert_timers_alone(storage: &Storage) {
     let before = state();
     assert_eq!(before.len(), 1);
 
-    login(&hub, &eve).call("route add > person:eve").ok();
+    let add = format!("contact add {}", device("https://push.example.org/1"));
+    login(&hub, &eve).call(&add).ok();
     assert_eq!(state(), before);
+}
+
+#[test]
+fn changes_to_paging_are_charged_to_the_rate_limit() {
+    let hub = Hub::with(["--user-bytes", "30"]);
+    let long = "x".repeat(3_900);
+    for (token, command) in add_members(&hub)
+        .iter()
+        .zip(["contact delete", "rotation cancel"])
+    {
+        let mut member = login(&hub, token);
+        member.call(&format!("{command} {long}"));
+        assert_eq!(
+            member.call("publish ops x").code(),
+            "rate-limited",
+            "{command}"
+        );
+    }
 }
 
 #[test]

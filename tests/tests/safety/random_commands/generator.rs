@@ -18,7 +18,7 @@ const DEVICE: &str = "webpush:https://push.invalid/a#auth=BTBZMqHH6r4Tts7J_aSIgg
 const FRAGMENTS: &str = "# ## person: service: $ . * > % %2E %00 = , / @ ' \" \\ \0 \n \u{200d} \
     \u{202e} é İ 😀 -1 0 2147483648 9223372036854775807 18446744073709551615 zzzzzzzzzzzz";
 
-/// Returns commands that store something, and that succeed when `eve` sends them in this order.
+/// Returns commands that succeed when `eve` sends them in this order.
 pub(super) fn valid_commands() -> Vec<Value> {
     vec![
         json!({"op": "token", "action": "create", "of": "eve", "can": "read=>", "expires": "2d"}),
@@ -30,8 +30,10 @@ pub(super) fn valid_commands() -> Vec<Value> {
         json!({"op": "msg", "to": "ann", "data": "hello"}),
         json!({"op": "conversation", "action": "add", "channel": "lobby.a"}),
         json!({"op": "schedule", "channel": "general", "at": "2d", "data": "later"}),
-        json!({"op": "route", "action": "add", "source": "ops.db", "target": "person:eve"}),
-        json!({"op": "route", "action": "add", "source": "person:eve", "target": DEVICE}),
+        json!({"op": "conversation", "action": "add", "channel": "ops.db", "notify": "all"}),
+        json!({"op": "contact", "action": "add", "target": DEVICE}),
+        json!({"op": "rotation", "action": "override", "name": "day", "for": "1h"}),
+        json!({"op": "oncall", "channel": "lobby.a"}),
         json!({"op": "alert", "action": "open", "channel": "lobby.a", "key": "disk", "text": "x"}),
         json!({"op": "alert", "action": "ack", "channel": "lobby.a", "key": "disk"}),
         json!({"op": "silence", "channel": "lobby.silent", "for": "1h"}),
@@ -41,7 +43,7 @@ pub(super) fn valid_commands() -> Vec<Value> {
 
 pub(super) struct Generator {
     rng: Rng,
-    /// The IDs of messages, routes, alerts, schedules and tokens that replies have contained.
+    /// The IDs of messages, destinations, alerts, schedules and tokens that replies have contained.
     ids: Vec<Value>,
 }
 
@@ -113,14 +115,20 @@ impl Generator {
             "channel" if self.rng.u8(..4) == 0 => {
                 return format!("lobby.{}", self.rng.u8(..)).into();
             }
-            "after" | "repeat" if op == Op::Route => DURATIONS,
+            "after" | "repeat" if matches!(op, Op::Contact | Op::Policy) => DURATIONS,
+            "name" if matches!(op, Op::Rotation | Op::Rotations | Op::Policy) => "day ops default",
+            "from" if matches!(op, Op::Rotation | Op::Rotations) => "2d 09:00 2999-01-01T02:30",
+            "target" | "people" if self.rng.u8(..4) == 0 => return self.id(),
+            "steps" => "person:eve rotation:day 1m=admins",
             "channel" | "channels" | "match" | "source" | "subject" | "reply" => CHANNELS,
-            "name" | "to" | "of" | "who" | "from" | "account" | "members" => PEOPLE,
+            "name" | "to" | "of" | "who" | "from" | "account" | "members" | "person" | "people" => {
+                PEOPLE
+            }
             "at" | "for" | "every" | "grace" | "expires" | "until" | "wait" => DURATIONS,
             "keep" => "2d forever 1s 30d/1GiB 1000y/15EiB",
             "target" if self.rng.u8(..4) == 0 => DEVICE,
             "target" if self.rng.u8(..3) == 0 => PEOPLE,
-            "target" => "person:eve person:rita person:ann mailto:eve@example.invalid",
+            "target" => "person:eve mailto:eve@example.invalid https://example.invalid",
             "hours" => "8-22 0-24 23:59-0",
             "tz" => "UTC europe/berlin",
             "cron" => "@daily @yearly",
@@ -129,7 +137,7 @@ impl Generator {
             "scope" | "state" => "server all",
             "can" => return format!("{}={}", self.word("read write"), self.word(CHANNELS)).into(),
             "limit" | "priority" | "in_flight" | "attempts" => return self.rng.u8(1..6).into(),
-            "ack" | "repeat" | "resume" | "echo" | "ids" => return true.into(),
+            "ack" | "repeat" | "dry_run" | "resume" | "echo" | "ids" => return true.into(),
             "markers" => return json!({self.word(CHANNELS): self.id()}),
             "headers" => {
                 let value = self.word("open acked resolved disk 1 5 base64");

@@ -80,8 +80,14 @@ fn set_up(hub: &Hub, pager: &Receiver) -> String {
         "schedule general key=disk 30d a reminder",
         "monitor add ops.job every=1d",
         "monitor add general every=7d",
-        &format!("route add ops.> {} after=0s", pager.url("pager")),
-        "route add ops.> person:bob after=1h",
+        &format!("route add ops.> {}", pager.url("chat")),
+        &format!("contact add person=bob {}", pager.url("bob")),
+        &format!(
+            "policy set ops channels=ops.> {} 1h=person:bob",
+            pager.url("pager")
+        ),
+        "rotation set day eve bob",
+        "policy set lobby channels=lobby.a,lobby.b rotation:day",
         "alert open ops.db key=disk disk full",
     ] {
         ann.call(command).ok();
@@ -139,19 +145,21 @@ fn call(socket: &mut Socket, mut command: Value) -> Option<Value> {
 
 /// Returns everything that [`set_up`] has created and that no attacker is permitted to change.
 fn admin_data(ann: &mut Client) -> Vec<Value> {
-    let mut routes = rows(
-        ann,
-        "routes",
-        "routes",
-        "id source target owner after_s state",
-    );
-    routes.retain(|route| route["owner"] == "ann");
     let mut schedules = rows(ann, "schedules", "schedules", "id from at data");
     schedules.retain(|schedule| schedule["from"] == "ann");
     let monitor = "owner every_s grace_s";
     let message = "id from data";
     [
-        routes,
+        rows(ann, "routes", "routes", "id source target added_by"),
+        rows(
+            ann,
+            "contacts bob",
+            "contacts",
+            "id target added_by after_s",
+        ),
+        rows(ann, "policies", "policies", "name channels"),
+        rows(ann, "oncall ops.db", "policies", "name steps"),
+        rows(ann, "rotations", "rotations", "name people every_s from tz"),
         schedules,
         rows(ann, "history general 1 after=1d", "messages", message),
         rows(ann, "history ops.db", "messages", message),
@@ -184,6 +192,8 @@ fn cached_state(hub: &Hub) -> Vec<Value> {
         "id account restrictions expires_at",
     );
     state.extend(rows(operator, "routes", "routes", "id source target"));
+    state.extend(rows(operator, "contacts", "contacts", "id person target"));
+    state.extend(rows(operator, "rotations", "rotations", "name overrides"));
     state.extend(rows(operator, "silences", "silences", "channel until"));
     state
 }
