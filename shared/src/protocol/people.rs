@@ -96,4 +96,7 @@ pub struct MembersReply {
     pub owner: Option<String>,
     /// The members of a private channel, or the accounts that follow a public one, sorted by name.
     pub members: Vec<String>,
+    /// How the change affects paging, such as by locking out somebody who is on call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }

@@ -53,6 +53,7 @@ pub(super) fn members(list: &MembersReply, rows: &mut RowWriter<'_>) -> String {
             rows.row(name);
         }
     }
+    rows.warning(list.warning.as_deref());
     let kind = if list.private { "private" } else { "public" };
     let count = pluralize(list.members.len(), "member");
     format!("{} is {kind} and has {count}", list.channel)

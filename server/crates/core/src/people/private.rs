@@ -81,10 +81,10 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let planned = request.clone();
     let is_removal = action == Some("remove");
-    call.change_acl(move |call, _, changes| plan(&planned, call, changes))
-        .await?;
+    let commit = call.change_acl(move |call, _, changes| plan(&planned, call, changes));
+    let warning = commit.await?;
     announce(&call, &request.channel, &request.names, is_removal);
-    list_members(&call, request.channel).await
+    list_members(&call, request.channel, warning).await
 }
 
 pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -93,7 +93,7 @@ pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
         let message = "system channels have no members; use a name such as general";
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
-    list_members(&call, channel).await
+    list_members(&call, channel, None).await
 }
 
 /// Adds an account to a private channel, and returns whether it is new there. Fails with `too-many`
@@ -158,8 +158,9 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
 
     let planned = request.clone();
     let others = stored.other_followers.clone();
-    call.change_acl(move |call, _, changes| planned.create(call, may_claim, &others, changes))
-        .await?;
+    let commit =
+        call.change_acl(move |call, _, changes| planned.create(call, may_claim, &others, changes));
+    let warning = commit.await?;
     let made_durable = make_durable.await;
     announce(call, channel, &request.names, false);
     // Admins still follow the channel, so let each client find out whether it does.
@@ -168,7 +169,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
         let message = format!("{channel} is now private, but could not be made durable: {message}");
         return Err(ProtocolError::new(code, message));
     }
-    list_members(call, request.channel).await
+    list_members(call, request.channel, warning).await
 }
 
 impl PrivacyChange {
@@ -459,7 +460,11 @@ fn announce<'a>(
 
 /// Lists the members of a private channel, or the followers of a public one, that the caller may
 /// look up.
-async fn list_members(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
+async fn list_members(
+    call: &Arc<OwnedCall>,
+    channel: String,
+    warning: Option<String>,
+) -> Result<Reply> {
     let access = &call.server.access;
     let stored = access.cache().private_channel(&channel).cloned();
     let private = stored.is_some();
@@ -487,6 +492,7 @@ async fn list_members(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
     Ok(Reply::Members(MembersReply {
         channel,
         private,
+        warning,
         owner: owner.filter(|key| keys.contains(key)).and_then(spelling),
         members: keys
             .into_iter()
