@@ -485,7 +485,8 @@ fn json_request_body(description: &str) -> Value {
 
 fn argument_schema(arg: &Arg) -> Value {
     match arg.kind {
-        ArgKind::Word | ArgKind::Flag => json!({"type": ["string", "number"]}),
+        ArgKind::Word => json!({"type": ["string", "number"]}),
+        ArgKind::Flag => json!({"type": ["string", "number", "boolean"]}),
         ArgKind::RestOfLine => json!({"type": "string"}),
         ArgKind::Choice(words) => json!({"type": "string", "enum": words}),
         ArgKind::Words => json!({"type": ["string", "array"], "items": {"type": "string"}}),
