@@ -12,6 +12,7 @@ import { DeviceController } from "./controllers/device.js";
 import { HistoryController } from "./controllers/history.js";
 import { MessageController } from "./controllers/messages.js";
 import { NavigationController } from "./controllers/navigation.js";
+import { OncallController } from "./controllers/oncall.js";
 import { PeopleController } from "./controllers/people.js";
 import { SearchController } from "./controllers/search.js";
 import { SessionController } from "./controllers/session.js";
@@ -44,6 +45,7 @@ import { Store } from "./store.js";
  * @property {Pick<SignupController, "check" | "accept">} signup
  * @property {Omit<DashboardController, "refresh">} dashboard
  * @property {Omit<DeliveryController, "refresh" | `handle${string}`>} delivery
+ * @property {OncallController} oncall
  * @property {Pick<DeviceController, "enable" | "disable" | "sendTest">} device
  */
 /** @typedef {DeepReadonly<State>} ReadonlyState */
@@ -107,7 +109,8 @@ export function createApp(isScrolledToEnd) {
   const channels = new ChannelController(store, connection, navigation);
   const signup = new SignupController(store, session, navigation);
   const delivery = new DeliveryController(store, connection);
-  const device = new DeviceController(store, connection, { session, navigation, delivery });
+  const oncall = new OncallController(connection, delivery);
+  const device = new DeviceController(store, connection, { session, navigation, oncall });
   const messages = new MessageController(store, connection, { ...loaders, navigation });
   const commands = new SlashCommandController(store, connection, {
     ...loaders,
@@ -161,6 +164,7 @@ export function createApp(isScrolledToEnd) {
     signup,
     dashboard,
     delivery,
+    oncall,
     device,
   };
   return { context: { state: store.state, actions, on: store.on }, start };

@@ -50,9 +50,15 @@ const OPTIONS_BY_COMMAND = new Map([
   ["monitor", ["every", "cron", "tz", "grace", "priority", "kind"]],
   ["invite", ["expires", "channels"]],
   ["profile", ["account"]],
-  ["route", ["priority", "hours", "tz", "after", "repeat", "until"]],
-  ["silence", []],
+  ["route", ["priority", "hours", "tz"]],
+  ["contact", ["person", "after", "label", "priority", "hours", "tz", "dry_run"]],
+  ["rotation", ["every", "from", "for", "tz", "hours", "immediately", "dry_run"]],
+  ["rotations", ["from", "for"]],
+  ["policy", ["channels", "repeat", "priority", "hours", "tz", "dry_run"]],
+  ["oncall", ["priority", "at"]],
+  ["silence", ["from", "tz"]],
 ]);
+const BOOLEAN_ARGUMENTS = ["ack", "dry_run", "immediately"];
 const NUMERIC_ARGUMENTS = ["alert_id", "limit", "in_flight", "attempts", "deadline_ms"];
 /** Commands that apply to the current channel unless the user names another one with `#`. */
 const CHANNEL_COMMANDS = ["who", "members", "topic", "history"];
@@ -90,7 +96,9 @@ export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
  * @param {string} text
  */
 export const containsSecret = (text) =>
-  /^[ \t]*\/(account|auth|invite|login|operator|password|qr|route|signup|token)\b/im.test(text);
+  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|qr|route|signup|token)\b/im.test(
+    text,
+  );
 
 /**
  * Returns the positional placeholders in a usage string, such as `open|closed|all` and `TEXT…`.
@@ -131,7 +139,7 @@ const usageOf = ({ name, usage }) => `Usage: /${name} ${usage}`;
  * @param {string} text
  */
 function parseValue(name, text) {
-  if (name === "ack") return text !== "off";
+  if (BOOLEAN_ARGUMENTS.includes(name)) return text !== "off" && text !== "false";
   return NUMERIC_ARGUMENTS.includes(name) && /^\d+$/.test(text) ? Number(text) : text;
 }
 
@@ -187,8 +195,11 @@ function parseArguments(text, spec) {
   if (rest.trim()) throw new Error(`Unexpected argument "${rest}". ${usageOf(spec)}`);
 
   if (typeof args.members === "string") args.members = splitWords(args.members);
-  if (typeof args.channels === "string" && !optionsOf(spec).includes("channels")) {
-    args.channels = splitWords(args.channels)
+  // Options may also follow the items of a list.
+  for (const name of ["channels", "people", "steps"]) {
+    const list = args[name];
+    if (typeof list !== "string" || optionsOf(spec).includes(name)) continue;
+    args[name] = splitWords(list)
       .filter((word) => !tryOption(word))
       .map(unquote);
   }

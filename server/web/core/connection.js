@@ -18,7 +18,8 @@
  *   throws, the connection closes and is not retried.
  * @property {() => void} onReady Runs after a successful handshake.
  * @property {(event: HubEvent, size: number) => void} onEvent `size` is in characters.
- * @property {(text: string) => void} onWarning Runs if a reply to `request` has a warning.
+ * @property {(text: string) => void} onWarning Runs if a reply to `request` has a warning,
+ *   unless the request was a dry run.
  * @property {() => void} onStatusChange
  */
 /**
@@ -145,7 +146,8 @@ export class Connection {
   request = async (op, args) => {
     const result = await this.#castResult(op, this.requestUntyped(op, args ?? {}));
     const { warning } = /** @type {{ warning?: string }} */ (result ?? {});
-    if (warning) this.#handlers.onWarning(warning);
+    const isPreview = args && "dry_run" in args && args.dry_run;
+    if (warning && !isPreview) this.#handlers.onWarning(warning);
     return result;
   };
 

@@ -127,36 +127,61 @@ export const PAGE_TITLES = Object.freeze({
   channels: "All channels",
   dashboard: "Dashboard",
   alerts: "Alerts",
+  oncall: "On call",
+  policy: "Policy",
+  rotation: "Rotation",
   monitors: "Monitors",
+  contacts: "How I am reached",
   routes: "Routes",
 });
 /** @typedef {"conversation" | "sidebar" | keyof typeof PAGE_TITLES} PageName */
 /** @typedef {{ id: number | null, showsResolved: boolean }} AlertsView `id` selects one alert. */
 
+const DELIVERY_PAGES = /** @type {const} */ ([
+  "alerts",
+  "oncall",
+  "policy",
+  "rotation",
+  "monitors",
+  "contacts",
+  "routes",
+]);
 /** @type {[parameter: string, page: PageName][]} */
 const PAGE_BY_PARAMETER = [
   ["channels", "channels"],
   ["hub", "dashboard"],
   ["list", "sidebar"],
-  ["alerts", "alerts"],
-  ["monitors", "monitors"],
-  ["routes", "routes"],
+  ...DELIVERY_PAGES.map((page) => /** @type {[string, PageName]} */ ([page, page])),
 ];
 
 /**
  * Returns the page that a URL's query selects.
  * @param {string} search
- * @returns {{ page: PageName, alertsView: AlertsView }}
+ * @returns {{ page: PageName, alertsView: AlertsView, query: Record<string, string> }}
  */
 export function pageFromQuery(search) {
   const query = new URLSearchParams(search);
   const page = PAGE_BY_PARAMETER.find(([name]) => query.has(name))?.[1] ?? "conversation";
   const id = /^\d{1,15}$/.test(query.get("alerts") ?? "") ? Number(query.get("alerts")) : null;
-  return { page, alertsView: { id, showsResolved: query.has("resolved") } };
+  return {
+    page,
+    alertsView: { id, showsResolved: query.has("resolved") },
+    query: Object.fromEntries(query),
+  };
 }
 
 /** @param {number} id */
 export const alertUrl = (id) => `/?alerts=${id}`;
+
+/** Returns the URL of the editor of a policy, by default of a new one. */
+export const policyUrl = (name = "") => `/?policy${name && `=${name}`}`;
+
+/** Returns the URL of the editor of a rotation, by default of a new one. */
+export const rotationUrl = (name = "") => `/?rotation${name && `=${name}`}`;
+
+/** Returns the URL of a person's contact methods, by default of the user's own. */
+export const contactsUrl = (person = "") =>
+  `/?contacts${person && `&person=${encodeURIComponent(person)}`}`;
 
 /**
  * Returns the link of a new invitation. The hub provides it only if it knows its own address.
@@ -167,9 +192,11 @@ export const invitationUrl = ({ token, url }) => url ?? `${location.origin}/?inv
 /** @param {PageName} page */
 export const showsConversation = (page) => page === "conversation" || page === "sidebar";
 
-/** @param {PageName} page */
-export const isDeliveryPage = (page) =>
-  page === "alerts" || page === "monitors" || page === "routes";
+/**
+ * @param {PageName} page
+ * @returns {page is (typeof DELIVERY_PAGES)[number]}
+ */
+export const isDeliveryPage = (page) => DELIVERY_PAGES.some((name) => name === page);
 
 /**
  * Whether the hub generated this client name.

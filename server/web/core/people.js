@@ -24,6 +24,12 @@ export const foldName = (name) => name.toLowerCase();
 export const findPerson = ({ people }, name) => people.get(foldName(name));
 
 /**
+ * @param {{ readonly user: { readonly account?: string } }} state
+ * @param {string} name
+ */
+export const isOwnAccount = ({ user }, name) => foldName(name) === foldName(user.account ?? "");
+
+/**
  * Whether a sender is an account without a password, or otherwise appears to be automated.
  * @param {HasPeople & { readonly bots: ReadonlySet<string> }} state
  * @param {string} name

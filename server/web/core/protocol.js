@@ -52,7 +52,14 @@
  * The payload of a message on an account's `changes` channel.
  * @typedef {{ channel: string } & (
  *   { change: "updated" } | { change: "removed" } | { change: "read", read: string }
+ *   | { change: "silence" } | ({ change: "paged" } & PageEvent)
  * )} ConversationChange
+ */
+
+/**
+ * `more` counts the other alerts that have paged the account at about the same time.
+ * @typedef {{ alert_id: number, channel: string, summary: string, priority: number, more: number }
+ * } PageEvent
  */
 
 // Records in replies
@@ -164,29 +171,90 @@
  * @property {Ban[]} [bans]
  */
 /** @typedef {{ allowed: boolean, reason: string }} AccessDecision */
+/** @typedef {{ priority?: number, hours?: string, tz?: string }} Conditions */
 /**
- * @typedef {object} RouteInfo
+ * What routes and contact methods have in common.
+ * @typedef {object} DestinationInfo
  * @property {number} id
- * @property {string} source A channel, a pattern or `person:NAME`.
  * @property {string} kind
  * @property {string} target With its secret parts masked.
- * @property {"ok" | "failing" | "ended"} state
+ * @property {"unverified" | "untested" | "ok" | "failing" | "ended"} state
  * @property {number} waiting
- * @property {string} [owner]
- * @property {number} [priority]
- * @property {string} [hours]
- * @property {string} [tz]
- * @property {number} [after_s] If present, the route sends only alerts.
- * @property {number} [repeat_s]
- * @property {number} [until_s]
+ * @property {string} [added_by]
  * @property {string} [last_success_at]
  * @property {string} [last_error]
  * @property {string} [last_error_at]
  */
+/** @typedef {DestinationInfo & Conditions & { source: string }} RouteInfo */
+/**
+ * @typedef {DestinationInfo & Conditions & { person: string, label?: string, after_s: number }
+ * } ContactInfo
+ */
+/**
+ * @typedef {{
+ *   contact: ContactInfo, created: boolean, code_sent?: boolean, secret?: string, warning?: string
+ * }} ContactReply
+ */
+/**
+ * @typedef {object} RotationInfo
+ * @property {string} name
+ * @property {string[]} people
+ * @property {number} every_s
+ * @property {string} from The local time of the hand-overs, such as `Mon 09:00`.
+ * @property {string} tz
+ * @property {string} [hours]
+ * @property {string} [applies_at] When an edit that is waiting for a hand-over takes effect.
+ * @property {ShiftInfo[]} shifts
+ * @property {{ id: number, person: string, start: string, end: string }[]} overrides
+ */
+/**
+ * @typedef {{
+ *   person: string, start: string, end: string, methods: string[], override_id?: number,
+ *   replaces?: string
+ * }} ShiftInfo
+ */
+/** @typedef {{ rotation: RotationInfo, changes: string[], warning?: string }} RotationReply */
+/**
+ * @typedef {Conditions & {
+ *   name: string, channels: string[], repeat_s?: number,
+ *   steps: { after_s: number, starts_s: number, recipients: RecipientInfo[] }[]
+ * }} PolicyInfo
+ */
+/**
+ * @typedef {object} RecipientInfo
+ * @property {string} recipient As `policy set` takes it.
+ * @property {string} [person]
+ * @property {string} [target] An outside target, with its secret parts masked.
+ * @property {{ kind: string, starts_s: number }[]} methods
+ * @property {Obstacle} [obstacle]
+ */
+/**
+ * @typedef {"nobody-on-call" | "off-hours" | "deleted" | "banned" | "cannot-read"
+ *   | "no-contact-method" | "below-priority" | "quiet-hours" | "failing"} Obstacle
+ */
+/**
+ * @typedef {{
+ *   policy: string, step: number, recipient: string, person?: string, channel: string,
+ *   obstacle: Obstacle, impact: "recipient-skipped" | "step-skipped" | "nobody-paged",
+ *   from?: string, until?: string
+ * }} CoverageProblem
+ */
+/**
+ * Each of `secrets` is a webhook's masked URL, a space, and its signing secret.
+ * @typedef {{
+ *   policy: PolicyInfo, follows?: string, problems: CoverageProblem[], secrets?: string[],
+ *   warning?: string
+ * }} PolicyReply
+ */
+/**
+ * @typedef {{
+ *   policies: PolicyInfo[], problems: CoverageProblem[], silenced_until?: string, truncated?: boolean
+ * }} OncallReply
+ */
 /**
  * @typedef {{ route: RouteInfo, created: boolean, secret?: string }} RouteReply
  */
-/** @typedef {{ target: string, accepted: boolean, response: string }} RouteTestResult */
+/** @typedef {{ target: string, accepted: boolean, response: string }} TestResult */
 /**
  * @typedef {object} AlertInfo
  * @property {number} id
@@ -208,11 +276,13 @@
  * @property {string} [silenced_by]
  * @property {"active" | "silenced" | "quiet-hours" | "below-priority" | "nobody"} [paging]
  * @property {string} [next_page_at]
+ * @property {string} [policy]
  * @property {DeliveryInfo[]} [deliveries]
+ * @property {{ recipient: string, obstacle: Obstacle, at: string }[]} [skipped]
  */
 /**
  * @typedef {object} DeliveryInfo
- * @property {number} route
+ * @property {string} [policy] Absent if the alert was only forwarded.
  * @property {string} kind
  * @property {string} [person]
  * @property {"opened" | "escalated" | "repeated" | "acked" | "resolved"} reason
@@ -234,6 +304,8 @@
  * @property {string} [cron]
  * @property {string} [tz]
  * @property {number} grace_s
+ * @property {number} priority
+ * @property {string} created_at
  * @property {string} [owner]
  * @property {string} [last_success_at]
  * @property {string} [deadline]
@@ -271,14 +343,31 @@
 /** @typedef {{ action: "ack" | "resolve", channel: string, alert_id: number }} AlertArgs */
 /**
  * @typedef {{
- *   channel?: string, kind?: string, every?: string, cron?: string, tz?: string, grace?: string
+ *   channel?: string, kind?: string, every?: string, cron?: string, tz?: string, grace?: string,
+ *   priority?: string
  * }} MonitorArgs
+ */
+/** @typedef {{ priority?: string, hours?: string, tz?: string }} ConditionArgs */
+/** @typedef {ConditionArgs & { source?: string, target?: string }} RouteArgs */
+/** @typedef {{ channel: string, for: string, from?: string, reason?: string }} SilenceArgs */
+/**
+ * @typedef {ConditionArgs & {
+ *   action: "add" | "verify" | "delete" | "test" | "retry", person?: string, target?: string,
+ *   after?: string, code?: string, label?: string, dry_run?: boolean
+ * }} ContactArgs
  */
 /**
  * @typedef {{
- *   source?: string, target?: string, priority?: string, hours?: string, tz?: string,
- *   after?: string, repeat?: string
- * }} RouteArgs
+ *   action: "set" | "override" | "cancel" | "delete", name: string, people?: string[],
+ *   every?: string, from?: string, for?: string, tz?: string, hours?: string, immediately?: boolean,
+ *   dry_run?: boolean
+ * }} RotationArgs
+ */
+/**
+ * @typedef {ConditionArgs & {
+ *   action: "set" | "delete" | "test", name: string, channels?: string[], repeat?: string,
+ *   steps?: string[], dry_run?: boolean, preview?: { channel: string, priority: number, at?: string }
+ * }} PolicyArgs
  */
 /** @typedef {{ name: string, server: string, account?: string, servers: string[] }} HelloResult */
 /** @typedef {Record<string, never>} NoArgs */
@@ -298,9 +387,14 @@
  *   { state?: "resolved", alert_id?: number }, { alerts: AlertInfo[], truncated?: boolean }
  * >} alerts
  * @property {Command<Partial<Rule>>} allow
+ * @property {Command<{ action: "create" | "delete" }, { url: string }>} calendar
  * @property {Command<{ schedule_id: string }>} cancel
  * @property {Command<NoArgs, { channels: ChannelInfo[], truncated?: boolean }>} channels
  * @property {Command<{ state?: "closed", limit?: number }, { clients: ClientInfo[] }>} clients
+ * @property {Command<ContactArgs, ContactReply & { results: TestResult[] }>} contact
+ * @property {Command<
+ *   { person?: string }, { contacts: ContactInfo[], available: string[], truncated?: boolean }
+ * >} contacts
  * @property {Command<
  *   { action: "add" | "remove", channel: string, notify?: NotifyLevel, read?: string },
  *   ConversationsReply
@@ -325,9 +419,11 @@
  * @property {Command<{ channel: string }, MembersReply>} members
  * @property {Command<Content & { to: string }, { channel?: string, id?: string }>} msg
  * @property {Command<{ name: string }, { name: string }>} name
+ * @property {Command<{ channel?: string, priority?: string }, OncallReply>} oncall
  * @property {Command<{ password: string }>} password
  * @property {Command<{ name?: string }, { people: PersonInfo[] }>} people
  * @property {Command<NoArgs>} ping
+ * @property {Command<PolicyArgs, PolicyReply & { results: TestResult[] }>} policy
  * @property {Command<{ action: "create" | "add" | "remove", channel: string, members: string[] }>
  * } private
  * @property {Command<{ display_name: string }>} profile
@@ -337,9 +433,13 @@
  * @property {Command<{ channel: string, message_id: string }>} read
  * @property {Command<{ channel: string, message_id: string }>} redact
  * @property {Command<{ match: string }, { retained: RetainedInfo[] }>} retained
+ * @property {Command<RotationArgs, RotationReply>} rotation
+ * @property {Command<
+ *   { from?: string, for?: string }, { rotations: RotationInfo[], truncated?: boolean }
+ * >} rotations
  * @property {Command<
  *   RouteArgs & { action: "add" | "delete" | "test" | "retry", route_id?: number },
- *   RouteReply & { results: RouteTestResult[] }
+ *   RouteReply & { results: TestResult[] }
  * >} route The result has `results` after `test`, and the other fields after `add`.
  * @property {Command<NoArgs, { routes: RouteInfo[], truncated?: boolean }>} routes
  * @property {Command<Content & { channel: string, at: string }>} schedule
@@ -352,7 +452,7 @@
  * >} search
  * @property {Command<NoArgs, { servers: ServerInfo[] }>} servers
  * @property {Command<NoArgs, { services: { name: string }[] }>} services
- * @property {Command<{ channel?: string, for?: string, reason?: string }>} silence
+ * @property {Command<SilenceArgs>} silence
  * @property {Command<NoArgs, { silences: SilenceInfo[], truncated?: boolean }>} silences
  * @property {Command<NoArgs, { messages_out: number, paging: string, redacted?: boolean }>} stats
  * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe

@@ -1,4 +1,4 @@
-// The browser's side of Web Push: the service worker, the subscription, and its form as a route.
+// The browser's side of Web Push: the service worker, the subscription, and its form as a target.
 
 /** @typedef {"insecure" | "homeScreen" | "unsupported" | "denied"} Obstacle */
 
@@ -44,7 +44,7 @@ export function deviceName(agent) {
 }
 
 /**
- * Returns the target of the route that leads to a subscription.
+ * Returns the target of the contact method that leads to a subscription.
  * @param {PushSubscriptionJSON} subscription
  * @param {string} origin The origin that the links in notifications lead to.
  * @param {string} name

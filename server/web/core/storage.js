@@ -31,7 +31,7 @@
 /**
  * This browser's registration for push notifications. It is stored apart from the snapshot, which
  * every tab overwrites with its own.
- * @typedef {{ account: string, routeId: number, endpoint: string }} SavedDevice
+ * @typedef {{ account: string, contactId: number, endpoint: string }} SavedDevice
  */
 
 const DEVICE_KEY = "hubbub-device";

@@ -14,7 +14,7 @@
 /** @import { AlertsView, PageName } from "./names.js" */
 /** @import { People } from "./people.js" */
 /** @import { ChannelInfo, ClientInfo, CommandSpec } from "./protocol.js" */
-/** @import { Credentials, RouteInfo, WireMessage } from "./protocol.js" */
+/** @import { ContactInfo, Credentials, PageEvent, WireMessage } from "./protocol.js" */
 /** @import { Preferences, Snapshot } from "./storage.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
 
@@ -36,6 +36,7 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {Preferences} preferences
  * @property {PageName} page On wide screens, "sidebar" looks the same as "conversation".
  * @property {AlertsView} alertsView
+ * @property {Record<string, string>} query The parameters of the URL.
  * @property {Map<string, Conversation>} conversations By key.
  * @property {Conversation} current The open conversation. Its key is empty on the start page.
  * @property {ClientInfo[]} members The clients in the current conversation.
@@ -74,7 +75,9 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {[target: ScrollTarget]} scroll The message list must scroll.
  * @property {[]} draftRestored Unsent text was returned to the current draft.
  * @property {[]} dashboardUpdated
- * @property {[routes: RouteInfo[]]} routesLoaded The hub listed all routes that the user may see.
+ * @property {[contacts: ContactInfo[]]} contactsLoaded The hub listed the user's contact methods.
+ * @property {[page: PageEvent]} paged An escalation policy has paged the user.
+ * @property {[]} silencesChanged
  * @property {[message: DeepReadonly<Message>]} message Another client sent a message to `current`.
  * @property {[key: string, message: DeepReadonly<Message>]} alert An unread message calls for a
  *   notification, at its conversation's notification level.
@@ -126,6 +129,7 @@ export class Store {
       preferences,
       page: "conversation",
       alertsView: { id: null, showsResolved: false },
+      query: {},
       conversations: this.conversations.byKey,
       current: createConversation(""),
       members: [],
@@ -142,7 +146,7 @@ export class Store {
       invitation: null,
       dashboard: null,
       delivery: createDeliveryData(),
-      device: { routeId: null, obstacle: null, isBusy: false, status: null },
+      device: { contactId: null, obstacle: null, isBusy: false, status: null },
     };
     this.credentials = { token: session.token ?? loadTabToken() };
   }

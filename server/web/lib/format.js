@@ -8,6 +8,14 @@ const DATE = new Intl.DateTimeFormat(LOCALE, DATE_PARTS);
 const DATE_WITH_YEAR = new Intl.DateTimeFormat(LOCALE, { ...DATE_PARTS, year: "numeric" });
 const TIME = new Intl.DateTimeFormat(LOCALE, { hour: "2-digit", minute: "2-digit" });
 const EXACT_TIME = new Intl.DateTimeFormat(LOCALE, { timeStyle: "medium" });
+const WEEKDAY = new Intl.DateTimeFormat(LOCALE, { weekday: "long" });
+const DAY = new Intl.DateTimeFormat(LOCALE, { day: "numeric", month: "long" });
+const SHORT_DATE = new Intl.DateTimeFormat(LOCALE, {
+  ...DATE_PARTS,
+  weekday: "short",
+  month: "short",
+});
+const LIST = new Intl.ListFormat(LOCALE);
 const NUMBER = new Intl.NumberFormat(LOCALE, { maximumFractionDigits: 1 });
 
 const SECOND = { seconds: 1, symbol: "s", threshold: 0 };
@@ -48,6 +56,44 @@ export function formatDateTime(timestamp) {
   const time = formatTime(timestamp);
   return date === formatDate(Date.now()) ? time : `${date}, ${time}`;
 }
+
+/**
+ * Formats a time as briefly as is unambiguous: "today 14:03", "Friday 18:00" or "7 January 23:41".
+ * @param {Timestamp} timestamp
+ */
+export function formatMoment(timestamp, now = Date.now()) {
+  const date = new Date(timestamp);
+  const midnights = new Date(date).setHours(0, 0, 0, 0) - new Date(now).setHours(0, 0, 0, 0);
+  const days = Math.round(midnights / 86_400_000);
+  const year = Math.abs(days) > 180 ? ` ${date.getFullYear()}` : "";
+  const day = days > 0 && days < 7 ? WEEKDAY.format(date) : DAY.format(date) + year;
+  return `${["yesterday", "today", "tomorrow"][days + 1] ?? day} ${formatTime(date)}`;
+}
+
+/**
+ * Formats a period: "Mon 18 Jan 09:00 to Mon 25 Jan 09:00".
+ * @param {{ readonly start: Timestamp, readonly end: Timestamp }} period
+ */
+export function formatPeriod({ start, end }) {
+  const [first, last] = [start, end].map((time) => SHORT_DATE.format(new Date(time)));
+  return `${first} ${formatTime(start)} to ${last === first ? "" : `${last} `}${formatTime(end)}`;
+}
+
+/**
+ * Formats a range of days: "11 January to 24 January".
+ * @param {Date} first
+ * @param {Date} last
+ */
+export const formatDays = (first, last) => `${DAY.format(first)} to ${DAY.format(last)}`;
+
+/**
+ * Joins words: "push, SMS and call".
+ * @param {string[]} words
+ */
+export const formatList = (words) => LIST.format(words);
+
+/** @param {string} text */
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /**
  * Formats a number with at most one decimal place: "12,400" or "0.4".

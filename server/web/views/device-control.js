@@ -21,11 +21,11 @@ const OBSTACLES = {
 };
 const NO_ACCOUNT = "Push notifications are sent to an account. Log in with one to turn them on.";
 const OFF =
-  "Receive direct messages, mentions and the channels that you choose, even while Hubbub is " +
-  "closed. You will stay logged in on this device.";
+  "Receive pages, direct messages and mentions, even while Hubbub is closed. You will stay " +
+  "logged in on this device.";
 const ON =
-  "This device is notified of direct messages and mentions. To add a channel, use the choice " +
-  "below its member list.";
+  "This device receives pages, direct messages and mentions. For all messages of a channel, " +
+  "change Notifications below its member list.";
 
 /** The user is asked to log in again this long before the login expires. */
 const LOGIN_WARNING_MS = 7 * 86_400_000;
@@ -52,7 +52,7 @@ export class DeviceControl {
 
   render() {
     const { device, user, serverAddresses, loginExpiresAt } = this.#state;
-    const { routeId, obstacle, isBusy, status } = device;
+    const { contactId, obstacle, isBusy, status } = device;
     // The account is unknown until the first handshake.
     if (!serverAddresses) return;
 
@@ -62,7 +62,7 @@ export class DeviceControl {
     this.#status.dataset.text = text;
     this.#status.className = status?.isError ? "error" : "";
 
-    const signature = JSON.stringify([routeId, obstacle, user.account, loginExpiresAt]);
+    const signature = JSON.stringify([contactId, obstacle, user.account, loginExpiresAt]);
     if (signature === this.#signature) return;
     this.#signature = signature;
     const hadFocus = this.#content.contains(document.activeElement);
@@ -87,7 +87,7 @@ export class DeviceControl {
         { type: "button", class: "button", onclick: () => device.isBusy || run() },
         label,
       );
-    if (!device.routeId) {
+    if (!device.contactId) {
       return [
         el(
           "div",

@@ -4,7 +4,7 @@
 
 import { el, setChildren } from "../lib/dom.js";
 
-/** @template {{ label: Child, hint?: string }} Option */
+/** @template {{ label: Child, hint?: Child }} Option */
 export class Listbox {
   /** @type {readonly Option[]} */
   options = [];

@@ -5,12 +5,13 @@
 /** @import { DeepReadonly } from "../lib/types.js" */
 
 import { toHubId } from "../core/ids.js";
-import { isDirectChannel, keyFromUrl, kindOf, nameOf } from "../core/names.js";
-import { levelOf, personalRoutes, pushTag } from "../core/notifications.js";
+import { alertUrl, isDirectChannel, keyFromUrl, kindOf, nameOf } from "../core/names.js";
+import { pushTag } from "../core/notifications.js";
 import { pushedNotifications } from "../core/push.js";
 import { $ } from "../lib/dom.js";
 import { parseTags } from "../lib/emoji.js";
 import { singleLine } from "../lib/text.js";
+import { canBePaged } from "./delivery/descriptions.js";
 
 const MAX_BODY_LENGTH = 300;
 /** Messages that arrive within this time are announced together. */
@@ -21,6 +22,10 @@ const MAX_ANNOUNCED_MESSAGES = 3;
 const MAX_SHOWN = 50;
 /** Markers that advance within this time cause one search for pushed notifications. */
 const CLOSE_DELAY_MS = 250;
+/** How long an alert's message waits for its page, which would ring a second time. */
+const PAGE_WAIT_MS = 1500;
+/** An alert that has rung within this time does not ring again. */
+const MIN_RING_INTERVAL_MS = 20_000;
 
 /**
  * Announces text to screen readers.
@@ -31,16 +36,24 @@ export function announce(text) {
 }
 
 /**
- * Whether the hub is known to push a message to this device.
+ * Whether the hub is known to push to this device at once, at any time and priority.
  * @param {ReadonlyState} state
- * @param {DeepReadonly<Message>} message
  */
-function isPushed({ device, delivery, user }, { channel, headers }) {
-  if (!device.routeId) return false;
-  if (!channel || isDirectChannel(channel)) return true;
-  const routes = personalRoutes(delivery.routes.items, channel, user.account ?? "");
-  const level = levelOf(routes.filter(({ priority, hours }) => !priority && !hours));
-  return level === "all" || (level === "alerts" && headers.alert !== null);
+function receivesPushes({ device, delivery }) {
+  const contact = delivery.contacts.items.find(({ id }) => id === device.contactId);
+  if (!contact || !canBePaged(contact)) return false;
+  return !contact.after_s && !contact.hours && (contact.priority ?? 1) === 1;
+}
+
+/** Plays a short tone. Browsers permit that only once the user has interacted with the page. */
+function beep() {
+  if (!navigator.userActivation?.hasBeenActive) return;
+  const audio = new AudioContext();
+  const tone = new OscillatorNode(audio, { frequency: 880 });
+  tone.connect(new GainNode(audio, { gain: 0.2 })).connect(audio.destination);
+  tone.onended = () => audio.close();
+  tone.start();
+  tone.stop(audio.currentTime + 0.5);
 }
 
 /**
@@ -113,10 +126,71 @@ export function installNotifications({ state, actions, on }) {
     texts.push(`${from}: ${headers.title} ${singleLine(data, MAX_BODY_LENGTH)}`);
   });
 
+  /** @type {Map<string, number>} When each tag has last rung, oldest first. */
+  const rungAt = new Map();
+  /**
+   * Records that a tag rings, unless it has just done so. Returns whether it may.
+   * @param {string} tag
+   */
+  const claimRing = (tag) => {
+    for (const [other, time] of rungAt) {
+      if (Date.now() - time < MIN_RING_INTERVAL_MS) break;
+      rungAt.delete(other);
+    }
+    return !rungAt.has(tag) && Boolean(rungAt.set(tag, Date.now()));
+  };
+
+  /**
+   * @param {string} title
+   * @param {NotificationOptions & { renotify?: boolean }} options
+   * @param {{ key: string, id: string }} source
+   * @param {() => void} open
+   */
+  const show = (title, options, source, open) => {
+    const notification = new Notification(title, { ...options, icon: "/static/icons/192.png" });
+    shown.set(notification, source);
+    const [oldest] = shown.values();
+    if (shown.size > MAX_SHOWN) closeShown((other) => other === oldest);
+    notification.onclick = () => {
+      window.focus();
+      open();
+      notification.close();
+    };
+  };
+
+  on("paged", ({ alert_id, channel, summary }) => {
+    const tag = `alert-${alert_id}`;
+    if (!claimRing(tag) || receivesPushes(state)) return;
+    const options = { body: singleLine(summary), tag, requireInteraction: true, renotify: true };
+    const open = () => actions.navigation.navigate(alertUrl(alert_id));
+    try {
+      if (Notification.permission !== "granted") beep();
+      else show(`You are paged for ${channel}`, options, { key: "", id: tag }, open);
+    } catch {
+      // Mobile browsers have no notifications outside a service worker.
+      beep();
+    }
+  });
+  on("change", () => {
+    const tags = state.delivery.pages.map(({ alert_id }) => `alert-${alert_id}`);
+    closeShown(({ key, id }) => !key && !tags.includes(id));
+  });
+
   on("alert", (key, message) => {
-    const { from, headers, data } = message;
     if (!state.preferences.notify || Notification.permission !== "granted") return;
-    if (isPushed(state, message)) return;
+    const isDirect = !message.channel || isDirectChannel(message.channel);
+    if (receivesPushes(state) && (isDirect || state.conversations.get(key)?.notify === "all"))
+      return;
+    if (!message.headers.alert || !state.user.account) showMessage(key, message);
+    else setTimeout(() => claimRing(pushTag(message)) && showMessage(key, message), PAGE_WAIT_MS);
+  });
+
+  /**
+   * @param {string} key
+   * @param {DeepReadonly<Message>} message
+   */
+  function showMessage(key, message) {
+    const { from, headers, data } = message;
     // The sender comes first, so that a title cannot impersonate another sender.
     const sender = kindOf(key) === "direct" ? from : `${from} in ${nameOf(key)}`;
     const title =
@@ -124,15 +198,7 @@ export function installNotifications({ state, actions, on }) {
     const body = singleLine(data, MAX_BODY_LENGTH);
     // If a push arrives after all, the shared tag merges the two. Without push, a conversation has
     // one notification at a time.
-    const tag = state.device.routeId || headers.alert ? pushTag(message) : key;
-    const notification = new Notification(title, { body, tag, icon: "/static/icons/192.png" });
-    shown.set(notification, { key, id: message.id });
-    const [oldest] = shown.values();
-    if (shown.size > MAX_SHOWN) closeShown((source) => source === oldest);
-    notification.onclick = () => {
-      window.focus();
-      actions.navigation.open(key);
-      notification.close();
-    };
-  });
+    const tag = state.device.contactId || headers.alert ? pushTag(message) : key;
+    show(title, { body, tag }, { key, id: message.id }, () => actions.navigation.open(key));
+  }
 }

@@ -11,6 +11,7 @@ import { ChannelDialog } from "./channels/dialog.js";
 import { RetainedValue } from "./channels/retained-value.js";
 import { Composer } from "./composer/composer.js";
 import { DashboardPage } from "./dashboard/page.js";
+import { PagingBanners } from "./delivery/banners.js";
 import { DeliveryPane } from "./delivery/pane.js";
 import { conversationIcon, conversationName } from "./labels.js";
 import { LoginForm } from "./login-form.js";
@@ -38,6 +39,7 @@ export class Shell {
   #state;
   #sidebar;
   #deliveryPane;
+  #pagingBanners;
   #retainedValue;
   #notificationLevel;
   #isRenderScheduled = false;
@@ -64,6 +66,7 @@ export class Shell {
     this.memberList = new MemberList(context, this.channelDialog);
     this.dashboard = new DashboardPage(context, () => this.#scheduleRender());
     this.#deliveryPane = new DeliveryPane(context);
+    this.#pagingBanners = new PagingBanners(context);
     this.#notificationLevel = new NotificationLevel(context);
     this.#sidebar = new Sidebar(context, this);
     installShortcuts(actions, this);
@@ -131,6 +134,7 @@ export class Shell {
     this.search.render();
     this.settings.render();
     this.#deliveryPane.render();
+    this.#pagingBanners.render();
     this.channelBrowser.render();
     this.channelDialog.render();
     this.#retainedValue.render();
@@ -162,7 +166,7 @@ export class Shell {
     query("#mute use", SVGElement).setAttribute("href", isMuted ? "#bell-off" : "#bell");
   }
 
-  /** Shows the number of mentions in the tab's title, or else the number of unread messages. */
+  /** Shows a page in the tab's title, or else the number of mentions or of unread messages. */
   #renderTitle() {
     const { conversations, current, page } = this.#state;
     let mentions = 0;
@@ -174,7 +178,8 @@ export class Shell {
     }
     const badge = mentions || unread ? `(${formatNumber(mentions || unread)}) ` : "";
     const name = showsConversation(page) ? nameOf(current.key) : PAGE_TITLES[page];
-    document.title = `${badge}${name} · Hubbub`;
+    const [paged] = this.#state.delivery.pages;
+    document.title = `${paged ? `Paged: ${singleLine(paged.summary)}` : badge + name} · Hubbub`;
   }
 
   /** Shows the connection status or the current error above the composer. */

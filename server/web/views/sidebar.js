@@ -11,6 +11,7 @@ import { latestMessage } from "../core/timeline.js";
 import { $, classNames, el, icon, linkButton, morph } from "../lib/dom.js";
 import { formatNumber, formatRounded } from "../lib/format.js";
 import { singleLine, splitLastToken } from "../lib/text.js";
+import { canBePaged, groupProblems } from "./delivery/descriptions.js";
 import { conversationIcon, conversationName } from "./labels.js";
 import { PRIORITY_ICONS } from "./messages/message.js";
 
@@ -20,7 +21,9 @@ const MAX_LISTED_PEOPLE = 20;
 const PAGE_LINKS = /** @type {const} */ ([
   { page: "channels", iconName: "tree" },
   { page: "alerts", iconName: "bell" },
+  { page: "oncall", iconName: "calendar" },
   { page: "monitors", iconName: "pulse" },
+  { page: "contacts", iconName: "mobile" },
   { page: "routes", iconName: "route" },
 ]);
 
@@ -38,6 +41,43 @@ function renderCount(count, kind) {
     isMention && el("span", { "aria-hidden": "true" }, "@"),
     formatNumber(count),
     el("span", { class: "visually-hidden" }, label),
+  );
+}
+
+/**
+ * Renders a sign and the number of things that are wrong on a page, if there are any.
+ * @param {ReadonlyState} state
+ * @param {string} page
+ */
+function renderTrouble({ delivery: { problems, monitors, contacts } }, page) {
+  /**
+   * @param {readonly unknown[]} items
+   * @param {string} sign
+   * @param {string} label
+   */
+  const render = ({ length }, sign, label) =>
+    length > 0 &&
+    el(
+      "span",
+      { class: "trouble" },
+      icon(sign, "", sign),
+      formatNumber(length),
+      el("span", { class: "visually-hidden" }, ` ${label}`),
+    );
+  if (page === "oncall") return render(groupProblems(problems.items), "high", "to fix");
+  if (page === "monitors")
+    return render(
+      monitors.items.filter(({ state }) => state === "down"),
+      "max",
+      "down",
+    );
+  return (
+    page === "contacts" &&
+    render(
+      contacts.items.filter((it) => !canBePaged(it)),
+      "high",
+      "not working",
+    )
   );
 }
 
@@ -87,13 +127,20 @@ export class Sidebar {
       `${formatNumber(openCount)}${isTruncated ? "+" : ""}`,
       el("span", { class: "visually-hidden" }, " unacknowledged"),
     );
-    return PAGE_LINKS.map(({ page, iconName }) => {
+    const { isAdmin, user } = this.#state;
+    const links = PAGE_LINKS.filter(
+      ({ page }) => (page !== "routes" || isAdmin) && (page !== "contacts" || user.account),
+    );
+    const isEditing = this.#state.page === "policy" || this.#state.page === "rotation";
+    const current = isEditing ? "oncall" : this.#state.page;
+    return links.map(({ page, iconName }) => {
       const link = el(
         "a",
-        { href: `/?${page}`, "aria-current": page === this.#state.page && "page" },
+        { href: `/?${page}`, "aria-current": page === current && "page" },
         icon(iconName),
         el("span", {}, PAGE_TITLES[page]),
         page === "alerts" && openCount > 0 && count,
+        renderTrouble(this.#state, page),
       );
       return el("li", {}, link);
     });

@@ -19,8 +19,10 @@ const PAGES = [
   { label: "All channels", hint: "browse, with retained values", url: "/?channels" },
   { label: "Dashboard", hint: "servers, clients, accounts", url: "/?hub" },
   { label: "Alerts", hint: "acknowledge, resolve, silence", url: "/?alerts" },
+  { label: "On call", hint: "rotations, escalation policies", url: "/?oncall" },
   { label: "Monitors", hint: "monitors of jobs", url: "/?monitors" },
-  { label: "Routes", hint: "devices, webhooks, e-mail", url: "/?routes" },
+  { label: "How I am reached", hint: "devices, e-mail, phone", url: "/?contacts" },
+  { label: "Routes", hint: "forward to other services", url: "/?routes", isForAdmins: true },
   { label: "Invitations", hint: "add a person", url: "/?hub#invitations", isForAdmins: true },
 ];
 

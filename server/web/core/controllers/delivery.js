@@ -1,15 +1,15 @@
-// Polls the hub for alerts, silences, monitors and routes, and runs their commands.
+// Polls the hub for the state of alerts and on-call duty, and runs the commands for alerts, silences,
+// monitors and routes.
 
 /** @import { Connection } from "../connection.js" */
-/** @import { Level } from "../notifications.js" */
-/** @import { AlertInfo, MonitorArgs, MonitorInfo, HubEvent } from "../protocol.js" */
-/** @import { Request, RouteArgs, RouteInfo, SilenceInfo } from "../protocol.js" */
+/** @import { AlertInfo, ContactInfo, CoverageProblem, HubEvent } from "../protocol.js" */
+/** @import { MonitorArgs, MonitorInfo, PageEvent, PolicyInfo, Request } from "../protocol.js" */
+/** @import { RotationInfo, RouteArgs, RouteInfo, SilenceArgs, SilenceInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
-import { channelArgument, isDeliveryPage, nameOf } from "../names.js";
-import { levelOf, personalRoutes } from "../notifications.js";
+import { isDeliveryPage } from "../names.js";
 
 /**
  * The last reply to a list command.
@@ -28,16 +28,26 @@ import { levelOf, personalRoutes } from "../notifications.js";
  * @property {Listing<SilenceInfo>} silences
  * @property {Listing<MonitorInfo>} monitors
  * @property {Listing<RouteInfo>} routes
+ * @property {Listing<PolicyInfo>} policies
+ * @property {Listing<CoverageProblem>} problems
+ * @property {Listing<RotationInfo>} rotations With their shifts in the next two weeks.
+ * @property {Listing<ContactInfo>} contacts The user's own.
+ * @property {Listing<ContactInfo>} othersContacts For an admin: those of the person in the URL, or
+ *   else everybody's.
+ * @property {string[]} contactKinds The kinds of contact method that are set up on this hub.
+ * @property {PageEvent[]} pages The pages of the user whose alerts are still open, worst first.
  */
 
 const PAGE_POLL_INTERVAL_MS = 3000;
 const MAX_PAGE_POLL_INTERVAL_MS = 15_000;
-/** Other pages need only the number of alerts, for the sidebar. */
+/** Other pages need only the numbers in the sidebar, and the silences. */
 const BACKGROUND_POLL_INTERVAL_MS = 30_000;
 /** Alert messages that arrive within this time cause one refresh. */
 const MESSAGE_REFRESH_DELAY_MS = 1000;
 /** The poll interval is at least this multiple of the last poll's duration, as on the dashboard. */
 const POLL_DURATION_MULTIPLIER = 20;
+
+const MAX_PAGES = 20;
 
 const emptyListing = () => ({ items: [], isLoaded: false, isTruncated: false });
 
@@ -49,6 +59,13 @@ export const createDeliveryData = () => ({
   silences: emptyListing(),
   monitors: emptyListing(),
   routes: emptyListing(),
+  policies: emptyListing(),
+  problems: emptyListing(),
+  rotations: emptyListing(),
+  contacts: emptyListing(),
+  othersContacts: emptyListing(),
+  contactKinds: [],
+  pages: [],
 });
 
 export class DeliveryController {
@@ -59,8 +76,8 @@ export class DeliveryController {
   #messageTimer;
   /** @type {string | undefined} The account that the lists were fetched for. */
   #account;
-  /** Whether the next refresh fetches the routes on any page, for the member list's choice. */
-  #needsRoutes = false;
+  /** When the lists that only the sidebar needs are due again, in Unix milliseconds. */
+  #backgroundDueAt = 0;
 
   /**
    * @param {Store} store
@@ -69,6 +86,15 @@ export class DeliveryController {
   constructor(store, connection) {
     this.#store = store;
     this.#connection = connection;
+    store.on("paged", (page) => {
+      const { delivery } = store.state;
+      const others = delivery.pages.filter(({ alert_id }) => alert_id !== page.alert_id);
+      delivery.pages = [...others, page]
+        .sort((a, b) => b.priority - a.priority)
+        .slice(0, MAX_PAGES);
+      this.#refreshSoon();
+    });
+    store.on("silencesChanged", () => this.#refreshSoon());
   }
 
   /** Fetches the data for a new connection, which may belong to another account. */
@@ -76,36 +102,52 @@ export class DeliveryController {
     const { state } = this.#store;
     if (state.user.account !== this.#account) state.delivery = createDeliveryData();
     this.#account = state.user.account;
-    this.#needsRoutes = Boolean(this.#account);
-    this.refresh();
+    this.refresh({ isComplete: true });
   }
 
   /** Fetches the data for a new URL. */
   handleRoute() {
     const { state } = this.#store;
     state.delivery.selected = emptyListing();
+    state.delivery.othersContacts = emptyListing();
+    // An editor must not start from an outdated record.
+    if (state.page === "policy") state.delivery.policies = emptyListing();
+    if (state.page === "rotation") state.delivery.rotations = emptyListing();
     if (isDeliveryPage(state.page)) this.refresh();
   }
 
   /** @param {HubEvent} event */
   handleEvent(event) {
-    if (event.event !== "message" || !event.headers?.alert) return;
+    if (event.event === "message" && event.headers?.alert) this.#refreshSoon();
+  }
+
+  dismissPages() {
+    this.#store.state.delivery.pages = [];
+    this.#store.emit("change");
+  }
+
+  #refreshSoon() {
     this.#messageTimer ??= setTimeout(() => {
       this.#messageTimer = undefined;
       this.refresh();
     }, MESSAGE_REFRESH_DELAY_MS);
   }
 
-  /** Polls now, and then periodically. A hidden tab skips this until it becomes visible. */
-  async refresh() {
+  /**
+   * Polls now, and then periodically. A hidden tab skips this, unless its title shows a page.
+   * @param {{ isComplete?: boolean }} options Whether to include the sidebar's lists before they are due.
+   */
+  async refresh({ isComplete = false } = {}) {
     const { state } = this.#store;
-    if (document.hidden || !state.connection.isOnline) return;
+    if (isComplete) this.#backgroundDueAt = 0;
+    if ((document.hidden && !state.delivery.pages.length) || !state.connection.isOnline) return;
     const start = performance.now();
     await Promise.all(this.#fetchForPage());
     this.#store.emit("change");
 
+    const isWatched = isDeliveryPage(state.page) || state.delivery.pages.length > 0;
     const interval = Math.max(
-      isDeliveryPage(state.page) ? PAGE_POLL_INTERVAL_MS : BACKGROUND_POLL_INTERVAL_MS,
+      isWatched ? PAGE_POLL_INTERVAL_MS : BACKGROUND_POLL_INTERVAL_MS,
       Math.min((performance.now() - start) * POLL_DURATION_MULTIPLIER, MAX_PAGE_POLL_INTERVAL_MS),
     );
     clearTimeout(this.#pollTimer);
@@ -125,14 +167,25 @@ export class DeliveryController {
     await this.#execute("alert", { action: "resolve", channel, alert_id: id });
   }
 
-  /** @param {{ channel?: string, for?: string, reason?: string }} silence */
+  /**
+   * Returns an alert with its whole text and its deliveries.
+   * @param {number} id
+   */
+  async fetchAlert(id) {
+    return (await this.#connection.request("alerts", { alert_id: id })).alerts[0];
+  }
+
+  /** @param {SilenceArgs} silence */
   async addSilence(silence) {
     await this.#execute("silence", silence);
   }
 
-  /** @param {string} channel */
-  async liftSilence(channel) {
-    await this.#execute("silence", { channel, for: "off" });
+  /**
+   * @param {string} channel
+   * @param {string} [from] The start of the silence, if it is a planned one.
+   */
+  async liftSilence(channel, from) {
+    await this.#execute("silence", { channel, from, for: "off" });
   }
 
   /** @param {MonitorArgs} monitor */
@@ -181,70 +234,76 @@ export class DeliveryController {
   }
 
   /**
-   * Chooses which messages of a conversation reach the user's devices.
-   * @param {string} key A channel or pattern.
-   * @param {Level} level
-   */
-  async setLevel(key, level) {
-    const { request } = this.#connection;
-    const { account = "" } = this.#store.state.user;
-    const existing = personalRoutes((await request("routes")).routes, nameOf(key), account);
-    const obsolete = existing.filter((route) => levelOf([route]) !== level);
-    try {
-      // Add before deleting, so that no alert falls between the two routes.
-      if (level !== "mentions" && obsolete.length === existing.length) {
-        await request("route", {
-          action: "add",
-          source: channelArgument(key),
-          target: `person:${account}`,
-          after: level === "alerts" ? "0s" : undefined,
-        });
-      }
-      for (const { id } of obsolete) await request("route", { action: "delete", route_id: id });
-    } finally {
-      this.#needsRoutes = true;
-      await this.refresh();
-    }
-  }
-
-  /**
    * Runs a command and refreshes the lists.
    * @type {Request}
    */
   #execute = async (op, args) => {
     const result = await this.#connection.request(op, args);
-    this.#needsRoutes ||= op === "route";
     this.refresh();
     return result;
   };
 
-  /** Requests the lists that the current page displays. */
+  /** Requests the lists that the current page displays, and those of the sidebar if they are due. */
   #fetchForPage() {
-    const { page, alertsView, delivery } = this.#store.state;
+    const { page, alertsView, query, delivery, user, isAdmin } = this.#store.state;
     const { request } = this.#connection;
-    const requests = [load(delivery.unresolved, "alerts", request("alerts"))];
+    const isDue = Date.now() >= this.#backgroundDueAt;
+    if (isDue) this.#backgroundDueAt = Date.now() + BACKGROUND_POLL_INTERVAL_MS;
+    const showsDuty = ["oncall", "policy", "rotation", "contacts"].includes(page);
+
+    const requests = [
+      this.#fetchAlerts(),
+      load(delivery.silences, "silences", request("silences")),
+    ];
     if (page === "alerts" && alertsView.id) {
       const reply = request("alerts", { alert_id: alertsView.id });
       requests.push(load(delivery.selected, "alerts", reply));
-    } else if (page === "alerts") {
-      requests.push(load(delivery.silences, "silences", request("silences")));
-      if (alertsView.showsResolved) {
-        requests.push(load(delivery.resolved, "alerts", request("alerts", { state: "resolved" })));
-      }
-    } else if (page === "monitors") {
+    } else if (page === "alerts" && alertsView.showsResolved) {
+      requests.push(load(delivery.resolved, "alerts", request("alerts", { state: "resolved" })));
+    } else if (page === "routes") {
+      requests.push(load(delivery.routes, "routes", request("routes")));
+    }
+    if (isDue || page === "monitors") {
       requests.push(load(delivery.monitors, "monitors", request("monitors")));
     }
-    if (page === "routes" || this.#needsRoutes) requests.push(this.#fetchRoutes());
+    if (isDue || showsDuty) {
+      const reply = request("oncall");
+      requests.push(
+        load(delivery.policies, "policies", reply),
+        load(delivery.problems, "problems", reply),
+      );
+      if (user.account) requests.push(this.#fetchContacts(user.account));
+    }
+    if (showsDuty) requests.push(load(delivery.rotations, "rotations", request("rotations")));
+    if (isAdmin && (page === "policy" || page === "rotation" || query.person)) {
+      const reply = request("contacts", { person: query.person });
+      requests.push(load(delivery.othersContacts, "contacts", reply));
+    }
     return requests;
   }
 
-  async #fetchRoutes() {
-    const { routes } = this.#store.state.delivery;
-    this.#needsRoutes = false;
-    await load(routes, "routes", this.#connection.request("routes"));
-    if (routes.isLoaded && !routes.error && !routes.isTruncated) {
-      this.#store.emit("routesLoaded", routes.items);
-    }
+  /** Fetches the unresolved alerts, and ends the pages that no longer need an acknowledgment. */
+  async #fetchAlerts() {
+    const { delivery } = this.#store.state;
+    const { request } = this.#connection;
+    // The list may be truncated, so each page's alert is looked up by itself.
+    const checks = delivery.pages.map(async (page) => {
+      const reply = await request("alerts", { alert_id: page.alert_id }).catch(() => null);
+      if (!reply || reply.alerts[0]?.state === "open") return;
+      delivery.pages = delivery.pages.filter((other) => other !== page);
+    });
+    await Promise.all([load(delivery.unresolved, "alerts", request("alerts")), ...checks]);
+  }
+
+  /** @param {string} person The user's account. */
+  async #fetchContacts(person) {
+    const { delivery } = this.#store.state;
+    const reply = this.#connection.request("contacts", { person });
+    await load(delivery.contacts, "contacts", reply);
+    const { contacts, available } = (await reply.catch(() => null)) ?? {};
+    if (!contacts || !available) return;
+    delivery.contactKinds = available;
+    this.#store.emit("contactsLoaded", contacts);
   }
 }
 

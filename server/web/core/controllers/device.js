@@ -1,10 +1,11 @@
-// Registers this browser as a device: a Web Push route from the user's account.
+// Registers this browser as a device: a contact method that uses Web Push.
 
 /** @import { Connection } from "../connection.js" */
+/** @import { ContactInfo } from "../protocol.js" */
 /** @import { Obstacle } from "../push.js" */
 /** @import { Store } from "../store.js" */
-/** @import { DeliveryController } from "./delivery.js" */
 /** @import { NavigationController } from "./navigation.js" */
+/** @import { OncallController } from "./oncall.js" */
 /** @import { SessionController } from "./session.js" */
 
 import { errorMessage } from "../../lib/format.js";
@@ -14,7 +15,7 @@ import { loadDevice, onDeviceSaved, saveDevice } from "../storage.js";
 
 /**
  * @typedef {object} DeviceState
- * @property {number | null} routeId This device's route, if the current account has enabled it.
+ * @property {number | null} contactId This device's contact method, if the account has enabled it.
  * @property {Obstacle | null} obstacle
  * @property {boolean} isBusy Whether an action of the user is in progress.
  * @property {{ text: string, isError: boolean } | null} status The outcome of the last action.
@@ -23,10 +24,10 @@ import { loadDevice, onDeviceSaved, saveDevice } from "../storage.js";
  * @typedef {object} Controllers
  * @property {SessionController} session
  * @property {NavigationController} navigation
- * @property {DeliveryController} delivery
+ * @property {OncallController} oncall
  */
 
-const REMOVED = "This device was removed from your routes, so it is no longer notified.";
+const REMOVED = "This device was removed from your contact methods, so it is no longer notified.";
 
 export class DeviceController {
   #store;
@@ -56,9 +57,9 @@ export class DeviceController {
       if (this.#saved) this.#controllers.session.stayLoggedIn();
       this.#updateState();
     });
-    this.#store.on("routesLoaded", (routes) => {
-      const { routeId } = this.#store.state.device;
-      if (routeId && !routes.some(({ id }) => id === routeId)) this.renew();
+    this.#store.on("contactsLoaded", (contacts) => {
+      const { contactId } = this.#store.state.device;
+      if (contactId && !contacts.some(({ id }) => id === contactId)) this.renew();
     });
 
     if (!("serviceWorker" in navigator)) return;
@@ -84,26 +85,27 @@ export class DeviceController {
     });
   }
 
-  /** Deletes the route and ends the subscription. Either is enough to stop the notifications. */
+  /** Deletes the contact method and ends the subscription. Either stops the notifications. */
   disable() {
     return this.#runAction("Not turned off", async () => {
-      await this.#deleteRoute(this.#saved?.routeId);
+      await this.#deleteContact(this.#saved?.contactId);
       await this.#forget();
     });
   }
 
   sendTest() {
     return this.#runAction("The test failed", async () => {
-      const [result] = await this.#controllers.delivery.testRoute(this.#saved?.routeId ?? 0);
-      if (!result?.accepted) throw new Error(result?.response ?? "the device has no route");
+      const target = String(this.#saved?.contactId);
+      const [result] = (await this.#controllers.oncall.contact({ action: "test", target })).results;
+      if (!result?.accepted) throw new Error(result?.response ?? "the device is not registered");
       return "The push service accepted the test. It should appear in a moment.";
     });
   }
 
   /**
    * Registers an enabled device again, because its subscription, the hub's key or the user's token
-   * may have changed. A device whose route was deleted is turned off instead.
-   * @param {{ mayRecreate?: boolean }} options Set `mayRecreate` if the route may have been deleted
+   * may have changed. A device that was deleted is turned off instead.
+   * @param {{ mayRecreate?: boolean }} options Set `mayRecreate` if the device may have been deleted
    *   with the token that this session has just replaced.
    */
   renew({ mayRecreate = false } = {}) {
@@ -112,24 +114,23 @@ export class DeviceController {
       const saved = this.#saved;
       if (!saved) return;
       if (push.findObstacle() || Notification.permission !== "granted") {
-        await this.#deleteRoute(saved.routeId);
+        await this.#deleteContact(saved.contactId);
         await this.#forget();
         return;
       }
 
-      const { routes, truncated } = await this.#connection.request("routes");
-      const route = routes.find(({ id }) => id === saved.routeId);
+      const { contacts } = await this.#connection.request("contacts", { person: saved.account });
+      const contact = contacts.find(({ id }) => id === saved.contactId);
       // If the browser has replaced the subscription, the hub may have dropped the old one.
       const isSameSubscription = (await push.currentSubscription())?.endpoint === saved.endpoint;
-      if (!route && isSameSubscription && !mayRecreate) {
-        if (truncated) return;
+      if (!contact && isSameSubscription && !mayRecreate) {
         await this.#forget();
         this.#store.state.device.status = { text: REMOVED, isError: false };
         return;
       }
 
-      if (route?.state === "ended" && isSameSubscription) await push.unsubscribe();
-      await this.#register();
+      if (contact?.state === "ended" && isSameSubscription) await push.unsubscribe();
+      await this.#register(contact);
     }, "Could not renew this device's registration");
   }
 
@@ -139,29 +140,35 @@ export class DeviceController {
     return saved && saved.account === this.#store.state.user.account ? saved : null;
   }
 
-  async #register() {
-    const { request } = this.#connection;
+  /** @param {ContactInfo} [previous] The device's contact method, whose options are kept. */
+  async #register(previous) {
     const { account = "" } = this.#store.state.user;
-    const subscription = await push.subscribe((await request("pushkey")).key);
-    const { route } = await request("route", {
+    const subscription = await push.subscribe((await this.#connection.request("pushkey")).key);
+    const name = push.deviceName(navigator);
+    const { contact } = await this.#controllers.oncall.contact({
       action: "add",
-      source: `person:${account}`,
-      target: push.deviceTarget(subscription.toJSON(), location.origin, push.deviceName(navigator)),
+      target: push.deviceTarget(subscription.toJSON(), location.origin, name),
+      label: previous ? previous.label : name,
+      after: previous && `${previous.after_s}s`,
+      priority: previous?.priority?.toString(),
+      hours: previous?.hours,
+      tz: previous?.tz,
     });
 
-    const previousId = this.#saved?.routeId;
-    saveDevice({ account, routeId: route.id, endpoint: subscription.endpoint });
-    if (previousId === route.id) return;
-    await this.#deleteRoute(previousId);
-    this.#controllers.delivery.refresh();
+    const previousId = this.#saved?.contactId;
+    saveDevice({ account, contactId: contact.id, endpoint: subscription.endpoint });
+    if (previousId !== contact.id) await this.#deleteContact(previousId);
   }
 
   /**
-   * Ignores errors, because the hub also ends a route once its subscription has ended.
+   * Ignores errors, because the hub also ends a contact method once its subscription has ended.
    * @param {number | undefined} id
    */
-  async #deleteRoute(id) {
-    if (id) await this.#controllers.delivery.deleteRoute(id).catch(() => {});
+  async #deleteContact(id) {
+    if (!id) return;
+    await this.#controllers.oncall
+      .contact({ action: "delete", target: String(id) })
+      .catch(() => {});
   }
 
   async #forget() {
@@ -206,7 +213,7 @@ export class DeviceController {
 
   #updateState() {
     const { device } = this.#store.state;
-    device.routeId = this.#saved?.routeId ?? null;
+    device.contactId = this.#saved?.contactId ?? null;
     device.obstacle = push.findObstacle();
     this.#store.notify();
   }

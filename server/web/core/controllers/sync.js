@@ -135,8 +135,8 @@ export class SyncController {
   }
 
   /**
-   * Applies a change that one of the account's devices made. Returns whether the event needs no
-   * other handling.
+   * Applies a change that one of the account's devices made, or passes on a page or a silence.
+   * Returns whether the event needs no other handling.
    * @param {HubEvent} event
    */
   handleEvent(event) {
@@ -148,7 +148,11 @@ export class SyncController {
     /** @type {ConversationChange} */
     const change = typeof event.data === "string" ? JSON.parse(event.data) : event.data;
     const conversation = conversations.get(conversations.keyOf(change.channel));
-    if (change.change === "removed") {
+    if (change.change === "paged") {
+      this.#store.emit("paged", change);
+    } else if (change.change === "silence") {
+      this.#store.emit("silencesChanged");
+    } else if (change.change === "removed") {
       if (conversation?.isListed) this.#drop(conversation);
     } else if (change.change === "read" && conversation) {
       if (advanceMarker(conversation, change.read)) this.#store.emit("read", conversation);

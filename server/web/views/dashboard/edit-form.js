@@ -1,4 +1,4 @@
-// The inline form that creates or edits a record, such as an account or a route.
+// The inline form that creates or edits a record, such as an account.
 
 /** @import { Child } from "../../lib/dom.js" */
 
@@ -12,7 +12,6 @@ import { errorMessage } from "../../lib/format.js";
  * @property {string} [placeholder]
  * @property {boolean} [isRequired]
  * @property {boolean} [isPassword]
- * @property {boolean} [isWide]
  * @property {Record<string, string>} [options] Labels by value. Makes the field a `<select>`.
  */
 /**
@@ -63,12 +62,7 @@ export function openEditForm(container, { fields, hint, initial, submit }) {
     "form",
     { class: "row edit-form" },
     ...fields.map((field) =>
-      el(
-        "label",
-        { class: field.isWide && "wide" },
-        field.label,
-        renderInput(field, initial?.[field.name]),
-      ),
+      el("label", {}, field.label, renderInput(field, initial?.[field.name])),
     ),
     el("button", { class: "button primary" }, initial ? "Save" : "Create"),
     el("button", { type: "button", class: "row-button", onclick: close }, "Close"),

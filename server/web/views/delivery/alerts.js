@@ -1,21 +1,20 @@
 // The list of alerts and silences, and the page of one alert with its timeline.
 
-/** @import { Actions, ViewContext } from "../../core/app.js" */
+/** @import { Actions } from "../../core/app.js" */
 /** @import { AlertInfo, SilenceInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
-/** @import { Field } from "../dashboard/edit-form.js" */
 /** @import { Step } from "./descriptions.js" */
-/** @import { Page } from "./parts.js" */
+/** @import { Page } from "./pane.js" */
 /** @import { RecordAction, RecordData } from "./record-list.js" */
 
 import { alertUrl } from "../../core/names.js";
-import { el, icon, linkButton, morph } from "../../lib/dom.js";
+import { el, icon, morph } from "../../lib/dom.js";
 import { formatDate, formatDateTime, formatExactTime, pluralize } from "../../lib/format.js";
 import { MAX_PAYLOAD_LENGTH } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
-import { openEditForm } from "../dashboard/edit-form.js";
-import { DeviceControl } from "../device-control.js";
+import { h } from "../../lib/tree.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
+import { textButton } from "./controls.js";
 import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
 import {
   channelLink,
@@ -26,18 +25,12 @@ import {
   timedFact,
 } from "./parts.js";
 import { RecordList } from "./record-list.js";
+import { SilenceForm } from "./silences.js";
 
 /** @typedef {DeepReadonly<AlertInfo>} Alert */
 
 const MAX_PREVIEW_LENGTH = 200;
 const ACK_DURATIONS = { "30m": "30 min", "2h": "2 h", "8h": "8 h", "1d": "1 day" };
-
-/** @type {Field[]} */
-const SILENCE_FIELDS = [
-  { name: "channel", label: "Channel or pattern", isRequired: true, placeholder: "ops.db.>" },
-  { name: "for", label: "Duration", isRequired: true, placeholder: "2h" },
-  { name: "reason", label: "Reason", placeholder: "Optional" },
-];
 
 /**
  * @param {Alert} alert
@@ -76,6 +69,7 @@ function factsOf(alert) {
     count > 1 && `Reported ${pluralize(count, "time")}`,
     state === "acked" && `Acknowledged by ${alert.acked_by}${until}`,
     resolved_at && timedFact("Resolved", resolved_at, ` by ${alert.resolved_by}`),
+    alert.policy && `Policy ${alert.policy}`,
     paging && (alert.paging === "nobody" ? el("strong", { class: "error" }, paging) : paging),
   ];
 }
@@ -114,36 +108,31 @@ function alertRecord(alert, delivery, { isExpanded }) {
  * @param {Actions["delivery"]} delivery
  * @returns {RecordData}
  */
-const silenceRecord = ({ channel, by, reason, since, until }, delivery) => ({
-  key: channel,
-  badge: { label: "Silenced", tone: "neutral" },
-  content: [
-    el("p", { class: "title" }, channelLink(channel)),
-    reason && el("p", { class: "text" }, singleLine(reason, MAX_PREVIEW_LENGTH)),
-    renderFacts(timedFact("Ends", until), timedFact("Set", since, ` by ${by}`)),
-  ],
-  actions: [{ label: "Lift", run: () => delivery.liftSilence(channel) }],
-});
+function silenceRecord({ channel, by, reason, since, until }, delivery) {
+  const from = Date.parse(since) > Date.now() ? since : undefined;
+  const period = `${formatDateTime(since)} to ${formatDateTime(until)}`;
+  return {
+    key: `${channel} ${since}`,
+    badge: { label: from ? "Planned" : "Silenced", tone: "neutral" },
+    content: [
+      el("p", { class: "title" }, channelLink(channel)),
+      reason && el("p", { class: "text" }, singleLine(reason, MAX_PREVIEW_LENGTH)),
+      renderFacts(period, `Set by ${by}`),
+    ],
+    actions: [{ label: from ? "Cancel" : "Lift", run: () => delivery.liftSilence(channel, from) }],
+  };
+}
 
-/**
- * @param {ViewContext} context
- * @returns {Page}
- */
-export function alertListPage(context) {
+/** @type {Page} */
+export function alertListPage(context, redraw) {
   const { state, actions } = context;
   const { delivery } = actions;
-  const device = new DeviceControl(context);
   const filter = el("nav", { class: "tabs", "aria-label": "Filter" });
   const alerts = new RecordList();
   const silences = new RecordList();
-  const formContainer = el("div");
-  const addSilence = () =>
-    openEditForm(formContainer, {
-      fields: SILENCE_FIELDS,
-      submit: (values) => delivery.addSilence(values),
-    });
+  const silenceForm = new SilenceForm(context, redraw);
 
-  function update() {
+  return () => {
     const { showsResolved } = state.alertsView;
     morph(filter, [
       el("a", { href: "/?alerts", "aria-current": !showsResolved && "true" }, "Unresolved"),
@@ -167,17 +156,15 @@ export function alertListPage(context) {
       emptyContent,
     );
     silences.update(state.delivery.silences, (silence) => silenceRecord(silence, delivery), [
-      "None. A silence pauses the routes of a channel, for example during maintenance.",
+      "None. A silence pauses the pages and routes of a channel, for example during maintenance.",
     ]);
-    device.render();
-  }
-
-  const elements = [
-    renderSection("Alerts", null, filter, alerts.element),
-    renderSection("Silences", linkButton("New", addSilence), formContainer, silences.element),
-    renderSection("This device", null, device.element),
-  ];
-  return { elements, update };
+    const add = textButton("New", () => silenceForm.open());
+    const content = [
+      renderSection("Alerts", null, filter, alerts.element),
+      renderSection("Silences", add, silenceForm.render(), silences.element),
+    ];
+    return { content };
+  };
 }
 
 /**
@@ -201,36 +188,31 @@ function renderStep({ at, text, badge, detail, error }, previous) {
   );
 }
 
-/**
- * @param {ViewContext} context
- * @returns {Page}
- */
+/** @type {Page} */
 export function alertPage({ state, actions: { delivery } }) {
   const summary = new RecordList();
   const steps = el("ol", { class: "timeline" });
-  const note = el("p", { class: "note" });
-  const timeline = renderSection("Timeline", null, steps, note);
+  const back = h("nav", { class: "tabs" }, h("a", { href: "/?alerts" }, "All alerts"));
+  const top = renderSection("Alert", null, back, summary.element);
 
-  function update() {
+  return () => {
     const { selected } = state.delivery;
     summary.update(selected, (alert) => alertRecord(alert, delivery, { isExpanded: true }), [
       "There is no such alert. It may have been deleted, or you may not have access to it.",
     ]);
 
     const [alert] = selected.items;
-    timeline.hidden = !alert;
-    if (!alert) return;
+    if (!alert) return { content: [top] };
     morph(
       steps,
-      timelineOf(alert).map((step, index, all) => renderStep(step, all[index - 1])),
+      timelineOf(state, alert).map((step, index, all) => renderStep(step, all[index - 1])),
     );
     const text = alert.deliveries?.length
       ? "A service can accept a notification that nobody sees. Only an acknowledgment shows that " +
         "somebody did."
-      : "No route has sent a notification about this alert.";
-    morph(note, [new Text(text)]);
-  }
-
-  const back = el("nav", { class: "tabs" }, el("a", { href: "/?alerts" }, "All alerts"));
-  return { elements: [renderSection("Alert", null, back, summary.element), timeline], update };
+      : "No notification has been sent about this alert.";
+    return {
+      content: [top, renderSection("Timeline", null, steps, h("p", { class: "note" }, text))],
+    };
+  };
 }

@@ -1,10 +1,23 @@
-// The wording for alerts, deliveries, monitors and routes. Needs no DOM.
+// The wording for alerts, deliveries, monitors, policies and their coverage. Needs no DOM.
 
-/** @import { AlertInfo, DeliveryInfo, MonitorInfo, RouteInfo } from "../../core/protocol.js" */
+/** @import { HasPeople } from "../../core/people.js" */
+/** @import { AlertInfo, Conditions, ContactInfo, CoverageProblem } from "../../core/protocol.js" */
+/** @import { DeliveryInfo, MonitorInfo, Obstacle, PolicyInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
-import { formatDateTime, formatInterval, pluralize } from "../../lib/format.js";
+import { displayName } from "../../core/people.js";
+import { groupChannels, localZone, parseSimpleCron } from "../../core/schedules.js";
+import {
+  capitalize,
+  formatDateTime,
+  formatInterval,
+  formatList,
+  formatMoment,
+  pluralize,
+} from "../../lib/format.js";
 
+/** @typedef {Readonly<{ recipient: string, person?: string, target?: string }>} Recipient */
+/** @typedef {Readonly<{ obstacle?: Obstacle, channel?: string }>} Cause */
 /** @typedef {"bad" | "warning" | "good" | "neutral"} Tone */
 /** @typedef {{ label: string, tone: Tone }} Badge */
 /** @typedef {{ at: string, text: string, badge?: Badge, detail?: string, error?: string }} Step */
@@ -46,20 +59,60 @@ const KINDS = new Map([
   ["telegram", "Telegram"],
   ["apprise", "Apprise"],
   ["ntfy-ios", "ntfy for iOS"],
+  ["pushover", "Pushover"],
+  ["sms", "SMS"],
 ]);
 
+/** @type {Record<Obstacle, string>} */
+const OBSTACLES = {
+  "nobody-on-call": "has nobody to page",
+  "off-hours": "is outside its hours",
+  deleted: "was deleted",
+  banned: "is banned",
+  "cannot-read": "cannot read",
+  "no-contact-method": "has no contact method",
+  "below-priority": "is paged only for higher priorities",
+  "quiet-hours": "has quiet hours",
+  failing: "cannot be reached, because deliveries fail",
+};
+
+const LOWEST_PRIORITIES = [
+  "Any",
+  "Low and above",
+  "Normal and above",
+  "High and above",
+  "Highest only",
+];
+/** @type {[value: string, label: string][]} */
+export const PRIORITY_OPTIONS = ["Highest", "High", "Normal", "Low", "Lowest"].map(
+  (name, index) => [String(5 - index), `${name} priority`],
+);
+/** In the order of cron. */
+export const WEEKDAYS = [
+  "Sunday",
+  "Monday",
+  "Tuesday",
+  "Wednesday",
+  "Thursday",
+  "Friday",
+  "Saturday",
+];
+
 /**
+ * @param {HasPeople} state
  * @param {Readonly<DeliveryInfo>} delivery
  * @returns {Step}
  */
-function deliveryStep({ route, kind, person, reason, state, queued_at, attempts, error }) {
-  const recipient = person ? ` to ${person}` : "";
+function deliveryStep(state, delivery) {
+  const { policy, kind, person, reason, queued_at, attempts, error } = delivery;
+  const recipient = person ? ` to ${displayName(state, person)}` : "";
+  const facts = [policy && `Policy ${policy}`, attempts > 1 && pluralize(attempts, "attempt")];
   return {
     at: queued_at,
-    text: `${REASONS[reason]}${recipient} by ${KINDS.get(kind) ?? kind}`,
-    badge: DELIVERY_BADGES[state],
-    detail: `Route ${route}${attempts > 1 ? `, ${pluralize(attempts, "attempt")}` : ""}`,
-    error: state === "accepted" ? undefined : error,
+    text: `${policy && reason === "opened" ? "Page" : REASONS[reason]}${recipient} by ${describeMethods([kind])}`,
+    badge: DELIVERY_BADGES[delivery.state],
+    detail: facts.filter(Boolean).join(", "),
+    error: delivery.state === "accepted" ? undefined : error,
   };
 }
 
@@ -70,17 +123,18 @@ function deliveryStep({ route, kind, person, reason, state, queued_at, attempts,
 export function describePaging({ paging, next_page_at = "", silenced_until, silenced_by }) {
   if (silenced_until) return `Silenced by ${silenced_by} until ${formatDateTime(silenced_until)}`;
   if (paging === "nobody") return "Pages nobody";
-  if (paging === "below-priority") return "Below the priority of its routes";
+  if (paging === "below-priority") return "Its priority is too low to page";
   if (paging === "quiet-hours") return `Held by quiet hours until ${formatDateTime(next_page_at)}`;
   return paging && `Next page at ${formatDateTime(next_page_at)}`;
 }
 
 /**
  * Returns the history of an alert, oldest first.
+ * @param {HasPeople} state
  * @param {DeepReadonly<AlertInfo>} alert
  */
-export function timelineOf(alert) {
-  const { opened_at, acked_at, acked_until, resolved_at, deliveries = [] } = alert;
+export function timelineOf(state, alert) {
+  const { opened_at, acked_at, acked_until, resolved_at, deliveries = [], skipped = [] } = alert;
   /** @type {Step[]} */
   const steps = [{ at: opened_at, text: `Opened by ${alert.opened_by}` }];
   if (acked_at) {
@@ -88,37 +142,186 @@ export function timelineOf(alert) {
     steps.push({ at: acked_at, text: `Acknowledged by ${alert.acked_by}`, detail });
   }
   if (resolved_at) steps.push({ at: resolved_at, text: `Resolved by ${alert.resolved_by}` });
+  for (const { recipient, obstacle, at } of skipped) {
+    const person = recipient.includes(":") || recipient === "admins" ? undefined : recipient;
+    const text = describeObstacle(state, { recipient, person, obstacle });
+    steps.push({ at, text, badge: { label: "Skipped", tone: "warning" } });
+  }
   // The sort is stable, so a change stays ahead of the notifications that it caused.
-  return [...steps, ...deliveries.map(deliveryStep)].sort(
+  return [...steps, ...deliveries.map((it) => deliveryStep(state, it))].sort(
     (a, b) => Date.parse(a.at) - Date.parse(b.at),
   );
 }
 
+/** @param {string} [zone] */
+const zoneSuffix = (zone = "UTC") => (zone === localZone() ? "" : ` (${zone})`);
+
 /**
- * Describes a monitor's schedule: "Every 1 d, with 1 h of grace".
+ * Describes a monitor's schedule: "Daily at 02:30".
  * @param {DeepReadonly<MonitorInfo>} monitor
  */
-export function describeSchedule({ every_s = 0, cron, tz, grace_s }) {
-  const schedule = cron
-    ? `Cron ${cron}${tz ? ` (${tz})` : ""}`
-    : `Every ${formatInterval(every_s)}`;
-  return grace_s ? `${schedule}, with ${formatInterval(grace_s)} of grace` : schedule;
+export function describeSchedule({ kind, every_s = 0, cron, tz }) {
+  const { day, time } = parseSimpleCron(cron ?? "") ?? {};
+  const days = day ? `${WEEKDAYS[Number(day)]}s` : "daily";
+  const times = (time ? `${days} at ${time}` : `cron ${cron}`) + zoneSuffix(tz);
+  const schedule = cron ? times : `every ${formatInterval(every_s)}`;
+  return kind === "activity" ? `Activity, ${schedule}` : capitalize(schedule);
+}
+
+/** @param {number} lowest */
+export const describePriority = (lowest) => LOWEST_PRIORITIES[lowest - 1] ?? "";
+
+/**
+ * Describes when a route, a contact method or a policy applies: "Any priority, at all hours".
+ * @param {Readonly<Conditions>} conditions
+ */
+export function describeConditions({ priority = 1, hours, tz }) {
+  const level = describePriority(priority).replace(/^\w+/, "$& priority");
+  const times = hours?.replaceAll("-", " to ").replaceAll(",", ", ");
+  return `${level}, ${times ? times + zoneSuffix(tz) : "at all hours"}`;
 }
 
 /**
- * Describes what a route sends: "Alerts unacknowledged for 15 min, repeated every 5 min for 3 h".
- * @param {Readonly<RouteInfo>} route
+ * Describes a channel, a pattern, or a channel with the pattern for those below it.
+ * @param {string} value
  */
-export function describeConditions({ priority, hours, tz, after_s, repeat_s, until_s }) {
-  const alerts = after_s ? `Alerts unacknowledged for ${formatInterval(after_s)}` : "Only alerts";
-  const repeated = after_s === undefined ? "alerts repeated" : "repeated";
-  const limit = until_s ? ` for ${formatInterval(until_s)}` : "";
-  return [
-    after_s === undefined ? "All messages" : alerts,
-    priority && `priority ${priority}${priority < 5 ? " or higher" : ""}`,
-    hours && `${hours}${tz ? ` (${tz})` : ""}`,
-    repeat_s && `${repeated} every ${formatInterval(repeat_s)}${limit}`,
-  ]
-    .filter(Boolean)
-    .join(", ");
+export function describeChannels(value) {
+  const [first = "", below] = value.split(",");
+  if (below) return `${first} and the channels below it`;
+  if (value === ">") return "All channels";
+  return value.endsWith(".>") ? `The channels below ${value.slice(0, -2)}` : value;
 }
+
+/** @param {readonly string[]} kinds */
+export const describeMethods = (kinds) =>
+  formatList([...new Set(kinds)].map((kind) => KINDS.get(kind) ?? kind));
+
+/** @param {number} seconds */
+export const describeDelay = (seconds) =>
+  seconds ? `After ${formatInterval(seconds)}` : "At once";
+
+/** @param {number} [seconds] */
+export const describeRepeat = (seconds) =>
+  `Pages repeat every ${seconds ? formatInterval(seconds) : "5 min, slowing to hourly,"} until acknowledged.`;
+
+/** @param {number} seconds */
+export function describeShiftLength(seconds) {
+  const weeks = seconds / (7 * 86_400);
+  if (Number.isInteger(weeks)) return weeks === 1 ? "Weekly" : `Every ${weeks} weeks`;
+  return seconds === 86_400 ? "Daily" : `Every ${formatInterval(seconds)}`;
+}
+
+/**
+ * Whether a contact method is not known to be useless.
+ * @param {Readonly<ContactInfo>} contact
+ */
+export const canBePaged = ({ state }) => state === "ok" || state === "untested";
+
+/**
+ * Returns the name of a recipient's rotation, if it has one.
+ * @param {string} recipient
+ */
+export const rotationOf = (recipient) => /^rotation:(.+?)(\+1)?$/.exec(recipient)?.[1];
+
+/**
+ * Names a recipient of a step, whomever it stands for: "On call for ops". An outside target is named
+ * without the secret parts of its address.
+ * @param {HasPeople} state
+ * @param {Recipient} entry
+ */
+export function describeRecipient(state, { recipient, target = recipient }) {
+  const rotation = rotationOf(recipient);
+  if (rotation) return `${recipient.endsWith("+1") ? "Next in" : "On call for"} ${rotation}`;
+  if (recipient === "admins") return "All admins";
+  if (recipient.startsWith("person:")) return displayName(state, recipient.slice(7));
+
+  const [, scheme = "", address = ""] = /^([^:]*):?(.*)$/s.exec(target) ?? [];
+  if (scheme === "target") return "An outside target";
+  if (scheme === "mailto") return address;
+  const host = /\/\/(?:[^/]*@)?([^/?#]+)/.exec(address)?.[1];
+  const service = scheme.startsWith("http") ? "Webhook" : (KINDS.get(scheme) ?? scheme);
+  return host ? `${service} at ${host}` : service;
+}
+
+/**
+ * Returns the words that follow the name of somebody who cannot be paged.
+ * @param {Cause} cause
+ */
+export const obstaclePredicate = ({ obstacle = "failing", channel = "the channel" }) =>
+  OBSTACLES[obstacle] + (obstacle === "cannot-read" ? ` ${channel}` : "");
+
+/**
+ * Says who cannot be paged and why: "Dave has no contact method".
+ * @param {HasPeople} state
+ * @param {Recipient & Cause} entry
+ */
+export function describeObstacle(state, entry) {
+  const { person, recipient } = entry;
+  if (!person && recipient === "admins") return "No admin can be paged";
+  const rotation = rotationOf(recipient);
+  const other = rotation ? `The rotation ${rotation}` : describeRecipient(state, entry);
+  return `${person ? displayName(state, person) : other} ${obstaclePredicate(entry)}`;
+}
+
+/**
+ * Says what follows from a problem, and when: "Step 2 of ops reaches nobody from Monday 09:00."
+ * @param {Readonly<CoverageProblem>} problem
+ */
+export function describeImpact({ policy, step, impact, from, until }) {
+  const effect = {
+    "recipient-skipped": `Step ${step} of ${policy} reaches only the others`,
+    "step-skipped": `Step ${step} of ${policy} reaches nobody`,
+    "nobody-paged": `The policy ${policy} pages nobody`,
+  }[impact];
+  const start = from ? `from ${formatMoment(from)}` : "now";
+  return `${effect} ${start}${until ? `, until ${formatMoment(until)}` : ""}.`;
+}
+
+/**
+ * Groups the problems that have the same cause.
+ * @param {readonly Readonly<CoverageProblem>[]} problems Worst first.
+ */
+export function groupProblems(problems) {
+  /** @type {Map<string, { worst: Readonly<CoverageProblem>, all: Readonly<CoverageProblem>[] }>} */
+  const groups = new Map();
+  for (const problem of problems) {
+    const key = `${problem.person ?? problem.recipient} ${obstaclePredicate(problem)}`;
+    const group = groups.get(key) ?? { worst: problem, all: [] };
+    group.all.push(problem);
+    groups.set(key, group);
+  }
+  return [...groups.values()];
+}
+
+/**
+ * Says how an edit changes a policy, in one sentence per change.
+ * @param {HasPeople} state
+ * @param {DeepReadonly<PolicyInfo>} before
+ * @param {DeepReadonly<PolicyInfo>} after
+ */
+export function describeEdits(state, before, after) {
+  /** @param {DeepReadonly<PolicyInfo>} policy */
+  const sentences = (policy) => [
+    `It will cover: ${formatList(groupChannels(policy.channels).map(describeChannels))}.`,
+    `It will apply to: ${describeConditions(policy)}.`,
+    describeRepeat(policy.repeat_s),
+    ...policy.steps.map(({ after_s, recipients }, index) => {
+      const names = new Map(recipients.map((it) => [it.recipient, describeRecipient(state, it)]));
+      const delay = describeDelay(after_s).toLowerCase();
+      return `Step ${index + 1} will page, ${delay}: ${formatList([...names.values()])}.`;
+    }),
+  ];
+  const old = sentences(before);
+  const edits = sentences(after).filter((sentence) => !old.includes(sentence));
+  const removed = before.steps.length - after.steps.length;
+  return removed > 0 ? [...edits, `It will have ${pluralize(removed, "step")} less.`] : edits;
+}
+
+/**
+ * Adapts the hub's warning or error to a page: with local times, and without advice on commands.
+ * @param {string} text
+ */
+export const rephrase = (text) =>
+  capitalize(text)
+    .replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => formatMoment(time))
+    .replace(/ with contact verify \d+/, " with “Send it again”");

@@ -1,49 +1,97 @@
-// The pane that displays the page for alerts, monitors or routes.
+// The pane that displays the pages for alerts, on-call duty, monitors, contact methods and routes.
 
 /** @import { ViewContext } from "../../core/app.js" */
-/** @import { Page } from "./parts.js" */
+/** @import { Child } from "../../lib/dom.js" */
 
 import { isDeliveryPage, PAGE_TITLES } from "../../core/names.js";
-import { $, morph, toNodes } from "../../lib/dom.js";
+import { $ } from "../../lib/dom.js";
 import { formatTime } from "../../lib/format.js";
+import { h, renderTree } from "../../lib/tree.js";
 import { alertListPage, alertPage } from "./alerts.js";
+import { contactsPage } from "./contacts.js";
 import { monitorsPage } from "./monitors.js";
+import { oncallPage } from "./oncall.js";
+import { policyPage } from "./policy.js";
+import { rotationPage } from "./rotation.js";
 import { routesPage } from "./routes.js";
+
+/**
+ * What a page displays now. `topic` and `controls` go in the header.
+ * @typedef {{ title?: string, topic?: Child, controls?: Child[], content: Child[] }} PageView
+ */
+/** @typedef {(context: ViewContext, redraw: () => void) => () => PageView} Page */
+
+const PAGES = {
+  alerts: alertListPage,
+  contacts: contactsPage,
+  monitors: monitorsPage,
+  oncall: oncallPage,
+  policy: policyPage,
+  rotation: rotationPage,
+  routes: routesPage,
+};
 
 export class DeliveryPane {
   #context;
   #pane = $("#delivery");
   #container = $("#delivery .page");
-  /** @type {Page | null} */
-  #page = null;
+  /** @type {(() => PageView) | null} */
+  #view = null;
+  #query = "";
+  #isRedrawScheduled = false;
 
   /** @param {ViewContext} context */
   constructor(context) {
     this.#context = context;
-    context.on("route", () => this.#open());
+    context.on("accountChanged", () => this.#open());
+    context.on("route", () => {
+      if (location.search !== this.#query) this.#open();
+    });
   }
 
   render() {
-    if (!this.#page) return;
-    this.#page.update();
-    const { lostAt } = this.#context.state.connection;
-    const warning = lostAt ? `Offline since ${formatTime(lostAt)}. This may be out of date.` : "";
-    morph($("#delivery .topic"), toNodes([warning]));
+    const { page, connection } = this.#context.state;
+    if (!this.#view || !isDeliveryPage(page)) return;
+    const { title = PAGE_TITLES[page], topic, controls = [], content } = this.#view();
+    const warning =
+      connection.lostAt &&
+      `Offline since ${formatTime(connection.lostAt)}. This may be out of date.`;
+
+    const hadFocus = this.#pane.contains(document.activeElement);
+    const offline = h("span", { class: "warn", role: "status" }, warning || "");
+    renderTree($("#delivery h1"), [title], this.#redraw);
+    renderTree($("#delivery .topic"), [offline, !warning && topic], this.#redraw);
+    renderTree($("#delivery > header > .inline"), controls, this.#redraw);
+    renderTree(this.#container, content, this.#redraw);
+    if (hadFocus && document.activeElement === document.body) {
+      this.#container.focus({ preventScroll: true });
+    }
   }
+
+  /** Renders before the next event, so that its listener is never one with outdated values. */
+  #redraw = () => {
+    if (this.#isRedrawScheduled) return;
+    this.#isRedrawScheduled = true;
+    queueMicrotask(() => {
+      this.#isRedrawScheduled = false;
+      this.render();
+    });
+  };
 
   /** Creates the page anew, so that a secret that it displayed does not outlive the visit. */
   #open() {
     const { page, alertsView } = this.#context.state;
     const hadFocus = this.#container.contains(document.activeElement);
+    this.#query = location.search;
     this.#pane.hidden = !isDeliveryPage(page);
-    this.#page = null;
+    this.#view = null;
     if (isDeliveryPage(page)) {
-      const alerts = alertsView.id ? alertPage : alertListPage;
-      this.#page = { alerts, monitors: monitorsPage, routes: routesPage }[page](this.#context);
-      $("#delivery h1").textContent = PAGE_TITLES[page];
+      const create = page === "alerts" && alertsView.id ? alertPage : PAGES[page];
+      this.#view = create(this.#context, this.#redraw);
     }
-    this.#container.replaceChildren(...(this.#page?.elements ?? []));
+    this.#container.replaceChildren();
     this.#container.scrollTop = 0;
+    this.#redraw();
     if (hadFocus) this.#container.focus();
   }
 }

@@ -1,4 +1,4 @@
-// The elements that the pages for alerts, monitors and routes have in common.
+// The elements that the lists of alerts and routes have in common.
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Badge } from "./descriptions.js" */
@@ -6,8 +6,7 @@
 import { channelKey, urlOf } from "../../core/names.js";
 import { el, linkButton } from "../../lib/dom.js";
 import { formatDateTime, formatRelative } from "../../lib/format.js";
-
-/** @typedef {{ elements: HTMLElement[], update: () => void }} Page */
+import { h } from "../../lib/tree.js";
 
 /** @param {Badge} badge */
 export const renderBadge = ({ label, tone }) => el("span", { class: `badge ${tone}` }, label);
@@ -62,11 +61,11 @@ export function renderCopyable(value) {
  * @param {...Child} content
  */
 export const renderSection = (title, control, ...content) =>
-  el(
+  h(
     "section",
     { class: "dashboard-section", "aria-label": title },
-    el("h2", {}, title, control),
-    el("div", {}, ...content),
+    h("h2", {}, title, control),
+    h("div", {}, ...content),
   );
 
 /**

@@ -1,94 +1,55 @@
-// The page of routes, including devices.
+// The page of routes.
 
-/** @import { ViewContext } from "../../core/app.js" */
-/** @import { RouteInfo, RouteReply, RouteTestResult } from "../../core/protocol.js" */
-/** @import { Field } from "../dashboard/edit-form.js" */
+/** @import { Actions } from "../../core/app.js" */
+/** @import { RouteInfo } from "../../core/protocol.js" */
 /** @import { Badge } from "./descriptions.js" */
-/** @import { Page } from "./parts.js" */
+/** @import { Page } from "./pane.js" */
 /** @import { RecordData } from "./record-list.js" */
 
-import { el, linkButton } from "../../lib/dom.js";
+import { hoursArguments, parseHours } from "../../core/schedules.js";
+import { el } from "../../lib/dom.js";
 import { formatNumber } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
-import { openEditForm } from "../dashboard/edit-form.js";
-import { DeviceControl } from "../device-control.js";
+import {
+  button,
+  form,
+  hoursLine,
+  inline,
+  line,
+  priorityLine,
+  secretNotice,
+  status,
+  submitButton,
+  textButton,
+} from "./controls.js";
 import { describeConditions } from "./descriptions.js";
-import { renderCopyable, renderEmpty, renderFacts, renderSection, timedFact } from "./parts.js";
+import { noticeView } from "./editor.js";
+import { renderEmpty, renderFacts, renderSection, timedFact } from "./parts.js";
+import { channelLine, OUTSIDE_KINDS, Picker, TargetFields } from "./pickers.js";
 import { confirmedAction, RecordList } from "./record-list.js";
+import { renderTestResults, Task } from "./requests.js";
 
 const MAX_TEXT_LENGTH = 500;
 
 /** @type {Record<RouteInfo["state"], Badge>} */
 const BADGES = {
+  unverified: { label: "Unverified", tone: "warning" },
+  untested: { label: "Untested", tone: "neutral" },
   ok: { label: "OK", tone: "good" },
   failing: { label: "Failing", tone: "bad" },
   ended: { label: "Ended", tone: "neutral" },
 };
 
-const ADMIN_HINT =
-  "The target is person:NAME, a webhook's URL, mailto:ADDRESS, slack:URL, discord:URL, " +
-  "telegram:BOT_TOKEN/CHAT_ID, apprise:URL or ntfy-ios.";
-const USER_HINT = "The target is person:NAME. Only admins can add other targets, such as webhooks.";
-
-/**
- * @param {string} account
- * @returns {Field[]}
- */
-const fieldsFor = (account) => [
-  { name: "source", label: "Source", isRequired: true, placeholder: "ops or builds.>" },
-  {
-    name: "target",
-    label: "Target",
-    isRequired: true,
-    isWide: true,
-    placeholder: `person:${account}`,
-  },
-  {
-    name: "priority",
-    label: "Lowest priority",
-    options: { "": "Any", low: "Low", default: "Normal", high: "High", max: "Highest" },
-  },
-  { name: "hours", label: "Hours, in your time zone", placeholder: "8-22 (default: all)" },
-  { name: "after", label: "Only alerts, open for", placeholder: "15m" },
-  { name: "repeat", label: "Repeat alerts every", placeholder: "5m" },
-];
-
-/**
- * Renders what the user needs to know about a new route, if anything.
- * @param {RouteReply} reply
- */
-function renderCreated({ created, secret }) {
-  if (created && !secret) return null;
-  return el(
-    "div",
-    { class: "result" },
-    el("p", {}, created ? "The route was added." : "The conditions of the route were replaced."),
-    secret && el("p", {}, "Copy its signing secret now. It is shown only once."),
-    secret && renderCopyable(secret),
-  );
-}
-
-/** @param {RouteTestResult[]} results */
-function renderTestResults(results) {
-  if (!results.length) return "Nothing was sent, because this person has no device or address.";
-  const lines = results.map(({ target, accepted, response }) => {
-    const text = `${accepted ? "Accepted by" : "Not accepted by"} ${target}: ${response}`;
-    return el("p", { class: !accepted && "error" }, singleLine(text, MAX_TEXT_LENGTH));
-  });
-  return el("div", {}, ...lines);
-}
-
 /**
  * @param {Readonly<RouteInfo>} route
- * @param {ViewContext} context
+ * @param {Actions["delivery"]} delivery
  * @returns {RecordData}
  */
-function routeRecord(route, { state, actions: { delivery, device } }) {
-  const { id, source, target, owner, waiting, last_success_at, last_error, last_error_at } = route;
-  const isThisDevice = id === state.device.routeId;
+function routeRecord(route, delivery) {
+  const { id, source, target, added_by, waiting, last_success_at, last_error, last_error_at } =
+    route;
   const errorText = `: ${singleLine(last_error ?? "", MAX_TEXT_LENGTH)}`;
   const retry = { label: "Retry now", run: () => delivery.retryRoute(id) };
-  const remove = () => (isThisDevice ? device.disable() : delivery.deleteRoute(id));
   return {
     key: String(id),
     badge: BADGES[route.state],
@@ -99,16 +60,13 @@ function routeRecord(route, { state, actions: { delivery, device } }) {
         el("bdi", {}, source),
         el("span", { class: "arrow", role: "img", "aria-label": "to" }, " → "),
         el("bdi", {}, singleLine(target, MAX_TEXT_LENGTH)),
-        isThisDevice && el("span", { class: "tag" }, "this device"),
       ),
       el("p", { class: "text" }, describeConditions(route)),
       renderFacts(
         `Route ${id}`,
         waiting > 0 && el("b", {}, `${formatNumber(waiting)} waiting`),
-        last_success_at && timedFact("Last success", last_success_at),
-        // A route to a person sends nothing itself.
-        !last_success_at && route.kind !== "person" && "No success yet",
-        owner && owner !== state.user.account && `Owned by ${owner}`,
+        last_success_at ? timedFact("Last success", last_success_at) : "No success yet",
+        added_by && `Added by ${added_by}`,
       ),
       last_error_at &&
         el(
@@ -120,47 +78,72 @@ function routeRecord(route, { state, actions: { delivery, device } }) {
     actions: [
       ...(waiting > 0 && route.state === "failing" ? [retry] : []),
       { label: "Test", run: async () => renderTestResults(await delivery.testRoute(id)) },
-      confirmedAction("Delete", "Delete this route?", remove),
+      confirmedAction("Delete", "Delete this route?", () => delivery.deleteRoute(id)),
     ],
   };
 }
 
-/**
- * @param {ViewContext} context
- * @returns {Page}
- */
-export function routesPage(context) {
-  const { state, actions } = context;
-  const device = new DeviceControl(context);
-  const list = new RecordList();
-  const formContainer = el("div");
-  const add = () =>
-    openEditForm(formContainer, {
-      fields: fieldsFor(state.user.account ?? "ann"),
-      hint: state.isAdmin ? ADMIN_HINT : USER_HINT,
-      async submit(values) {
-        const tz = values.hours && Intl.DateTimeFormat().resolvedOptions().timeZone;
-        return renderCreated(await actions.delivery.addRoute({ ...values, tz }));
-      },
-    });
+const createDraft = () => ({
+  channel: "",
+  priority: "1",
+  hours: parseHours({}),
+  target: new TargetFields("slack"),
+});
 
-  function update() {
-    list.update(
-      state.delivery.routes,
-      (route) => routeRecord(route, context),
-      renderEmpty(
-        "No routes yet",
-        "A route sends the messages of a channel to a person, a webhook, a mailbox or a chat " +
-          "service. Choose New, or run:",
-        `hubbub route add ops person:${state.user.account ?? "ann"}`,
-      ),
+/** @type {Page} */
+export function routesPage({ state, actions: { delivery } }, redraw) {
+  const list = new RecordList();
+  const picker = new Picker(redraw);
+  const task = new Task();
+  /** @type {ReturnType<typeof createDraft> | null} */
+  let opened = null;
+  const open = () => {
+    opened = createDraft();
+    task.clear();
+  };
+  const close = () => {
+    opened = null;
+  };
+
+  /** @param {ReturnType<typeof createDraft>} draft */
+  function renderForm(draft) {
+    const add = async () => {
+      const { channel: source, priority, hours } = draft;
+      const target = draft.target.read();
+      if (!source) throw new Error("Choose a channel.");
+      if (!target) return null;
+      const { created, secret } = await delivery.addRoute({
+        source,
+        target,
+        priority,
+        ...hoursArguments(hours),
+      });
+      close();
+      if (secret) return secretNotice(secret);
+      return !created && status("good", "The conditions of the existing route were replaced.");
+    };
+    return form(
+      { submit: () => task.run(add), className: "form nested" },
+      channelLine(picker, state, draft),
+      ...draft.target.render([...OUTSIDE_KINDS, "ntfy-ios"], { mayUseOwnBot: true }),
+      priorityLine(draft),
+      hoursLine(draft.hours, {
+        outside: "All other hours are quiet, except for the highest priority.",
+      }),
+      line(null, inline(submitButton("Add route"), button("Cancel", close, "bare"))),
     );
-    device.render();
   }
 
-  const elements = [
-    renderSection("Routes", linkButton("New", add), formContainer, list.element),
-    renderSection("This device", null, device.element),
-  ];
-  return { elements, update };
+  return () => {
+    if (state.serverAddresses && !state.isAdmin) return noticeView("Only admins can see routes.");
+    const explanation =
+      "A route forwards the messages of a channel to a webhook, a mailbox or a chat service.";
+    list.update(
+      state.delivery.routes,
+      (route) => routeRecord(route, delivery),
+      renderEmpty("No routes yet", explanation),
+    );
+    const content = [opened && renderForm(opened), task.render(), list.element];
+    return { content: [renderSection("Routes", textButton("New", open), ...content)] };
+  };
 }

@@ -21,11 +21,12 @@ const COLUMNS_BY_LIST = new Map([
     "monitors",
     ["channel", "state", "kind", "every", "cron", "grace", "last_success_at", "deadline"],
   ],
+  ["contacts", ["id", "person", "state", "target", "label", "after", "last_success_at"]],
   ["routes", ["id", "state", "source", "target", "waiting", "last_success_at", "last_error"]],
 ]);
 /** The keys under which a reply nests the record that the command changed. */
-const NESTED_RECORDS = ["alert", "monitor", "route"];
-const INTERVAL_KEY = /^(every|grace|after|repeat|until)_s$/;
+const NESTED_RECORDS = ["alert", "contact", "monitor", "route"];
+const INTERVAL_KEY = /^(every|grace|after|repeat)_s$/;
 const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;
 

@@ -1,0 +1,79 @@
+// Runs the commands for contact methods, rotations and escalation policies. With `dry_run`, a command
+// only returns what would happen.
+
+/** @import { Connection } from "../connection.js" */
+/** @import { ContactArgs, PolicyArgs, Request, RotationArgs } from "../protocol.js" */
+/** @import { DeliveryController } from "./delivery.js" */
+
+export class OncallController {
+  #connection;
+  #delivery;
+
+  /**
+   * @param {Connection} connection
+   * @param {DeliveryController} delivery
+   */
+  constructor(connection, delivery) {
+    this.#connection = connection;
+    this.#delivery = delivery;
+  }
+
+  /** @param {ContactArgs} args */
+  contact(args) {
+    return this.#execute("contact", args);
+  }
+
+  /** @param {RotationArgs} args */
+  rotation(args) {
+    return this.#execute("rotation", args);
+  }
+
+  /** @param {PolicyArgs} args */
+  policy(args) {
+    return this.#execute("policy", args);
+  }
+
+  /**
+   * Returns the rotations with their shifts in a period.
+   * @param {Date} from
+   * @param {number} days
+   */
+  fetchShifts(from, days) {
+    return this.#connection.request("rotations", { from: from.toISOString(), for: `${days}d` });
+  }
+
+  /**
+   * Returns whom an alert would page now.
+   * @param {string} channel
+   * @param {string} priority
+   */
+  fetchCoverage(channel, priority) {
+    return this.#connection.request("oncall", { channel, priority });
+  }
+
+  /**
+   * Makes a person a member of a private channel.
+   * @param {string} person
+   * @param {string} channel
+   */
+  async addMember(person, channel) {
+    await this.#execute("private", { action: "add", channel: `#${channel}`, members: [person] });
+  }
+
+  /** Returns the secret URL of the user's calendar feed. */
+  async createCalendar() {
+    return (await this.#connection.request("calendar", { action: "create" })).url;
+  }
+
+  async revokeCalendar() {
+    await this.#connection.request("calendar", { action: "delete" });
+  }
+
+  /** @type {Request} */
+  #execute = async (op, args) => {
+    const result = await this.#connection.request(op, args);
+    if (!(args && "dry_run" in args && args.dry_run))
+      await this.#delivery.refresh({ isComplete: true });
+    return result;
+  };
+}

@@ -1,0 +1,537 @@
+// The editor of an escalation policy, with a preview of whom it would page.
+
+/** @import { ReadonlyState } from "../../core/app.js" */
+/** @import { PolicyArgs, PolicyInfo, PolicyReply, RecipientInfo } from "../../core/protocol.js" */
+/** @import { DeepReadonly } from "../../lib/types.js" */
+/** @import { Options } from "./controls.js" */
+/** @import { Page } from "./pane.js" */
+/** @import { Item } from "./pickers.js" */
+
+import { contactsUrl, kindOf, matchesPattern, policyUrl } from "../../core/names.js";
+import { displayName } from "../../core/people.js";
+import { groupChannels, hoursArguments, parseHours, toLocalInput } from "../../core/schedules.js";
+import { icon } from "../../lib/dom.js";
+import { capitalize, formatInterval, formatList, formatTime, pluralize } from "../../lib/format.js";
+import { h } from "../../lib/tree.js";
+import {
+  button,
+  buttonLink,
+  durations,
+  hint,
+  hoursLine,
+  iconButton,
+  inline,
+  input,
+  line,
+  listingNote,
+  priorityLine,
+  secretNotice,
+  section,
+  select,
+  small,
+  soft,
+  status,
+  textButton,
+} from "./controls.js";
+import {
+  describeEdits,
+  describeImpact,
+  describeMethods,
+  describeObstacle,
+  describeRecipient,
+  describeRepeat,
+  groupProblems,
+  obstaclePredicate,
+  PRIORITY_OPTIONS,
+  rephrase,
+  rotationOf,
+} from "./descriptions.js";
+import { checkName, editorView, nameLine, noticeView } from "./editor.js";
+import {
+  channelItem,
+  OUTSIDE_KINDS,
+  offerChannels,
+  offerPeople,
+  Picker,
+  personItem,
+  TargetFields,
+} from "./pickers.js";
+import { freshness, Query, Task } from "./requests.js";
+
+/**
+ * @typedef {object} StepDraft
+ * @property {number} key
+ * @property {string} after In seconds.
+ * @property {string[]} recipients In the hub's notation.
+ * @property {Picker} picker
+ * @property {TargetFields} [target] Present while an outside target is being entered.
+ */
+
+/** Keeps the draft open. With an opener, the new tab inherits the login. */
+const NEW_TAB = { target: "_blank", rel: "opener" };
+const DEFAULT_POLICY = "default";
+const DELAY_MINUTES = [1, 2, 5, 10, 15, 20, 30, 45, 60, 120, 240];
+const NEW_STEP_DELAY_S = 600;
+const MAX_SAMPLE_CHANNELS = 20;
+/** The value of the picker's item that asks for an outside target. */
+const OUTSIDE = "outside";
+
+/**
+ * Renders what would happen to one recipient in a step that starts at `start`.
+ * @param {ReadonlyState} state
+ * @param {RecipientInfo} entry
+ * @param {number} start
+ */
+function renderReach(state, entry, start) {
+  const name = entry.person ? displayName(state, entry.person) : describeRecipient(state, entry);
+  if (entry.obstacle) {
+    return h(
+      "p",
+      {},
+      status("warn", `${name} is skipped`),
+      small(capitalize(obstaclePredicate(entry))),
+    );
+  }
+  const methods = entry.methods.map(({ kind, starts_s }) => {
+    const time = starts_s ? formatTime(start + starts_s * 1000) : "once";
+    return `${describeMethods([kind])} at ${time}`;
+  });
+  return h("p", {}, h("b", {}, name), small(capitalize([...new Set(methods)].join(", "))));
+}
+
+class PolicyEditor {
+  #state;
+  #actions;
+  #redraw;
+  #saved;
+  #draft;
+  #channelPicker;
+  /** @type {StepDraft[]} */
+  #steps;
+  #stepCount = 0;
+  /** The alert of the preview. Without a time, it opens now. */
+  #sample = { channel: "", priority: "4", at: "" };
+  /** @type {Query<PolicyReply | null>} */
+  #preview;
+  #task = new Task();
+  #otherTask = new Task();
+  /** @type {string[]} The secrets of the webhooks that have just been saved. */
+  #secrets = [];
+
+  /**
+   * @param {Parameters<Page>[0]} context
+   * @param {() => void} redraw
+   * @param {DeepReadonly<PolicyInfo> | undefined} saved
+   */
+  constructor({ state, actions }, redraw, saved) {
+    this.#state = state;
+    this.#actions = actions;
+    this.#redraw = redraw;
+    this.#saved = saved;
+    this.#channelPicker = new Picker(redraw);
+    this.#preview = new Query(redraw);
+    this.#draft = {
+      name: saved?.name ?? "",
+      channels: groupChannels(saved?.channels ?? []),
+      priority: String(saved?.priority ?? 1),
+      hours: parseHours(saved ?? {}),
+      repeat: String(saved?.repeat_s ?? "auto"),
+    };
+    if (saved?.priority === 5) this.#sample.priority = "5";
+    this.#steps = (saved?.steps ?? [{ after_s: 0, recipients: [] }]).map((step) =>
+      this.#createStep(step.after_s, [...new Set(step.recipients.map((it) => it.recipient))]),
+    );
+  }
+
+  render() {
+    if (this.#secrets.length) {
+      const secrets = this.#secrets.map((text) => {
+        const split = text.lastIndexOf(" ");
+        return secretNotice(text.slice(split + 1), text.slice(0, split));
+      });
+      const done = buttonLink("Done", "/?oncall", "primary");
+      return noticeView(status("good", "The policy is saved."), ...secrets, done);
+    }
+
+    const samples = this.#sampleChannels();
+    if (!samples.includes(this.#sample.channel)) this.#sample.channel = samples[0] ?? "";
+    const inputs = [this.#draft, this.#stepArguments(), this.#sample, freshness(this.#state)];
+    const { value } = this.#preview.follow(inputs, () => this.#fetchPreview());
+    const edits = this.#saved && value ? describeEdits(this.#state, this.#saved, value.policy) : [];
+    return editorView({
+      noun: "policy",
+      name: this.#saved?.name ?? "",
+      task: this.#task,
+      save: async () => {
+        this.#secrets = (await this.#set()).secrets ?? [];
+        if (!this.#secrets.length) this.#leave();
+      },
+      unsaved: edits.length > 0 && pluralize(edits.length, "unsaved change"),
+      fields: [this.#renderConditions(), this.#renderSteps(), this.#renderOtherActions()],
+      preview: this.#renderPreview(samples, edits),
+    });
+  }
+
+  get #isDefault() {
+    return this.#saved?.name === DEFAULT_POLICY;
+  }
+
+  get #nameError() {
+    return this.#saved
+      ? undefined
+      : checkName(this.#draft.name, this.#state.delivery.policies.items);
+  }
+
+  /** What the user has yet to choose, if anything. */
+  get #omission() {
+    const empty = this.#steps.findIndex(({ recipients }) => !recipients.length);
+    if (!this.#draft.name) return "Enter a name.";
+    if (!this.#draft.channels.length && !this.#isDefault) return "Add at least one channel.";
+    return empty < 0 ? undefined : `Add somebody to step ${empty + 1}.`;
+  }
+
+  #leave = () => this.#actions.navigation.navigate("/?oncall");
+
+  /**
+   * @param {number} seconds
+   * @param {string[]} recipients
+   * @returns {StepDraft}
+   */
+  #createStep(seconds, recipients) {
+    const picker = new Picker(this.#redraw);
+    return { key: this.#stepCount++, after: String(seconds), recipients, picker };
+  }
+
+  #stepArguments() {
+    return this.#steps.map(({ after, recipients }) => `${after}s=${recipients.join(",")}`);
+  }
+
+  /** @param {Pick<PolicyArgs, "dry_run" | "preview">} [options] */
+  async #set(options) {
+    const { name, channels, priority, hours, repeat } = this.#draft;
+    const early = this.#steps.findIndex(
+      ({ after }, index) => Number(after) <= Number(this.#steps[index - 1]?.after ?? -1),
+    );
+    const error = this.#nameError ?? this.#omission;
+    if (error) throw new Error(error);
+    if (early > 0) throw new Error(`Step ${early + 1} must start later than step ${early}.`);
+    if (!options && this.#steps.some(({ target }) => target?.address)) {
+      throw new Error("Add the outside target to its step, or discard it.");
+    }
+    return this.#actions.oncall.policy({
+      action: "set",
+      name,
+      channels: channels.flatMap((group) => group.split(",")),
+      priority,
+      ...hoursArguments(hours),
+      repeat: repeat === "auto" ? repeat : `${repeat}s`,
+      steps: this.#stepArguments(),
+      ...options,
+    });
+  }
+
+  async #fetchPreview() {
+    if (this.#omission) return null;
+    const { channel, priority, at } = this.#sample;
+    const time = at ? new Date(at).toISOString() : undefined;
+    return this.#set({ dry_run: true, preview: { channel, priority: Number(priority), at: time } });
+  }
+
+  /** Returns the channels for which the policy can be previewed. A pattern stands for any of its own. */
+  #sampleChannels() {
+    const patterns = this.#isDefault ? [">"] : this.#draft.channels.flatMap((it) => it.split(","));
+    const known = (this.#state.availableChannels ?? [])
+      .map(({ name }) => name)
+      .filter((name) => patterns.some((pattern) => matchesPattern(pattern, name)));
+    return [...new Set([...patterns, ...known.slice(0, MAX_SAMPLE_CHANNELS)])];
+  }
+
+  #renderConditions() {
+    const state = this.#state;
+    const draft = this.#draft;
+    const channels = this.#channelPicker.render({
+      label: "Channels",
+      chosen: draft.channels.map((value) => channelItem(state, value)),
+      offer: (text) => offerChannels(state, text, "with-below"),
+      onChange(values) {
+        draft.channels = groupChannels([...new Set(values.flatMap((it) => it.split(",")))]);
+      },
+    });
+    const matches = this.#sampleChannels().filter((name) => kindOf(name) === "channel");
+    const hasPattern = draft.channels.some((value) => /[*>]/.test(value));
+    const listed = matches.length > 5 ? [...matches.slice(0, 5), "others"] : matches;
+    const fields = this.#isDefault
+      ? [line(null, hint("Those that no other policy covers.")), priorityLine(draft, ["1", "4"])]
+      : [
+          !this.#saved && nameLine(draft, this.#nameError),
+          line(
+            "Channels",
+            channels,
+            hasPattern && listed.length > 0 && hint(`Matches ${formatList(listed)}.`),
+          ),
+          priorityLine(draft),
+          hoursLine(draft.hours, {
+            outside: "At other times, the next most specific policy applies.",
+          }),
+        ];
+    return section({ title: "Which alerts" }, h("div", { class: "form" }, ...fields));
+  }
+
+  #renderSteps() {
+    const draft = this.#draft;
+    const repeat = select(draft, "repeat", "Repeat every", [
+      ["auto", "5 min, slowing to 1 h"],
+      ...durations([2, 5, 10, 15, 30, 60], draft.repeat),
+    ]);
+    const add = () => {
+      const seconds = Number(this.#steps.at(-1)?.after) + NEW_STEP_DELAY_S;
+      this.#steps.push(this.#createStep(seconds, []));
+    };
+    return section(
+      { title: "Who is paged", note: "A step that reaches nobody escalates at once." },
+      h(
+        "div",
+        { class: "form" },
+        line("Repeat", inline("Page again every", repeat, "until acknowledged")),
+      ),
+      h(
+        "ol",
+        { class: "steps thread" },
+        ...this.#steps.map((step, index) => this.#renderStep(step, index)),
+        h(
+          "li",
+          { class: "line", key: "add" },
+          h("span", { class: "sign rung again" }, icon("repeat")),
+          h(
+            "div",
+            { class: "val" },
+            button("Add a step", add),
+            hint("Once a step has started, it keeps paging until somebody acknowledges."),
+          ),
+        ),
+      ),
+    );
+  }
+
+  /**
+   * @param {string} recipient
+   * @returns {Item}
+   */
+  #recipientItem(recipient) {
+    const state = this.#state;
+    if (recipient.startsWith("person:")) return personItem(state, recipient.slice(7), "person:");
+    const stored = this.#saved?.steps
+      .flatMap(({ recipients }) => recipients)
+      .find((it) => it.recipient === recipient);
+    const item = { value: recipient, text: describeRecipient(state, stored ?? { recipient }) };
+    const rotation = state.delivery.rotations.items.find((it) => it.name === rotationOf(recipient));
+    if (!rotation) return { ...item, icon: recipient === "admins" ? "users" : "route" };
+
+    const [shift] = recipient.endsWith("+1") ? [] : rotation.shifts;
+    const isOnCall = shift && Date.parse(shift.start) <= Date.now();
+    const note = isOnCall ? `now ${displayName(state, shift.person)}` : undefined;
+    return { ...item, icon: "calendar", note, isTrouble: isOnCall && !shift.methods.length };
+  }
+
+  /**
+   * @param {StepDraft} step
+   * @param {number} index
+   */
+  #renderStep(step, index) {
+    const state = this.#state;
+    const number = index + 1;
+    const rotations = state.delivery.rotations.items.map(({ name }) => `rotation:${name}`);
+    const picker = step.picker.render({
+      label: `Who step ${number} pages`,
+      chosen: step.recipients.map((recipient) => this.#recipientItem(recipient)),
+      offer: () => [
+        ...rotations.flatMap((it) => [it, `${it}+1`]).map((it) => this.#recipientItem(it)),
+        ...offerPeople(state, "person:"),
+        this.#recipientItem("admins"),
+        { value: OUTSIDE, icon: "plus", text: "Slack, e-mail or webhook…", isAlwaysListed: true },
+      ],
+      onChange(values) {
+        if (values.includes(OUTSIDE)) step.target = new TargetFields("slack");
+        else step.recipients = values;
+      },
+    });
+
+    const delays = durations(index ? DELAY_MINUTES : [0], step.after, formatInterval);
+    const delay = select(step, "after", `Delay of step ${number}`, delays);
+    const remove = () => {
+      this.#steps.splice(index, 1);
+      if (!index && this.#steps[0]) this.#steps[0].after = "0";
+    };
+    const unreachable = (this.#preview.value?.policy.steps[index]?.recipients ?? []).map(
+      (entry) =>
+        entry.obstacle &&
+        h(
+          "p",
+          { class: "inline" },
+          status("warn", `${describeObstacle(state, entry)}.`),
+          entry.person &&
+            entry.obstacle === "no-contact-method" &&
+            h("a", { href: contactsUrl(entry.person), ...NEW_TAB }, "Add one"),
+        ),
+    );
+    return h(
+      "li",
+      { class: "line", key: step.key },
+      h("h3", { class: "visually-hidden" }, `Step ${number}`),
+      h("span", { class: "sign rung", "aria-hidden": "true" }, String(number)),
+      h(
+        "div",
+        { class: "val" },
+        h(
+          "div",
+          { class: "inline when" },
+          step.after === "0" ? "At once" : "If not acknowledged after",
+          step.after !== "0" && delay,
+          this.#steps.length > 1 && iconButton("close", `Remove step ${number}`, remove),
+        ),
+        picker,
+        this.#renderTargetFields(step),
+        ...unreachable,
+      ),
+    );
+  }
+
+  /** @param {StepDraft} step */
+  #renderTargetFields(step) {
+    const { target } = step;
+    if (!target) return null;
+    const close = () => {
+      step.target = undefined;
+    };
+    const add = () => {
+      const text = target.read();
+      if (!text) return;
+      step.recipients.push(text.replaceAll(",", "%2C"));
+      close();
+    };
+    /** @param {Event} event */
+    const onkeydown = (event) => {
+      const isEnter = event instanceof KeyboardEvent && event.key === "Enter";
+      if (!isEnter || !(event.target instanceof HTMLInputElement)) return;
+      // Otherwise, the key would save the policy.
+      event.preventDefault();
+      add();
+    };
+    return h(
+      "div",
+      { class: "form nested", onkeydown },
+      ...target.render(OUTSIDE_KINDS, { mayUseOwnBot: true }),
+      line(null, inline(button("Add to the step", add), button("Discard", close, "bare"))),
+    );
+  }
+
+  #renderOtherActions() {
+    const saved = this.#saved;
+    if (!saved) return null;
+    const { name } = saved;
+    const { oncall } = this.#actions;
+    const task = this.#otherTask;
+    const answer = this.#isDefault ? "Reset" : "Delete";
+    const effect = this.#isDefault
+      ? "It will page the admins again."
+      : "Its alerts will follow the next most specific policy.";
+    const remove = () =>
+      task.run(async () => {
+        const { warning = "" } = await oncall.policy({ action: "delete", name, dry_run: true });
+        const consequence = `${effect} ${rephrase(warning)}`;
+        return task.ask({ question: `${answer} the policy ${name}?`, consequence, answer }, () =>
+          oncall.policy({ action: "delete", name }).then(this.#leave),
+        );
+      });
+    const hasTargets = saved.steps.some(({ recipients }) => recipients.some((it) => it.target));
+    const test = () => task.test(() => oncall.policy({ action: "test", name }));
+    const buttons = inline(
+      hasTargets && button("Test the outside targets", test),
+      button(`${answer} this policy`, remove, "bare"),
+    );
+    return h("section", {}, line(null, buttons, task.render()));
+  }
+
+  /**
+   * @param {string[]} samples
+   * @param {string[]} edits
+   */
+  #renderPreview(samples, edits) {
+    const state = this.#state;
+    const sample = this.#sample;
+    /** @type {Options} */
+    const channels = samples.map((name) => [name, `in ${name.replace(/[*>]/g, "…")}`]);
+    const toggleTime = () => {
+      sample.at = sample.at ? "" : toLocalInput(Date.now());
+    };
+    const top = [
+      h("h2", {}, sample.at ? "If an alert opened then…" : "If an alert opened now…"),
+      samples.length > 0 &&
+        inline(
+          select(sample, "channel", "Channel of the alert", channels),
+          select(sample, "priority", "Priority of the alert", PRIORITY_OPTIONS),
+          sample.at && input(sample, "at", "Time of the alert", { type: "datetime-local" }),
+          textButton(sample.at ? "Back to now" : "Try another day or time", toggleTime),
+        ),
+    ];
+    const { value, error } = this.#preview;
+    if (!value) {
+      const text = error ? status("warn", `Coverage is unknown. ${error}`) : soft(this.#omission);
+      return [...top, h("p", { class: "outcome", role: "status" }, text)];
+    }
+
+    const { policy, follows, problems } = value;
+    const opensAt = sample.at ? Date.parse(sample.at) : Date.now();
+    const steps = policy.steps.map(({ starts_s, recipients }, index) => {
+      const start = opensAt + starts_s * 1000;
+      return h(
+        "li",
+        {},
+        h("time", {}, formatTime(start)),
+        h("span", { class: "rung" }, String(index + 1)),
+        h("div", {}, ...recipients.map((entry) => renderReach(state, entry, start))),
+      );
+    });
+    const again = h("span", { class: "rung again" }, icon("repeat"));
+    const repeat = h("li", {}, h("span"), again, soft(describeRepeat(policy.repeat_s)));
+    const other = follows
+      ? ["It would follow ", h("a", { href: policyUrl(follows), ...NEW_TAB }, follows), " instead."]
+      : ["No policy covers this priority, so nobody would be paged."];
+    const outcomes = groupProblems(problems).map(({ worst }) =>
+      status("warn", `${describeObstacle(state, worst)}. ${describeImpact(worst)}`),
+    );
+    if (!outcomes.length) {
+      outcomes.push(status("good", "Every step reaches somebody for the next two weeks."));
+    }
+    const summary = this.#saved
+      ? edits.join(" ") || "Nothing changes."
+      : "The policy applies at once.";
+    return [
+      ...top,
+      follows === policy.name
+        ? h("ol", { class: "events thread" }, ...steps, repeat)
+        : h("p", { class: "outcome" }, status("warn", ...other)),
+      h("h3", {}, "When you save"),
+      h("p", { class: "soft", role: "status" }, summary),
+      ...outcomes.map((outcome) => h("p", { class: "outcome" }, outcome)),
+    ];
+  }
+}
+
+/** @type {Page} */
+export function policyPage(context, redraw) {
+  const { state, actions } = context;
+  const name = state.query.policy ?? "";
+  /** @type {PolicyEditor | undefined} */
+  let editor;
+  actions.channels.refresh();
+  return () => {
+    const { policies } = state.delivery;
+    const saved = policies.items.find((it) => it.name === name);
+    if (!policies.isLoaded) return noticeView(listingNote(policies));
+    if (!state.isAdmin) return noticeView("Only admins can edit escalation policies.");
+    if (name && !saved && !editor) return noticeView(`There is no policy named ${name}.`);
+    editor ??= new PolicyEditor(context, redraw, saved);
+    return editor.render();
+  };
+}

@@ -1,0 +1,161 @@
+// The state of the requests that a page makes: commands of the user, and previews of their effect.
+
+/** @import { TestResult } from "../../core/protocol.js" */
+/** @import { Child } from "../../lib/dom.js" */
+
+import { errorMessage } from "../../lib/format.js";
+import { singleLine } from "../../lib/text.js";
+import { h } from "../../lib/tree.js";
+import { button, problem, status } from "./controls.js";
+import { rephrase } from "./descriptions.js";
+
+/** @typedef {() => Promise<Child | void>} Work Resolves to the result to display. */
+
+/** The least time between two requests of a query, so that typing does not cause one per key. */
+const QUERY_INTERVAL_MS = 150;
+const MAX_RESPONSE_LENGTH = 500;
+
+/** @param {TestResult[]} results */
+export function renderTestResults(results) {
+  const lines = results.map(({ target, accepted, response }) => {
+    const text = singleLine(`${target}: ${response}`, MAX_RESPONSE_LENGTH);
+    return h(
+      "p",
+      {},
+      accepted ? status("good", `Accepted by ${text}`) : status("bad", `Not accepted by ${text}`),
+    );
+  });
+  return h("div", {}, ...lines);
+}
+
+/** Runs the commands of one form or row, one at a time, and displays the latest outcome. */
+export class Task {
+  #isRunning = false;
+  /** @type {Child} */
+  #outcome = null;
+
+  /** @param {Work} work */
+  async run(work) {
+    if (this.#isRunning) return;
+    this.#isRunning = true;
+    this.#outcome = null;
+    try {
+      this.#outcome = (await work()) || null;
+    } catch (error) {
+      this.#outcome = status("bad", rephrase(errorMessage(error)));
+    }
+    this.#isRunning = false;
+  }
+
+  /**
+   * Asks before it runs `work`.
+   * @param {{ question: string, consequence: string, answer: string }} prompt
+   * @param {Work} work
+   */
+  ask({ question, consequence, answer }, work) {
+    const onclick = () => this.clear();
+    this.#outcome = problem(
+      question,
+      consequence,
+      button(answer, () => this.run(work), "danger"),
+      h("button", { type: "button", class: "button", autofocus: true, onclick }, "Keep it"),
+    );
+    return this.#outcome;
+  }
+
+  /**
+   * Runs a command, but asks first if its dry run warns that coverage would suffer.
+   * @param {{ question: string, answer: string }} prompt
+   * @param {() => Promise<{ warning?: string }>} dryRun
+   * @param {Work} work
+   */
+  runUnlessWarned(prompt, dryRun, work) {
+    return this.run(async () => {
+      const { warning } = await dryRun();
+      if (warning) return this.ask({ ...prompt, consequence: rephrase(warning) }, work);
+      return (await work()) || null;
+    });
+  }
+
+  /**
+   * Sends a test, and displays the response of each target.
+   * @param {() => Promise<{ results: TestResult[] }>} send
+   */
+  test(send) {
+    return this.run(async () => renderTestResults((await send()).results));
+  }
+
+  clear() {
+    this.#outcome = null;
+  }
+
+  render() {
+    return h(
+      "div",
+      { class: "task", role: "status" },
+      this.#isRunning ? "Working…" : this.#outcome,
+    );
+  }
+}
+
+/**
+ * The answer to a request that follows a page's input. The previous answer stays while the next is
+ * on its way, but not after a failure.
+ * @template T
+ */
+export class Query {
+  /** @type {T | undefined} */
+  value;
+  /** @type {string | undefined} */
+  error;
+
+  #redraw;
+  #key = "";
+  /** @type {(() => Promise<T>) | null} */
+  #next = null;
+  #isRunning = false;
+
+  /** @param {() => void} redraw */
+  constructor(redraw) {
+    this.#redraw = redraw;
+  }
+
+  /**
+   * Fetches the answer again if its inputs have changed.
+   * @param {unknown} inputs Compared as JSON.
+   * @param {() => Promise<T>} fetch
+   */
+  follow(inputs, fetch) {
+    const key = JSON.stringify(inputs);
+    if (key !== this.#key) {
+      this.#key = key;
+      this.#next = fetch;
+      if (!this.#isRunning) this.#drain();
+    }
+    return this;
+  }
+
+  async #drain() {
+    this.#isRunning = true;
+    while (this.#next) {
+      const fetch = this.#next;
+      this.#next = null;
+      const answer = await Promise.resolve()
+        .then(fetch)
+        .then(
+          (value) => ({ value, error: undefined }),
+          (error) => ({ value: undefined, error: rephrase(errorMessage(error)) }),
+        );
+      if (!this.#next) Object.assign(this, answer);
+      this.#redraw();
+      await new Promise((resolve) => setTimeout(resolve, QUERY_INTERVAL_MS));
+    }
+    this.#isRunning = false;
+  }
+}
+
+/**
+ * Returns an input for a query whose answer also depends on the time and on the connection.
+ * @param {{ readonly connection: { readonly isOnline: boolean } }} state
+ */
+export const freshness = ({ connection }) => connection.isOnline && Math.floor(Date.now() / 60_000);
