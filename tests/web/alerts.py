@@ -1,6 +1,6 @@
 """Tests the web client's alerts, monitors, routes and push notifications.
 
-Usage: python3 alerts.py http://127.0.0.1:7411 OPERATOR_TOKEN
+Usage: python3 alerts.py http://127.0.0.1:7411 OPERATOR_TOKEN PATH_OF_AXE_MIN_JS [SCREENSHOT_DIRECTORY]
 
 The hub must start without accounts. The prerequisites are those of browser.py.
 """
@@ -13,11 +13,12 @@ import shutil
 import sys
 import threading
 import time
-import urllib.request
 
 from playwright.sync_api import expect, sync_playwright
+from support import auditor, click, commander, go_to, log_in, pick
 
-HUB, OPERATOR_TOKEN = sys.argv[1:]
+HUB, OPERATOR_TOKEN = sys.argv[1:3]
+command, audit = commander(HUB, OPERATOR_TOKEN), auditor(*sys.argv[3:])
 
 # Chromium can subscribe only through Google's service. The keys are those of RFC 8291, section 5.
 FAKE_PUSH_SERVICE = """
@@ -51,38 +52,21 @@ class Receiver(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def command(op, token=OPERATOR_TOKEN, **args):
-    request = urllib.request.Request(f"{HUB}/v1/{op}", json.dumps(args).encode(), {"Authorization": f"Bearer {token}"})
-    with urllib.request.urlopen(request) as response:
-        return json.load(response)
-
-
-def click(scope, name):
-    scope.get_by_role("button", name=name, exact=True).click()
-
-
-def go_to(page, title):
-    page.locator(".page-links").get_by_role("link", name=title).click()
-
-
-def create(page, **fields):
-    click(page, "New")
-    for name, value in fields.items():
-        page.locator(f".page [name={name}]").fill(value)
-    click(page, "Create")
-
-
 def route_is_added_and_tested(page):
-    page.goto(f"{HUB}/?routes")
-    page.locator("#name").fill("ann")
-    page.locator("#password").fill("correct-horse")
-    click(page, "Log in")
+    log_in(page, f"{HUB}/?routes", "ann")
     expect(page.get_by_text("No routes yet")).to_be_visible()
-    create(page, source="ops", target="nowhere")
-    expect(page.locator(".edit-form .error")).to_be_visible()
-    create(page, source="ops", target=f"http://127.0.0.1:{receiver.server_port}/hook", repeat="5m")
-    expect(page.locator(".copyable code")).to_contain_text("whsec_")
-    expect(page.locator(".record")).to_contain_text("repeated every 5 min")
+    click(page, "New")
+    pick(page, "Channel", "ops")
+    page.get_by_role("radio", name="Webhook").check()
+    page.get_by_label("URL").fill("nowhere")
+    click(page, "Add route")
+    expect(page.get_by_label("URL")).to_have_attribute("aria-invalid", "true")
+    audit(page, "route")
+    page.get_by_label("URL").fill(f"http://127.0.0.1:{receiver.server_port}/hook")
+    page.get_by_role("radio", name="High and above").check()
+    click(page, "Add route")
+    expect(page.locator(".copy code")).to_contain_text("whsec_")
+    expect(page.locator(".record")).to_contain_text(re.compile("Untested.*High priority and above"))
     click(page, "Test")
     expect(page.locator(".record output")).to_contain_text(re.compile("^Accepted by .*202"))
 
@@ -101,7 +85,10 @@ def duplicate_does_not_reopen_acknowledged_alert(page):
 
 def alert_is_resolved_and_shows_timeline(page):
     go_to(page, "Alerts")
-    create(page, channel="db.>", **{"for": "2h"})
+    click(page, "New")
+    pick(page, "Channel", "db", "The channels below db")
+    click(page, "Silence")
+    expect(page.locator(".record", has_text="Silenced")).to_contain_text("db.>")
     click(page, "Lift")
     expect(page.get_by_role("button", name="Lift")).to_have_count(0)
     click(page, "Resolve")
@@ -114,40 +101,69 @@ def alert_is_resolved_and_shows_timeline(page):
 
 def monitor_is_added_pinged_and_deleted(page):
     go_to(page, "Monitors")
-    create(page, channel="backups", every="90m")
-    expect(page.locator(".copyable code")).to_contain_text("/v1/ping/")
-    path = page.locator(".copyable code").inner_text().partition("/v1/")[2]
-    page.request.get(f"{HUB}/v1/{path}")
-    go_to(page, "Monitors")
-    expect(page.locator(".record .badge")).to_have_text("Up")
-    expect(page.locator(".record")).to_contain_text("Every 1 h 30 min")
-    click(page, "Runs")
-    expect(page.locator(".record table")).to_contain_text("Succeeded")
-    click(page, "Delete")
-    click(page.locator(".prompt"), "Delete")
+    click(page, "New monitor")
+    page.get_by_role("textbox", name="Channel").fill("backups")
+    page.get_by_label("Time of day").fill("02:30")
+    expect(page.locator("#delivery")).to_contain_text("Follows the policy default, which would now page nobody.")
+    audit(page, "new-monitor")
+    click(page, "Add monitor")
+    row = page.locator(".monitor")
+    expect(row.locator(".copy code")).to_contain_text(["/v1/ping/", "30 2 * * * YOUR_COMMAND"])
+    url = f"{HUB}/v1/" + row.locator(".copy code").first.inner_text().partition("/v1/")[2]
+    page.request.post(f"{url}/1", data="no space left")
+    expect(row.locator(".output")).to_contain_text("no space left")
+    audit(page, "monitor")
+    page.request.get(url)
+    click(row, "Edit")
+    row.get_by_label("Schedule").select_option("Every")
+    click(row, "Save")
+    expect(row.locator("summary")).to_contain_text(re.compile("^Up.*Every 1 h"))
+    expect(row.get_by_role("img", name="1 succeeded, 1 failed")).to_be_visible()
+    click(row, "Delete")
+    click(row.locator(".problem"), "Delete")
     expect(page.get_by_text("No monitors yet")).to_be_visible()
 
 
-def device_stays_registered_until_its_route_is_deleted(page):
-    go_to(page, "Routes")
+def paged_reader_acknowledges_in_banner(page):
+    command("account", action="add", name="eve", role="member", password="correct-horse")
+    command("allow", who="eve", access="read", subject="plant")
+    command("contact", action="add", person="eve", target=f"http://127.0.0.1:{receiver.server_port}/eve")
+    command("policy", action="set", name="plant", channels="plant", steps=["person:eve"])
+    tab = page.context.browser.new_context(permissions=["notifications"]).new_page()
+    tab.add_init_script("window.rung = []; window.Notification = class extends Notification { constructor(title) { super(title); rung.push(title); } }")
+    log_in(tab, f"{HUB}/plant", "eve")
+    expect(tab.locator(".session .online")).to_be_attached()
+    tab.locator("#mute").click()
+    command("alert", action="open", channel="plant", key="pump", text="pump stopped")
+    click(tab.locator("#paged"), "Acknowledge")
+    expect(tab.locator("#paged")).to_be_empty()
+    assert tab.evaluate("rung") == ["You are paged for plant"]
+    assert command("alerts", match="plant")["alerts"][0]["acked_by"] == "eve"
+    tab.context.close()
+
+
+def device_stays_registered_until_it_is_deleted(page):
+    page.keyboard.press("Control+k")
+    page.keyboard.insert_text("reached")
+    page.keyboard.press("Enter")
     click(page, "Notify this device")
-    expect(page.locator(".record", has_text="this device")).to_contain_text("person:ann")
+    row = page.locator(".methods > li", has_text="this device")
+    expect(row.locator(".name")).to_have_text("Chrome on Linux")
 
     # A notification opens a new tab, which must be logged in.
     tab = page.context.new_page()
-    tab.goto(f"{HUB}/ops")
-    tab.get_by_label("Notify my devices of").select_option("only alerts")
-    page.bring_to_front()
-    go_to(page, "Routes")
-    expect(page.locator(".record", has_text="ops → person:ann")).to_contain_text("Only alerts")
+    tab.goto(f"{HUB}/?contacts")
+    click(tab, "Test or delete Chrome on Linux")
+    click(tab, "Delete")
+    expect(tab.locator(".task .problem")).to_contain_text("default pages nobody")
     tab.close()
 
     page.goto("about:blank")
-    [device] = [route for route in command("routes")["routes"] if route["kind"] == "webpush"]
-    command("route", action="delete", route_id=device["id"])
-    page.goto(f"{HUB}/?routes")
-    expect(page.locator(".device")).to_contain_text("was removed from your routes")
-    assert "webpush" not in [route["kind"] for route in command("routes")["routes"]]
+    [device] = command("contacts", person="ann")["contacts"]
+    command("contact", action="delete", target=str(device["id"]))
+    page.goto(f"{HUB}/?contacts")
+    expect(page.locator(".device")).to_contain_text("was removed from your contact methods")
+    assert command("contacts", person="ann")["contacts"] == []
 
 
 def worker_shows_push_until_it_is_read(page):
@@ -213,7 +229,8 @@ with sync_playwright() as playwright:
         duplicate_does_not_reopen_acknowledged_alert,
         alert_is_resolved_and_shows_timeline,
         monitor_is_added_pinged_and_deleted,
-        device_stays_registered_until_its_route_is_deleted,
+        paged_reader_acknowledges_in_banner,
+        device_stays_registered_until_it_is_deleted,
         worker_shows_push_until_it_is_read,
     ):
         step(page)

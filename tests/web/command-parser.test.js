@@ -37,7 +37,7 @@ const SPECS = [
   spec(
     "route",
     "add|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]",
-    "action source target priority hours tz after repeat until route_id",
+    "action source target priority hours tz route_id",
   ),
   spec(
     "alert",
@@ -45,7 +45,22 @@ const SPECS = [
     "action channel key for title priority text headers alert_id",
   ),
   spec("alerts", "[PATTERN [KEY]] [state=unresolved|resolved|all]", "match key state alert_id"),
-  spec("silence", "CHANNEL TIME|off [REASON…]", "channel for reason"),
+  spec("silence", "CHANNEL TIME|off [from=TIME] [tz=ZONE] [REASON…]", "channel for from tz reason"),
+  spec(
+    "contact",
+    "add|verify|delete|test|retry [TARGET|ID] [CODE] [OPTION=VALUE…]",
+    "action person target after code label priority hours tz dry_run",
+  ),
+  spec(
+    "rotation",
+    "set|override|cancel|delete NAME [OPTION=VALUE…] [PERSON…|ID]",
+    "action name every from for tz hours immediately dry_run people",
+  ),
+  spec(
+    "policy",
+    "set|delete|test NAME [channels=A,B] [OPTION=VALUE…] [STEP…]",
+    "action name channels repeat priority hours tz dry_run steps preview",
+  ),
   spec(
     "monitor",
     "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]",
@@ -142,12 +157,12 @@ test("same name is an option in one command and positional in another", () => {
     for: "2h",
     reason: "new disk",
   });
-  assertParses("route add ops https://a.example/?b=c repeat=5m", {
+  assertParses("route add ops https://a.example/?b=c hours=8-22", {
     op: "route",
     action: "add",
     source: "ops",
     target: "https://a.example/?b=c",
-    repeat: "5m",
+    hours: "8-22",
   });
   assertParses('monitor add db cron="30 2 * * *"', {
     op: "monitor",
@@ -217,4 +232,44 @@ test("double quotes allow spaces in names", () => {
     channels: ["büro", "living room"],
   });
   assertParses("history 5", { op: "history", channel: "#living room", limit: 5 }, "#living room");
+});
+
+test("options of on-call commands may precede or follow their lists", () => {
+  assertParses('rotation set ops every=1w ann bob from="Mon 09:00" dry_run=on', {
+    op: "rotation",
+    action: "set",
+    name: "ops",
+    every: "1w",
+    people: ["ann", "bob"],
+    from: "Mon 09:00",
+    dry_run: true,
+  });
+  assertParses("policy set ops channels=ops.> rotation:ops 10m=admins repeat=5m", {
+    op: "policy",
+    action: "set",
+    name: "ops",
+    channels: "ops.>",
+    steps: ["rotation:ops", "10m=admins"],
+    repeat: "5m",
+  });
+  assertParses("contact verify 3 012345", {
+    op: "contact",
+    action: "verify",
+    target: "3",
+    code: "012345",
+  });
+  assertParses("contact add sms:+1202 after=5m person=bob", {
+    op: "contact",
+    action: "add",
+    target: "sms:+1202",
+    after: "5m",
+    person: "bob",
+  });
+  assertParses("silence ops 2h from=18:00 new disk", {
+    op: "silence",
+    channel: "ops",
+    for: "2h",
+    from: "18:00",
+    reason: "new disk",
+  });
 });

@@ -1,16 +1,29 @@
-// Tests for the logic behind alerts, routes and devices.
+// Tests for the logic behind alerts, on-call duty and devices.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Conversations } from "../../server/web/core/conversations.js";
 import { pageFromQuery } from "../../server/web/core/names.js";
-import { isSilent, levelOf, personalRoutes, pushTag } from "../../server/web/core/notifications.js";
+import { isSilent, pushTag } from "../../server/web/core/notifications.js";
 import { deviceName, deviceTarget } from "../../server/web/core/push.js";
+import {
+  groupChannels,
+  hoursArguments,
+  parseHours,
+  parseSimpleCron,
+  simpleCron,
+} from "../../server/web/core/schedules.js";
 import { formatInterval, formatRelative } from "../../server/web/lib/format.js";
 import { sanitize } from "../../server/web/lib/sanitize.js";
-import { describeConditions, timelineOf } from "../../server/web/views/delivery/descriptions.js";
+import {
+  describeConditions,
+  describeEdits,
+  describeRecipient,
+  timelineOf,
+} from "../../server/web/views/delivery/descriptions.js";
 
 const message = (headers) => ({ id: "m1", channel: "ops", ...sanitize({ headers }) });
+const state = { people: new Map([["dan", { name: "dan", display_name: "Dan Ito" }]]) };
 const at = (second) => new Date(second * 1000).toISOString();
 
 test("only messages that open an alert ring", () => {
@@ -53,21 +66,11 @@ test("any sender's message replaces the same occurrence of an alert", () => {
   );
 });
 
-test("level ignores escalations and other people's routes", () => {
-  const routes = [
-    { source: "ops", target: "person:Ann", after_s: 0 },
-    { source: "ops", target: "person:bob" },
-    { source: "db", target: "person:ann", after_s: 900 },
-    { source: "dev", target: "person:ann" },
-  ];
-  const levels = ["ops", "db", "dev"].map((name) => levelOf(personalRoutes(routes, name, "ann")));
-  assert.deepEqual(levels, ["alerts", "mentions", "all"]);
-});
-
 test("query selects page and alert", () => {
   assert.deepEqual(pageFromQuery("?alerts=12"), {
     page: "alerts",
     alertsView: { id: 12, showsResolved: false },
+    query: { alerts: "12" },
   });
   assert.deepEqual(pageFromQuery("?alerts=x&resolved").alertsView, {
     id: null,
@@ -105,7 +108,7 @@ test("device target escapes its fields", () => {
 
 test("timeline puts each change before its notifications", () => {
   const delivery = (reason, state, second) => ({
-    route: 1,
+    policy: "ops",
     kind: "mail",
     person: "bob",
     reason,
@@ -113,17 +116,23 @@ test("timeline puts each change before its notifications", () => {
     queued_at: at(second),
     attempts: 1,
   });
-  const steps = timelineOf({
+  const steps = timelineOf(state, {
     opened_at: at(0),
     opened_by: "cron",
     acked_at: at(9),
     acked_by: "bob",
+    skipped: [
+      { recipient: "dan", obstacle: "no-contact-method", at: at(0) },
+      { recipient: "rotation:db", obstacle: "off-hours", at: at(0) },
+    ],
     deliveries: [delivery("escalated", "accepted", 5), delivery("acked", "queued", 9)],
   });
   assert.deepEqual(
     steps.map(({ text, badge }) => [text, badge?.label]),
     [
       ["Opened by cron", undefined],
+      ["Dan Ito has no contact method", "Skipped"],
+      ["The rotation db is outside its hours", "Skipped"],
       ["Escalation to bob by e-mail", "Accepted by the service"],
       ["Acknowledged by bob", undefined],
       ["Notice of the acknowledgment to bob by e-mail", "Queued"],
@@ -132,18 +141,70 @@ test("timeline puts each change before its notifications", () => {
 });
 
 test("conditions and times are readable", () => {
-  assert.equal(describeConditions({}), "All messages");
+  assert.equal(describeConditions({}), "Any priority, at all hours");
   assert.equal(
-    describeConditions({ after_s: 0, priority: 4 }),
-    "Only alerts, priority 4 or higher",
-  );
-  assert.equal(
-    describeConditions({ after_s: 900, repeat_s: 90, until_s: 10_800 }),
-    "Alerts unacknowledged for 15 min, repeated every 1 min 30 s for 3 h",
+    describeConditions({ priority: 4, hours: "Mon-Fri,Sun 08:00-20:00", tz: "Pacific/Apia" }),
+    "High priority and above, Mon to Fri, Sun 08:00 to 20:00 (Pacific/Apia)",
   );
   assert.deepEqual([0, 90_000].map(formatInterval), ["0 s", "1 d 1 h"]);
   assert.deepEqual(
     [0, 179, 300].map((second) => formatRelative(at(second), 180_000)),
     ["3 min ago", "just now", "in 2 min"],
+  );
+});
+
+test("weekly hours survive a form", () => {
+  for (const [hours, sent] of [
+    ["22:30-06:00", "Mon,Tue,Wed,Thu,Fri,Sat,Sun 22:30-06:00"],
+    ["Mon-Wed,Sun 00:00-24:00", "Mon,Tue,Wed,Sun 00:00-24:00"],
+    ["Sat-Mon 08:00-20:00", "Mon,Sat,Sun 08:00-20:00"],
+  ]) {
+    assert.deepEqual(hoursArguments(parseHours({ hours, tz: "Asia/Tokyo" })), {
+      hours: sent,
+      tz: "Asia/Tokyo",
+    });
+  }
+  assert.deepEqual(hoursArguments(parseHours({})), { hours: "off" });
+  assert.throws(
+    () => hoursArguments({ ...parseHours({ hours: "08:00-20:00" }), days: [] }),
+    /one day/,
+  );
+});
+
+test("only daily and weekly cron expressions become form fields", () => {
+  for (const cron of ["5 2 * * *", "30 16 * * 0"]) {
+    const { time, day } = parseSimpleCron(cron);
+    assert.equal(simpleCron(time, day), cron);
+  }
+  assert.deepEqual(["*/5 2 * * *", "0 2 1 * *", "0 2 * * 1-5"].map(parseSimpleCron), [
+    null,
+    null,
+    null,
+  ]);
+});
+
+test("channel is grouped with the channels below it", () => {
+  assert.deepEqual(groupChannels(["ops.>", "db.>", "ops", "web"]), ["db.>", "ops,ops.>", "web"]);
+});
+
+test("name of outside target omits its secrets", () => {
+  const names = [
+    "slack:https://hooks.slack.com/secret",
+    "https://me:secret@example.org?secret",
+    "telegram:1:secret/2",
+  ].map((recipient) => describeRecipient(state, { recipient }));
+  assert.deepEqual(names, ["Slack at hooks.slack.com", "Webhook at example.org", "Telegram"]);
+});
+
+test("edits of policy are told in words", () => {
+  const step = (after_s, ...names) => ({
+    after_s,
+    recipients: names.map((recipient) => ({ recipient })),
+  });
+  const before = { channels: ["ops"], steps: [step(0, "rotation:ops"), step(600, "admins")] };
+  assert.deepEqual(describeEdits(state, before, before), []);
+  assert.deepEqual(
+    describeEdits(state, before, { ...before, steps: [step(0, "rotation:ops+1", "person:dan")] }),
+    ["Step 1 will page, at once: Next in ops and Dan Ito.", "It will have 1 step less."],
   );
 });

@@ -6,40 +6,20 @@ The hub must start without accounts. The other prerequisites are those of browse
 """
 
 import base64
-import json
 import os
 import shutil
 import socket
 import struct
 import sys
 import urllib.parse
-import urllib.request
 
 from playwright.sync_api import expect, sync_playwright
+from support import DESKTOP, PHONE, auditor, commander
 
 HUB, OPERATOR_TOKEN, AXE = sys.argv[1:4]
 SCREENSHOT_DIRECTORY = sys.argv[4] if len(sys.argv) > 4 else None
-DESKTOP, PHONE = {"width": 1200, "height": 750}, {"width": 390, "height": 780}
+command, audit = commander(HUB, OPERATOR_TOKEN), auditor(AXE, SCREENSHOT_DIRECTORY)
 PNG = base64.b64decode("iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNkyKj6DwADqgHjqAnzBAAAAABJRU5ErkJggg==")
-
-# Runs all rules in the light theme. The dark theme differs only in its colors.
-AUDIT = """async () => {
-  const found = [];
-  for (const [theme, runOnly] of [["light"], ["dark", ["color-contrast", "link-in-text-block"]]]) {
-    document.documentElement.dataset.theme = theme;
-    for (const transition of document.getAnimations()) transition.finish();
-    const { violations } = await axe.run({ runOnly, resultTypes: ["violations"], preload: false });
-    found.push(...violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${theme} ${id}: ${html}`)));
-  }
-  delete document.documentElement.dataset.theme;
-  return found;
-}"""
-
-
-def command(op, token=OPERATOR_TOKEN, **args):
-    request = urllib.request.Request(f"{HUB}/v1/{op}", json.dumps(args).encode(), {"Authorization": f"Bearer {token}"})
-    with urllib.request.urlopen(request) as response:
-        return json.load(response)
 
 
 def publish_retained(token, messages):
@@ -59,18 +39,6 @@ def publish_retained(token, messages):
     with socket.create_connection((address.hostname, address.port)) as connection:
         connection.sendall(b"".join(packets))
         assert connection.makefile("rb").read(8) == b"\x20\2\0\0\x40\2\0\1", "expected CONNACK and PUBACK"
-
-
-def audit(page, name):
-    if not page.evaluate("'axe' in window"):
-        with open(AXE) as source:
-            page.evaluate(source.read())
-    violations = page.evaluate(AUDIT)
-    assert not violations, "\n".join([name, *violations])
-    if SCREENSHOT_DIRECTORY:
-        for suffix, size in (("phone", PHONE), ("desktop", DESKTOP)):
-            page.set_viewport_size(size)
-            page.screenshot(path=os.path.join(SCREENSHOT_DIRECTORY, f"{name}-{suffix}.png"))
 
 
 def switcher(page, text):

@@ -2,9 +2,11 @@
 //! machine.
 
 use super::{PYTHON_ARGS, hub_with_accounts, program, script, url};
-use hubbub_tests::{Encoding, Hub, Program, wait};
+use hubbub_tests::{Encoding, Hub, Program, hub, wait};
 use std::path::Path;
 use std::process::Command;
+
+const AXE: &str = "node/node_modules/axe-core/axe.min.js";
 
 /// Returns a command that runs the Python script at `path`, which drives Chromium.
 fn browser_script(path: &Path) -> Command {
@@ -114,8 +116,24 @@ fn web_client_manages_alerts_monitors_routes_and_devices() {
     wait::allow_long_operations();
     let hub = Hub::start();
     let mut chromium = browser_script(&script("../web/alerts.py"));
-    chromium.args([url(&hub, ""), hub.token()]);
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 6);
+    let axe = program(AXE);
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(axe.get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
+}
+
+#[test]
+fn team_sets_up_on_call_and_is_paged() {
+    wait::allow_long_operations();
+    let mut chromium = browser_script(&script("../web/oncall.py"));
+    chromium.arg(program(AXE).get_program());
+    let mut browser = Program::start(chromium);
+    // The script's stand-ins for the mail relay, Twilio and Pushover choose their own ports.
+    let options = browser.expect_line();
+    let hub = hub::builder().args(options.split(' ')).start();
+    browser.feed(format!("{} {}\n", url(&hub, ""), hub.token()));
+    assert_eq!(collect_lines(browser).len(), 9);
 }
 
 #[test]
@@ -136,7 +154,7 @@ fn invited_colleague_signs_up_and_every_view_is_accessible() {
     wait::allow_long_operations();
     let hub = Hub::start();
     let mut chromium = browser_script(&script("../web/onboarding.py"));
-    let axe = program("node/node_modules/axe-core/axe.min.js");
+    let axe = program(AXE);
     chromium
         .args([url(&hub, ""), hub.token()])
         .arg(axe.get_program());
