@@ -19,7 +19,7 @@
  * @property {() => void} onReady Runs after a successful handshake.
  * @property {(event: HubEvent, size: number) => void} onEvent `size` is in characters.
  * @property {(text: string) => void} onWarning Runs if a reply to `request` has a warning,
- *   unless the request was a dry run.
+ *   unless the request has `dry_run`, with either value: its form shows the warning.
  * @property {() => void} onStatusChange
  */
 /**
@@ -146,8 +146,8 @@ export class Connection {
   request = async (op, args) => {
     const result = await this.#castResult(op, this.requestUntyped(op, args ?? {}));
     const { warning } = /** @type {{ warning?: string }} */ (result ?? {});
-    const isPreview = args && "dry_run" in args && args.dry_run;
-    if (warning && !isPreview) this.#handlers.onWarning(warning);
+    const showsOwnWarning = args && "dry_run" in args;
+    if (warning && !showsOwnWarning) this.#handlers.onWarning(warning);
     return result;
   };
 

@@ -4,7 +4,7 @@
 
 import { kindOf, nameOf, PAGE_TITLES, PREVIEW_QUERY, showsConversation } from "../core/names.js";
 import { $, el, morph, query, toNodes } from "../lib/dom.js";
-import { formatNumber, formatTime } from "../lib/format.js";
+import { formatNumber, formatTime, localizeTimes } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
 import { ChannelBrowser } from "./channels/browser.js";
 import { ChannelDialog } from "./channels/dialog.js";
@@ -112,7 +112,7 @@ export class Shell {
   /** @param {string} text The hub's warning, or "" to hide the bar. */
   #showWarning(text) {
     $("#warning").hidden = !text;
-    $("#warning p").textContent = `Warning: ${singleLine(text, MAX_WARNING_LENGTH)}`;
+    $("#warning p").textContent = `Warning: ${singleLine(localizeTimes(text), MAX_WARNING_LENGTH)}`;
   }
 
   #scheduleRender() {

@@ -180,7 +180,7 @@ class MethodRow {
         () => oncall.contact({ action: "delete", target, dry_run: true }),
         async () => {
           if (id === this.#state.device.contactId) await device.disable();
-          else await oncall.contact({ action: "delete", target });
+          else await oncall.contact({ action: "delete", target, dry_run: false });
         },
       );
     const test = () => this.#task.test(() => oncall.contact({ action: "test", target }));
@@ -368,7 +368,13 @@ export function contactsPage(context, redraw) {
         const target = fields.read();
         if (!target) return null;
         const after = `${draft.after}s`;
-        const reply = await actions.oncall.contact({ action: "add", person, target, after });
+        const reply = await actions.oncall.contact({
+          action: "add",
+          person,
+          target,
+          after,
+          dry_run: false,
+        });
         fields.address = "";
         if (reply.secret) return secretNotice(reply.secret);
         if (reply.warning) return status("warn", rephrase(reply.warning));

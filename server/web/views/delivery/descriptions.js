@@ -13,6 +13,7 @@ import {
   formatInterval,
   formatList,
   formatMoment,
+  localizeTimes,
   pluralize,
 } from "../../lib/format.js";
 
@@ -322,6 +323,4 @@ export function describeEdits(state, before, after) {
  * @param {string} text
  */
 export const rephrase = (text) =>
-  capitalize(text)
-    .replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => formatMoment(time))
-    .replace(/ with contact verify \d+/, " with “Send it again”");
+  capitalize(localizeTimes(text)).replace(/ with contact verify \d+/, " with “Send it again”");

@@ -121,7 +121,14 @@ export class MonitorForm {
     const { mode, priority } = draft;
     const channel = draft.channel.trim();
     const isTopic = draft.kind === "activity" && channel.includes("/");
-    this.#coverage.follow([channel, priority, isTopic, freshness(this.#state)], async () =>
+    const inputs = [
+      channel,
+      priority,
+      isTopic,
+      this.#state.delivery.silences.items,
+      freshness(this.#state),
+    ];
+    this.#coverage.follow(inputs, async () =>
       channel && !isTopic ? this.#actions.oncall.fetchCoverage(channel, priority) : null,
     );
 

@@ -64,7 +64,6 @@ import { freshness, Query, Task } from "./requests.js";
  * @property {string} after In seconds.
  * @property {string[]} recipients In the hub's notation.
  * @property {Picker} picker
- * @property {TargetFields} [target] Present while an outside target is being entered.
  */
 
 /** Keeps the draft open. With an opener, the new tab inherits the login. */
@@ -109,6 +108,8 @@ class PolicyEditor {
   /** @type {StepDraft[]} */
   #steps;
   #stepCount = 0;
+  /** @type {{ step: StepDraft, fields: TargetFields } | null} The outside target being entered. */
+  #target = null;
   /** The alert of the preview. Without a time, it opens now. */
   #sample = { channel: "", priority: "4", at: "" };
   /** @type {Query<PolicyReply | null>} */
@@ -215,7 +216,7 @@ class PolicyEditor {
     const error = this.#nameError ?? this.#omission;
     if (error) throw new Error(error);
     if (early > 0) throw new Error(`Step ${early + 1} must start later than step ${early}.`);
-    if (!options && this.#steps.some(({ target }) => target?.address)) {
+    if (!options && this.#target?.fields.address) {
       throw new Error("Add the outside target to its step, or discard it.");
     }
     return this.#actions.oncall.policy({
@@ -226,6 +227,7 @@ class PolicyEditor {
       ...hoursArguments(hours),
       repeat: repeat === "auto" ? repeat : `${repeat}s`,
       steps: this.#stepArguments(),
+      dry_run: false,
       ...options,
     });
   }
@@ -350,8 +352,8 @@ class PolicyEditor {
         this.#recipientItem("admins"),
         { value: OUTSIDE, icon: "plus", text: "Slack, e-mail or webhook…", isAlwaysListed: true },
       ],
-      onChange(values) {
-        if (values.includes(OUTSIDE)) step.target = new TargetFields("slack");
+      onChange: (values) => {
+        if (values.includes(OUTSIDE)) this.#target = { step, fields: new TargetFields("slack") };
         else step.recipients = values;
       },
     });
@@ -360,6 +362,7 @@ class PolicyEditor {
     const delay = select(step, "after", `Delay of step ${number}`, delays);
     const remove = () => {
       this.#steps.splice(index, 1);
+      if (this.#target?.step === step) this.#target = null;
       if (!index && this.#steps[0]) this.#steps[0].after = "0";
     };
     const unreachable = (this.#preview.value?.policy.steps[index]?.recipients ?? []).map(
@@ -398,10 +401,10 @@ class PolicyEditor {
 
   /** @param {StepDraft} step */
   #renderTargetFields(step) {
-    const { target } = step;
-    if (!target) return null;
+    if (this.#target?.step !== step) return null;
+    const target = this.#target.fields;
     const close = () => {
-      step.target = undefined;
+      this.#target = null;
     };
     const add = () => {
       const text = target.read();
@@ -440,7 +443,7 @@ class PolicyEditor {
         const { warning = "" } = await oncall.policy({ action: "delete", name, dry_run: true });
         const consequence = `${effect} ${rephrase(warning)}`;
         return task.ask({ question: `${answer} the policy ${name}?`, consequence, answer }, () =>
-          oncall.policy({ action: "delete", name }).then(this.#leave),
+          oncall.policy({ action: "delete", name, dry_run: false }).then(this.#leave),
         );
       });
     const hasTargets = saved.steps.some(({ recipients }) => recipients.some((it) => it.target));
@@ -460,7 +463,10 @@ class PolicyEditor {
     const state = this.#state;
     const sample = this.#sample;
     /** @type {Options} */
-    const channels = samples.map((name) => [name, `in ${name.replace(/[*>]/g, "…")}`]);
+    const channels = samples.map((name) => [
+      name,
+      `in ${name === ">" ? "any channel" : name.replace(/[*>]/g, "…")}`,
+    ]);
     const toggleTime = () => {
       sample.at = sample.at ? "" : toLocalInput(Date.now());
     };

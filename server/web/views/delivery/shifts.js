@@ -198,7 +198,12 @@ export class ShiftForm {
     const added = value.changes.length ? value.rotation.overrides.at(-1) : undefined;
     if (!added) return soft("This changes nothing.");
     const name = displayName(this.#state, added.person);
-    return status("good", `${name} will be on call from ${formatPeriod(added)}.`);
+    const text = `${name} will be on call from ${formatPeriod(added)}`;
+    const methods = value.rotation.shifts.find((it) => it.person === added.person)?.methods;
+    if (!methods) return soft(`${text}.`);
+    return methods.length
+      ? status("good", `${text}.`)
+      : status("warn", `${text}, but has no contact method.`);
   }
 
   /**
