@@ -355,11 +355,8 @@ impl<'a> Pager<'a> {
                 round: alert.round,
                 at_ms: now_ms,
             };
-            let may_read = !matches!(
-                obstacle,
-                Obstacle::Deleted | Obstacle::Banned | Obstacle::CannotRead
-            );
-            is_news = skip.record(alert) && may_read;
+            let rings = skip.rings();
+            is_news = skip.record(alert) && rings;
         }
         if is_news {
             round.people.extend(name);

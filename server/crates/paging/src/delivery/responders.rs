@@ -32,6 +32,14 @@ impl Skip {
         serde_json::from_str(&alert.skipped).unwrap_or_default()
     }
 
+    /// Returns `true` if the recipient may read the alert, and is still paged in open clients.
+    pub(crate) fn rings(&self) -> bool {
+        !matches!(
+            self.obstacle,
+            Obstacle::Deleted | Obstacle::Banned | Obstacle::CannotRead
+        )
+    }
+
     /// Adds the skip to an alert, which the caller must store. Returns `false` if it is not news.
     pub(crate) fn record(self, alert: &mut Alert) -> bool {
         let mut skips = Skip::all(alert);
@@ -71,13 +79,21 @@ pub fn authorize_ack(
     let allowed = authorize(respond_permission(channel));
     if allowed.is_err()
         && authorize(Permission::Read).is_ok()
-        && let Some(account) = login.and_then(Login::account)
-        && (Skip::all(alert)
-            .iter()
-            .any(|skip| skip.recipient == *account)
-            || alerts::has_paged(sql, alert.id, &fold_case(account))?)
+        && let Some(name) = login.and_then(Login::account)
     {
-        return Ok(Ok(()));
+        // Earlier pages were for a deleted account of the same name.
+        let reused_ms = access
+            .cache()
+            .account(name)
+            .and_then(|it| it.name_reused_ms);
+        let since_ms = reused_ms.unwrap_or(0);
+        let has_rung =
+            |skip: &Skip| skip.recipient == *name && skip.rings() && skip.at_ms > since_ms;
+        if Skip::all(alert).iter().any(has_rung)
+            || alerts::has_paged(sql, alert.id, &fold_case(name), since_ms)?
+        {
+            return Ok(Ok(()));
+        }
     }
     Ok(allowed)
 }

@@ -501,11 +501,16 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
 }
 
 /// Returns `true` if an escalation policy has paged the account with this case-folded name about an
-/// alert.
-pub fn has_paged(sql: &mut dyn Sql, alert: AlertId, person: &str) -> Result<bool, Error> {
+/// alert after `since_ms`, in milliseconds since the Unix epoch.
+pub fn has_paged(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    person: &str,
+    since_ms: i64,
+) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
-        WHERE alert = $1 AND person = $2 AND policy IS NOT NULL)";
-    sql.query_one(select, &[&alert, &person])?.get(0)
+        WHERE alert = $1 AND person = $2 AND policy IS NOT NULL AND queued_ms > $3)";
+    sql.query_one(select, &[&alert, &person, &since_ms])?.get(0)
 }
 
 /// Records the outcome of an attempt to send a notification.
