@@ -328,6 +328,8 @@ impl<'a> Pager<'a> {
                 );
             }
             round.plan.page_at(PagingStatus::Active, next_ms);
+            // Once quiet hours begin, another method or step may have to take over.
+            round.plan.wake_at(destination.filter.is_open(now_ms).1);
         }
         if let Some(until_ms) = reach.quiet_until_ms {
             round
