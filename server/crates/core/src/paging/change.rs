@@ -8,12 +8,13 @@ use crate::context::{OwnedCall, Result};
 use hubbub_notify::{Target, new_signing_secret};
 use hubbub_paging::delivery::forecast::Forecast;
 use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups};
-use hubbub_paging::oncall::policy::Policy;
+use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy};
 use hubbub_paging::oncall::rotation::Rotation;
 use hubbub_runtime::rt;
 use hubbub_shared::names::{HUB_ALERTS, Pattern, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
+use hubbub_shared::protocol::oncall::Impact;
 use hubbub_store::Sql;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
 use hubbub_store::repository::{self, alerts, lock_hub, oncall};
@@ -121,13 +122,34 @@ pub(super) async fn change<T: Send + 'static>(
         let forecast = Forecast::new(sql, &table, access, now_ms)?;
         Ok(Changed {
             value,
-            warning: reduction_warning(access, call.caller.login.clone(), &before, &forecast),
+            warning: reduction_warning(access, call.caller.login.clone(), &before, &forecast)
+                .or_else(|| fallback_warning(&old_table, &table, &forecast)),
             table,
             forecast,
             now_ms,
         })
     });
     compare.await
+}
+
+/// Returns a warning if a change leaves alerts to a default policy that reaches nobody. That problem
+/// need not be new, so comparing forecasts does not show it.
+fn fallback_warning(
+    old: &DeliveryTable,
+    new: &DeliveryTable,
+    forecast: &Forecast,
+) -> Option<String> {
+    let narrowed = old.policies.iter().find(|old| {
+        let new = new.policies.get(&old.name);
+        old.name != DEFAULT_POLICY && !new.is_some_and(|new| new.covers(old))
+    })?;
+    let gap = forecast
+        .problems()
+        .find(|it| it.policy == DEFAULT_POLICY && it.impact == Impact::NobodyPaged)?;
+    Some(format!(
+        "policy {} leaves alerts to other policies, and {gap}",
+        narrowed.name
+    ))
 }
 
 impl Draft<'_> {
