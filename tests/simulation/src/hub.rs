@@ -15,9 +15,10 @@ use hubbub_runtime::files::data_dir::{Location, Marker};
 use hubbub_server::app::{Instance, Resources};
 use hubbub_server::config::{self, Config, HostInfo};
 use hubbub_shared::{Encoding, clock};
-use hubbub_store::Replication;
+use hubbub_store::{Reader, Replication};
 use hubbub_tests::client::http::{self, Response};
 use hubbub_tests::{Client, Socket};
+use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::rc::Rc;
@@ -42,6 +43,7 @@ pub struct Hub {
     instance: Instance,
     port: Arc<Port>,
     token: String,
+    reader: Rc<RefCell<Box<dyn Reader>>>,
     guard: CrashGuard,
 }
 
@@ -135,6 +137,7 @@ impl Builder<'_> {
             port: Arc::new(instance.protocols.client_port()),
             instance,
             token: token.expect("failed to read the token").trim().to_owned(),
+            reader: world.reader.clone(),
             guard: CrashGuard {
                 host,
                 mesh: world.mesh.clone(),
@@ -215,6 +218,12 @@ impl Hub {
         body: impl AsRef<[u8]>,
     ) -> Response {
         http::request_on(&mut self.socket(), method_and_path, headers, body)
+    }
+
+    /// Runs a query that counts rows, with `id` as its parameter. Faults do not affect it.
+    pub fn count(&self, select: &'static str, id: u64) -> i64 {
+        let row = self.reader.borrow_mut().query_one(select, &[&(id as i64)]);
+        row.and_then(|row| row.get(0)).expect("failed to count")
     }
 
     /// Suspends the server for the next `duration`, like `SIGSTOP`.

@@ -32,7 +32,7 @@ pub struct World {
     pub(crate) injector: Arc<Mutex<Injector>>,
     pub(crate) mesh: Rc<Mesh>,
     /// A connection that faults do not affect.
-    reader: RefCell<Box<dyn Reader>>,
+    pub(crate) reader: Rc<RefCell<Box<dyn Reader>>>,
     pub(crate) storage: Storage,
 }
 
@@ -54,7 +54,7 @@ impl World {
         let world = World {
             injector: Arc::new(Mutex::new(Injector::new(&storage))),
             mesh: Rc::default(),
-            reader: RefCell::new(reader),
+            reader: Rc::new(RefCell::new(reader)),
             storage,
         };
         executor::scope(seed, || test(&world))

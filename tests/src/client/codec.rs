@@ -203,7 +203,7 @@ pub fn to_object(line: &str) -> Value {
                 (_, "limit" | "since" | "after" | "deadline_ms" | "in_flight" | "attempts") => {
                     value.parse::<u64>().map_or(json!(value), |n| json!(n))
                 }
-                (_, "ack") => json!(value == "on"),
+                (_, "ack" | "dry_run" | "immediately") => json!(value == "on"),
                 _ => json!(value),
             };
             object.insert(arg.name.into(), value);

@@ -1,5 +1,6 @@
 //! A hub with an operator's connection and a webhook receiver.
 
+use hubbub_shared::names::HUB_ALERTS;
 use hubbub_simulation::{Builder, Hub, Receiver, wait};
 use hubbub_tests::environment::receiver::{Request, Response};
 use hubbub_tests::{Client, Encoding};
@@ -13,7 +14,7 @@ pub(crate) struct Fixture {
     pub operator: Client,
 }
 
-/// A route to a path of the receiver.
+/// A route, a contact method or a policy's target that leads to a path of the receiver.
 pub(crate) struct Webhook {
     pub id: u64,
     pub path: String,
@@ -96,23 +97,107 @@ impl Fixture {
         }
     }
 
+    /// Gives `person` a contact method that leads to `path` on the receiver.
+    #[track_caller]
+    pub(crate) fn contact(&mut self, person: &str, path: &str, options: &str) -> Webhook {
+        let url = Receiver.url(path);
+        let reply = self.run(&format!("contact add person={person} {url} {options}"));
+        Webhook {
+            id: reply["contact"]["id"].as_u64().unwrap(),
+            path: path.to_owned(),
+        }
+    }
+
+    /// Creates a member with one contact method, whose path is the member's name.
+    #[track_caller]
+    pub(crate) fn person(&mut self, name: &str) -> Webhook {
+        self.run(&format!("account add {name} role=member"));
+        self.contact(name, name, "")
+    }
+
+    /// Sets a policy named `path` that pages `path` on the receiver at once.
+    #[track_caller]
+    pub(crate) fn pager(&mut self, channels: &str, path: &str, options: &str) -> Webhook {
+        let [webhook] = self.escalation(channels, options, [("0s", path)]);
+        webhook
+    }
+
+    /// Sets a policy that pages each path of `targets` after its delay. It is named after the first.
+    #[track_caller]
+    pub(crate) fn escalation<const N: usize>(
+        &mut self,
+        channels: &str,
+        options: &str,
+        targets: [(&str, &str); N],
+    ) -> [Webhook; N] {
+        let mut command = format!("policy set {} channels={channels} {options}", targets[0].1);
+        for step in targets.chunk_by(|a, b| a.0 == b.0) {
+            let urls = Vec::from_iter(step.iter().map(|(_, path)| Receiver.url(path)));
+            command += &format!(" {}={}", step[0].0, urls.join(","));
+        }
+
+        let reply = self.run(&command);
+        let steps = reply["policy"]["steps"].as_array().unwrap().iter();
+        let mut recipients = steps.flat_map(|step| step["recipients"].as_array().unwrap());
+        targets.map(|(_, path)| {
+            let recipient = text(&recipients.next().unwrap()["recipient"]);
+            Webhook {
+                id: recipient.strip_prefix("target:").unwrap().parse().unwrap(),
+                path: path.to_owned(),
+            }
+        })
+    }
+
     pub(crate) fn respond(&self, webhook: &Webhook, response: Response) {
         Receiver.respond(&webhook.path, response);
     }
 
-    /// Waits for the next request of a route.
+    /// Waits for the next request of a webhook.
     pub(crate) fn next(&self, webhook: &Webhook) -> Request {
         Receiver.next(&webhook.path)
     }
 
-    /// Waits until a route's queue is empty, and returns the [`summary`] of each request that has
-    /// not been taken yet. They are sorted, because a route may send concurrently.
+    /// Waits until a webhook's queue is empty, and returns the [`summary`] of each request that has
+    /// not been taken yet. They are sorted, because they may be sent concurrently.
+    #[track_caller]
     pub(crate) fn sent(&mut self, webhook: &Webhook) -> Vec<String> {
-        self.wait_for_route(webhook.id, "waiting", 0);
-        let requests = Receiver.take(&webhook.path);
+        self.sent_where(webhook, |_| true)
+    }
+
+    /// Like [`Fixture::sent`], but returns only what is about alerts other than the hub's own.
+    #[track_caller]
+    pub(crate) fn pages(&mut self, webhook: &Webhook) -> Vec<String> {
+        self.sent_where(webhook, |event| {
+            event["alert"].is_object() && event["channel"] != HUB_ALERTS
+        })
+    }
+
+    #[track_caller]
+    fn sent_where(&mut self, webhook: &Webhook, is_wanted: fn(Value) -> bool) -> Vec<String> {
+        self.wait_until_idle(webhook);
+        let mut requests = Receiver.take(&webhook.path);
+        requests.retain(|request| is_wanted(request.json()));
         let mut summaries: Vec<_> = requests.iter().map(summary).collect();
         summaries.sort();
         summaries
+    }
+
+    /// Waits until a webhook's queue is empty.
+    #[track_caller]
+    pub(crate) fn wait_until_idle(&self, webhook: &Webhook) {
+        let jobs = "SELECT count(*) FROM job WHERE queue = $1";
+        wait::until(&format!("the queue of /{} to empty", webhook.path), || {
+            (self.hub.count(jobs, webhook.id) == 0).then_some(())
+        });
+    }
+
+    /// Waits until the hub has recorded that the latest attempt of a webhook has failed.
+    #[track_caller]
+    pub(crate) fn wait_until_failing(&self, webhook: &Webhook) {
+        let failing = "SELECT count(*) FROM destination WHERE queue = $1 AND is_failing";
+        wait::until(&format!("/{} to fail", webhook.path), || {
+            (self.hub.count(failing, webhook.id) == 1).then_some(())
+        });
     }
 
     /// Returns a route's row in the list of routes.
@@ -122,17 +207,21 @@ impl Fixture {
         routes.iter().find(|route| route["id"] == id).cloned()
     }
 
-    /// Waits until a route's `field` equals `value`, and returns the route.
-    pub(crate) fn wait_for_route(
-        &mut self,
-        id: u64,
-        field: &str,
-        value: impl Into<Value>,
-    ) -> Value {
-        let value = value.into();
-        wait::until(&format!("{field}={value} in route {id}"), || {
-            self.route(id).filter(|route| route[field] == value)
-        })
+    /// Returns a contact method's row in the list of everybody's.
+    pub(crate) fn contact_method(&mut self, id: u64) -> Option<Value> {
+        let reply = self.run("contacts");
+        let contacts = reply["contacts"].as_array().unwrap();
+        contacts.iter().find(|contact| contact["id"] == id).cloned()
+    }
+
+    /// Returns whom an alert has skipped and why, such as `ann no-contact-method`.
+    #[track_caller]
+    pub(crate) fn skipped(&mut self, channel: &str, key: &str) -> Vec<String> {
+        let alert = self.alert(channel, key);
+        let skips = alert["skipped"].as_array().into_iter().flatten();
+        skips
+            .map(|skip| format!("{} {}", text(&skip["recipient"]), text(&skip["obstacle"])))
+            .collect()
     }
 
     /// Returns the latest occurrence of an alert with its deliveries, or null.

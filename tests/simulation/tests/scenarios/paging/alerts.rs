@@ -76,8 +76,8 @@ fn alert_rings_once_per_round(world: &World) {
 
 fn acknowledgment_stops_escalation_and_resolution_comes_last(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let primary = f.webhook("ops", "primary", "repeat=10m");
-    let backup = f.webhook("ops", "backup", "after=15m");
+    let [primary, backup] =
+        f.escalation("ops", "repeat=10m", [("0s", "primary"), ("15m", "backup")]);
     f.run("alert open ops key=a handled");
     f.run("alert open ops key=b ignored");
     assert_eq!(
@@ -112,7 +112,7 @@ fn acknowledgment_stops_escalation_and_resolution_comes_last(world: &World) {
     let log = f.webhook("db", "log", "");
     f.respond(&log, Response::Status(500));
     f.run("alert open db key=c flapping");
-    f.wait_for_route(log.id, "state", "failing");
+    f.wait_until_failing(&log);
     f.respond(&log, Response::RetryAfter(3_600));
     f.run("alert ack db");
     wait::until("the route to pause", || {
@@ -188,7 +188,7 @@ fn lower_hop_count_does_not_postpone_an_escalation(world: &World) {
     f.hub
         .http("POST /ops/a", &["Alert: open", "Hubbub-Hops: 1"], "fire")
         .ok();
-    let backup = f.webhook("ops", "backup", "after=15m");
+    let [backup] = f.escalation("ops", "", [("15m", "backup")]);
     world.fast_forward(10 * MINUTE);
     f.run("alert open ops key=a fire");
     world.fast_forward(6 * MINUTE);
@@ -197,7 +197,7 @@ fn lower_hop_count_does_not_postpone_an_escalation(world: &World) {
 
 fn ignored_alert_repeats_on_time_for_a_week(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("ops", "hook", "repeat=12h until=8d");
+    let hook = f.pager("ops", "hook", "repeat=12h");
     f.run("alert open ops fire");
     assert_eq!(f.sent(&hook), ["alert.opened fire"]);
 

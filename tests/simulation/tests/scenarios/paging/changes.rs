@@ -1,4 +1,4 @@
-//! Routes, silences and monitors that change while an alert is open.
+//! Policies, silences and monitors that change while an alert is open.
 
 use crate::fixture::{Fixture, NOTHING, summary};
 use hubbub_simulation::{MINUTE, Receiver, SECOND, World, simulate, wait};
@@ -6,7 +6,7 @@ use hubbub_tests::environment::receiver::Response;
 use serde_json::json;
 
 simulate!(
-    unsent_page_survives_changes_to_its_route,
+    unsent_page_survives_a_change_of_policy,
     silence_and_routing_loop_do_not_end_paging,
     old_resolution_never_follows_a_new_occurrence,
     new_monitor_takes_over_an_open_alert,
@@ -21,39 +21,30 @@ fn wait_for_delivery(f: &mut Fixture, state: &str) {
     });
 }
 
-fn unsent_page_survives_changes_to_its_route(world: &World) {
+fn unsent_page_survives_a_change_of_policy(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
-    f.run("account add ann can=read=ops");
-    let phone = f.webhook("person:ann", "phone", "");
-    let first = f.run("route add ops person:ann")["route"]["id"].clone();
+    let phone = f.person("ann");
+    f.run("policy set old channels=ops person:ann");
     f.respond(&phone, Response::Status(500));
     f.run("alert open ops key=a fire");
     wait_for_delivery(&mut f, "retrying");
 
-    // Another route to the same person replaces the first.
-    f.run("route add ops person:ann after=0s");
-    f.run(&format!("route delete {first}"));
+    f.run("policy set new channels=ops person:ann");
+    f.run("policy delete old");
     f.respond(&phone, Response::Status(400));
-    f.run(&format!("route retry {}", phone.id));
+    f.run(&format!("contact retry {}", phone.id));
     world.advance(SECOND);
 
     // The target is repaired.
     f.respond(&phone, Response::OK);
-    f.run(&format!("route retry {}", phone.id));
+    f.run(&format!("contact retry {}", phone.id));
     wait_for_delivery(&mut f, "accepted");
-
-    // Deleting by name, as a rotation does, leaves the steps of an escalation alone.
-    let step = f.run("route add ops person:ann after=15m")["route"]["id"].clone();
-    f.run("route delete ops person:ann");
-    let again = f.operator.call("route delete ops person:ann");
-    assert_eq!(again.code(), "bad-argument");
-    assert!(f.route(step.as_u64().unwrap()).is_some());
 }
 
 fn silence_and_routing_loop_do_not_end_paging(world: &World) {
     let mut f = Fixture::start(world.hub());
     let primary = f.webhook("ops", "primary", "");
-    let backup = f.webhook("ops", "backup", "after=15m");
+    let [backup] = f.escalation("ops", "", [("15m", "backup")]);
     f.run("alert open ops key=a fire");
     let first = f.next(&primary);
 
@@ -91,7 +82,7 @@ fn old_resolution_never_follows_a_new_occurrence(world: &World) {
 
 fn new_monitor_takes_over_an_open_alert(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("backup", "hook", "after=0s");
+    let hook = f.pager("backup", "hook", "");
     f.run("monitor add backup every=1h");
     f.publish("backup", "disk full", json!({"heartbeat": "fail"}));
     assert_eq!(f.next(&hook).json()["type"], "alert.opened");

@@ -18,20 +18,19 @@ struct Pending {
     attempt: Option<Request>,
 }
 
-/// Adds a route whose target gives `response` to the notification that `command` causes.
+/// Makes a webhook give `response` to the notification that `command` causes.
 fn attempted(
     f: &mut Fixture,
-    source: &str,
+    webhook: Webhook,
     response: Response,
     command: &str,
     expected: &'static [&'static str],
 ) -> Pending {
-    let webhook = f.webhook(source, source.trim_start_matches("person:"), "");
     f.respond(&webhook, response);
     f.run(command);
     let attempt = Some(f.next(&webhook));
     if response != Response::Hold {
-        f.wait_for_route(webhook.id, "state", "failing");
+        f.wait_until_failing(&webhook);
     }
     Pending {
         webhook,
@@ -40,15 +39,13 @@ fn attempted(
     }
 }
 
-/// Adds a route, and runs `commands`. Discards the notifications that they cause at once.
+/// Runs `commands`, and discards the notifications that they cause at once.
 fn waiting(
     f: &mut Fixture,
-    source: &str,
-    conditions: &str,
+    webhook: Webhook,
     commands: &[&str],
     expected: &'static [&'static str],
 ) -> Pending {
-    let webhook = f.webhook(source, source, conditions);
     for command in commands {
         f.run(command);
         f.sent(&webhook);
@@ -65,33 +62,30 @@ fn stage(f: &mut Fixture) -> Vec<Pending> {
     const PAUSE: Response = Response::RetryAfter(3_600);
     f.run("account add ann can=read=ops");
     f.run("create durable keep=1d");
+    let [escalation] = f.escalation("escalation", "", [("1h", "escalation")]);
+    let repeat = f.pager("repeat", "repeat", "repeat=1h");
+    let page = f.pager("page", "page", "");
+    let ann = f.contact("ann", "ann", "");
+    let [snooze, backup, fixed, backoff, held] =
+        ["snooze", "backup", "fixed", "backoff", "held"].map(|name| f.webhook(name, name, ""));
 
     let mut steps = vec![
         waiting(
             f,
-            "escalation",
-            "after=1h",
+            escalation,
             &["alert open escalation a"],
             &["alert.escalated a"],
         ),
+        waiting(f, repeat, &["alert open repeat b"], &["alert.repeated b"]),
         waiting(
             f,
-            "repeat",
-            "repeat=1h",
-            &["alert open repeat b"],
-            &["alert.repeated b"],
-        ),
-        waiting(
-            f,
-            "snooze",
-            "",
+            snooze,
             &["alert open snooze c", "alert ack snooze for=1h"],
             &["alert.opened c"],
         ),
         waiting(
             f,
-            "backup",
-            "",
+            backup,
             &["monitor add backup every=30s grace=1s"],
             &["alert.opened No heartbeat"],
         ),
@@ -100,9 +94,10 @@ fn stage(f: &mut Fixture) -> Vec<Pending> {
     // A paused route has not attempted the second message at all.
     for channel in ["plain", "durable"] {
         let first = format!("publish {channel} first");
+        let route = f.webhook(channel, channel, "");
         steps.push(attempted(
             f,
-            channel,
+            route,
             PAUSE,
             &first,
             &["message first", "message second"],
@@ -112,35 +107,34 @@ fn stage(f: &mut Fixture) -> Vec<Pending> {
 
     let mut resolution = waiting(
         f,
-        "fixed",
-        "",
+        fixed,
         &["alert open fixed d"],
         &["alert.resolved d", "message pause"],
     );
     f.respond(&resolution.webhook, PAUSE);
     f.run("publish fixed pause");
     resolution.attempt = Some(f.next(&resolution.webhook));
-    f.wait_for_route(resolution.webhook.id, "state", "failing");
+    f.wait_until_failing(&resolution.webhook);
     f.run("alert resolve fixed");
 
     steps.extend([
         resolution,
         attempted(
             f,
-            "backoff",
+            backoff,
             Response::Status(500),
             "publish backoff e",
             &["message e"],
         ),
-        attempted(f, "held", Response::Hold, "publish held f", &["message f"]),
+        attempted(f, held, Response::Hold, "publish held f", &["message f"]),
         attempted(
             f,
-            "page",
+            page,
             Response::Hold,
             "alert open page g",
             &["alert.opened g"],
         ),
-        attempted(f, "person:ann", Response::Hold, "msg ann h", &["direct h"]),
+        attempted(f, ann, Response::Hold, "msg ann h", &["direct h"]),
     ]);
     steps
 }
@@ -183,7 +177,7 @@ fn verify(f: &mut Fixture, steps: &[Pending]) {
                 repeated.json()
             );
         }
-        f.wait_for_route(webhook.id, "waiting", 0);
+        f.wait_until_idle(webhook);
     }
 }
 

@@ -1,13 +1,17 @@
-//! Routes, alerts, silences and monitors, as seen by a webhook receiver.
+//! Routes, alerts, who is paged for them, silences and monitors, as seen by a webhook receiver.
 
 mod alerts;
 mod changes;
+mod contacts;
+mod coverage;
 mod crashes;
 mod monitors;
 mod news;
 mod people;
 mod phones;
+mod policies;
 mod retries;
+mod rotations;
 mod routes;
 mod self_check;
 mod storms;

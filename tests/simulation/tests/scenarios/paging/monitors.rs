@@ -61,9 +61,8 @@ fn expect(f: &mut Fixture, webhook: &Webhook, prefix: &str) {
 
 fn monitor_follows_its_job(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("backup", "hook", "after=0s");
+    let hook = f.pager("backup", "hook", "");
     f.webhook("backup", "log", "");
-    f.webhook("backup", "distant", "after=2h");
     let added = f.run("monitor add backup every=1h grace=1s");
     assert_eq!(
         (&added["monitor"]["state"], &added["targets"]),
@@ -153,7 +152,7 @@ fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(world: &World) {
     f.run("monitor add ops every=1h");
     f.run("alert open ops key=a fire");
     f.next(&hook);
-    f.wait_for_route(hook.id, "state", "failing");
+    f.wait_until_failing(&hook);
     f.run("publish ops queued");
 
     assert_eq!(
@@ -178,8 +177,7 @@ fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(world: &World) {
 
 fn deleting_a_channel_tells_whoever_was_paged(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let paged = f.webhook("ops", "paged", "after=0s");
-    let broken = f.webhook("ops", "broken", "after=0s");
+    let [paged, broken] = f.escalation("ops", "", [("0s", "paged"), ("0s", "broken")]);
     let unreached = f.webhook("ops", "unreached", "");
     f.respond(&unreached, Response::RetryAfter(20));
     for key in ["earlier", "open"] {
@@ -208,7 +206,7 @@ fn deleting_a_channel_tells_whoever_was_paged(world: &World) {
 
     // No dead letter brings the channel's content back.
     world.fast_forward(2 * DAY);
-    f.wait_for_route(broken.id, "waiting", 0);
+    f.wait_until_idle(&broken);
     let copies = world.sql("SELECT count(*) FROM channel WHERE name LIKE '%dead%'");
     assert_eq!(copies, ["0"]);
 }
@@ -217,7 +215,7 @@ fn resolution_of_a_deleted_channel_does_not_follow_a_new_page(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut ann = f.account("ann", "role=member");
     ann.call("create ops").ok();
-    let hook = f.webhook("ops", "hook", "after=0s");
+    let hook = f.pager("ops", "hook", "");
     ann.call("alert open ops key=a old").ok();
     f.sent(&hook);
     f.respond(&hook, Response::Status(500));
@@ -331,7 +329,7 @@ fn ambiguous_ping_url_is_rejected(world: &World) {
 
 fn alert_shows_the_end_of_the_output(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("backup", "hook", "after=0s");
+    let hook = f.pager("backup", "hook", "");
     let path = add(&mut f, "backup");
     let output = "copying…\n".repeat(3_000) + "no space left\n";
     f.hub.http(&format!("POST {path}/2"), &[], output);
@@ -346,7 +344,7 @@ fn alert_shows_the_end_of_the_output(world: &World) {
 
 fn stuck_run_is_not_hidden_by_another(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("backup", "hook", "after=0s");
+    let hook = f.pager("backup", "hook", "");
     let path = add(&mut f, "backup every=1d grace=10m");
     ping(&f.hub, &path, "/start?rid=stuck");
     ping(&f.hub, &path, "/start?rid=other");
@@ -368,7 +366,7 @@ fn restart(f: Fixture, world: &World) -> Fixture {
 
 fn every_kind_of_outage_excuses_one_run(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("backup", "hook", "after=0s");
+    let hook = f.pager("backup", "hook", "");
     let path = add(&mut f, "backup every=1h grace=5m");
     for outage in ["restart", "database", "freeze", "suspension", "clock"] {
         ping(&f.hub, &path, "");
@@ -393,7 +391,7 @@ fn every_kind_of_outage_excuses_one_run(world: &World) {
 
 fn second_outage_does_not_hide_a_dead_job(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("backup", "hook", "after=0s");
+    let hook = f.pager("backup", "hook", "");
     add(&mut f, "backup every=1h grace=5m");
     for _ in 0..2 {
         world.fast_forward(HOUR);
@@ -406,7 +404,7 @@ fn second_outage_does_not_hide_a_dead_job(world: &World) {
 
 fn restart_at_another_time_changes_no_deadline(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("backup", "hook", "after=0s");
+    let hook = f.pager("backup", "hook", "");
     add(&mut f, "backup every=1h grace=30m");
     let deadline = f.monitor("backup")["deadline"].clone();
     for _ in 0..4 {
@@ -466,7 +464,7 @@ fn healthy_jobs_raise_no_alarm_after_downtime(world: &World) {
 
 fn corrected_clock_postpones_nothing(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("jobs.>", "hook", "after=0s");
+    let hook = f.pager("jobs.>", "hook", "");
     let paused = f.webhook("ops", "paused", "");
     let path = add(&mut f, "jobs.pinged every=10m grace=1m");
     add(&mut f, "jobs.excused every=20m grace=1m");
@@ -479,7 +477,7 @@ fn corrected_clock_postpones_nothing(world: &World) {
     f.respond(&paused, Response::RetryAfter(60));
     f.run("publish ops queued");
     f.next(&paused);
-    f.wait_for_route(paused.id, "state", "failing");
+    f.wait_until_failing(&paused);
     f.respond(&paused, Response::OK);
 
     world.jump_clock(-86_400);

@@ -18,7 +18,7 @@ simulate!(
 
 fn higher_priority_pages_again_but_flapping_does_not(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("ops", "hook", "after=0s");
+    let hook = f.pager("ops", "hook", "");
     let report = |f: &mut Fixture, priority: u8| {
         let reply = f.run(&format!("alert open ops key=a priority={priority} disk"));
         let pages = f.sent(&hook).len();
@@ -36,8 +36,7 @@ fn higher_priority_pages_again_but_flapping_does_not(world: &World) {
 
 fn growing_group_defers_its_news_across_a_restart(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("ops", "hook", "after=0s");
-    let backup = f.webhook("ops", "backup", "after=2m");
+    let [hook, backup] = f.escalation("ops", "", [("0s", "hook"), ("2m", "backup")]);
     let report = |f: &mut Fixture, members: &str| {
         let headers = json!({"alert": "open", "sequence": "disk", "alert-members": members});
         f.publish("ops", members, headers);
@@ -107,13 +106,13 @@ fn repetition_is_quiet_and_shows_the_true_state(world: &World) {
 
 fn installations_keep_their_own_members_and_text(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("ops", "hook", "after=0s");
+    let hook = f.pager("ops", "hook", "");
     let prod = |status| vec![member(status, "db1", "critical", 1)];
     let staging = |status| vec![member(status, "test1", "warning", 2)];
 
     for _ in 0..2 {
         notify(&f, "prod-0", prod("firing"));
-        f.wait_for_route(hook.id, "waiting", 0);
+        f.wait_until_idle(&hook);
         notify(&f, "staging", staging("firing"));
     }
     assert_eq!(f.sent(&hook).len(), 2);
@@ -170,7 +169,7 @@ fn pagerduty_format_keeps_installations_apart(world: &World) {
 
 fn large_group_pages_only_for_a_new_member(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("ops", "hook", "after=0s");
+    let hook = f.pager("ops", "hook", "");
     let group = |status| -> Vec<Value> {
         let mut members: Vec<_> = (0..1200)
             .map(|n| member(status, &format!("h{n}"), "info", 1))

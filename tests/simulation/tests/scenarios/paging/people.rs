@@ -1,4 +1,4 @@
-//! Routes to and from people, and the conditions of routes.
+//! What reaches a person besides pages, and the conditions of routes.
 
 use crate::fixture::{Fixture, NOTHING, device, summary, text};
 use hubbub_simulation::{HOUR, MINUTE, Receiver, World, simulate, wait};
@@ -8,14 +8,15 @@ use serde_json::json;
 
 simulate!(
     person_receives_each_message_once,
+    notification_level_selects_chat_for_all_devices_but_never_pages,
     conditions_select_messages_and_alerts,
     device_ends_with_its_login_but_not_with_its_expiry,
 );
 
 fn person_receives_each_message_once(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
-    f.run("account add ann can=read=team.>");
-    let phone = f.webhook("person:ann", "phone", "");
+    let mut ann = f.account("ann", "can=read=team.>");
+    let phone = f.contact("ann", "phone", "");
 
     f.run("publish team.chat nobody is mentioned");
     f.run("publish team.chat hello @ann");
@@ -27,20 +28,20 @@ fn person_receives_each_message_once(world: &World) {
         ["direct psst", "mention Ann: lunch?", "mention hello @ann"]
     );
 
-    f.run("route add team.> person:ann");
-    f.run("route add team.ops person:ann");
+    ann.call("conversation add team.> notify=all").ok();
+    ann.call("conversation add team.ops notify=all").ok();
     let shortcut = f.webhook("team.ops", "phone", "");
     f.run("publish team.ops plain");
     f.run("publish team.ops for @ann");
     f.run("alert open team.ops fire");
-    f.wait_for_route(shortcut.id, "waiting", 0);
+    f.wait_until_idle(&shortcut);
     assert_eq!(
         f.sent(&phone),
         ["alert.opened fire", "mention for @ann", "message plain"]
     );
 
-    // A new target of the person receives the alerts that are already open.
-    let pager = f.webhook("person:ann", "pager", "after=0s");
+    // A new contact method receives the alerts that are already open.
+    let pager = f.contact("ann", "pager", "");
     assert_eq!(summary(&f.next(&pager)), "alert.opened fire");
     f.run("alert ack team.ops");
 
@@ -48,13 +49,13 @@ fn person_receives_each_message_once(world: &World) {
     f.respond(&phone, Response::RetryAfter(3_600));
     f.run("msg ann important");
     f.next(&phone);
-    f.wait_for_route(phone.id, "state", "failing");
+    f.wait_until_failing(&phone);
     for number in 1..=50 {
         f.run(&format!("publish team.chat line {number}"));
     }
     f.respond(&phone, Response::OK);
     world.fast_forward(90 * MINUTE);
-    f.wait_for_route(phone.id, "waiting", 0);
+    f.wait_until_idle(&phone);
     let requests = Receiver.take(&phone.path);
     let more = requests
         .iter()
@@ -69,20 +70,55 @@ fn person_receives_each_message_once(world: &World) {
     }
 
     // A push service reports that a subscription has expired.
-    let command = format!("route add person:ann {}", device(&Receiver.url("push")));
-    let id = f.run(&command)["route"]["id"].as_u64().unwrap();
+    let command = format!("contact add person=ann {}", device(&Receiver.url("push")));
+    let id = f.run(&command)["contact"]["id"].as_u64().unwrap();
     Receiver.respond("push", Response::Status(404));
     f.run("msg ann anyone?");
     wait::until("the device's removal", || {
-        f.route(id).is_none().then_some(())
+        f.contact_method(id).is_none().then_some(())
     });
+}
+
+fn notification_level_selects_chat_for_all_devices_but_never_pages(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    let devices = ["phone", "laptop"].map(|path| f.contact("ann", path, ""));
+    let delayed = f.contact("ann", "delayed", "after=5m");
+    f.run("policy set ops channels=ops priority=5 person:ann");
+
+    let page = "alert.opened major";
+    for (level, expected) in [
+        (
+            "all",
+            &[page, "alert.opened minor", "mention @ann", "message chat"][..],
+        ),
+        ("mentions", &[page, "mention @ann"]),
+        ("muted", &[page]),
+    ] {
+        ann.call(&format!("conversation add ops notify={level}"))
+            .ok();
+        f.run("publish ops chat");
+        f.run("publish ops @ann");
+        f.run(&format!("alert open ops key={level}-3 priority=3 minor"));
+        f.run(&format!("alert open ops key={level}-5 priority=5 major"));
+        for device in &devices {
+            assert_eq!(f.sent(device), expected, "{level}");
+        }
+        f.run(&format!("alert ack ops {level}-3"));
+        f.run(&format!("alert ack ops {level}-5"));
+    }
+    assert_eq!(f.sent(&delayed), NOTHING);
+
+    ann.call("conversation remove ops").ok();
+    f.run("alert open ops priority=5 major");
+    assert_eq!(f.sent(&devices[0]), [page]);
 }
 
 fn conditions_select_messages_and_alerts(world: &World) {
     let mut f = Fixture::start(world.hub());
     let high = f.webhook("ops", "high", "priority=high");
     let asleep = f.webhook("ops", "asleep", "hours=6-7 tz=UTC");
-    let pager = f.webhook("ops", "pager", "after=0s");
+    let pager = f.pager("ops", "pager", "");
 
     for priority in ["3", "4", "5"] {
         f.publish("ops", priority, json!({"priority": priority}));
@@ -107,15 +143,10 @@ fn conditions_select_messages_and_alerts(world: &World) {
     assert_eq!(f.sent(&asleep), NOTHING);
 }
 
-#[track_caller]
-fn add_route(client: &mut Client, arguments: &str) -> u64 {
-    let reply = client.call(&format!("route add {arguments}"));
-    reply.json()["route"]["id"].as_u64().unwrap()
-}
-
 fn add_device(client: &mut Client, name: &str) -> u64 {
     let target = device(&format!("https://push.example.org/{name}"));
-    add_route(client, &format!("person:ann {target}"))
+    let reply = client.call(&format!("contact add {target}"));
+    reply.json()["contact"]["id"].as_u64().unwrap()
 }
 
 fn device_ends_with_its_login_but_not_with_its_expiry(world: &World) {
@@ -137,9 +168,11 @@ fn device_ends_with_its_login_but_not_with_its_expiry(world: &World) {
     let desktop = add_device(&mut ann, "desktop");
 
     laptop_client.send(&format!("token delete {laptop_token}"));
-    wait::until("the logout", || f.route(laptop).is_none().then_some(()));
+    wait::until("the logout", || {
+        f.contact_method(laptop).is_none().then_some(())
+    });
     f.run(&format!("token delete {tablet_token}"));
-    assert!(f.route(tablet).is_none());
+    assert!(f.contact_method(tablet).is_none());
 
     world.fast_forward(2 * HOUR);
     f.hub
@@ -148,10 +181,13 @@ fn device_ends_with_its_login_but_not_with_its_expiry(world: &World) {
         .error();
     f.token("ann");
     assert_eq!(
-        [phone, desktop].map(|id| f.route(id).unwrap()["state"].clone()),
-        ["ok", "ok"]
+        [phone, desktop].map(|id| f.contact_method(id).unwrap()["state"].clone()),
+        ["untested", "untested"]
     );
 
     f.run("account change ann another-horse");
-    assert_eq!([phone, desktop].map(|id| f.route(id)), [None, None]);
+    assert_eq!(
+        [phone, desktop].map(|id| f.contact_method(id)),
+        [None, None]
+    );
 }

@@ -19,8 +19,7 @@ simulate!(
 
 fn repeats_slow_down_but_never_end(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let pager = f.webhook("ops", "pager", "after=0s");
-    let limited = f.webhook("ops", "limited", "repeat=10m until=30m");
+    let pager = f.pager("ops", "pager", "");
     let chat = f.webhook("ops", "chat", "");
     f.run("alert open ops fire");
     assert_eq!(f.sent(&pager), ["alert.opened fire"]);
@@ -30,7 +29,6 @@ fn repeats_slow_down_but_never_end(world: &World) {
     assert_eq!(f.sent(&pager).len(), 5);
     world.fast_forward(10 * DAY);
     assert_eq!(f.sent(&pager).len(), 240);
-    assert_eq!(f.sent(&limited).len(), 4);
     assert_eq!(f.sent(&chat), ["alert.opened fire"]);
     let rows = world.sql("SELECT count(*) FROM alert_delivery").remove(0);
     assert!(rows.parse::<u32>().unwrap() < 210, "{rows} rows");
@@ -41,12 +39,13 @@ fn repeats_slow_down_but_never_end(world: &World) {
 }
 
 fn repeats_count_from_the_first_page_that_was_sent(world: &World) {
-    let mut f = Fixture::start(world.hub());
-    let pager = f.webhook("ops", "pager", "repeat=7m until=14m hours=8-22 tz=UTC");
+    let mut f = Fixture::with_accounts(world.hub());
+    let pager = f.contact("root", "pager", "hours=8-22 tz=UTC");
+    f.run("policy set ops channels=ops repeat=7m admins");
     f.run("alert open ops fire");
     world.fast_forward(8 * HOUR + 6 * MINUTE);
     assert_eq!(f.sent(&pager), ["alert.opened fire"]);
-    world.fast_forward(HOUR);
+    world.fast_forward(9 * MINUTE);
     assert_eq!(f.sent(&pager), ["alert.repeated fire"; 2]);
 }
 
@@ -108,7 +107,7 @@ fn failing_resolution_does_not_block_the_next_page(world: &World) {
 
 fn page_that_may_have_arrived_gets_its_resolution(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let pager = f.webhook("ops", "pager", "after=0s");
+    let pager = f.pager("ops", "pager", "");
     f.respond(&pager, Response::Hold);
     f.run("alert open ops fire");
     f.next(&pager);
@@ -122,7 +121,7 @@ fn page_that_may_have_arrived_gets_its_resolution(world: &World) {
     // The outcome of an attempt that times out is unknown too.
     f.respond(&pager, Response::Hold);
     f.run("alert open ops flood");
-    f.wait_for_route(pager.id, "state", "failing");
+    f.wait_until_failing(&pager);
     Receiver.take(&pager.path);
     f.respond(&pager, Response::OK);
     f.run("alert resolve ops");
@@ -131,20 +130,29 @@ fn page_that_may_have_arrived_gets_its_resolution(world: &World) {
 
 fn alert_says_whether_it_pages(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
-    for (channel, conditions, priority, status, next_page) in [
-        ("a", "after=15m", 4, "active", "T00:15"),
+    for (channel, delay, conditions, priority, status, next_page) in [
+        ("a", "15m", Some(""), 4, "active", "T00:15"),
         (
             "b",
-            "after=0s hours=8-22 tz=UTC",
+            "0s",
+            Some("hours=8-22 tz=UTC"),
             4,
             "quiet-hours",
             "T08:00",
         ),
-        ("c", "after=0s priority=max", 3, "below-priority", "null"),
-        ("d", "after=0s priority=max", 4, "nobody", "null"),
-        ("e", "", 4, "nobody", "null"),
+        ("c", "0s", Some("priority=max"), 3, "below-priority", "null"),
+        ("d", "0s", Some("priority=max"), 4, "nobody", "null"),
+        ("e", "0s", None, 4, "nobody", "null"),
     ] {
-        f.webhook(channel, channel, conditions);
+        // Each channel has a person, a policy and a route of its name. A route pages nobody.
+        f.run(&format!("account add {channel} role=member"));
+        if let Some(conditions) = conditions {
+            f.contact(channel, channel, conditions);
+        }
+        f.run(&format!(
+            "policy set {channel} channels={channel} {delay}=person:{channel}"
+        ));
+        f.webhook(channel, "chat", "");
         let alert = &f.run(&format!(
             "alert open {channel} priority={priority} key=k fire"
         ))["alert"];
@@ -166,7 +174,7 @@ fn alert_says_whether_it_pages(world: &World) {
 
 fn next_page_is_the_retry_of_a_failed_one(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let pager = f.webhook("ops", "pager", "after=0s");
+    let pager = f.pager("ops", "pager", "");
     f.respond(&pager, Response::Status(500));
     f.run("alert open ops key=a fire");
     world.advance(SECOND);
@@ -184,7 +192,7 @@ fn next_page_is_the_retry_of_a_failed_one(world: &World) {
 
 fn clock_that_is_set_back_does_not_extend_an_acknowledgment(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let pager = f.webhook("ops", "pager", "after=0s");
+    let pager = f.pager("ops", "pager", "");
     f.run("alert open ops fire");
     f.sent(&pager);
     world.jump_clock(86_400);
@@ -199,13 +207,15 @@ fn clock_that_is_set_back_does_not_extend_an_acknowledgment(world: &World) {
 
 fn clock_that_is_set_back_delays_no_page_and_resolves_no_problem(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
-    let phone = f.webhook("person:root", "phone", "");
-    let backup = f.webhook("ops", "backup", "after=1m");
-    f.run("route add db person:root after=0s");
+    let phone = f.contact("root", "phone", "");
+    let [backup] = f.escalation("ops", "", [("1m", "backup")]);
+    f.run("account add bob role=member");
+    f.run("policy set void channels=void person:bob");
     f.run("alert open ops fire");
-    f.run("alert open unrouted smoke");
+    f.run("alert open void smoke");
     world.advance(30 * SECOND);
-    assert_eq!(f.sent(&phone).len(), 1);
+    // One is about the policy, and one about the alert.
+    assert_eq!(f.sent(&phone).len(), 2);
     let report = f.alert("$sys.alerts", "unpaged-alerts")["id"].clone();
 
     world.jump_clock(-3_600);

@@ -19,7 +19,9 @@ fn temporary_failures_are_retried_with_the_same_id(world: &World) {
     let first = f.next(&hook);
     assert_eq!(first.json()["channel"], "builds.main");
     assert!(first.headers["webhook-signature"].starts_with("v1,"));
-    let route = f.wait_for_route(hook.id, "state", "failing");
+    f.wait_until_failing(&hook);
+    let route = f.route(hook.id).unwrap();
+    assert_eq!(route["state"], "failing");
     assert!(text(&route["last_error"]).contains("500"), "{route}");
 
     f.respond(&hook, Response::RetryAfter(3_600));

@@ -13,7 +13,7 @@ simulate!(
     own_alert_pages_the_admins_once_and_follows_the_problem,
     only_admins_see_and_handle_own_alerts_and_nobody_forges_them,
     certificate_alert_ends_with_its_server,
-    admins_hear_of_failing_routes_unpaged_alerts_and_quotas,
+    admins_hear_of_failing_targets_unpaged_alerts_and_quotas,
     own_alerts_do_not_name_private_channels,
     each_database_outage_is_announced_once,
     hanging_database_is_an_outage,
@@ -58,8 +58,8 @@ fn own_alert_pages_the_admins_once_and_follows_the_problem(world: &World) {
     let beta = Fixture::start(world.hub_named("beta"));
     let mut subscriber = beta.subscriber("$sys.alerts");
     f.run("account add bob");
-    f.webhook("person:root", "root", "");
-    f.webhook("person:bob", "bob", "");
+    f.contact("root", "root", "");
+    f.contact("bob", "bob", "");
     f.webhook("$sys.alerts", "team", "");
 
     world.set_available_disk(9);
@@ -70,7 +70,7 @@ fn own_alert_pages_the_admins_once_and_follows_the_problem(world: &World) {
     assert_eq!(f.alert("$sys.alerts", "disk")["count"], 1);
 
     // A new device gets the alert, and resolving it by hand does not make the problem go away.
-    f.webhook("person:root", "laptop", "");
+    f.contact("root", "laptop", "");
     Receiver.next("laptop");
     f.run("alert resolve $sys.alerts disk");
     world.advance(10 * SECOND);
@@ -129,38 +129,39 @@ fn certificate(dir: &Path) -> TlsFiles {
     files
 }
 
-fn admins_hear_of_failing_routes_unpaged_alerts_and_quotas(world: &World) {
+fn admins_hear_of_failing_targets_unpaged_alerts_and_quotas(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut bob = f.account("bob", "role=member");
+    f.run("policy set ops channels=ops person:bob");
     bob.call("alert open ops key=a fire").ok();
     world.advance(130 * SECOND);
-    assert!(health(&f.hub).contains("no admin has a device"));
-    f.webhook("person:root", "root", "");
+    assert!(health(&f.hub).contains("no admin has a contact method"));
+    f.contact("root", "root", "");
     let expect = |seconds: u32, expected: &str| {
         world.advance(seconds * SECOND);
-        assert_eq!(titles("root"), [expected]);
+        let mut titles = titles("root");
+        titles.retain(|title| !title.contains("On call has a gap"));
+        assert_eq!(titles, [expected]);
     };
     expect(6, "alert.opened Alerts page nobody");
     assert_eq!(health(&f.hub), "ok");
 
-    f.run("route add ops person:bob");
-    let phone = f.webhook("person:bob", "bob", "");
+    let phone = f.contact("bob", "bob", "");
     f.respond(&phone, Response::Status(404));
     expect(10, "alert.resolved Alerts page nobody");
     expect(20, "alert.opened Pages do not arrive");
-    // An acknowledgment does not show that the route works.
+    // An acknowledgment does not show that the target works.
     f.run("alert ack ops a");
     world.advance(MINUTE);
     f.respond(&phone, Response::OK);
-    f.run(&format!("route test {}", phone.id));
+    f.run(&format!("contact test {}", phone.id));
     expect(6, "alert.resolved Pages do not arrive");
 
     f.run("alert open ops key=b flood");
-    f.run(&format!("route delete {}", phone.id));
+    f.run(&format!("contact delete {}", phone.id));
     expect(35, "alert.opened Alerts page nobody");
-    // Neither an acknowledgment nor a distant escalation hides the next alert in the channel.
+    // An acknowledgment does not hide the next alert in the channel.
     f.run("alert ack $sys.alerts unpaged-alerts");
-    f.run("route add ops person:root after=2h");
     world.advance(SECOND);
     titles("root");
     f.run("alert open ops key=c storm");
@@ -178,13 +179,19 @@ fn own_alerts_do_not_name_private_channels(world: &World) {
         bob.call(&format!("private create {channel}")).ok();
         bob.call(&format!("alert open {channel} fire")).ok();
     }
-    let pager = f.webhook("merger", "pager", "after=0s");
+    let pager = f.pager("merger", "pager", "");
     f.respond(&pager, Response::Status(500));
+    f.person("eve");
+    f.run("policy set staff channels=layoffs person:eve");
     world.advance(MINUTE);
 
-    for key in ["failing-routes", "unpaged-alerts"] {
+    for (key, subject) in [
+        ("failing-targets", "of an escalation policy"),
+        ("unpaged-alerts", "a private channel"),
+        ("coverage-gaps", "eve may not read a private channel"),
+    ] {
         let report = text(&f.alert("$sys.alerts", key)["text"]);
-        assert!(report.contains("a private channel"), "{report}");
+        assert!(report.contains(subject), "{report}");
         assert!(!report.contains("merger") && !report.contains("layoffs"));
     }
 }
@@ -213,9 +220,12 @@ fn certificate_alert_ends_with_its_server(world: &World) {
 fn each_database_outage_is_announced_once(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     f.run("account add bob");
-    f.webhook("person:root", "root", "");
-    f.webhook("$sys.alerts", "root", "after=1h");
-    f.webhook("person:bob", "bob", "");
+    f.contact("root", "root", "");
+    // The notice waits for no step, and goes to each address once.
+    f.run("policy set hub channels=$sys.alerts 1h=admins");
+    f.webhook("$sys.alerts", "team", "");
+    f.contact("root", "team", "");
+    f.contact("bob", "bob", "");
     let fail_for = |fault, seconds: u32| {
         world.set_database_fault(Some(fault));
         world.advance(seconds * SECOND);
@@ -232,9 +242,15 @@ fn each_database_outage_is_announced_once(world: &World) {
         assert_eq!(f.hub.http("GET /v1/health", &[], "").status, 200);
         world.advance(4 * SECOND);
         fail_for(fault, 30);
-        assert_eq!(titles("root"), ["message The hub cannot page"]);
+        assert_eq!(
+            [titles("root"), titles("team")],
+            [["message The hub cannot page"]; 2]
+        );
         world.advance(15 * SECOND);
-        assert_eq!(titles("root"), ["message The hub can page again"]);
+        assert_eq!(
+            [titles("root"), titles("team")],
+            [["message The hub can page again"]; 2]
+        );
         assert_eq!(health(&f.hub), "ok");
     }
 
@@ -263,15 +279,18 @@ fn only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy(world: &World) {
     Receiver.respond("broken", Response::Status(500));
 
     let target = device("https://push.example.org/broken");
-    bob.call(&format!("route add person:bob {target}")).ok();
-    bob.call("route add own person:bob").ok();
+    bob.call(&format!("contact add {target}")).ok();
+    bob.call("conversation add own notify=all").ok();
+    f.contact("root", "root", "");
+    f.run("account add idle role=member");
+    f.run("policy set void channels=own,shared person:idle");
     bob.call("alert open own unreachable").ok();
     f.webhook("shared", "broken", "");
     f.webhook("shared", "working", "");
     f.run("alert open shared reached");
     assert_eq!(health_after(&f.hub, 3 * MINUTE), "ok");
 
-    f.webhook("ops", "broken", "repeat=30s");
+    f.pager("ops", "broken", "repeat=30s");
     f.run("alert open ops unreachable");
     assert_eq!(health_after(&f.hub, MINUTE), "ok");
     assert_eq!(health_after(&f.hub, MINUTE), PAGE_OVERDUE);
@@ -364,7 +383,7 @@ fn admins_hear_of_a_watchdog_that_gets_no_pings(world: &World) {
     Receiver.respond("dog", Response::Status(404));
     let mut f = Fixture::new(start_with_watchdog(world, "alpha"));
     f.run("account add root role=admin");
-    f.webhook("person:root", "root", "");
+    f.contact("root", "root", "");
     world.advance(100 * SECOND);
     assert!(f.alert("$sys.alerts", "watchdog").is_null());
     Receiver.take("root");

@@ -51,8 +51,9 @@ fn pipeline(client: &mut Client, commands: Vec<Value>) -> Vec<bool> {
 
 fn page_ann(f: &mut Fixture) -> Webhook {
     f.run("account add ann can=read=ops");
-    f.run("route add ops person:ann after=0s");
-    f.webhook("person:ann", "phone", "")
+    let phone = f.contact("ann", "phone", "");
+    f.run("policy set ops channels=ops person:ann");
+    phone
 }
 
 /// Returns the number of notifications that a target has received, and of the pages in them.
@@ -187,7 +188,7 @@ fn one_failure_after_a_storm_holds_no_page_for_long(world: &World) {
     }
     f.respond(&phone, Response::Status(500));
     f.run("alert open ops key=blip priority=5 blip");
-    f.wait_for_route(phone.id, "state", "failing");
+    f.wait_until_failing(&phone);
     f.run("alert ack ops blip");
     f.respond(&phone, Response::OK);
 
@@ -252,7 +253,7 @@ fn random_storms_ring_rarely_and_hold_no_page_for_long() {
 
 fn program_gets_every_page_in_the_order_of_priority(world: &World) {
     let mut f = Fixture::start(world.hub());
-    let hook = f.webhook("ops", "hook", "after=1m");
+    let [hook] = f.escalation("ops", "", [("1m", "hook")]);
     f.run("silence ops 1h");
     pipeline(
         &mut f.operator,
@@ -267,8 +268,8 @@ fn program_gets_every_page_in_the_order_of_priority(world: &World) {
     assert_eq!(summary(&requests[0]), "alert.escalated p5-0");
 
     // So do the pages that have waited for their target.
-    f.run(&format!("route delete {}", hook.id));
-    let hook = f.webhook("ops", "hook", "after=0s");
+    f.run("policy delete hook");
+    let hook = f.pager("ops", "hook", "");
     f.respond(&hook, Response::RetryAfter(20));
     world.advance(3 * SECOND);
     pipeline(&mut f.operator, storm("open", 1, 4));
@@ -294,7 +295,7 @@ fn resolved_storm_stops_paging(world: &World) {
 
     f.respond(&phone, Response::Status(503));
     f.run("alert open ops priority=max key=blip blip");
-    f.wait_for_route(phone.id, "state", "failing");
+    f.wait_until_failing(&phone);
     Receiver.take(&phone.path);
     f.respond(&phone, Response::OK);
     f.run("alert resolve ops blip");

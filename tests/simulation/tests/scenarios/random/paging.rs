@@ -13,8 +13,15 @@ pub(super) fn start(world: &World, run: &Rc<Run>) -> Check {
     let mut operator = run.operator();
     for command in [
         &format!("route add ops {}", Receiver.url("primary")),
-        &format!("route add ops {} after=90m", Receiver.url("backup")),
-        &format!("route add cron.* {} after=0s", Receiver.url("monitors")),
+        &format!(
+            "policy set ops channels=ops {} 90m={}",
+            Receiver.url("first"),
+            Receiver.url("backup")
+        ),
+        &format!(
+            "policy set cron channels=cron.* {}",
+            Receiver.url("monitors")
+        ),
         "monitor add cron.dead every=20s grace=5s",
         "monitor add cron.alive every=4h kind=activity",
     ] {

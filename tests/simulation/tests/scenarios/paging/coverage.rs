@@ -1,0 +1,313 @@
+//! The commands that say who is paged: their warnings, errors, previews and permissions, and the
+//! hub's alert about gaps.
+
+use crate::fixture::{Fixture, NOTHING, text};
+use hubbub_simulation::{DAY, Receiver, SECOND, World, simulate};
+use serde_json::json;
+
+simulate!(
+    change_that_reduces_coverage_says_so,
+    change_that_keeps_coverage_has_no_warning,
+    policy_that_leaves_alerts_to_an_unreachable_default_says_so,
+    admins_hear_of_a_gap_two_weeks_ahead,
+    repeated_commands_and_dry_runs_write_nothing,
+    unknown_people_zones_and_times_are_rejected_with_an_example,
+    members_see_who_is_on_call_but_no_addresses_and_change_nothing,
+);
+
+/// Starts a hub in which Ann is on call for `ops`, Bob is next, and the admin is the last resort.
+fn team(world: &World) -> Fixture {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.contact("root", "root", "");
+    f.person("ann");
+    f.person("bob");
+    f.run("account add absent role=member");
+    f.run("rotation set ops ann bob tz=UTC");
+    f.run("policy set ops channels=ops rotation:ops 10m=admins");
+    f
+}
+
+fn change_that_reduces_coverage_says_so(world: &World) {
+    let mut f = team(world);
+    f.run("account add other role=admin");
+    let [ann, root] = ["ann", "root"].map(|path| Receiver.url(path));
+    for (change, expected, undo) in [
+        (
+            &*format!("contact delete person=ann {ann}"),
+            "ann has no contact method",
+            &*format!("contact add person=ann {ann}"),
+        ),
+        (
+            &format!("contact delete person=root {root}"),
+            "no admin has a contact method",
+            &format!("contact add person=root {root}"),
+        ),
+        (
+            "account change root role=member",
+            "policy default pages nobody",
+            "account change root role=admin",
+        ),
+        ("ban bob", "bob is banned", "unban bob"),
+        (
+            "deny ann ops",
+            "ann may not read ops",
+            "allow ann ops read-write",
+        ),
+        (
+            "rotation override ops absent from=2035-01-05T18:00 for=1d",
+            "from 2035-01-05T18:00Z until 2035-01-06T18:00Z: absent has no",
+            "rotation cancel ops 1",
+        ),
+        (
+            "rotation set ops ann absent",
+            "absent has no contact method",
+            "rotation set ops ann bob",
+        ),
+        (
+            "policy set ops person:absent",
+            "policy ops pages nobody",
+            "policy set ops rotation:ops",
+        ),
+        (
+            "account delete bob",
+            "bob was deleted",
+            "rotation set ops ann immediately=on",
+        ),
+        (
+            "private create ops root",
+            "ann may not read ops",
+            "private add ops ann",
+        ),
+    ] {
+        let reply = f.run(change);
+        assert!(
+            reply["warning"].to_string().contains(expected),
+            "{change}: {reply}"
+        );
+        assert_ne!(f.run("oncall")["problems"], json!([]), "{change}");
+
+        let reply = f.run(undo);
+        assert!(
+            !reply["warning"].to_string().contains("policy"),
+            "{undo}: {reply}"
+        );
+        assert_eq!(f.run("oncall")["problems"], json!([]), "{undo}");
+    }
+}
+
+fn change_that_keeps_coverage_has_no_warning(world: &World) {
+    let mut f = team(world);
+    f.person("cat");
+    let spare = f.contact("ann", "spare", "");
+    // A problem that exists already is not repeated.
+    f.run("policy set broken channels=web person:absent");
+    for change in [
+        &*format!("contact delete {}", spare.id),
+        "rotation override ops cat for=1d",
+        "rotation cancel ops 1",
+        "rotation set ops bob ann",
+        "policy set ops repeat=5m",
+        "private create lunch cat",
+        "deny cat ops",
+        "ban cat",
+        "account delete cat",
+        "policy delete ops",
+        "rotation delete ops",
+    ] {
+        let reply = f.run(change);
+        assert!(reply["warning"].is_null(), "{change}: {reply}");
+    }
+}
+
+fn policy_that_leaves_alerts_to_an_unreachable_default_says_so(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.person("ann");
+    f.run("policy set ops channels=db,web person:ann");
+    for (change, is_reduction) in [
+        ("set ops channels=db,web,mail", false),
+        ("set ops channels=db,web", true),
+        ("set ops priority=5", true),
+        ("set ops priority=4", false),
+        ("set ops hours=8-22 tz=UTC", true),
+        ("set ops hours=off", false),
+        ("delete ops", true),
+    ] {
+        let warning = f.run(&format!("policy {change}"))["warning"].to_string();
+        let is_warned = warning.contains("policy default pages nobody");
+        assert_eq!(is_warned, is_reduction, "{change}: {warning}");
+    }
+}
+
+fn admins_hear_of_a_gap_two_weeks_ahead(world: &World) {
+    let mut f = team(world);
+    let gap_after = |f: &mut Fixture, duration| {
+        world.fast_forward(duration);
+        world.advance(12 * SECOND);
+        f.alert("$sys.alerts", "coverage-gaps")
+    };
+    f.run("rotation override ops absent from=2035-01-17T12:00 for=1d");
+    assert_eq!(gap_after(&mut f, 2 * DAY), json!(null));
+
+    Receiver.take("root");
+    let gap = gap_after(&mut f, DAY);
+    let expected = "step 1 of policy ops reaches nobody from 2035-01-17T12:00Z";
+    assert!(text(&gap["text"]).starts_with(expected), "{gap}");
+    assert_eq!(
+        Receiver.next("root").json()["alert"]["key"],
+        "coverage-gaps"
+    );
+
+    // The same gap is no news as it comes nearer, but a worse one is.
+    f.run("alert ack $sys.alerts coverage-gaps");
+    assert_eq!(gap_after(&mut f, 2 * DAY)["state"], "acked");
+    f.run("policy set ops rotation:ops");
+    assert_eq!(gap_after(&mut f, SECOND)["state"], "open");
+
+    f.contact("absent", "absent", "");
+    assert_eq!(gap_after(&mut f, SECOND)["state"], "resolved");
+}
+
+fn repeated_commands_and_dry_runs_write_nothing(world: &World) {
+    let mut f = team(world);
+    let stored = || {
+        ["escalation_policy", "rotation"]
+            .map(|table| format!("SELECT definition FROM {table} ORDER BY definition"))
+            .into_iter()
+            .chain(["SELECT target || after_s FROM destination ORDER BY queue".to_owned()])
+            .flat_map(|select| world.sql(&select))
+            .collect::<Vec<_>>()
+    };
+    let [ann, pager] = ["ann", "pager"].map(|path| Receiver.url(path));
+
+    for command in [
+        "rotation set web bob ann every=1d from=09:00 tz=Europe/Berlin",
+        "rotation set web bob ann absent",
+        "rotation override web ann from=2035-01-03T18:00 for=2d",
+        "rotation cancel web 1",
+        &format!("policy set web channels=web repeat=5m rotation:web 10m={pager}"),
+        "policy set web priority=4",
+        "policy delete web",
+        "rotation delete web",
+        &format!("contact delete person=ann {ann}"),
+    ] {
+        let before = stored();
+        let preview = f.run(&format!("{command} dry_run=on"));
+        assert_eq!(stored(), before, "{command}");
+
+        let reply = f.run(command);
+        for field in ["changes", "warning"] {
+            assert_eq!(preview[field], reply[field], "{command}");
+        }
+        let after = stored();
+        assert_ne!(after, before, "{command}");
+
+        world.advance(SECOND);
+        let again = f.run(command);
+        assert!(again["changes"][0].is_null(), "{command}: {again}");
+        assert_eq!(stored(), after, "{command}");
+    }
+    assert!(Receiver.take("pager").is_empty());
+
+    let ids = [(); 2].map(|()| f.contact("bob", "spare", "after=5m").id);
+    assert_eq!(ids[0], ids[1]);
+}
+
+fn unknown_people_zones_and_times_are_rejected_with_an_example(world: &World) {
+    let mut f = team(world);
+    let before = [f.run("policies"), f.run("rotations"), f.run("contacts")];
+    let url = Receiver.url("new");
+    for (command, example) in [
+        ("rotation set ops ann nemo", "such as ann"),
+        ("rotation override ops nemo", "such as ann"),
+        (
+            &format!("policy set ops {url} 5m=person:nemo"),
+            "such as ann",
+        ),
+        (&format!("contact add person=nemo {url}"), "such as ann"),
+        ("policy set ops rotation:nemo", "rotation set ops"),
+        ("policy set ops ann", "person:NAME"),
+        ("rotation set ops tz=Mars/Olympus", "Europe/Berlin"),
+        ("policy set ops hours=8-22 tz=Mars/Olympus", "Europe/Berlin"),
+        ("rotation set ops from=25:00", "such as 18:00"),
+        ("rotation override ops bob from=someday", "such as 18:00"),
+        (
+            "rotation override ops bob from=2020-01-01T00:00 for=1d",
+            "for=2d",
+        ),
+        ("oncall ops at=someday", "such as 18:00"),
+        ("rotation set ops every=5m", "such as 12h"),
+        ("policy set ops hours=late tz=UTC", "such as 8-22"),
+        ("policy set ops soon=admins", "such as 90s"),
+        (
+            &format!("policy set ops 10m={url} 5m=admins"),
+            "as in: policy set",
+        ),
+        ("rotation delete ops", "change that policy first"),
+    ] {
+        let (_, message) = f.operator.call(command).error();
+        assert!(message.contains(example), "{command}: {message}");
+    }
+    assert_eq!(
+        [f.run("policies"), f.run("rotations"), f.run("contacts")],
+        before
+    );
+    assert_eq!(world.sql("SELECT count(*) FROM destination"), ["3"]);
+}
+
+fn members_see_who_is_on_call_but_no_addresses_and_change_nothing(world: &World) {
+    let mut f = team(world);
+    let mut eve = f.account("eve", "role=member");
+    let phone = f.contact("ann", "spare", "");
+    let url = Receiver.url("pager");
+    f.run(&format!("policy set ops rotation:ops 10m={url}"));
+    f.run("rotation override ops bob from=2035-01-05T18:00 for=1d");
+    f.webhook("ops", "chat", "");
+
+    let oncall = eve.call("oncall ops").json().clone();
+    assert_eq!(
+        oncall["policies"][0]["steps"][0]["recipients"][0]["person"],
+        "ann"
+    );
+    assert!(f.run("policies").to_string().contains("127.0.0.1"));
+    for command in [
+        "oncall",
+        "oncall ops",
+        "policies",
+        "rotations",
+        "contacts",
+        "routes",
+    ] {
+        let reply = eve.call(command).json().to_string();
+        assert!(!reply.contains("127.0.0.1"), "{command}: {reply}");
+    }
+
+    for command in [
+        "policy set ops person:eve",
+        "policy set ops dry_run=on person:eve",
+        "policy delete ops",
+        "policy test ops",
+        "rotation set ops eve",
+        "rotation delete ops",
+        "rotation override ops",
+        "rotation cancel ops 1",
+        "contacts ann",
+        "contact test person=ann",
+        "contact add person=ann telegram:1:secret/42",
+        "contact add https://example.org/hook",
+        "route add ops https://example.org/hook",
+    ] {
+        assert_eq!(eve.call(command).code(), "not-allowed", "{command}");
+    }
+
+    // The ids of others look like unused ones.
+    for action in ["add", "test", "retry", "verify"] {
+        let reply = eve.call(&format!("contact {action} {}", phone.id));
+        assert!(
+            reply.error().1.contains("no such contact method"),
+            "{action}"
+        );
+    }
+    eve.call(&format!("contact delete {}", phone.id)).ok();
+    assert!(f.contact_method(phone.id).is_some());
+    assert_eq!(f.sent(&phone), NOTHING);
+}

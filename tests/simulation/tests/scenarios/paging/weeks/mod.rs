@@ -1,0 +1,442 @@
+//! Checks the invariant of paging over random weeks of alerts, configuration changes, faults and
+//! clock jumps. Each seed is one week; set `HUBBUB_SEEDS` to run more.
+//!
+//! A [`Model`] predicts who must be paged, and nobody else may be. At every calm moment, each
+//! unresolved alert must be acknowledged, be paging, be held, or have been reported to the admin.
+
+mod actions;
+mod model;
+
+use crate::fixture::text;
+use hubbub_shared::clock;
+use hubbub_shared::names::HUB_ALERTS;
+use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, Receiver, SECOND, World, seeds};
+use hubbub_tests::environment::receiver::Response;
+use hubbub_tests::{Backend, Client};
+use model::{DAY_S, HOUR_S, MethodKey, Model, NEW_YEAR_S, Plan, SUMMER_S};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// The account that receives the hub's own alerts. Its only contact method always works.
+const ADMIN: &str = "root";
+const SERVERS: [&str; 2] = ["alpha", "beta"];
+/// How long the hub may take to react to a change, which includes the longest delay of a retry.
+const REACTION: Duration = Duration::from_secs(150);
+/// The longest interval between two pages about an open alert.
+const REPEAT: Duration = Duration::from_secs(3_600 + REACTION.as_secs());
+
+#[test]
+fn every_alert_is_acknowledged_paging_held_or_reported() {
+    for seed in seeds(2) {
+        World::run(Backend::Sqlite, seed, |world| {
+            // In two of three weeks, the clocks change on the fourth night.
+            let nights_s = [
+                SUMMER_S.start,
+                SUMMER_S.end,
+                NEW_YEAR_S + 6 * DAY_S + HOUR_S,
+            ];
+            let night_s = nights_s[seed as usize % nights_s.len()];
+            world.suspend(seconds(night_s - 4 * DAY_S - now_s()));
+            let mut week = Week::start(world, 1 + seed as usize % SERVERS.len());
+
+            // Incidents begin shortly before something changes by itself.
+            let day_s = night_s + pick(&[-3, -2, 1, 2]) * DAY_S + fastrand::i64(0..DAY_S);
+            let mut times_s = [day_s, night_s - fastrand::i64(1..HOUR_S)];
+            times_s.sort_unstable();
+            for at_s in times_s {
+                let start_s = week.model.next_change_s(at_s) - fastrand::i64(0..HOUR_S / 2);
+                week.pass(seconds(start_s - now_s()).max(2 * HOUR));
+                week.incident();
+            }
+            week.pass(seconds(night_s + 3 * DAY_S - now_s()).clamp(2 * HOUR, 7 * DAY));
+        });
+    }
+}
+
+/// What the address of a contact method has received. It outlives the method.
+#[derive(Debug, Default)]
+struct Address {
+    is_failing: bool,
+    /// When the latest request has failed, unless it was accepted.
+    failed_at: Option<Instant>,
+    /// The alerts whose last accepted notification was a page.
+    paged_about: BTreeSet<String>,
+    /// The alerts about which a page was attempted.
+    attempted: BTreeSet<String>,
+    /// Until when each alert was allowed to page it.
+    allowed_until: BTreeMap<String, Instant>,
+    /// The number of further alerts that its accepted pages have counted.
+    counted: u64,
+}
+
+#[derive(Debug)]
+struct Alert {
+    channel: &'static str,
+    priority: u8,
+    is_acked: bool,
+    /// The latest time at which its escalation can have started.
+    round_at: Instant,
+    /// `None` while it is acknowledged or silenced.
+    plan: Option<Plan>,
+    /// When each method was last paged, since the latest news.
+    paged_at: BTreeMap<MethodKey, Instant>,
+    /// Since when each method has had to be paged, without interruption.
+    due_since: BTreeMap<MethodKey, Instant>,
+}
+
+struct Week<'a> {
+    world: &'a World,
+    hubs: Vec<Hub>,
+    model: Model,
+    addresses: BTreeMap<MethodKey, Address>,
+    /// Every contact method that has existed, by id.
+    method_keys: BTreeMap<u64, MethodKey>,
+    /// The unresolved alerts, by key.
+    alerts: BTreeMap<String, Alert>,
+    /// The end of each channel's silence, in Unix seconds.
+    silences: BTreeMap<&'static str, i64>,
+    /// The time of the latest action, hand-over or other change.
+    changed_at: Instant,
+    /// When the admin was last paged about each of the hub's alerts, by key.
+    reported_at: BTreeMap<String, Instant>,
+    has_outage_notice: bool,
+    /// The ids of the deliveries that were found to be bundled.
+    bundled: BTreeSet<String>,
+}
+
+fn pick<T: Copy>(choices: &[T]) -> T {
+    choices[fastrand::usize(..choices.len())]
+}
+
+fn now_s() -> i64 {
+    clock::unix_ms() / 1000
+}
+
+fn seconds(count: i64) -> Duration {
+    Duration::from_secs(count.max(0) as u64)
+}
+
+/// Returns the path of a contact method on the receiver.
+fn path((name, after_s): MethodKey) -> String {
+    format!("{name}-{after_s}")
+}
+
+impl<'a> Week<'a> {
+    fn start(world: &'a World, servers: usize) -> Week<'a> {
+        let names = SERVERS[..servers].iter();
+        let mut week = Week {
+            world,
+            hubs: names.map(|name| world.hub_named(name).start()).collect(),
+            model: Model::default(),
+            addresses: BTreeMap::new(),
+            method_keys: BTreeMap::new(),
+            alerts: BTreeMap::new(),
+            silences: BTreeMap::new(),
+            changed_at: clock::now(),
+            reported_at: BTreeMap::new(),
+            has_outage_notice: false,
+            bundled: BTreeSet::new(),
+        };
+        week.configure();
+        week.pass(REACTION);
+        week.acknowledge_reports();
+        week
+    }
+
+    fn client(&self) -> Client {
+        self.hubs[fastrand::usize(..self.hubs.len())].operator()
+    }
+
+    fn run(&mut self, command: &str) -> Value {
+        log::info!("> {command}");
+        self.client().call(command).json().clone()
+    }
+
+    /// Runs a burst of actions. It ends with all alerts acknowledged, so that quiet days are cheap.
+    fn incident(&mut self) {
+        self.report_any();
+        for _ in 0..fastrand::usize(4..14) {
+            self.changed_at = clock::now();
+            self.pass(pick(&[
+                SECOND / 100,
+                SECOND,
+                3 * MINUTE,
+                3 * MINUTE,
+                15 * MINUTE,
+            ]));
+            self.act();
+        }
+        self.changed_at = clock::now();
+        self.pass(3 * MINUTE);
+
+        // Failing targets are retried every minute, which is expensive to simulate.
+        for (key, address) in &mut self.addresses {
+            address.is_failing = false;
+            Receiver.respond(&path(*key), Response::OK);
+        }
+        self.changed_at = clock::now();
+        self.pass(pick(&[
+            3 * MINUTE,
+            3 * MINUTE,
+            2 * HOUR,
+            2 * HOUR,
+            8 * HOUR,
+        ]));
+
+        for key in Vec::from_iter(self.alerts.keys().cloned()) {
+            if !self.alerts[&key].is_acked {
+                self.change(&key, pick(&["ack", "resolve", "resolve"]));
+            }
+        }
+        self.changed_at = clock::now();
+        self.pass(REACTION);
+        self.acknowledge_reports();
+    }
+
+    fn acknowledge_reports(&mut self) {
+        let own = self.run("alerts $sys.alerts");
+        for alert in own["alerts"].as_array().unwrap() {
+            // It may have been resolved meanwhile.
+            self.client()
+                .call(&format!("alert ack $sys.alerts {}", text(&alert["key"])));
+        }
+        self.changed_at = clock::now();
+    }
+
+    /// Lets time pass, and checks the invariant unless the hub may still be reacting to a change.
+    fn pass(&mut self, duration: Duration) {
+        let end = clock::now() + duration;
+        self.observe();
+        while clock::now() < end {
+            let left = end - clock::now();
+            let is_idle = self.alerts.values().all(|alert| alert.is_acked);
+            // Periodic checks run once per step, so the first steps after a change are short.
+            let step = if clock::since(self.changed_at) < REACTION {
+                REACTION / 3
+            } else if is_idle {
+                left
+            } else {
+                HOUR / 2
+            };
+            let silences = self.silences.values().filter(|end_s| **end_s > now_s());
+            let change_s = silences.fold(self.model.next_change_s(now_s()), |a, b| a.min(*b));
+            let until_change = if is_idle {
+                Duration::MAX
+            } else {
+                seconds(change_s - now_s())
+            };
+
+            self.world
+                .fast_forward_roughly(step.min(left).min(until_change));
+            if !is_idle && now_s() >= change_s {
+                self.changed_at = clock::now();
+            }
+            self.observe();
+            if clock::since(self.changed_at) >= REACTION {
+                self.check();
+            }
+        }
+    }
+
+    /// Takes what has arrived, and plans what must arrive next.
+    fn observe(&mut self) {
+        // A page may belong to the time before the latest change, or after it.
+        self.update_plans();
+        self.collect_notifications();
+        self.update_plans();
+    }
+
+    fn collect_notifications(&mut self) {
+        let now = clock::now();
+        for (method, address) in &mut self.addresses {
+            for request in Receiver.take(&path(*method)) {
+                let event = request.json();
+                let is_accepted = request.response == Response::OK;
+                address.failed_at = (!is_accepted).then_some(now);
+                self.has_outage_notice |= event["headers"]["title"] == "The hub cannot page";
+                let Some(key) = event["alert"]["key"].as_str() else {
+                    continue;
+                };
+
+                if event["type"] == "alert.resolved" {
+                    assert!(
+                        address.attempted.contains(key),
+                        "{method:?} got only {event}"
+                    );
+                    self.reported_at.remove(key);
+                    if is_accepted {
+                        address.paged_about.remove(key);
+                    }
+                    continue;
+                }
+                address.attempted.insert(key.to_owned());
+                if is_accepted {
+                    address.counted += event["more"].as_u64().unwrap_or(0);
+                }
+                if event["channel"] == HUB_ALERTS {
+                    assert_eq!(method.0, ADMIN, "{event}");
+                    self.reported_at.insert(key.to_owned(), now);
+                    continue;
+                }
+
+                let until = address.allowed_until.get(key);
+                let is_allowed = until.is_some_and(|at| clock::since(*at) < REACTION);
+                assert!(
+                    is_allowed,
+                    "{method:?} must not get {event}: {:?}",
+                    self.model
+                );
+                if is_accepted {
+                    address.paged_about.insert(key.to_owned());
+                    if let Some(alert) = self.alerts.get_mut(key) {
+                        alert.paged_at.insert(*method, now);
+                    }
+                }
+            }
+            if self.model.people[method.0].is_denied || !self.model.methods.contains_key(method) {
+                address.paged_about.clear();
+            }
+        }
+        if self.addresses.values().any(|address| address.counted > 0) {
+            self.collect_bundled_pages();
+        }
+    }
+
+    /// Finds out which alerts the bundles have counted. The hub records that after each response.
+    fn collect_bundled_pages(&mut self) {
+        let now = clock::now();
+        let select = "SELECT alert_delivery.id || ' ' || destination || ' ' ||
+                CASE WHEN alert.round = alert_delivery.round AND resolved_ms IS NULL
+                    THEN key ELSE 'obsolete' END
+            FROM alert JOIN alert_delivery ON alert = alert.id WHERE state = 'bundled'";
+        for row in self.world.sql(select) {
+            let [id, destination, key] = Vec::from_iter(row.split(' '))[..] else {
+                panic!("{row}");
+            };
+            if !self.bundled.insert(id.to_owned()) {
+                continue;
+            }
+            let method = self.method_keys[&destination.parse().unwrap()];
+            let counted = &mut self.addresses.get_mut(&method).unwrap().counted;
+            *counted = counted.checked_sub(1).expect("no page has counted it");
+            match self.alerts.get_mut(key) {
+                Some(alert) => alert.paged_at.insert(method, now),
+                None => self.reported_at.insert(key.to_owned(), now),
+            };
+        }
+    }
+
+    fn update_plans(&mut self) {
+        let now = clock::now();
+        for (key, alert) in &mut self.alerts {
+            // A method that has had its page gives no reason to escalate, even if it fails later.
+            let is_failing = |method| {
+                self.addresses[&method].failed_at > Some(alert.round_at)
+                    && !alert.paged_at.contains_key(&method)
+            };
+            let is_held = alert.is_acked || self.silences.get(alert.channel) > Some(&now_s());
+            let plan = (!is_held).then(|| {
+                self.model
+                    .plan(alert.channel, alert.priority, now_s(), is_failing)
+            });
+            if alert.plan.is_none() {
+                alert.round_at = now;
+            }
+
+            let plans = alert.plan.iter().chain(&plan);
+            for method in plans.flat_map(|plan| plan.delays_s.keys()) {
+                let address = self.addresses.get_mut(method).unwrap();
+                address.allowed_until.insert(key.clone(), now);
+            }
+            let delays = plan.iter().flat_map(|plan| &plan.delays_s);
+            let dues = delays.map(|(method, delay_s)| {
+                let planned_at = alert.due_since.get(method).map_or(now, |at| now.min(*at));
+                (*method, planned_at.max(alert.round_at + seconds(*delay_s)))
+            });
+            alert.due_since = dues.collect();
+            alert.plan = plan;
+        }
+    }
+
+    fn check(&mut self) {
+        let listed = self.run("alerts")["alerts"].as_array().unwrap().clone();
+        let find = |key: &str| listed.iter().find(|alert| alert["key"] == key);
+        let assert_reported = |key: &str, subject: &str| {
+            let report = find(key).unwrap_or_else(|| panic!("no report about {subject}"));
+            assert!(
+                text(&report["text"]).contains(subject),
+                "{subject}: {report}"
+            );
+            let is_recent = self
+                .reported_at
+                .get(key)
+                .is_some_and(|at| clock::since(*at) < REPEAT);
+            assert!(
+                is_recent || report["state"] == "acked",
+                "not paged: {report}"
+            );
+        };
+
+        for (key, alert) in &self.alerts {
+            let actual = find(key).unwrap_or_else(|| panic!("{key} is gone"));
+            let expected = match &alert.plan {
+                None if alert.is_acked => None,
+                None => Some("silenced"),
+                Some(plan) if !plan.delays_s.is_empty() => Some("active"),
+                Some(plan) if plan.is_quiet => Some("quiet-hours"),
+                Some(plan) if plan.is_below_priority && alert.priority < 4 => {
+                    Some("below-priority")
+                }
+                Some(_) => Some("nobody"),
+            };
+            assert_eq!(
+                actual["paging"].as_str(),
+                expected,
+                "{actual}: {:?}",
+                self.model
+            );
+            if let Some(plan) = &alert.plan {
+                assert_eq!(actual["policy"].as_str(), plan.policy, "{actual}");
+            }
+            match expected {
+                Some("quiet-hours") => {
+                    assert!(text(&actual["next_page_at"]).contains("T01:"), "{actual}")
+                }
+                Some("nobody") => assert_reported("unpaged-alerts", alert.channel),
+                _ => {}
+            }
+
+            for (method, since) in &alert.due_since {
+                let address = &self.addresses[method];
+                // A lower priority is retried less often.
+                let is_slow = alert.priority < 4 && address.attempted.contains(key);
+                let patience = if is_slow { REPEAT } else { REACTION };
+                let is_overdue = match alert.paged_at.get(method) {
+                    Some(at) => clock::since(*at) >= REPEAT && clock::since(*since) >= REPEAT,
+                    None => clock::since(*since) >= patience,
+                };
+                if is_overdue && address.is_failing {
+                    let id = self.model.methods[method].id;
+                    assert_reported("failing-targets", &format!("contact method {id} "));
+                } else if clock::since(self.changed_at) >= patience {
+                    assert!(
+                        !is_overdue,
+                        "{method:?} is not paged: {actual}: {:?}",
+                        self.model
+                    );
+                }
+            }
+        }
+
+        if clock::since(self.changed_at) >= REPEAT {
+            for (method, address) in &self.addresses {
+                let stale = address
+                    .paged_about
+                    .iter()
+                    .find(|key| !self.alerts.contains_key(*key));
+                assert_eq!(stale, None, "{method:?} has not learned of the resolution");
+            }
+        }
+    }
+}

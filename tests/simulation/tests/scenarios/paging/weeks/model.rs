@@ -1,0 +1,202 @@
+//! Predicts whom an alert must page, from the commands alone. It shares no code with the hub.
+//!
+//! Times are in seconds since the Unix epoch, unless they are local.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+pub(super) const HOUR_S: i64 = 3_600;
+pub(super) const DAY_S: i64 = 24 * HOUR_S;
+/// 2035-01-01, when every simulation starts.
+pub(super) const NEW_YEAR_S: i64 = 2_051_222_400;
+/// Berlin's summer time, from March 25 to October 28.
+pub(super) const SUMMER_S: Range<i64> =
+    NEW_YEAR_S + 83 * DAY_S + HOUR_S..NEW_YEAR_S + 300 * DAY_S + HOUR_S;
+/// The first hand-over, in Berlin. Its time of day is skipped in March, and repeated in October.
+pub(super) const ROTATION_START: &str = "2034-12-01T02:30";
+const ROTATION_START_LOCAL_S: i64 = NEW_YEAR_S - 31 * DAY_S + 5 * HOUR_S / 2;
+/// The hours in UTC of the policies and contact methods that have any.
+pub(super) const HOURS: Range<i64> = 1..8;
+
+/// The policies that may exist, by precedence, with their channels, their lowest priority and
+/// whether they have hours.
+pub(super) const POLICIES: [(&str, &str, u8, bool); 4] = [
+    ("urgent", "ops.db", 5, false),
+    ("early", "ops.web", 1, true),
+    ("ops", "ops.*", 4, false),
+    ("default", "", 4, false),
+];
+
+/// A name, and how many accounts have had it before.
+pub(super) type Account = (&'static str, u32);
+
+/// Identifies a contact method by its person and its delay in seconds.
+pub(super) type MethodKey = (&'static str, i64);
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Recipient {
+    Admins,
+    Person(Account),
+    OnCall,
+    NextOnCall,
+}
+
+/// The delay of a step in seconds, and its recipients.
+pub(super) type Step = (i64, Vec<Recipient>);
+
+#[derive(Debug, Default)]
+pub(super) struct Person {
+    pub generation: u32,
+    pub is_admin: bool,
+    pub is_denied: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Method {
+    pub id: u64,
+    pub has_hours: bool,
+    pub min_priority: u8,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    pub people: BTreeMap<&'static str, Person>,
+    pub methods: BTreeMap<MethodKey, Method>,
+    pub policies: BTreeMap<&'static str, Vec<Step>>,
+    pub order: Vec<Account>,
+    pub shift_s: i64,
+    /// By id, of which the highest wins.
+    pub overrides: BTreeMap<u64, (Account, Range<i64>)>,
+}
+
+/// What the hub must do about one open alert that is not silenced.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub policy: Option<&'static str>,
+    /// The methods to page, each with the latest time for its first page, from the round's start.
+    pub delays_s: BTreeMap<MethodKey, i64>,
+    pub is_quiet: bool,
+    pub is_below_priority: bool,
+}
+
+impl Model {
+    pub(super) fn account(&self, name: &'static str) -> Account {
+        (name, self.people[name].generation)
+    }
+
+    /// Plans the pages of an alert, given the methods that the hub knows to be failing.
+    pub(super) fn plan(
+        &self,
+        channel: &str,
+        priority: u8,
+        now_s: i64,
+        is_failing: impl Fn(MethodKey) -> bool,
+    ) -> Plan {
+        let is_in_hours = HOURS.contains(&(now_s / HOUR_S % 24));
+        let stored = POLICIES.iter().find(|(name, pattern, lowest, has_hours)| {
+            self.policies.contains_key(name)
+                && [channel, "ops.*", ""].contains(pattern)
+                && priority >= *lowest
+                && (is_in_hours || !has_hours)
+        });
+        let built_in = vec![(0, vec![Recipient::Admins])];
+        let (policy, steps) = match stored {
+            Some((name, ..)) => (Some(*name), &self.policies[name][..]),
+            None if self.policies.contains_key("default") => (None, &[][..]),
+            None => (Some("default"), &built_in[..]),
+        };
+
+        let mut plan = Plan {
+            policy,
+            is_below_priority: policy.is_none(),
+            ..Plan::default()
+        };
+        let mut skipped_at_s = None;
+        for (after_s, recipients) in steps {
+            let start_s = skipped_at_s.unwrap_or(*after_s);
+            skipped_at_s = Some(start_s);
+            for name in recipients.iter().flat_map(|it| self.readers(*it, now_s)) {
+                let mut works = false;
+                for (key, method) in self.methods.range((name, 0)..(name, i64::MAX)) {
+                    if priority < method.min_priority {
+                        plan.is_below_priority = true;
+                    } else if method.has_hours && !is_in_hours && priority < 5 {
+                        plan.is_quiet = true;
+                    } else {
+                        let delay_s = start_s + if works { key.1 } else { 0 };
+                        let earliest_s = plan.delays_s.entry(*key).or_insert(delay_s);
+                        *earliest_s = delay_s.min(*earliest_s);
+                        works |= !is_failing(*key);
+                    }
+                }
+                if works {
+                    skipped_at_s = None;
+                }
+            }
+        }
+        plan
+    }
+
+    /// Returns the next time at which a plan may change without a command.
+    pub(super) fn next_change_s(&self, now_s: i64) -> i64 {
+        let midnight_s = now_s - now_s % DAY_S;
+        let hours =
+            [HOURS.start, HOURS.end, HOURS.start + 24].map(|hour| midnight_s + hour * HOUR_S);
+        let overrides = self
+            .overrides
+            .values()
+            .flat_map(|(_, it)| [it.start, it.end]);
+        let hand_over_s = self.shift_start_s(self.shift_number(now_s) + 1);
+        let changes = overrides.chain(hours).filter(|at_s| *at_s > now_s);
+        changes.fold(hand_over_s, i64::min)
+    }
+
+    /// Returns the people whom a recipient stands for, if they exist and may read.
+    fn readers(&self, recipient: Recipient, now_s: i64) -> Vec<&'static str> {
+        let mut order = self
+            .order
+            .iter()
+            .cycle()
+            .skip(self.shift_number(now_s) as usize);
+        let scheduled = order.next().unwrap();
+        let newest = self
+            .overrides
+            .values()
+            .rfind(|(_, period)| period.contains(&now_s));
+        let on_call = newest.map_or(scheduled, |(account, _)| account);
+
+        let accounts = match recipient {
+            Recipient::Admins => {
+                let admins = self.people.iter().filter(|(_, person)| person.is_admin);
+                admins.map(|(name, _)| self.account(name)).collect()
+            }
+            Recipient::Person(account) => vec![account],
+            Recipient::OnCall => vec![*on_call],
+            Recipient::NextOnCall => vec![*order.find(|account| *account != on_call).unwrap()],
+        };
+        let may_read = |it: &Account| *it == self.account(it.0) && !self.people[it.0].is_denied;
+        accounts
+            .into_iter()
+            .filter(may_read)
+            .map(|(name, _)| name)
+            .collect()
+    }
+
+    fn shift_number(&self, now_s: i64) -> i64 {
+        let latest = (now_s + 2 * HOUR_S - ROTATION_START_LOCAL_S) / self.shift_s;
+        (0..=latest)
+            .rfind(|number| self.shift_start_s(*number) <= now_s)
+            .unwrap()
+    }
+
+    /// A skipped local time counts as winter time, and a repeated one as its first occurrence.
+    fn shift_start_s(&self, number: i64) -> i64 {
+        let local_s = ROTATION_START_LOCAL_S + number * self.shift_s;
+        let in_summer_s = local_s - 2 * HOUR_S;
+        if SUMMER_S.contains(&in_summer_s) {
+            in_summer_s
+        } else {
+            local_s - HOUR_S
+        }
+    }
+}
