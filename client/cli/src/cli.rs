@@ -129,9 +129,9 @@ Examples:
   hubbub route delete 3"
     )]
     Route(routes::RouteCommand),
-    /// Stop the routes of a channel or pattern for a time
+    /// Stop the pages and routes of a channel or pattern for a time
     Silence(silences::SilenceArgs),
-    /// List the silences in effect
+    /// List the silences that are in effect or planned
     Silences(silences::SilencesArgs),
     /// The same as contact list
     #[command(hide = true)]

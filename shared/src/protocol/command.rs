@@ -364,13 +364,14 @@ commands! {
          deliveries"
         [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
         AnyPermission -> Alerts, ReadOnly;
-    Silence "silence" [] "CHANNEL TIME|off [REASON…]"
+    Silence "silence" [] "CHANNEL TIME|off [from=TIME] [tz=ZONE] [REASON…]"
         "stop the pages and routes of a channel or pattern for a time such as 2h; subscribers are not \
-         affected"
-        [req("channel", Word), req("for", Word), opt("reason", RestOfLine)] Read(Channel)
+         affected; from= plans a silence or, with off, cancels that one"
+        [req("channel", Word), req("for", Word), opt("from", Flag), opt("tz", Flag),
+         opt("reason", RestOfLine)] Read(Channel)
         -> Silences | Done;
-    Silences "silences" ["list silences"] "" "list the silences in effect" [] AnyPermission
-        -> Silences, ReadOnly;
+    Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
+        AnyPermission -> Silences, ReadOnly;
     Monitor "monitor" [] "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
         "open an alert whenever a job or a device does not report in time; put a cron expression in \
          double quotes; add also takes tz=, priority= and kind="

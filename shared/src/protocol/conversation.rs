@@ -106,6 +106,20 @@ pub enum ConversationChange {
     /// An escalation policy pages the account, whether or not the alert's channel is among its
     /// conversations. Clients should ring, whatever the notification level.
     Paged(PageEvent),
+    /// A silence that affects one of the account's conversations was set, planned or lifted.
+    Silence {
+        /// The silence's channel or pattern. A pattern does not cover private channels.
+        channel: String,
+        /// Who has set or lifted it.
+        by: String,
+        /// The reason for the silence; empty if none was given.
+        reason: String,
+        /// When it begins or began (RFC 3339).
+        since: String,
+        /// When it ends (RFC 3339). Absent if it was lifted.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        until: Option<String>,
+    },
 }
 
 /// A page for a person's open clients.

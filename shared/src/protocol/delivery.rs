@@ -345,7 +345,7 @@ pub struct AlertsReply {
     pub truncated: bool,
 }
 
-/// A period during which no route sends the messages of some channels.
+/// A period during which some channels page nobody, and no route sends their messages.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SilenceInfo {
@@ -355,7 +355,7 @@ pub struct SilenceInfo {
     pub by: String,
     /// The reason; empty if none was given.
     pub reason: String,
-    /// When the silence began (RFC 3339).
+    /// When the silence began or, if it is planned, begins (RFC 3339).
     pub since: String,
     /// When the silence ends (RFC 3339).
     pub until: String,
@@ -365,7 +365,7 @@ pub struct SilenceInfo {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SilencesReply {
-    /// The silences in effect. For `silence`, only the one that the command set.
+    /// The silences that are in effect or planned. For `silence`, only the one that the command set.
     pub silences: Vec<SilenceInfo>,
     /// For `silence`, names the author of the replaced silence, unless that is the caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -278,6 +278,10 @@ pub const RESOLVED_ALERT_TTL: Duration = Duration::from_secs(30 * 86_400);
 pub const MAX_SILENCES: usize = 1_000;
 /// The maximum number of silences that a non-admin account or an address has set.
 pub const MAX_SILENCES_PER_TENANT: usize = 100;
+/// The longest that non-admins can silence a channel in advance, if the hub has accounts.
+pub const MAX_MEMBER_SILENCE: Duration = Duration::from_secs(86_400);
+/// Silences that are less than this apart count as one toward [`MAX_MEMBER_SILENCE`].
+pub const MIN_SILENCE_GAP: Duration = Duration::from_secs(3_600);
 /// The longest silence, escalation delay, heartbeat interval or grace period.
 pub const MAX_ALERT_TIME: Duration = Duration::from_secs(366 * 86_400);
 /// The maximum number of monitors in a hub. Further monitors are rejected with

@@ -169,7 +169,7 @@ fn wildcards_never_match_private_channel() {
     }
 
     // An outsider cannot silence the channel with a wildcard either.
-    team.add("eve").call("silence > 1h").ok();
+    team.add("eve").call("silence team.> 1h").ok();
     publish(&mut ann, "team.leads", "not silenced");
     assert_eq!(receiver.next("exact").json()["data"], "not silenced");
 

@@ -134,7 +134,7 @@ fn silences_and_acknowledgments_end_with_their_authors_access(storage: &Storage)
         ("dan", "allow dan dan.> read"),
     ] {
         let mut client = f.account(name, "role=member");
-        client.call(&format!("silence {name}.a 30d")).ok();
+        client.call(&format!("silence {name}.a 1d")).ok();
         f.run(&format!("alert open {name}.a silenced"));
         f.run(&format!("alert open {name}.b acknowledged"));
         client.call(&format!("alert ack {name}.b")).ok();
@@ -155,7 +155,7 @@ fn silences_and_acknowledgments_end_with_their_authors_access(storage: &Storage)
     f.run("account add eve role=member");
     let stolen = f.token("eve");
     let mut thief = f.login(&stolen);
-    thief.call("silence ops 30d").ok();
+    thief.call("silence ops 1d").ok();
     f.run(&format!("token delete {stolen}"));
     assert_eq!(f.run("silences")["silences"].as_array().unwrap().len(), 1);
 }

@@ -82,7 +82,7 @@ fn takeover_adopts_no_monitor_or_silence() {
     eve.call("create db").ok();
     for (claim, remedy) in [
         ("monitor add db", "monitor delete db"),
-        ("silence db 300d", "silence db off"),
+        ("silence db 1d", "silence db off"),
     ] {
         eve.call(claim).ok();
         assert_owned_by_eve(&mut f, "create db keep=30d");

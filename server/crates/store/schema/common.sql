@@ -368,13 +368,15 @@ CREATE TABLE rotation (
 );
 
 CREATE TABLE silence (
-    pattern TEXT PRIMARY KEY,
+    pattern TEXT NOT NULL,
     tenant TEXT NOT NULL,
     author TEXT NOT NULL,
     reason TEXT NOT NULL,
     since_ms BIGINT NOT NULL,
     until_ms BIGINT NOT NULL,
-    principal TEXT NOT NULL -- JSON; the silence ends when this principal loses the permission
+    principal TEXT NOT NULL, -- JSON; the silence ends when this principal loses the permission
+    is_planned BOOLEAN NOT NULL, -- its author has chosen since_ms
+    PRIMARY KEY (pattern, is_planned, since_ms)
 );
 
 -- One row for each occurrence of an alert.

@@ -212,8 +212,9 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
     rows.warning(list.warning.as_deref());
     for silence in &list.silences {
         rows.row(&format!(
-            "{} until={} by={}{}",
+            "{} since={} until={} by={}{}",
             quoted(&silence.channel),
+            silence.since,
             silence.until,
             silence.by,
             remark(&silence.reason)

@@ -1,4 +1,4 @@
-//! `hubbub silence` and `hubbub silences`: pause the routes of some channels.
+//! `hubbub silence`: pause the pages and routes of some channels.
 
 use super::duration_argument;
 use crate::commands::lists::print_list;
@@ -15,54 +15,83 @@ use hubbub_console::units::parse_delay;
 use hubbub_shared::Op;
 use serde_json::json;
 
-/// Stop the routes of a channel or pattern for a time
+/// Stop the pages and routes of a channel or pattern for a time
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub silence 'ops.db.>' 2h 'database upgrade'
   hubbub silence 'ops.db.>' off
+  hubbub silence ops.web 4h --from 'Sat 22:00' --tz Europe/Berlin
+  hubbub silence list
 
 Subscribers still receive the messages. An alert that is still open when the silence ends is sent \
 then.")]
 pub(crate) struct SilenceArgs {
-    /// Channel or pattern
+    /// Channel or pattern; or list, to list the silences that are in effect or planned
     pattern: String,
     /// Length of the silence, such as 2h, or off to end it
     #[arg(value_parser = parse_time)]
-    time: String,
-    /// Reason, shown by hubbub silences
+    time: Option<String>,
+    /// Reason, shown in lists and in the channel's clients
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     reason: Vec<String>,
+    /// Plan the silence for a time such as 22:00, 'Sat 22:00' or 2027-01-08T22:00; with off, cancel
+    /// the one that is planned for then
+    #[arg(long, value_name = "TIME", requires = "time")]
+    from: Option<String>,
+    /// Time zone of --from, such as Europe/Berlin [default: the server's]
+    #[arg(long, value_name = "ZONE", requires = "from")]
+    tz: Option<String>,
 }
 
-/// List the silences in effect
+/// List the silences that are in effect or planned
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  hubbub silences")]
 pub(crate) struct SilencesArgs {}
 
 /// Runs `hubbub silence`.
 pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), Failure> {
-    let reason = joined(&args.reason, " ");
-    let params = json!({ "channel": args.pattern, "for": args.time, "reason": reason });
+    let time = match args.time {
+        Some(time) => time,
+        None if args.pattern == "list" => return silences(globals, SilencesArgs {}).await,
+        None => {
+            return Err(Failure::usage(
+                "expected a length such as 2h, or off, after the channel",
+            ));
+        }
+    };
+    let params = json!({
+        "channel": args.pattern,
+        "for": time,
+        "from": args.from,
+        "tz": args.tz,
+        "reason": joined(&args.reason, " "),
+    });
 
     let hub = Runner::connect(globals, TokenUse::Author).await?;
-    if args.time == "off" {
+    if time == "off" {
         let confirmation = format!("ended the silence of {}", args.pattern);
         return hub.confirm(Op::Silence, params, &confirmation).await;
     }
 
     hub.print(Op::Silence, params, |reply: &SilencesReply, out| {
         for silence in &reply.silences {
+            let channel = &silence.channel;
+            let since = format_timestamp(&silence.since);
             let until = format_timestamp(&silence.until);
-            let line = format!("silenced {}; this silence ends {until}", silence.channel);
-            out.line(&line)?;
+            out.line(&match args.from {
+                Some(_) => {
+                    format!("planned a silence of {channel}; it begins {since} and ends {until}")
+                }
+                None => format!("silenced {channel}; this silence ends {until}"),
+            })?;
         }
         print_warning(out, reply.warning.as_deref())
     })
     .await
 }
 
-/// Runs `hubbub silences`.
+/// Runs `hubbub silence list`.
 pub(crate) async fn silences(globals: &Globals, _: SilencesArgs) -> Result<(), Failure> {
     let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Silences, (), print_silences).await
@@ -71,7 +100,7 @@ pub(crate) async fn silences(globals: &Globals, _: SilencesArgs) -> Result<(), F
 fn print_silences(list: &SilencesReply, out: &mut Output) -> Result<(), Failure> {
     let table = Table::new(&list.silences)
         .left("CHANNEL", |silence| &silence.channel)
-        .left("BEGAN", |silence| format_timestamp(&silence.since))
+        .left("BEGINS", |silence| format_timestamp(&silence.since))
         .left("ENDS", |silence| format_timestamp(&silence.until))
         .left("BY", |silence| &silence.by)
         .left("REASON", |silence| &silence.reason);

@@ -8,13 +8,13 @@
 use super::{App, HubQuery, UiEffect};
 use crate::account::feed_patterns;
 use crate::full::model::conversation::{Conversation, ConversationKind};
-use crate::full::model::entry::EntryKind;
+use crate::full::model::entry::{EntryKind, parse_timestamp};
 use hubbub_client::MessageId;
 use hubbub_client::conversation::{
     ConversationChange, ConversationInfo, ConversationsReply, NotifyLevel,
 };
 use hubbub_client::direct::is_direct_channel;
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{Pattern, overlap};
 use std::collections::BTreeMap;
 
 /// Minimum interval between two requests for counts.
@@ -264,6 +264,34 @@ impl App {
             ConversationChange::Removed { channel } => {
                 if let Some(index) = self.find_synced(&channel) {
                     self.drop_conversation(index);
+                }
+            }
+            ConversationChange::Silence {
+                channel,
+                by,
+                reason,
+                since,
+                until,
+            } => {
+                let time = |at: &str| (self.clock)(parse_timestamp(at)).format("%a %-d %b %H:%M");
+                let mut text = match until {
+                    Some(until) => format!(
+                        "{by} silenced {channel} from {} until {}",
+                        time(&since),
+                        time(&until)
+                    ),
+                    None => format!("{by} lifted the silence of {channel} from {}", time(&since)),
+                };
+                if !reason.is_empty() {
+                    text += &format!(": {reason}");
+                }
+                for c in &mut self.conversations {
+                    let is_covered = |own: &str| {
+                        own == channel || !c.private && overlap(own, &channel).is_some()
+                    };
+                    if c.synced_channel().is_some_and(is_covered) {
+                        c.push_notice(self.now, text.as_str());
+                    }
                 }
             }
             ConversationChange::Read { channel, read } => {

@@ -2,6 +2,7 @@
 
 use super::revocation::{self, Consequences};
 use crate::context::{OwnedCall, Result};
+use crate::paging::silences;
 use hubbub_auth::records::{Account, AclChanges, Token};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::{Client, Credential, Principal, Timestamp};
@@ -56,6 +57,9 @@ impl OwnedCall {
             server.delivery.propagate().await;
         }
         server.delivery.wake(consequences.wakeups);
+        for silence in consequences.lifted {
+            silences::announce(self, silence, true).await;
+        }
         Ok(consequences.warning)
     }
 }

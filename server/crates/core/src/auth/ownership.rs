@@ -5,6 +5,7 @@
 
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use crate::paging::monitors::check_reuse;
+use crate::paging::silences::lift_command;
 use hubbub_auth::{AccessControl, digest};
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::history::{HistoryPage, latest_cached};
@@ -148,13 +149,16 @@ pub(crate) fn check_takeover(
     }
 
     let silences = silences::current(sql)?;
-    if let Some(silence) = silences.iter().find(|silence| silence.pattern == *name) {
+    for silence in silences.iter().filter(|silence| silence.pattern == *name) {
         let author = serde_json::from_str(&silence.principal).unwrap_or(Principal::Anonymous);
         if outranks(access, login, &author) {
             return Ok(Err(already_owned(
                 &format!("a silence of {name}"),
                 &silence.author,
-                &format!("to take the channel over, use silence {name} off first"),
+                &format!(
+                    "to take the channel over, use {} first",
+                    lift_command(silence)
+                ),
             )));
         }
     }

@@ -16,7 +16,8 @@ use hubbub_paging::oncall::policy::Recipient;
 use hubbub_persistence::acl;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::Permission;
-use hubbub_store::repository::{self, alerts, channels, monitors, silences};
+use hubbub_store::repository::silences::{self, Silence};
+use hubbub_store::repository::{self, alerts, channels, monitors};
 use hubbub_store::{Error, Sql, Transaction};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -33,6 +34,8 @@ pub(super) struct Consequences {
     /// The warning for the author of the change. Non-admins learn only about their own silences and
     /// acknowledgments.
     pub warning: Option<String>,
+    /// The silences to announce as lifted.
+    pub lifted: Vec<Silence>,
     pub wakeups: Wakeups,
 }
 
@@ -185,7 +188,8 @@ impl Comparison<'_> {
             let principal = serde_json::from_str(&silence.principal).unwrap_or_default();
             let permissions = silence_permissions(pattern);
             if self.loses(&principal, &permissions, pattern.as_str()) {
-                silences::delete(sql, &silence.pattern)?;
+                silences::delete(sql, silence)?;
+                consequences.lifted.push(silence.clone());
                 let account = Principal::without_credential(&principal);
                 let change = if self.loses(&account, &permissions, pattern.as_str()) {
                     format!("lifted, because {principal} lost access")

@@ -3,51 +3,49 @@
 use super::{arguments, lists};
 use crate::auth::revocation::silence_permissions;
 use crate::context::{Call, Outcome, OwnedCall, Result, SqlResult, validate_short_text};
-use hubbub_auth::Visibility;
+use hubbub_auth::records::Account;
+use hubbub_auth::{AccessControl, Visibility, changes_channel};
 use hubbub_engine::Hint;
-use hubbub_hub::quota::{Tenant, exceeded};
+use hubbub_hub::quota::exceeded;
+use hubbub_hub::{AccountId, Login};
+use hubbub_paging::time::{Zone, parse_next_time};
 use hubbub_persistence::acl;
-use hubbub_shared::names::{Pattern, overlap};
+use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{MAX_SILENCES, MAX_SILENCES_PER_TENANT};
+use hubbub_shared::protocol::limits::{
+    MAX_MEMBER_SILENCE, MAX_SILENCES, MAX_SILENCES_PER_TENANT, MIN_SILENCE_GAP,
+};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::repository::silences::{self, Silence};
-use hubbub_store::repository::{self, alerts, lock_hub};
+use hubbub_store::repository::{self, alerts, conversations, lock_hub};
 use hubbub_store::{Sql, Urgency};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Sets, changes or lifts the silence of a channel or pattern.
+/// What a `silence` command does.
+struct Change {
+    /// The silence to set, unless the command lifts one.
+    new: Option<Silence>,
+    /// The silences that the command replaces or lifts.
+    ended: Vec<Silence>,
+    /// All other silences of the hub.
+    others: Vec<Silence>,
+}
+
+/// Sets, plans, changes or lifts a silence of a channel or pattern.
 pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
-    let command = &call.command();
-    let pattern = Pattern::parse(&command.required("channel")?)?;
+    let pattern = Pattern::parse(&call.command().required("channel")?)?;
     // Neither a sensor that may only publish nor a mere reader may stop the notifications of others.
     let permissions = silence_permissions(&pattern);
     for permission in permissions {
         call.authorize(permission, pattern.as_str())?;
     }
-    let seconds = if command.required("for")?.eq_ignore_ascii_case("off") {
-        None
-    } else {
-        arguments::seconds(command, "for", Duration::from_secs(1))?
-    };
 
-    let tenant = call.tenant();
-    let principal = caller.principal().clone();
-    let template = Silence {
-        pattern: pattern.to_string(),
-        tenant: tenant.to_string(),
-        author: caller.actor().name,
-        principal: principal.to_json(),
-        reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
-        since_ms: 0,
-        until_ms: 0,
-    };
-    let name = template.pattern.clone();
-    let engine = &server.engine;
+    let name = pattern.to_string();
     let write = call.transact(move |sql, call| {
         sql.set_urgency(Urgency::Critical)?;
         lock_hub(sql)?;
@@ -55,49 +53,78 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
         let newer = acl::load_if_changed(sql, &call.server.access)?;
         let access = newer.as_ref().unwrap_or(&call.server.access);
         let now_ms = repository::now_ms(sql)?;
-        if !access.still_allows(&principal, &permissions, pattern.as_str(), now_ms) {
+        if !access.still_allows(
+            call.caller.principal(),
+            &permissions,
+            pattern.as_str(),
+            now_ms,
+        ) {
             let message = format!("a silence requires read-write access to {pattern}");
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }
 
-        let replaced = silences::current(sql)?
-            .into_iter()
-            .find(|old| old.pattern == template.pattern && old.author != template.author);
-        let result = match seconds {
-            Some(seconds) => set(sql, &template, seconds, tenant)?.map(Some),
-            None => lift(sql, &pattern)?.map(|()| None),
-        };
-        if result.is_ok() {
-            // The silence may now end earlier than the timers of its alerts expect.
-            alerts::expedite_timers(sql, std::slice::from_ref(&pattern))?;
+        let change = Change::new(
+            call,
+            access,
+            pattern.as_str(),
+            silences::current(sql)?,
+            now_ms,
+        );
+        if let Ok(change) = &change {
+            change.write(sql, &pattern)?;
         }
-        Ok(result.map(|silence| (silence, replaced)))
+        Ok(change)
     });
+    let change = write.await??;
 
-    let (silence, mut replaced) = write.await??;
-    let mut change = match &silence {
-        Some(silence) => format!("set until {}", lists::time(silence.until_ms)),
+    let mut clauses = vec![match &change.new {
+        Some(new) => format!("set {}", describe_period(new)),
         None => "lifted".to_owned(),
-    };
-    if let Some(replaced) = &mut replaced {
-        change = format!("{change}; {}", describe_replaced(replaced));
-        Visibility::new(&server.access, caller.login.clone()).redact_names([&mut replaced.author]);
+    }];
+    let author = caller.actor().name;
+    let mut warnings = Vec::new();
+    for old in change.ended.iter().filter(|old| old.author != author) {
+        let mut old = old.clone();
+        clauses.push(describe_ended(&old));
+        Visibility::new(&server.access, caller.login.clone()).redact_names([&mut old.author]);
+        warnings.push(describe_ended(&old));
     }
-    call.audit(&format!("silence/{name}"), &change);
-    server.delivery.propagate().await;
-    engine
-        .hints
-        .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
+    if !change.is_empty() {
+        call.audit(&format!("silence/{name}"), &clauses.join("; "));
+        server.delivery.propagate().await;
+        let hint = Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned());
+        server.engine.hints.broadcast(hint);
+    }
 
-    let warning = replaced.as_ref().map(describe_replaced);
-    let Some(silence) = silence else {
-        let summary = format!("lifted the silence of {name}");
-        return Ok(Reply::Done(Done { summary, warning }));
-    };
-    Ok(Reply::Silences(SilencesReply {
-        silences: vec![describe(&silence)],
-        warning,
-        truncated: false,
+    if let Some(new) = &change.new {
+        if !change.is_empty() {
+            announce(&call, new.clone(), false).await;
+        }
+        return Ok(Reply::Silences(SilencesReply {
+            silences: vec![describe(new)],
+            warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
+            truncated: false,
+        }));
+    }
+
+    if change.is_empty() {
+        warnings.push(format!(
+            "{name} has no such silence; the silences command lists them"
+        ));
+    }
+    if let Some(other) = change.others.iter().find(|other| other.pattern == name) {
+        let period = describe_period(other);
+        warnings.push(format!(
+            "the silence {period} remains; {} lifts it",
+            lift_command(other)
+        ));
+    }
+    for old in change.ended {
+        announce(&call, old, true).await;
+    }
+    Ok(Reply::Done(Done {
+        summary: format!("lifted the silence of {name}"),
+        warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
     }))
 }
 
@@ -108,10 +135,7 @@ pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
     let table = call.server.delivery.table();
     let mut silences: Vec<_> = table
         .silences(call.turn.now.unix_ms)
-        .filter(|(pattern, _)| access.may_read_some_channels(login, pattern.as_str()))
-        .filter(|(pattern, _)| {
-            pattern.has_wildcards() || access.can_see(login, SubjectKind::Channel, pattern.as_str())
-        })
+        .filter(|(pattern, _)| may_see(access, login, pattern.as_str()))
         .map(|(_, silence)| describe(silence))
         .collect();
 
@@ -123,49 +147,218 @@ pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
     })))
 }
 
-fn set(
-    sql: &mut dyn Sql,
-    template: &Silence,
-    seconds: u64,
-    tenant: Tenant,
-) -> SqlResult<Result<Silence>> {
-    let mut others = silences::current(sql)?;
-    others.retain(|other| other.pattern != template.pattern);
-    let own = others
-        .iter()
-        .filter(|other| other.tenant == template.tenant)
-        .count();
-    if others.len() >= MAX_SILENCES
-        || tenant.is_limited() && own >= MAX_SILENCES_PER_TENANT
-        || !tenant.may_hold(own + 1, others.len(), MAX_SILENCES)
-    {
-        return Ok(Err(exceeded("silences")));
-    }
+/// Tells open clients that the caller has set a silence, or has caused it to be lifted. Only the
+/// accounts that may see it and have a conversation that it covers are told.
+pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted: bool) {
+    let read = call.query(move |sql, call| {
+        let access = &call.server.access;
+        let pattern = silence.pattern.as_str();
+        let is_covered = |channel: &str| {
+            let is_public = !access.is_private(channel) && !access.is_private(pattern);
+            channel == pattern || is_public && overlap(channel, pattern).is_some()
+        };
+        let accounts = Vec::from_iter(access.cache().accounts().map(Account::password_principal));
 
-    let now_ms = repository::now_ms(sql)?;
-    let silence = Silence {
-        since_ms: now_ms,
-        until_ms: now_ms + seconds as i64 * 1000,
-        ..template.clone()
-    };
-    silences::put(sql, &silence)?;
-    Ok(Ok(silence))
+        let mut changes = Vec::new();
+        for principal in accounts {
+            let is_present =
+                |id: &&AccountId| call.server.hub.channels.is_subscribed(&changes_channel(id));
+            let Some(account) = principal.account().filter(is_present) else {
+                continue;
+            };
+            let name = fold_case(&account.name);
+            let login = Arc::new(access.login(principal));
+            let is_affected =
+                |channel: &str| is_covered(channel) && may_see(access, Some(&login), channel);
+            if may_see(access, Some(&login), pattern)
+                && conversations::list(sql, &name)?
+                    .iter()
+                    .any(|it| is_affected(&it.channel))
+            {
+                let mut by = call.caller.actor().name;
+                Visibility::new(access, Some(login)).redact_names([&mut by]);
+                let change = ConversationChange::Silence {
+                    channel: pattern.to_owned(),
+                    by,
+                    reason: silence.reason.clone(),
+                    since: lists::time(silence.since_ms),
+                    until: (!is_lifted).then(|| lists::time(silence.until_ms)),
+                };
+                changes.push((name, change));
+            }
+        }
+        Ok(changes)
+    });
+
+    // The change has been made even if it cannot be announced.
+    let changes = read.await.unwrap_or_default();
+    call.turn(|turn| {
+        for (name, change) in &changes {
+            call.server.announce_conversation(name, change, turn);
+        }
+    });
 }
 
-fn lift(sql: &mut dyn Sql, pattern: &Pattern) -> SqlResult<Result<()>> {
-    if silences::delete(sql, pattern.as_str())? {
-        return Ok(Ok(()));
+/// Returns the command that lifts a silence.
+pub(crate) fn lift_command(silence: &Silence) -> String {
+    let mut command = format!("silence {} off", silence.pattern);
+    if silence.is_planned {
+        command += &format!(" from={}", lists::time(silence.since_ms));
+    }
+    command
+}
+
+impl Change {
+    /// Applies the arguments of `call` to the `current` silences. This may read files.
+    fn new(
+        call: &OwnedCall,
+        access: &AccessControl,
+        pattern: &str,
+        current: Vec<Silence>,
+        now_ms: i64,
+    ) -> Result<Change> {
+        let command = &call.command();
+        let from_ms = match (command.text("from")?, command.text("tz")?) {
+            (Some(from), tz) => Some(parse_next_time(&from, &Zone::get(tz.as_deref())?, now_ms)?),
+            (None, None) => None,
+            (None, Some(_)) => {
+                let message = "tz needs a start, as in from=22:00 tz=Europe/Berlin";
+                return Err(ProtocolError::bad_argument(message));
+            }
+        };
+        let is_meant = |old: &Silence| {
+            old.pattern == pattern && from_ms.map_or(old.has_begun(now_ms), |ms| ms == old.since_ms)
+        };
+        let (ended, others): (Vec<_>, Vec<_>) = current.into_iter().partition(is_meant);
+
+        if command
+            .required("for")?
+            .eq_ignore_ascii_case(arguments::OFF)
+        {
+            let is_covering = |other: &&Silence| {
+                other.has_begun(now_ms) && overlap(&other.pattern, pattern) == Some(true)
+            };
+            // Success would suggest that the channel pages again.
+            if ended.is_empty()
+                && from_ms.is_none()
+                && let Some(other) = others.iter().find(is_covering)
+            {
+                return Err(ProtocolError::bad_argument(format!(
+                    "{pattern} has no silence of its own; lift that of {}",
+                    other.pattern
+                )));
+            }
+            return Ok(Change {
+                new: None,
+                ended,
+                others,
+            });
+        }
+
+        let seconds = arguments::seconds(command, "for", Duration::from_secs(1))?;
+        let since_ms = from_ms.unwrap_or(now_ms);
+        let tenant = call.tenant();
+        let new = Silence {
+            pattern: pattern.to_owned(),
+            tenant: tenant.to_string(),
+            author: call.caller.actor().name,
+            principal: call.caller.principal().to_json(),
+            reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
+            since_ms,
+            until_ms: since_ms + seconds.unwrap_or(0) as i64 * 1000,
+            is_planned: from_ms.is_some(),
+        };
+        if new.until_ms <= now_ms {
+            let message =
+                "the silence would already be over; give a later time, as in from=\"Sat 22:00\"";
+            return Err(ProtocolError::bad_argument(message));
+        }
+        if access.has_accounts() && !access.is_admin(call.login()) {
+            check_member_limits(access, &new, &others, now_ms)?;
+        }
+        let own = others
+            .iter()
+            .filter(|other| other.tenant == new.tenant)
+            .count();
+        if others.len() >= MAX_SILENCES
+            || tenant.is_limited() && own >= MAX_SILENCES_PER_TENANT
+            || !tenant.may_hold(own + 1, others.len(), MAX_SILENCES)
+        {
+            return Err(exceeded("silences"));
+        }
+        Ok(Change {
+            new: Some(new),
+            ended,
+            others,
+        })
     }
 
-    let is_covering = |other: &Silence| overlap(&other.pattern, pattern.as_str()) == Some(true);
-    let message = match silences::current(sql)?.into_iter().find(is_covering) {
-        Some(other) => format!(
-            "{pattern} has no silence of its own; lift that of {}",
-            other.pattern
-        ),
-        None => format!("{pattern} is not silenced; the silences command lists what is"),
+    /// Returns `true` if the silences stay as they are.
+    fn is_empty(&self) -> bool {
+        self.ended == self.new.as_slice()
+    }
+
+    fn write(&self, sql: &mut dyn Sql, pattern: &Pattern) -> SqlResult<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        for old in &self.ended {
+            silences::delete(sql, old)?;
+        }
+        if let Some(new) = &self.new {
+            silences::put(sql, new)?;
+        }
+        // A silence may now begin or end earlier than the timers of its alerts expect.
+        alerts::expedite_timers(sql, std::slice::from_ref(pattern))
+    }
+}
+
+/// Fails with `not-allowed` if only an admin may add the silence `new` to `others`.
+fn check_member_limits(
+    access: &AccessControl,
+    new: &Silence,
+    others: &[Silence],
+    now_ms: i64,
+) -> Result<()> {
+    let deny = |message| Err(ProtocolError::new(Code::NotAllowed, message));
+    if new.pattern.starts_with(['*', '>']) {
+        return deny(
+            "only admins can silence a pattern that starts with a wildcard; use one such as ops.>",
+        );
+    }
+
+    let is_by_member = |other: &Silence| {
+        let principal = serde_json::from_str(&other.principal).unwrap_or_default();
+        !access.is_admin(Some(&access.login(principal)))
     };
-    Ok(Err(ProtocolError::bad_argument(message)))
+    let mut related: Vec<_> = others
+        .iter()
+        .filter(|other| overlap(&other.pattern, &new.pattern).is_some() && is_by_member(other))
+        .chain([new])
+        .collect();
+    related.sort_by_key(|silence| silence.since_ms);
+
+    // Find the run of silences that includes the new one.
+    let mut run = 0..0;
+    for silence in related {
+        if silence.since_ms - run.end < MIN_SILENCE_GAP.as_millis() as i64 {
+            run.end = run.end.max(silence.until_ms);
+        } else if silence.since_ms <= new.since_ms {
+            run = silence.since_ms..silence.until_ms;
+        }
+    }
+    if run.end - run.start.max(now_ms) > MAX_MEMBER_SILENCE.as_millis() as i64 {
+        return deny(
+            "only admins can silence a channel for more than 1d; silences that are less than 1h apart count as one",
+        );
+    }
+    Ok(())
+}
+
+/// Returns `true` if `login` may know of a channel, or of some that a pattern matches.
+fn may_see(access: &AccessControl, login: Option<&Login>, pattern: &str) -> bool {
+    access.may_read_some_channels(login, pattern)
+        && (pattern.contains(['*', '>']) || access.can_see(login, SubjectKind::Channel, pattern))
 }
 
 fn describe(silence: &Silence) -> SilenceInfo {
@@ -178,10 +371,19 @@ fn describe(silence: &Silence) -> SilenceInfo {
     }
 }
 
-fn describe_replaced(silence: &Silence) -> String {
+fn describe_period(silence: &Silence) -> String {
     let until = lists::time(silence.until_ms);
+    if silence.is_planned {
+        format!("from {} until {until}", lists::time(silence.since_ms))
+    } else {
+        format!("until {until}")
+    }
+}
+
+fn describe_ended(silence: &Silence) -> String {
+    let period = describe_period(silence);
     format!(
-        "this ends the silence that {} had set until {until}",
+        "this ends the silence that {} had set {period}",
         silence.author
     )
 }

@@ -231,6 +231,7 @@ impl<'a> Pager<'a> {
             plan.page_at(PagingStatus::Silenced, until_ms);
             return Ok(plan);
         }
+        plan.timer_ms = table.next_silence_ms(&alert.channel, now_ms);
 
         let pages = match alert.paging_since_ms {
             Some(_) => alerts::page_summaries(self.sql, alert)?,

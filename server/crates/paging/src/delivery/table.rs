@@ -302,7 +302,7 @@ impl DeliveryTable {
             })
     }
 
-    /// Iterates over the silences that are in effect at `now_ms`.
+    /// Iterates over the silences that are in effect at `now_ms`, or planned for later.
     pub fn silences(&self, now_ms: i64) -> impl Iterator<Item = &(Pattern, Silence)> {
         self.silences
             .iter()
@@ -312,9 +312,21 @@ impl DeliveryTable {
     /// Returns the silence that ends last among those that cover `channel` at `now_ms`.
     pub fn silence(&self, channel: &str, now_ms: i64) -> Option<&Silence> {
         self.silences(now_ms)
-            .filter(|(pattern, _)| self.private.matches(pattern, channel))
+            .filter(|(pattern, silence)| {
+                silence.has_begun(now_ms) && self.private.matches(pattern, channel)
+            })
             .map(|(_, silence)| silence)
             .max_by_key(|silence| silence.until_ms)
+    }
+
+    /// Returns when the next planned silence of `channel` begins after `now_ms`.
+    pub(crate) fn next_silence_ms(&self, channel: &str, now_ms: i64) -> Option<i64> {
+        self.silences(now_ms)
+            .filter(|(pattern, silence)| {
+                !silence.has_begun(now_ms) && self.private.matches(pattern, channel)
+            })
+            .map(|(_, silence)| silence.since_ms)
+            .min()
     }
 
     /// Returns when that [silence](Self::silence) ends, in milliseconds since the Unix epoch.

@@ -19,10 +19,11 @@ const MAX_STALL_MS: i64 = 15_000;
 /// The number of outages that are retained. An older one excuses nothing.
 const MAX_OUTAGES: usize = 100;
 
-/// Returns `true` if the hub has a monitor, a silence or an unresolved alert. Otherwise it needs no
-/// stamps.
+/// Returns `true` if the hub has a monitor, a silence that has begun or an unresolved alert.
+/// Otherwise it needs no stamps.
 pub fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM monitor) OR EXISTS (SELECT 1 FROM silence)
+    let select = "SELECT EXISTS (SELECT 1 FROM monitor)
+        OR EXISTS (SELECT 1 FROM silence WHERE NOT is_planned OR since_ms <= now_ms())
         OR EXISTS (SELECT 1 FROM alert WHERE resolved_ms IS NULL)";
     sql.query_one(select, &[])?.get(0)
 }
@@ -108,7 +109,8 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
             WHERE created_ms > $1 AND queue IN (SELECT queue FROM destination)",
         "UPDATE destination SET paused_until_ms = 0 WHERE paused_until_ms > $1",
         "UPDATE destination SET bucket_full_ms = 0 WHERE bucket_full_ms > $1",
-        "UPDATE silence SET since_ms = $1, until_ms = until_ms - since_ms + $1 WHERE since_ms > $1",
+        "UPDATE silence SET since_ms = $1, until_ms = until_ms - since_ms + $1
+            WHERE since_ms > $1 AND NOT is_planned",
         "UPDATE alert SET acked_ms = $1, acked_until_ms = acked_until_ms - acked_ms + $1
             WHERE resolved_ms IS NULL AND acked_ms > $1",
         "UPDATE alert SET next_news_ms = $1 WHERE resolved_ms IS NULL AND next_news_ms > $1",

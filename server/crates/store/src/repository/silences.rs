@@ -9,7 +9,7 @@ use crate::{Error, Row, Sql};
 /// A stored silence. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Silence {
-    /// The channel or pattern, which identifies the silence.
+    /// The channel or pattern. Together with `is_planned` and `since_ms`, it identifies the silence.
     pub pattern: String,
     /// The tenant whose quota the silence counts toward.
     pub tenant: String,
@@ -20,13 +20,21 @@ pub struct Silence {
     pub reason: String,
     pub since_ms: i64,
     pub until_ms: i64,
+    /// Whether its author has chosen the start. It remains so after the silence has begun.
+    pub is_planned: bool,
 }
 
-/// Returns the silences that have not ended, sorted by their end.
+impl Silence {
+    /// Returns `false` until a planned silence begins. Any other has begun, whatever a clock says.
+    pub fn has_begun(&self, now_ms: i64) -> bool {
+        !self.is_planned || self.since_ms <= now_ms
+    }
+}
+
+/// Returns the silences that are in effect or planned, sorted by their end.
 pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
-    let select =
-        "SELECT pattern, tenant, author, reason, since_ms, until_ms, principal FROM silence
-        WHERE until_ms > now_ms() ORDER BY until_ms, pattern";
+    let select = "SELECT pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned
+        FROM silence WHERE until_ms > now_ms() ORDER BY until_ms, pattern, since_ms";
     let decode = |row: &Row| {
         Ok(Silence {
             pattern: row.get(0)?,
@@ -36,20 +44,18 @@ pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
             since_ms: row.get(4)?,
             until_ms: row.get(5)?,
             principal: row.get(6)?,
+            is_planned: row.get(7)?,
         })
     };
     sql.query(select, &[])?.iter().map(decode).collect()
 }
 
-/// Stores a silence, replacing any with the same pattern.
+/// Stores a silence, replacing any with the same identity.
 pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
-    sql.execute(
-        "DELETE FROM silence WHERE pattern = $1",
-        &[&silence.pattern],
-    )?;
+    delete(sql, silence)?;
     let insert = "INSERT INTO silence
-            (pattern, tenant, author, reason, since_ms, until_ms, principal)
-        VALUES ($1, $2, $3, $4, $5, $6, $7)";
+            (pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8)";
     sql.execute(
         insert,
         &[
@@ -60,16 +66,21 @@ pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
             &silence.since_ms,
             &silence.until_ms,
             &silence.principal,
+            &silence.is_planned,
         ],
     )?;
     destinations::bump_version(sql, &[])
 }
 
-/// Ends the silence with this pattern. Returns `false` if there is none.
-pub fn delete(sql: &mut dyn Sql, pattern: &str) -> Result<bool, Error> {
-    let delete = "DELETE FROM silence WHERE pattern = $1 AND until_ms > now_ms()";
-    if sql.execute(delete, &[&pattern])? == 0 {
-        return Ok(false);
+/// Deletes a silence, if it exists.
+pub fn delete(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
+    let delete = "DELETE FROM silence WHERE pattern = $1 AND is_planned = $2 AND since_ms = $3";
+    if sql.execute(
+        delete,
+        &[&silence.pattern, &silence.is_planned, &silence.since_ms],
+    )? == 0
+    {
+        return Ok(());
     }
-    destinations::bump_version(sql, &[]).map(|()| true)
+    destinations::bump_version(sql, &[])
 }

@@ -14,5 +14,6 @@ mod retries;
 mod rotations;
 mod routes;
 mod self_check;
+mod silences;
 mod storms;
 mod weeks;

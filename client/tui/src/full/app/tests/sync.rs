@@ -126,6 +126,30 @@ fn counts_stay_exact_while_messages_race_with_replies() {
 }
 
 #[test]
+fn silence_is_shown_in_the_conversations_that_it_covers() {
+    let mut app = new_app("");
+    app.clock = |ms| DateTime::from_timestamp_millis(ms).unwrap().naive_utc();
+    app.sync_channels(&[Pattern::parse("ops").unwrap()]);
+    for (channel, until) in [
+        ("web", None),
+        (">", Some("2027-01-09T02:00:00Z")),
+        ("ops", None),
+    ] {
+        let change = json!({
+            "change": "silence", "channel": channel, "by": "ann", "reason": "upgrade",
+            "since": "2027-01-08T22:00:00Z", "until": until,
+        });
+        app.handle_incoming(InboxItem::Change(from_value(change).unwrap()));
+    }
+    let texts = entry_texts(&app);
+    assert_eq!(texts.len(), 2, "{texts:?}");
+    assert!(
+        texts[0].ends_with("ann silenced > from Fri 8 Jan 22:00 until Sat 9 Jan 02:00: upgrade")
+    );
+    assert!(texts[1].ends_with("ann lifted the silence of ops from Fri 8 Jan 22:00: upgrade"));
+}
+
+#[test]
 fn first_message_is_unread_even_if_the_first_count_overtakes_it() {
     let mut app = new_app("");
     app.sync_channels(&[Pattern::parse("ops").unwrap()]);
