@@ -7,7 +7,7 @@ use super::oncall::reduction_warning;
 use crate::context::{OwnedCall, Result};
 use hubbub_notify::{Target, new_signing_secret};
 use hubbub_paging::delivery::forecast::Forecast;
-use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups};
+use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, hand_over};
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy};
 use hubbub_paging::oncall::rotation::Rotation;
 use hubbub_runtime::rt;
@@ -265,6 +265,7 @@ impl Draft<'_> {
         let key = fold_case(name);
         if !self.is_dry_run {
             oncall::set_rotation(self.sql, &key, rotation.as_ref().map(to_json).as_deref())?;
+            hand_over::expedite(self.sql, &key)?;
         }
         self.audit(format!("rotation/{name}"), change.to_owned());
         match rotation {

@@ -154,7 +154,7 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
                 if applies_ms > now_ms {
                     changes.push(format!(
                         "this applies from {}",
-                        local_text(&rotation, applies_ms)
+                        rotation.local_text(applies_ms)
                     ));
                 }
             }
@@ -220,12 +220,6 @@ fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {
                 .map_or(arguments::OFF.to_owned(), |hours| hours.to_string()),
         ),
     ]
-}
-
-/// Formats a Unix time as the local time of a rotation, with its zone.
-fn local_text(rotation: &Rotation, unix_ms: i64) -> String {
-    let zone = &rotation.schedule().0.zone;
-    format!("{} {}", TimeSpec::Once(zone.to_local(unix_ms)), zone.name())
 }
 
 /// Returns the command's rotation, if the caller may override it.
@@ -297,8 +291,8 @@ fn add_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
     };
     let change = format!(
         "added override {id}: {name} is on call from {} until {}",
-        local_text(&rotation, start_ms),
-        local_text(&rotation, end_ms)
+        rotation.local_text(start_ms),
+        rotation.local_text(end_ms)
     );
     draft.put_rotation(&rotation.name.clone(), Some(rotation), &change)?;
     Ok(vec![change])

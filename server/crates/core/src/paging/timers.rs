@@ -1,4 +1,4 @@
-//! The handlers for the timers of alerts and monitors.
+//! The handlers for the timers of alerts, rotations and monitors.
 //!
 //! A first transaction handles the timers that need no message. Each of the others stays leased
 //! until the transaction of its message, which checks the state again and sets the timer anew.
@@ -11,6 +11,7 @@ use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
 use hubbub_paging::alerts::monitor::{self, Step};
 use hubbub_paging::alerts::transition;
 use hubbub_paging::delivery::Wakeups;
+use hubbub_paging::delivery::hand_over::{self, Announcer};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
@@ -36,7 +37,9 @@ pub(super) struct TimerMessage {
 }
 
 impl Server {
-    /// Creates the pages that are due for the alerts of `timers`, and deletes expired alerts.
+    /// Creates the pages that are due for the alerts of `timers`, deletes expired alerts, and
+    /// announces the hand-overs of their rotations.
+    ///
     /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
     pub(super) async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
         let store = &self.store;
@@ -45,10 +48,27 @@ impl Server {
         let handle = store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
             lock_hub(sql)?;
+            let rotations: Vec<_> = timers.iter().filter_map(hand_over::rotation_of).collect();
+            if !rotations.is_empty() {
+                // If the clock is later set back, this stamp reveals it, and the timers fire again.
+                liveness::stamp(sql, false)?;
+            }
             let table = delivery.current_table(sql)?;
             let mut wakeups = Wakeups::default();
+            let now_ms = repository::now_ms(sql)?;
+            let mut announcer = Announcer {
+                sql,
+                table: &table,
+                access: &delivery.access,
+                now_ms,
+                wakeups: &mut wakeups,
+            };
+            for name in rotations {
+                announcer.advance(name)?;
+            }
+
             let mut pager = Pager {
-                now_ms: repository::now_ms(sql)?,
+                now_ms,
                 sql,
                 table: &table,
                 access: &delivery.access,
@@ -57,7 +77,10 @@ impl Server {
 
             let mut messages = Vec::new();
             let started = clock::now();
-            for timer in &timers {
+            for timer in timers
+                .iter()
+                .filter(|it| hand_over::rotation_of(it).is_none())
+            {
                 if clock::since(started) > TIME_BUDGET {
                     queue::release(pager.sql, &[timer.lease])?;
                     continue;

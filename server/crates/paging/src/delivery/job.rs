@@ -38,6 +38,8 @@ pub enum JobSubject {
     Message,
     Mention,
     Direct,
+    /// A test of a contact method before a hand-over.
+    Test,
     Alert(AlertNotice),
 }
 

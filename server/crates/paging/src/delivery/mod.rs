@@ -11,6 +11,7 @@ pub mod dispatcher;
 pub mod emergency;
 mod enqueue;
 pub mod forecast;
+pub mod hand_over;
 pub mod health;
 pub mod job;
 pub mod metrics;

@@ -187,6 +187,12 @@ impl Rotation {
         (&latest.schedule, latest.applies_ms)
     }
 
+    /// Formats a Unix time as the rotation's local time, with its zone.
+    pub fn local_text(&self, unix_ms: i64) -> String {
+        let zone = &self.schedule().0.zone;
+        format!("{} {}", TimeSpec::Once(zone.to_local(unix_ms)), zone.name())
+    }
+
     /// Iterates over the people of the schedule at `now_ms` and of a pending edit.
     pub fn participants(&self, now_ms: i64) -> impl Iterator<Item = &AccountId> {
         let current = self

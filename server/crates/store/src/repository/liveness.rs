@@ -19,13 +19,14 @@ const MAX_STALL_MS: i64 = 15_000;
 /// The number of outages that are retained. An older one excuses nothing.
 const MAX_OUTAGES: usize = 100;
 
-/// Returns `true` if the hub has a monitor, a silence that has begun or an unresolved alert.
-/// Otherwise it needs no stamps.
+/// Returns `true` if the hub has a monitor, a silence that has begun or an unresolved alert, or if
+/// the clock was set back. Otherwise it needs no stamps.
 pub fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM monitor)
         OR EXISTS (SELECT 1 FROM silence WHERE NOT is_planned OR since_ms <= now_ms())
-        OR EXISTS (SELECT 1 FROM alert WHERE resolved_ms IS NULL)";
-    sql.query_one(select, &[])?.get(0)
+        OR EXISTS (SELECT 1 FROM alert WHERE resolved_ms IS NULL)
+        OR EXISTS (SELECT 1 FROM hub WHERE alive_ms > now_ms() + $1)";
+    sql.query_one(select, &[&MAX_GAP_MS])?.get(0)
 }
 
 /// Takes the hub lock, and records that the hub is available. Returns the database time, in
@@ -79,7 +80,7 @@ pub fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<i64>>, Error> {
 }
 
 /// Brings back what was postponed by a clock that was `step_ms` ahead. Timers fire now, so that
-/// their alerts and monitors set them anew.
+/// their alerts, monitors and rotations set them anew.
 fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
     let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
         WHERE paging_status = 'nobody'";

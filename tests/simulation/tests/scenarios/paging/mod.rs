@@ -5,6 +5,7 @@ mod changes;
 mod contacts;
 mod coverage;
 mod crashes;
+mod hand_overs;
 mod monitors;
 mod news;
 mod people;

@@ -7,7 +7,7 @@ use super::scheduler::MAX_WAIT;
 use crate::delivery::coverage::Coverage;
 use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job_key};
-use crate::delivery::{DeliveryService, Destination, authorize_ack, watchdog};
+use crate::delivery::{DeliveryService, Destination, authorize_ack, hand_over, watchdog};
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
@@ -277,8 +277,10 @@ fn decide(
     let table = recorder.table;
     let channel = delivery.source(job);
     let now_ms = recorder.now_ms;
-    let is_stale_call = destination.target.is_paid() && now_ms - job.created_ms >= MAX_PAID_AGE_MS;
-    if is_stale_call || watchdog::is_stale_ping(job, now_ms) {
+    let age_ms = now_ms - job.created_ms;
+    let is_stale_call = destination.target.is_paid() && age_ms >= MAX_PAID_AGE_MS;
+    let is_stale_test = matches!(delivery.subject, JobSubject::Test) && age_ms > hand_over::LEAD_MS;
+    if is_stale_call || is_stale_test || watchdog::is_stale_ping(job, now_ms) {
         return Ok(Decision::Cancel(None));
     }
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
@@ -478,6 +480,7 @@ fn to_notification(
         JobSubject::Message => OutboundKind::Message,
         JobSubject::Mention => OutboundKind::Mention,
         JobSubject::Direct => OutboundKind::Direct,
+        JobSubject::Test => OutboundKind::Test,
         JobSubject::Alert(notice) => OutboundKind::Alert(hubbub_notify::AlertDetails {
             id: notice.alert as u64,
             key: notice.key,

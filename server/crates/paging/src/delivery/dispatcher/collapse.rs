@@ -76,7 +76,7 @@ fn bucket_index(subject: &JobSubject) -> Option<usize> {
     match subject {
         JobSubject::Message => Some(0),
         JobSubject::Mention | JobSubject::Direct => Some(1),
-        JobSubject::Alert(_) => None,
+        JobSubject::Test | JobSubject::Alert(_) => None,
     }
 }
 

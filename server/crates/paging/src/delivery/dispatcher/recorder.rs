@@ -5,7 +5,10 @@ use super::bundle;
 use crate::delivery::destination::Destination;
 use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::enqueue::enqueue_report;
-use crate::delivery::job::{self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, alert_job_key};
+use crate::delivery::hand_over;
+use crate::delivery::job::{
+    self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
+};
 use crate::delivery::table::DeliveryTable;
 use crate::delivery::wakeups::Wakeups;
 use hubbub_auth::AccessControl;
@@ -13,7 +16,7 @@ use hubbub_auth::records::{Account, Role};
 use hubbub_engine::{Envelope, JobFailure};
 use hubbub_notify::{SendOutcome, Target, Verdict};
 use hubbub_shared::message::ItemBuf;
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::protocol::delivery::DeliveryState;
 use hubbub_store::repository::destinations::{
     self, Definition, DestinationId, MAX_PAGE_PAUSE, PURGE_QUEUE,
@@ -51,6 +54,8 @@ pub(super) struct Attempt {
     /// The enqueue time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
     pub alert: Option<AlertNotice>,
+    /// Whether the job tests a contact method before a hand-over.
+    pub is_test: bool,
     /// The priority of a page, from 1 to 5. It is 1 for a follow-up, and otherwise 0.
     pub priority: u8,
     /// The other pages that this one counts.
@@ -73,6 +78,8 @@ impl Attempt {
             attempts: job.attempts,
             created_ms: job.created_ms,
             alert: content.and_then(|(delivery, _)| delivery.alert().cloned()),
+            is_test: content
+                .is_some_and(|(delivery, _)| matches!(delivery.subject, JobSubject::Test)),
             priority: content.map_or(0, |(delivery, message)| delivery.priority(&message.headers)),
             bundled: Arc::default(),
             emergency: None,
@@ -301,6 +308,9 @@ impl<'a> Recorder<'a> {
         if must_arrive && !is_chat && (is_overdue || outcome.verdict == Verdict::Gone) {
             destinations::record_failed_page(self.sql, destination, attempt.priority)?;
         }
+        if attempt.is_test && (is_overdue || !matches!(outcome.verdict, Verdict::Retry(_))) {
+            self.record_failed_test(&attempt.destination)?;
+        }
 
         // Without its follow-up, the last that a target knows of an alert would be wrong.
         let is_follow_up = attempt.alert.is_some() && !attempt.is_page();
@@ -315,6 +325,21 @@ impl<'a> Recorder<'a> {
             }
             _ => self.fail(attempt, error),
         }
+    }
+
+    /// Has the admins alerted if every tested contact method of the same person is failing.
+    fn record_failed_test(&mut self, contact: &Destination) -> Result<(), Error> {
+        let contacts = self.table.contacts_of(contact.person().unwrap_or_default());
+        let tested = contacts
+            .iter()
+            .filter(|it| hand_over::is_tested(it, self.now_ms));
+        let ids: Vec<_> = tested.map(|it| it.id).collect();
+        if destinations::failing(self.sql, &ids, 0)?.len() == ids.len() {
+            for id in ids {
+                destinations::record_failed_page(self.sql, id, DEFAULT_ALERT_PRIORITY)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns a failed job to its queue, unless it `is_obsolete` or would hold up more recent news.

@@ -1,0 +1,215 @@
+//! Tells people that their turn in a rotation has begun or ended, and tests the contact methods of the
+//! next person beforehand. Times are in milliseconds since the Unix epoch.
+//!
+//! Each rotation has a timer among those of the alerts. It records what has been announced, and is set
+//! anew in the transaction that announces more. It may therefore fire at any time and on any server.
+
+use super::destination::authorize_person;
+use super::enqueue::{enqueue_report, enqueue_test};
+use super::{DeliveryTable, Destination, Wakeups};
+use crate::oncall::rotation::Rotation;
+use crate::time::DAY_MS;
+use hubbub_auth::{AccessControl, Visibility};
+use hubbub_hub::AccountId;
+use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use hubbub_shared::names::fold_case;
+use hubbub_store::repository::alerts::TIMER_QUEUE;
+use hubbub_store::repository::queue::{self, Job, NewJob};
+use hubbub_store::{Error, Sql, Transaction};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// How long before a hand-over the next person is tested. A test expires after as long.
+pub(super) const LEAD_MS: i64 = 3_600_000;
+/// How long after the end of a shift its person is still told.
+const MAX_DELAY_MS: i64 = 3_600_000;
+/// The longest period that is searched for a hand-over.
+const HORIZON_MS: i64 = 32 * DAY_MS;
+/// The start of a timer's key. The rest is the case-folded name of its rotation.
+const KEY_PREFIX: &str = "rotation:";
+
+/// What has been announced: the metadata of a timer.
+#[derive(Default, Serialize, Deserialize)]
+struct Announced {
+    /// Whose turn it is. A turn outlasts the pauses that weekly hours cause.
+    person: Option<AccountId>,
+    /// Until when that was going to hold, at least.
+    until_ms: i64,
+    /// The person who was last tested, and the start of their shift.
+    tested: Option<(AccountId, i64)>,
+}
+
+/// A transaction that holds the hub lock, and the state that it needs to announce hand-overs.
+pub struct Announcer<'a> {
+    pub sql: &'a mut dyn Transaction,
+    pub table: &'a DeliveryTable,
+    pub access: &'a Arc<AccessControl>,
+    /// The database time.
+    pub now_ms: i64,
+    pub wakeups: &'a mut Wakeups,
+}
+
+/// Returns the case-folded name of a timer's rotation, or `None` for the timer of an alert.
+pub fn rotation_of(timer: &Job) -> Option<&str> {
+    timer.key.as_deref()?.strip_prefix(KEY_PREFIX)
+}
+
+/// Makes the timer of the rotation with this case-folded name due, after any change to the rotation.
+/// Requires the hub lock.
+pub fn expedite(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
+    let announced = load(sql, name)?;
+    set_timer(sql, name, &announced, None)
+}
+
+impl Announcer<'_> {
+    /// Sends what is due for the rotation with this case-folded name, and sets its timer to the next
+    /// event. Deletes the timer if the rotation no longer exists.
+    pub fn advance(&mut self, name: &str) -> Result<(), Error> {
+        let now_ms = self.now_ms;
+        let Some(rotation) = self.table.rotation(name) else {
+            return queue::cancel_timers(self.sql, TIMER_QUEUE, &[format!("{KEY_PREFIX}{name}")]);
+        };
+        let mut announced = load(self.sql, name)?;
+
+        // A turn that has ended during a long outage is no longer news.
+        let mut previous = announced.person.as_ref();
+        let missed = announced.until_ms.max(now_ms - HORIZON_MS)..now_ms - MAX_DELAY_MS;
+        if !missed.is_empty()
+            && rotation
+                .shifts(missed)
+                .any(|shift| shift.person != previous)
+        {
+            previous = None;
+        }
+        // While nobody is on call, the turn lasts if the same person is next.
+        let shift = rotation.shift_at(now_ms);
+        let next = rotation.shifts(now_ms..now_ms + HORIZON_MS).next();
+        let is_paused = next.is_some_and(|next| next.person == previous);
+        let current = shift.person.or(if is_paused { previous } else { None });
+        if current != previous {
+            self.announce(rotation, previous, current)?;
+        }
+
+        let mut due_ms = shift.period.end;
+        let mut upcoming = rotation.shifts(shift.period.end..shift.period.end + LEAD_MS);
+        if let Some(next) = upcoming.find(|next| next.person != current)
+            && let Some(person) = next.person
+        {
+            let start_ms = next.period.start;
+            let tested = Some((person.clone(), start_ms));
+            if now_ms < start_ms - LEAD_MS {
+                due_ms = start_ms - LEAD_MS;
+            } else if announced.tested != tested {
+                self.test(rotation, person, start_ms)?;
+                announced.tested = tested;
+            }
+        }
+
+        announced.person = current.cloned();
+        announced.until_ms = shift.period.end;
+        set_timer(self.sql, name, &announced, Some(due_ms))
+    }
+
+    fn announce(
+        &mut self,
+        rotation: &Rotation,
+        outgoing: Option<&AccountId>,
+        incoming: Option<&AccountId>,
+    ) -> Result<(), Error> {
+        let name = &rotation.name;
+        if let Some(person) = outgoing {
+            let mut text = format!("You are no longer on call for {name}.");
+            if let Some(other) = incoming {
+                text += &format!(" It is now the turn of {}.", self.name_for(person, other));
+            }
+            self.report(person, &text)?;
+        }
+        if let Some(person) = incoming {
+            let mut text = format!("You are now on call for {name}");
+            let mut end_ms = self.now_ms;
+            for shift in rotation.shifts(self.now_ms..self.now_ms + HORIZON_MS) {
+                if shift.person != incoming {
+                    text += &format!(", until {}", rotation.local_text(end_ms));
+                    break;
+                }
+                end_ms = shift.period.end;
+            }
+            text.push('.');
+            self.report(person, &text)?;
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, person: &AccountId, text: &str) -> Result<(), Error> {
+        let recipients = std::slice::from_ref(person);
+        enqueue_report(self.sql, self.table, recipients, text, None, self.wakeups)
+    }
+
+    /// Returns the name of `other`, unless it is hidden from `reader`.
+    fn name_for(&self, reader: &AccountId, other: &AccountId) -> String {
+        let principal = self
+            .access
+            .cache()
+            .account(&reader.name)
+            .map(|it| it.password_principal());
+        let mut name = other.name.to_string();
+        Visibility::remote(self.access, principal.unwrap_or_default()).redact_names([&mut name]);
+        name
+    }
+
+    /// Queues a test for the contact methods of the `person` whose shift begins at `start_ms`.
+    fn test(
+        &mut self,
+        rotation: &Rotation,
+        person: &AccountId,
+        start_ms: i64,
+    ) -> Result<(), Error> {
+        if authorize_person(person, None, self.access, self.now_ms).is_err() {
+            return Ok(());
+        }
+        let text = format!(
+            "You are on call for {} from {}. This test shows that pages reach you here.",
+            rotation.name,
+            rotation.local_text(start_ms)
+        );
+        // Quiet hours that end before the shift only delay the test.
+        for contact in self.table.contacts_of(&fold_case(&person.name)) {
+            if is_tested(contact, self.now_ms) || is_tested(contact, start_ms - 1) {
+                enqueue_test(self.sql, contact, &text, self.now_ms, self.wakeups)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns `true` if a contact method may be sent a test at `at_ms`: it costs nothing, and is outside
+/// its quiet hours.
+pub(super) fn is_tested(contact: &Destination, at_ms: i64) -> bool {
+    !contact.target.is_paid()
+        && contact
+            .filter
+            .quiet_until(DEFAULT_PRIORITY, at_ms)
+            .is_none()
+}
+
+fn load(sql: &mut dyn Sql, name: &str) -> Result<Announced, Error> {
+    let timers = queue::open(sql, TIMER_QUEUE)?;
+    let timer = queue::get(sql, timers, &format!("{KEY_PREFIX}{name}"))?;
+    let announced = timer.and_then(|timer| serde_json::from_str(&timer.metadata).ok());
+    Ok(announced.unwrap_or_default())
+}
+
+fn set_timer(
+    sql: &mut dyn Sql,
+    name: &str,
+    announced: &Announced,
+    due_ms: Option<i64>,
+) -> Result<(), Error> {
+    let timer = NewJob {
+        key: Some(&format!("{KEY_PREFIX}{name}")),
+        due_ms,
+        metadata: &serde_json::to_string(announced).expect("the state serializes to JSON"),
+        ..NewJob::default()
+    };
+    queue::set_timer(sql, TIMER_QUEUE, timer)
+}

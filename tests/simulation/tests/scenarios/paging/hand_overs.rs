@@ -1,0 +1,158 @@
+//! The notices and the test around a hand-over.
+
+use crate::fixture::Fixture;
+use hubbub_simulation::{DAY, HOUR, MINUTE, Receiver, SECOND, World, simulate};
+use hubbub_tests::environment::receiver::{Request, Response};
+
+simulate!(
+    hand_over_is_announced_once_by_several_servers,
+    weekly_hours_do_not_interrupt_a_turn,
+    only_the_current_turn_is_announced_after_an_outage,
+    hand_over_is_announced_after_the_clock_is_set_back,
+    admins_learn_before_the_shift_that_no_method_works,
+);
+
+/// Starts a hub on which ann and bob take turns from Monday 00:00 UTC, and awaits ann's first notice.
+fn start(world: &World, options: &str) -> Fixture {
+    let mut f = Fixture::new(world.hub().start());
+    f.run("account add root role=admin");
+    for name in ["ann", "bob"] {
+        f.run(&format!("account add {name} can=read=>"));
+        f.run(&format!("contact add person={name} {}", Receiver.url(name)));
+    }
+    f.run(&format!(
+        "rotation set ops from=00:00 tz=UTC {options} ann bob"
+    ));
+    assert!(
+        describe(&Receiver.next("ann"))
+            .starts_with("direct You are now on call for ops, until 2035")
+    );
+    f
+}
+
+fn describe(request: &Request) -> String {
+    let event = request.json();
+    ["type", "data"]
+        .map(|key| event[key].as_str().unwrap())
+        .join(" ")
+}
+
+/// Asserts that the notifications of a contact method since the last call start with `expected`.
+#[track_caller]
+fn assert_sent(path: &str, expected: &[&str]) {
+    let sent: Vec<_> = Receiver.take(path).iter().map(describe).collect();
+    let is_match = std::iter::zip(&sent, expected).all(|(sent, start)| sent.starts_with(start));
+    assert!(is_match && sent.len() == expected.len(), "{path}: {sent:?}");
+}
+
+const TEST: &str = "test You are on call for ops from";
+const INCOMING: &str = "direct You are now on call for ops";
+const OUTGOING: &str = "direct You are no longer on call for ops.";
+
+fn hand_over_is_announced_once_by_several_servers(world: &World) {
+    let f = start(world, "every=1d");
+    let _beta = world.hub_named("beta").start();
+    world.fast_forward(22 * HOUR + 59 * MINUTE);
+    assert_sent("bob", &[]);
+    world.fast_forward(2 * MINUTE);
+    assert_sent("bob", &[&format!("{TEST} 2035-01-02T00:00 UTC")]);
+
+    f.hub.kill();
+    let mut f = Fixture::new(world.hub().start());
+    f.run("rotation override ops from=2035-02-01T00:00 for=1h bob");
+    world.fast_forward(HOUR);
+    assert_sent("ann", &[&format!("{OUTGOING} It is now the turn of bob.")]);
+    assert_sent(
+        "bob",
+        &[&format!("{INCOMING}, until 2035-01-03T00:00 UTC.")],
+    );
+
+    f.run("rotation override ops for=3h ann");
+    world.fast_forward(4 * HOUR);
+    assert_sent("ann", &[INCOMING, OUTGOING]);
+    assert_sent("bob", &[OUTGOING, TEST, INCOMING]);
+
+    let state = || world.sql("SELECT alive_ms + (SELECT sum(fence) FROM job) FROM hub");
+    let before = state();
+    world.advance(20 * SECOND);
+    assert_eq!(state(), before);
+    f.run("rotation delete ops");
+    world.advance(2 * SECOND);
+    assert!(
+        world
+            .sql("SELECT key FROM job WHERE key LIKE 'rotation:%'")
+            .is_empty()
+    );
+}
+
+fn weekly_hours_do_not_interrupt_a_turn(world: &World) {
+    let _f = start(world, "hours=\"Mon-Fri 0-8\"");
+    world.fast_forward(4 * DAY + 7 * HOUR);
+    assert_sent("ann", &[]);
+    world.fast_forward(2 * HOUR);
+    assert_sent("ann", &[OUTGOING]);
+    assert_sent("bob", &[]);
+    world.fast_forward(5 * DAY);
+    assert_sent("ann", &[]);
+    assert_sent(
+        "bob",
+        &[TEST, &format!("{INCOMING}, until 2035-01-12T08:00 UTC.")],
+    );
+}
+
+fn only_the_current_turn_is_announced_after_an_outage(world: &World) {
+    let mut f = start(world, "every=1d");
+    for (days, incoming, other) in [(5, "bob", "ann"), (2, "bob", "ann"), (1, "ann", "bob")] {
+        world.advance(SECOND);
+        f.hub.kill();
+        world.suspend(days * DAY + 2 * HOUR);
+        f = Fixture::new(world.hub().start());
+        world.advance(5 * SECOND);
+        assert_sent(incoming, &[INCOMING]);
+        assert_sent(other, &[]);
+    }
+}
+
+fn hand_over_is_announced_after_the_clock_is_set_back(world: &World) {
+    let _f = start(world, "every=1d");
+    world.jump_clock(100 * 86_400);
+    world.advance(MINUTE);
+    world.jump_clock(-100 * 86_400);
+    world.advance(10 * SECOND);
+    world.fast_forward(DAY);
+    assert_sent("bob", &[TEST, INCOMING]);
+}
+
+fn admins_learn_before_the_shift_that_no_method_works(world: &World) {
+    let mut f = start(world, "every=1d");
+    for (path, options) in [
+        ("late", "after=5m hours=23:20-8 tz=UTC"),
+        ("quiet", "hours=8-22 tz=UTC"),
+    ] {
+        f.run(&format!(
+            "contact add person=bob {options} {}",
+            Receiver.url(path)
+        ));
+    }
+    f.run(&format!(
+        "contact add person=ann after=5m {}",
+        Receiver.url("spare")
+    ));
+    Receiver.respond("ann", Response::Status(500));
+    world.fast_forward(23 * HOUR + 10 * MINUTE);
+    assert_sent("late", &[]);
+    world.fast_forward(20 * MINUTE);
+    assert_sent("late", &[TEST]);
+
+    // One working method is enough.
+    world.fast_forward(DAY);
+    assert_sent("quiet", &[]);
+    assert_sent("spare", &[TEST]);
+    assert!(f.alert("$sys.alerts", "failing-targets").is_null());
+
+    Receiver.respond("spare", Response::Status(400));
+    world.fast_forward(2 * DAY);
+    let alert = f.alert("$sys.alerts", "failing-targets");
+    assert_eq!(alert["state"], "open");
+    assert!(alert.to_string().contains("of ann (webhook)"), "{alert}");
+}
