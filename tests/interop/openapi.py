@@ -83,7 +83,7 @@ def call(id, via=ADMIN, status=200, path={}, **request):
     schema, lines = content[media_type]["schema"], response.text.splitlines()
     if media_type == "application/json":
         return validate(response.json(), schema)
-    if media_type in ("text/plain", "text/html"):
+    if media_type in ("text/plain", "text/html", "text/calendar"):
         return validate(response.text, schema)
     if media_type == "text/event-stream":
         lines = [line.removeprefix("data: ") for line in lines if line.startswith("data: ")]
@@ -276,6 +276,9 @@ def conversations():
     command("msg", bob, to="ann", data="hi")
     assert query("conversations", bob)["conversations"]
     command("redact", bob, **sent)
+    secret = command("calendar", bob, action="create")["url"].split("/")[-1].removesuffix(".ics")
+    assert call("calendar_feed", path={"secret": secret}, params={"person": "bob"}).startswith("BEGIN:VCALENDAR")
+    command("calendar", bob, action="delete")
 
 
 for scenario in (ntfy_api, channels, mqtt, server, alerting, inbound_webhooks, accounts, people, on_call, conversations):

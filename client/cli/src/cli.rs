@@ -2,7 +2,7 @@
 
 use crate::commands::admin::{access, accounts, drain, mqtt};
 use crate::commands::alerting::{
-    alerts, contacts, monitors, oncall, open, policies, rotations, routes, silences,
+    alerts, calendar, contacts, monitors, oncall, open, policies, rotations, routes, silences,
 };
 use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
@@ -131,7 +131,10 @@ Examples:
     Route(routes::RouteCommand),
     /// Stop the pages and routes of a channel or pattern for a time
     Silence(silences::SilenceArgs),
-    /// List the silences that are in effect or planned
+    /// Print or revoke the URL of your calendar feed of on-call shifts
+    Calendar(calendar::CalendarArgs),
+    /// The same as silence list
+    #[command(hide = true)]
     Silences(silences::SilencesArgs),
     /// The same as contact list
     #[command(hide = true)]
@@ -349,7 +352,10 @@ const COMBINED_ROWS: &[(&str, &str)] = &[
         "monitor, route",
         "Watch jobs and devices, or forward messages",
     ),
-    ("silence, silences", "Pause the routes of some channels"),
+    (
+        "silence, calendar",
+        "Pause pages, or get a calendar of shifts",
+    ),
     (
         "clients, who, whois",
         "List clients or subscribers, or show one client",
@@ -466,6 +472,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Routes(args) => routes::route(globals, routes::RouteCommand::List(args)).await,
         CliCommand::Silence(args) => silences::silence(globals, args).await,
         CliCommand::Silences(args) => silences::silences(globals, args).await,
+        CliCommand::Calendar(args) => calendar::run(globals, args).await,
         CliCommand::Monitor(command) => monitors::monitor(globals, command).await,
         CliCommand::Monitors(args) => {
             monitors::monitor(globals, monitors::MonitorCommand::List(args)).await

@@ -113,6 +113,7 @@ fn confirmation(command: &HubCommand, has_warning: bool) -> String {
         Op::Route => "deleted the route".into(),
         Op::Silence => format!("ended the silence of {channel}"),
         Op::Monitor => format!("deleted the monitor of {channel}"),
+        Op::Calendar => "deleted your calendar feed".into(),
         Op::Discard => format!("discarded session {}", arg("session_id")),
         Op::Delete => format!("deleted {channel}"),
         Op::Cancel => format!("canceled {}{}", arg("schedule_id"), arg("key")),

@@ -350,6 +350,9 @@ commands! {
         "show who is on call, whom an alert would page and how, and what is wrong with that"
         [opt("channel", Word), opt("priority", Flag), opt("at", Flag)] AnyPermission
         -> Oncall, ReadOnly;
+    Calendar "calendar" [] "create|delete"
+        "get the secret URL of your iCalendar feed of all rotations, or revoke it"
+        [req("action", Choice(&["create", "delete"]))] AnyPermission -> Calendar | Done;
     PushKey "pushkey" [] "" "show the public key with which browsers subscribe to Web Push"
         [] AnyPermission -> PushKey, ReadOnly;
     Alert "alert" [] "open|ack|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"

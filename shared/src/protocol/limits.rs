@@ -242,6 +242,11 @@ pub const MAX_POLICIES: usize = 100;
 pub const MAX_POLICY_ITEMS: usize = 20;
 /// The maximum number of a rotation's participants, and of its overrides that have not ended.
 pub const MAX_ROTATION_ITEMS: usize = 100;
+/// How many times the length of its shifts a calendar feed looks ahead in a rotation, if that is less
+/// than a year. It covers a year of eight-hour shifts.
+pub const MAX_CALENDAR_TURNS: usize = 1_100;
+/// The maximum number of events in a calendar feed (`too-many`).
+pub const MAX_CALENDAR_EVENTS: usize = 10_000;
 /// The maximum size of the deliveries that wait for one route, in bytes, unless
 /// [`Limits::max_job_bytes`] is lower. Beyond it, the oldest are dead-lettered.
 pub const MAX_ROUTE_BACKLOG_BYTES: usize = 64 << 20;

@@ -390,3 +390,11 @@ pub struct OncallReply {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
 }
+
+/// The reply to `calendar create`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct CalendarReply {
+    /// The URL of the account's iCalendar feed. It is a secret, because it needs no login.
+    pub url: String,
+}

@@ -15,8 +15,8 @@ use crate::protocol::delivery::{
 use crate::protocol::event::{Message, StoredDirect};
 use crate::protocol::limits::Limits;
 use crate::protocol::oncall::{
-    ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyReply, RotationReply,
-    RotationsReply,
+    CalendarReply, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyReply,
+    RotationReply, RotationsReply,
 };
 use crate::protocol::people::{InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply};
 use serde::{Deserialize, Serialize};
@@ -95,6 +95,7 @@ replies! {
     Policy(Box<PolicyReply>),
     Policies(PoliciesReply),
     Oncall(Box<OncallReply>),
+    Calendar(CalendarReply),
     PushKey(PushKeyReply),
     Alert(Box<AlertReply>),
     Alerts(AlertsReply),

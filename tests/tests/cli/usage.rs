@@ -45,6 +45,7 @@ const SUBCOMMANDS: &[&str] = &[
     "silences",
     "monitor",
     "whois",
+    "calendar",
     "stats",
     "create",
     "delete",

@@ -168,6 +168,14 @@ fn httpx_sse_receives_events() {
 }
 
 #[test]
+fn icalendar_and_zoneinfo_agree_with_a_year_of_the_calendar_feed() {
+    let hub = Hub::start();
+    python("calendar_feed.py", &[&url(&hub, ""), hub.token()])
+        .finish()
+        .ok();
+}
+
+#[test]
 fn every_response_matches_openapi_document() {
     // The script needs two hubs, because `drain` and `shutdown` each stop one.
     let hubs = [(); 2].map(|()| Hub::start());

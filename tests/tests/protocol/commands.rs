@@ -101,6 +101,7 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                 "conversation" => {
                     assert_eq!(bob.call("conversation add ops").code(), "not-allowed")
                 }
+                "calendar" => assert_eq!(bob.call("calendar create").code(), "not-allowed"),
                 "read" => assert_eq!(bob.call("read ops").code(), "not-allowed"),
                 "edit" | "redact" => {
                     let text = if *word == "edit" { "new text" } else { "" };

@@ -38,6 +38,7 @@ pub use context::{
 };
 pub use database_watcher::watch_database;
 pub use history::reader::check_database;
+pub use paging::calendar::CalendarFeed;
 pub use paging::links::{LinkedAlert, acknowledge_link};
 pub use paging::pings::publish_ping;
 pub use people::invitations::parse_channels;
@@ -155,6 +156,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Policy => call.spawn(paging::policies::policy),
         Op::Policies => call.queue(|call| call.spawn(paging::oncall::policies)),
         Op::Oncall => call.queue(|call| call.spawn(paging::oncall::oncall)),
+        Op::Calendar => call.spawn(paging::calendar::calendar),
         Op::Alert => call.spawn(paging::alerts::alert),
         Op::Alerts => call.queue(|call| call.spawn(paging::alerts::alerts)),
         Op::Silence => call.spawn(paging::silences::silence),
@@ -192,6 +194,7 @@ fn needs_shared_database(op: Op) -> bool {
             | Op::Contact
             | Op::Rotation
             | Op::Policy
+            | Op::Calendar
             | Op::PushKey
             | Op::Alert
             | Op::Silence
@@ -224,7 +227,7 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
     let has_content = match command.spec.op {
         Op::Login => return Ok(()),
         Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
-        Op::Edit | Op::Redact | Op::Conversation | Op::Private => true,
+        Op::Edit | Op::Redact | Op::Conversation | Op::Private | Op::Calendar => true,
         Op::Profile => command.value("display_name").is_some(),
         Op::Route | Op::Alert | Op::Silence | Op::Monitor => true,
         Op::Contact | Op::Rotation | Op::Policy => true,

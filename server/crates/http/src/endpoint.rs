@@ -1,5 +1,5 @@
 //! Recognizes the endpoints for senders that may be unable to set an `Authorization` header:
-//! inbound webhooks, heartbeat pings and acknowledgment links.
+//! inbound webhooks, heartbeat pings, acknowledgment links and calendar feeds.
 //!
 //! They are recognized before the login, because their credential can be part of the path or body.
 
@@ -43,6 +43,8 @@ pub(super) enum Endpoint<'r> {
     },
     /// `/v1/ack/TOKEN`, or `/v1/ack/TOKEN/call` for the key that is pressed during a call.
     Ack { token: &'r str, is_call: bool },
+    /// `/v1/calendar/SECRET.ics`.
+    Calendar { secret: &'r str },
 }
 
 impl<'r> Endpoint<'r> {
@@ -81,6 +83,9 @@ impl<'r> Endpoint<'r> {
                 token,
                 is_call: path.len() == 3,
             },
+            ["calendar", file] if request.method == "GET" => Endpoint::Calendar {
+                secret: file.strip_suffix(".ics")?,
+            },
             _ => return None,
         })
     }
@@ -96,6 +101,7 @@ impl<'r> Endpoint<'r> {
         matches!(
             self,
             Endpoint::Ack { .. }
+                | Endpoint::Calendar { .. }
                 | Endpoint::Ping {
                     credential: PingCredential::Key(_),
                     ..

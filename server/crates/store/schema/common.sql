@@ -367,6 +367,13 @@ CREATE TABLE rotation (
     definition TEXT NOT NULL -- JSON
 );
 
+-- The secret URL of each account's calendar feed.
+CREATE TABLE calendar (
+    account TEXT PRIMARY KEY REFERENCES account ON DELETE CASCADE,
+    secret TEXT NOT NULL,
+    digest TEXT NOT NULL UNIQUE -- of the secret, so that the time of a lookup reveals nothing
+);
+
 CREATE TABLE silence (
     pattern TEXT NOT NULL,
     tenant TEXT NOT NULL,

@@ -576,6 +576,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Policy(reply) => oncall::policy(reply, &mut rows),
         Reply::Policies(list) => oncall::policies(list, &mut rows),
         Reply::Oncall(reply) => oncall::oncall(reply, &mut rows),
+        Reply::Calendar(reply) => format!("calendar {}", reply.url),
         Reply::PushKey(reply) => format!("pushkey {}", reply.key),
         Reply::Alert(reply) => delivery::alert(reply, &mut rows),
         Reply::Alerts(list) => delivery::alerts(list, &mut rows),

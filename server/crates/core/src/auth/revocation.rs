@@ -17,7 +17,7 @@ use hubbub_persistence::acl;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::Permission;
 use hubbub_store::repository::silences::{self, Silence};
-use hubbub_store::repository::{self, alerts, channels, monitors};
+use hubbub_store::repository::{self, alerts, calendars, channels, monitors};
 use hubbub_store::{Error, Sql, Transaction};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -53,6 +53,7 @@ pub(super) fn write(
     author: &Principal,
 ) -> Result<(i64, Consequences), Error> {
     let cache = delivery.access.cache();
+    revoke_calendars(sql, &cache, changes)?;
     let mut consequences = Consequences::default();
     if !changes.affects_acl() && !changes.revokes_token() {
         return Ok((acl::write(sql, &cache, changes)?, consequences));
@@ -116,6 +117,24 @@ pub(super) fn write(
     }
     consequences.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     Ok((version, consequences))
+}
+
+/// Deletes the calendar feeds of the accounts that `changes` ban, or whose password they revoke.
+fn revoke_calendars(
+    sql: &mut dyn Sql,
+    cache: &AclCache,
+    changes: &AclChanges,
+) -> Result<(), Error> {
+    for key in changes.accounts.keys().chain(changes.bans.keys()) {
+        let new = changes.accounts.get(key).and_then(Option::as_ref);
+        let versions = cache.account(key).zip(new);
+        if versions.is_some_and(|(old, new)| old.password_version != new.password_version)
+            || matches!(changes.bans.get(key), Some(Some(_)))
+        {
+            calendars::delete(sql, key)?;
+        }
+    }
+    Ok(())
 }
 
 /// The permissions before and after a change to access control.

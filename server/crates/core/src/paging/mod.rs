@@ -1,6 +1,7 @@
 //! Commands for alerts, monitors and silences, for who is paged, and for routes.
 
 pub(crate) mod alerts;
+pub(crate) mod calendar;
 pub(crate) mod contacts;
 pub(crate) mod links;
 pub(crate) mod monitors;

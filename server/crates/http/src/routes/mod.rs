@@ -5,6 +5,7 @@
 
 mod ack;
 pub(crate) mod attachments;
+mod calendar;
 pub(crate) mod commands;
 mod inbound;
 pub(crate) mod metrics;
@@ -120,7 +121,7 @@ impl HttpSession {
             .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
     }
 
-    /// Handles an inbound webhook, a ping or an acknowledgment link.
+    /// Handles an inbound webhook, a ping, an acknowledgment link or a calendar feed.
     async fn dispatch_endpoint(
         &mut self,
         endpoint: Endpoint<'_>,
@@ -141,6 +142,7 @@ impl HttpSession {
                 is_call: true,
             } => self.press_key(token, body).await,
             Endpoint::Ack { token, .. } => self.open_ack_link(token, request, body).await,
+            Endpoint::Calendar { secret } => self.calendar(secret, request).await,
         }
     }
 
@@ -575,7 +577,7 @@ impl HttpSession {
         draft.finish()
     }
 
-    /// Runs `work` on the thread that renders templates.
+    /// Runs `work` on the thread that renders templates and calendars.
     async fn render<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, HttpError> + Send + 'static,
@@ -817,7 +819,7 @@ async fn credentials_for(
                 .map(Credentials::token),
             credentials => credentials,
         },
-        Endpoint::Ping { .. } | Endpoint::Ack { .. } => None,
+        Endpoint::Ping { .. } | Endpoint::Ack { .. } | Endpoint::Calendar { .. } => None,
     })
 }
 
@@ -828,7 +830,7 @@ fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
             format: WebhookFormat::PagerDuty,
             ..
         } => pagerduty::error_response,
-        Endpoint::Webhook { .. } => response::error,
+        Endpoint::Webhook { .. } | Endpoint::Calendar { .. } => response::error,
         Endpoint::Ping { .. } => ping::error_response,
         Endpoint::Ack { .. } => ack::error_response,
     }

@@ -48,6 +48,7 @@ fn generate() -> Value {
     api.add_webhooks();
     api.add_pings();
     api.add_ack_links();
+    api.add_calendar_feed();
     for kind in &STREAM_KINDS {
         api.add_stream(kind);
     }
@@ -95,7 +96,7 @@ impl Builder {
         let (method, path) = route.split_once(' ').expect("a route has a method");
         let names = path
             .split('/')
-            .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+            .filter_map(|segment| Some(segment.strip_prefix('{')?.split_once('}')?.0));
         let path_parameter = |name: &str| {
             json!({
                 "name": name,
@@ -407,6 +408,20 @@ impl Builder {
         call["security"] = json!([]);
         call["requestBody"] =
             json!({"content": {"application/x-www-form-urlencoded": {"schema": form}}});
+    }
+
+    fn add_calendar_feed(&mut self) {
+        let feed = self.add(
+            "GET /v1/calendar/{secret}.ics",
+            "calendar_feed",
+            "get the shifts of the rotations, at the URL from the calendar command",
+            json!({"200": text_response("text/calendar", "An iCalendar object (RFC 5545).")}),
+        );
+        feed["security"] = json!([]);
+        feed["parameters"] = json!([
+            parameter("query", "rotation", "The only rotation to include."),
+            parameter("query", "person", "The only account to include."),
+        ]);
     }
 
     /// Adds a subscription endpoint. OpenAPI 3.1 cannot describe streams, so the schema describes a

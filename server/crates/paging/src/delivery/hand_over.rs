@@ -71,10 +71,11 @@ impl Announcer<'_> {
         };
         let mut announced = load(self.sql, name)?;
 
-        // A turn that has ended during a long outage is no longer news.
+        // During a long outage, others may have had their turns.
         let mut previous = announced.person.as_ref();
         let missed = announced.until_ms.max(now_ms - HORIZON_MS)..now_ms - MAX_DELAY_MS;
-        if !missed.is_empty()
+        let is_late = !missed.is_empty();
+        if is_late
             && rotation
                 .shifts(missed)
                 .any(|shift| shift.person != previous)
@@ -87,7 +88,8 @@ impl Announcer<'_> {
         let is_paused = next.is_some_and(|next| next.person == previous);
         let current = shift.person.or(if is_paused { previous } else { None });
         if current != previous {
-            self.announce(rotation, previous, current)?;
+            let outgoing = if is_late { None } else { previous };
+            self.announce(rotation, outgoing, current)?;
         }
 
         let mut due_ms = shift.period.end;

@@ -1,6 +1,7 @@
 //! Routes, alerts, who is paged for them, silences and monitors, as seen by a webhook receiver.
 
 mod alerts;
+mod calendar;
 mod changes;
 mod contacts;
 mod coverage;

@@ -1,0 +1,31 @@
+//! The secrets of calendar feeds. An account, identified by its case-folded name, has at most one.
+
+use crate::{Error, Sql};
+
+/// Stores `secret` with its `digest`, unless the account already has one. Returns the account's secret.
+pub fn ensure(
+    sql: &mut dyn Sql,
+    account: &str,
+    secret: &str,
+    digest: &str,
+) -> Result<String, Error> {
+    let insert = "INSERT INTO calendar (account, secret, digest) VALUES ($1, $2, $3)
+        ON CONFLICT DO NOTHING";
+    sql.execute(insert, &[&account, &secret, &digest])?;
+    sql.query_one(
+        "SELECT secret FROM calendar WHERE account = $1",
+        &[&account],
+    )?
+    .get(0)
+}
+
+/// Returns the account whose secret has this digest.
+pub fn account(sql: &mut dyn Sql, digest: &str) -> Result<Option<String>, Error> {
+    let row = sql.query_opt("SELECT account FROM calendar WHERE digest = $1", &[&digest])?;
+    row.map(|row| row.get(0)).transpose()
+}
+
+/// Deletes an account's secret. Returns `false` if it has none.
+pub fn delete(sql: &mut dyn Sql, account: &str) -> Result<bool, Error> {
+    Ok(sql.execute("DELETE FROM calendar WHERE account = $1", &[&account])? > 0)
+}
