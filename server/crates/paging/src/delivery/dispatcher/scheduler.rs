@@ -440,7 +440,7 @@ mod tests {
         for id in ids.clone() {
             scheduler.finish(id, Pool::Untested, SLOW_SEND, false, now);
         }
-        let again = run(&mut scheduler, destinations, false, now);
+        let again = run(&mut scheduler, ids, false, now);
         let slow = again.iter().filter(|start| start.pool == Pool::Slow);
         assert_eq!(slow.count(), Pool::Slow.size(false));
     }
