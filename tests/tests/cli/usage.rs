@@ -42,7 +42,6 @@ const SUBCOMMANDS: &[&str] = &[
     "policy",
     "route",
     "silence",
-    "silences",
     "monitor",
     "whois",
     "calendar",
