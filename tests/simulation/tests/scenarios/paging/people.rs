@@ -30,6 +30,7 @@ fn person_receives_each_message_once(world: &World) {
 
     ann.call("conversation add team.> notify=all").ok();
     ann.call("conversation add team.ops notify=all").ok();
+    // A route to the same address prevails, so the mention arrives as its message.
     let shortcut = f.webhook("team.ops", "phone", "");
     f.run("publish team.ops plain");
     f.run("publish team.ops for @ann");
@@ -37,7 +38,7 @@ fn person_receives_each_message_once(world: &World) {
     f.wait_until_idle(&shortcut);
     assert_eq!(
         f.sent(&phone),
-        ["alert.opened fire", "mention for @ann", "message plain"]
+        ["alert.opened fire", "message for @ann", "message plain"]
     );
 
     // A new contact method receives the alerts that are already open.

@@ -44,9 +44,9 @@ fn repeats_count_from_the_first_page_that_was_sent(world: &World) {
     f.run("policy set ops channels=ops repeat=7m admins");
     f.run("alert open ops fire");
     world.fast_forward(8 * HOUR + 6 * MINUTE);
-    assert_eq!(f.sent(&pager), ["alert.opened fire"]);
+    assert_eq!(f.pages(&pager), ["alert.opened fire"]);
     world.fast_forward(9 * MINUTE);
-    assert_eq!(f.sent(&pager), ["alert.repeated fire"; 2]);
+    assert_eq!(f.pages(&pager), ["alert.repeated fire"; 2]);
 }
 
 fn page_is_retried_every_minute_and_as_soon_as_its_target_works(world: &World) {

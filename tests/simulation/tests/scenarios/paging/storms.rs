@@ -269,8 +269,8 @@ fn program_gets_every_page_in_the_order_of_priority(world: &World) {
 
     // So do the pages that have waited for their target.
     f.run("policy delete hook");
-    let hook = f.pager("ops", "hook", "");
     f.respond(&hook, Response::RetryAfter(20));
+    let hook = f.pager("ops", "hook", "");
     world.advance(3 * SECOND);
     pipeline(&mut f.operator, storm("open", 1, 4));
     Receiver.take(&hook.path);

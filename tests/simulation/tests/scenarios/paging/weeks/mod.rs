@@ -8,6 +8,7 @@ mod actions;
 mod model;
 
 use crate::fixture::text;
+use hubbub_hub::Timestamp;
 use hubbub_shared::clock;
 use hubbub_shared::names::HUB_ALERTS;
 use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, Receiver, SECOND, World, seeds};
@@ -360,6 +361,13 @@ impl<'a> Week<'a> {
     }
 
     fn check(&mut self) {
+        // A wrong shift must not go unnoticed while no alert happens to page it.
+        let at_s = now_s();
+        let from = Timestamp::from_unix_ms(at_s * 1000);
+        let reply = self.run(&format!("rotations ops from={from} for=1s"));
+        let shift = &reply["rotations"][0]["shifts"][0];
+        assert_eq!(shift["person"], self.model.on_call(at_s).0, "{shift}");
+
         let listed = self.run("alerts")["alerts"].as_array().unwrap().clone();
         let find = |key: &str| listed.iter().find(|alert| alert["key"] == key);
         let assert_reported = |key: &str, subject: &str| {

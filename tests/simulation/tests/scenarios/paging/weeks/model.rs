@@ -151,28 +151,27 @@ impl Model {
         changes.fold(hand_over_s, i64::min)
     }
 
+    pub(super) fn on_call(&self, now_s: i64) -> Account {
+        let mut overrides = self.overrides.values();
+        match overrides.rfind(|(_, period)| period.contains(&now_s)) {
+            Some((account, _)) => *account,
+            None => self.order[self.shift_number(now_s) as usize % self.order.len()],
+        }
+    }
+
     /// Returns the people whom a recipient stands for, if they exist and may read.
     fn readers(&self, recipient: Recipient, now_s: i64) -> Vec<&'static str> {
-        let mut order = self
-            .order
-            .iter()
-            .cycle()
-            .skip(self.shift_number(now_s) as usize);
-        let scheduled = order.next().unwrap();
-        let newest = self
-            .overrides
-            .values()
-            .rfind(|(_, period)| period.contains(&now_s));
-        let on_call = newest.map_or(scheduled, |(account, _)| account);
-
+        let on_call = self.on_call(now_s);
+        let order = self.order.iter().copied().cycle();
+        let mut later = order.skip(self.shift_number(now_s) as usize + 1);
         let accounts = match recipient {
             Recipient::Admins => {
                 let admins = self.people.iter().filter(|(_, person)| person.is_admin);
                 admins.map(|(name, _)| self.account(name)).collect()
             }
             Recipient::Person(account) => vec![account],
-            Recipient::OnCall => vec![*on_call],
-            Recipient::NextOnCall => vec![*order.find(|account| *account != on_call).unwrap()],
+            Recipient::OnCall => vec![on_call],
+            Recipient::NextOnCall => vec![later.find(|account| *account != on_call).unwrap()],
         };
         let may_read = |it: &Account| *it == self.account(it.0) && !self.people[it.0].is_denied;
         accounts
