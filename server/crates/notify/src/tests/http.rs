@@ -97,7 +97,7 @@ fn resolver_blocks_private_addresses_even_with_a_pooled_connection() {
         let request = PostRequest {
             endpoint,
             headers: &[],
-            body: &[],
+            body: Some(&[]),
             network: Network::Public,
             hops: 1,
             deadline: sender.http.deadline(),
