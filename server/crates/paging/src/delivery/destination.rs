@@ -102,9 +102,10 @@ impl Destination {
         }
     }
 
-    /// Returns `false` if the destination receives only pages.
+    /// Returns `false` if the destination receives only pages. Chat must not use up the operator's
+    /// money, or the monthly messages of Pushover.
     pub(crate) fn takes_chat(&self) -> bool {
-        self.definition.after_s == 0 && !self.target.is_paid()
+        self.definition.after_s == 0 && !self.target.is_paid() && !self.target.has_emergencies()
     }
 
     /// Returns `true` if a message passes the priority filter and is outside the quiet hours.
