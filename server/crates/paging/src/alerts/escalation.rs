@@ -19,7 +19,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
-use hubbub_shared::protocol::limits::{MAX_HOPS, RESOLVED_ALERT_TTL};
+use hubbub_shared::protocol::limits::{MAX_HOPS, MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::repository::alerts::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
 use hubbub_store::repository::destinations::{self, MAX_PAGE_PAUSE};
@@ -281,7 +281,7 @@ impl<'a> Pager<'a> {
     }
 
     /// Returns the steps of an alert's policy. A destination counts as failing if it has failed since
-    /// shortly before the round began.
+    /// shortly before the round began, or if the limit of paid pages holds back its first one.
     fn cover(
         &mut self,
         coverage: &mut Coverage<'a>,
@@ -298,6 +298,16 @@ impl<'a> Pager<'a> {
         coverage
             .failing
             .extend(destinations::failing(self.sql, &ids, since_ms)?);
+        let key = alert_job_key(alert.id, DeliveryReason::Opened);
+        let soon_ms = self.now_ms + MIN_PAID_PAGE_INTERVAL.as_millis() as i64;
+        for paid in paged_destinations(&steps).filter(|it| it.target.is_paid()) {
+            let pages = round.pages.get(&paid.definition.fingerprint);
+            if pages.is_some_and(|pages| pages.count == 1)
+                && queue::get(self.sql, paid.id, &key)?.is_some_and(|job| job.due_ms > soon_ms)
+            {
+                coverage.failing.insert(paid.id);
+            }
+        }
         if coverage.failing.is_empty() {
             return Ok(steps);
         }

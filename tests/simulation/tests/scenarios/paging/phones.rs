@@ -12,7 +12,8 @@ simulate!(
     only_a_key_press_acknowledges_a_call,
     paid_pages_are_limited_and_bundled,
     warnings_leave_a_call_for_a_critical_alert,
-    hour_old_call_is_not_retried,
+    held_call_escalates,
+    hour_old_call_is_replaced,
     receipt_acknowledges_the_alert,
     emergency_stops_on_any_server,
 );
@@ -266,7 +267,32 @@ fn warnings_leave_a_call_for_a_critical_alert(world: &World) {
     assert!(sent(CALLS, "Twiml")[0].contains("db is down"));
 }
 
-fn hour_old_call_is_not_retried(world: &World) {
+fn held_call_escalates(world: &World) {
+    let mut f = on_call(world, "1h", &[CALL]);
+    f.run(&format!(
+        "policy set ops person:ann 30m={}",
+        Receiver.url("team")
+    ));
+    for key in ["a", "b"] {
+        open(&mut f, key, 4);
+        world.fast_forward(2 * MINUTE);
+    }
+    assert_eq!(Receiver.take(CALLS).len(), 2);
+    assert!(Receiver.take("team").is_empty());
+
+    open(&mut f, "c", 4);
+    world.advance(3 * SECOND);
+    let keys = Vec::from_iter(
+        Receiver
+            .take("team")
+            .iter()
+            .map(|it| it.json()["alert"]["key"].clone()),
+    );
+    assert_eq!(keys, ["c"]);
+    assert!(Receiver.take(CALLS).is_empty());
+}
+
+fn hour_old_call_is_replaced(world: &World) {
     let mut f = on_call(world, "30m", &[CALL]);
     Receiver.respond(CALLS, Response::Status(503));
     open(&mut f, "db", 5);
@@ -278,12 +304,8 @@ fn hour_old_call_is_not_retried(world: &World) {
     Receiver.respond(CALLS, Response::OK);
     world.fast_forward(HOUR);
     let _f = start(world.hub());
-    world.fast_forward(31 * MINUTE);
-    let calls = sent(CALLS, "Twiml");
-    assert!(
-        calls.len() == 1 && calls[0].contains("Still open: db"),
-        "{calls:?}"
-    );
+    world.advance(15 * SECOND);
+    assert_eq!(Receiver.take(CALLS).len(), 1);
 }
 
 fn receipt_acknowledges_the_alert(world: &World) {

@@ -8,11 +8,12 @@
 //! The bundled pages stay in the queue until the page that counts them is accepted.
 
 use crate::delivery::destination::Destination;
+use crate::delivery::job::paged_alert;
 use hubbub_shared::protocol::limits::{
     MAX_CALLS_PER_WINDOW, MAX_SMS_PER_WINDOW, MIN_PAID_PAGE_INTERVAL, PAID_PAGE_WINDOW,
 };
-use hubbub_store::repository::destinations;
 use hubbub_store::repository::queue::{self, Job, Lease};
+use hubbub_store::repository::{alerts, destinations};
 use hubbub_store::{Error, Sql};
 
 /// The interval at which a bucket regains one page.
@@ -29,7 +30,7 @@ const MAX_WAIT_MS: i64 = 30_000;
 const MAX_SENDERS: usize = 4;
 
 /// Pages below this priority leave the last call or text message of a window to the others.
-const RESERVED_PRIORITY: u8 = 4;
+const RESERVED_PRIORITY: u8 = 5;
 
 /// Takes a token for a page with this priority, which has been claimed from a destination's queue. Returns
 /// the other pages that it must count, because the tokens do not suffice for them.
@@ -118,7 +119,16 @@ fn admit_paid(
         && until_ms > now_ms
     {
         queue::release(sql, &[job.lease])?;
-        destinations::hold_pages(sql, destination.id, priority, None, until_ms)?;
+        let held = destinations::hold_pages(sql, destination.id, priority, None, until_ms)?;
+        if until_ms > now_ms + interval_ms {
+            // Their alerts must not wait that long for the next recipient.
+            let ids: Vec<_> = held.iter().map(|lease| lease.job).collect();
+            for job in queue::load(sql, &ids)? {
+                if let Some(alert) = job.key.as_deref().and_then(paged_alert) {
+                    alerts::set_timer(sql, alert, priority, now_ms)?;
+                }
+            }
+        }
         return Ok(None);
     }
 

@@ -278,9 +278,12 @@ fn decide(
     let channel = delivery.source(job);
     let now_ms = recorder.now_ms;
     let age_ms = now_ms - job.created_ms;
-    let is_stale_call = destination.target.is_paid() && age_ms >= MAX_PAID_AGE_MS;
+    if destination.target.is_paid() && age_ms >= MAX_PAID_AGE_MS {
+        // If its alert is still open, a page with the current text takes its place.
+        return Ok(Decision::Cancel(Some("it is an hour old".to_owned())));
+    }
     let is_stale_test = matches!(delivery.subject, JobSubject::Test) && age_ms > hand_over::LEAD_MS;
-    if is_stale_call || is_stale_test || watchdog::is_stale_ping(job, now_ms) {
+    if is_stale_test || watchdog::is_stale_ping(job, now_ms) {
         return Ok(Decision::Cancel(None));
     }
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());

@@ -66,6 +66,8 @@ struct Batch {
     attempts: Vec<(Attempt, SendOutcome)>,
     /// The jobs to return to their queues unsent.
     released: Vec<Lease>,
+    /// The destination of each page among them.
+    refunds: Vec<Arc<Destination>>,
     renewed: Vec<Lease>,
     /// The destinations to claim jobs for, each with the number of jobs.
     claims: Vec<(DestinationId, usize, Buckets)>,
@@ -92,6 +94,9 @@ impl Batch {
         sql.set_urgency(Urgency::Critical)?;
         lock_hub(sql)?;
         queue::release(sql, &self.released)?;
+        for destination in &self.refunds {
+            bundle::refund(sql, destination)?;
+        }
         queue::extend(sql, &self.renewed, LEASE_DURATION)?;
 
         let table = cache.current_table(sql)?;
@@ -168,6 +173,9 @@ impl Dispatcher {
             let now = clock::now();
             for Claimed { attempt, .. } in self.scheduler.take_stale(self.is_stopping, now) {
                 self.pending.released.push(attempt.lease);
+                if attempt.is_page() {
+                    self.pending.refunds.push(attempt.destination);
+                }
             }
             for start in self.scheduler.take_starts(now) {
                 self.start_send(start);
@@ -377,6 +385,7 @@ impl Dispatcher {
                 .attempts
                 .splice(..0, batch.attempts.iter().cloned());
             self.pending.released.extend(&batch.released);
+            self.pending.refunds.extend(batch.refunds.iter().cloned());
             self.commit_at = now + POLL_INTERVAL / 2;
             return;
         };
