@@ -1,5 +1,5 @@
 //! Follows the emergency messages that ring on phones: an acknowledgment in the app acknowledges
-//! the alert, and a message stops once its alert no longer pages.
+//! the alert, and a message stops once its alert no longer pages its recipient.
 //!
 //! A timer that is left alone fires again when its lease expires, which is the polling interval.
 
@@ -8,6 +8,7 @@ use futures::{StreamExt, stream};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_notify::EMERGENCY_DURATION;
+use hubbub_paging::delivery::coverage::Coverage;
 use hubbub_paging::delivery::emergency::EmergencyTimer;
 use hubbub_runtime::rt;
 use hubbub_shared::message::alert::AlertState;
@@ -50,11 +51,11 @@ impl Server {
             let now_ms = repository::now_ms(sql)?;
             let table = service.current_table(sql)?;
             let should_ring = alerts::get(sql, alert)?.is_some_and(|alert| {
-                let channel = Some(&*alert.channel);
+                let coverage = Coverage::new(&table, &service.access);
+                let paged = coverage.paged(&alert.channel, alert.priority, now_ms);
                 alert.state() == AlertState::Open
                     && table.silenced_until(&alert.channel, now_ms).is_none()
-                    && (table.get(destination))
-                        .is_some_and(|it| it.authorize(channel, &service.access, now_ms).is_ok())
+                    && paged.iter().any(|it| it.id == destination)
             });
             Ok((should_ring, now_ms))
         });

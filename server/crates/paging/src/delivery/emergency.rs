@@ -45,14 +45,17 @@ impl EmergencyTimer {
     }
 
     /// Sets the timer before its message is sent, so that the message is canceled even if this
-    /// server crashes. The timer of an earlier message stays until the new one has a receipt.
+    /// server crashes. The receipt of an earlier message stays until the new one has one.
     pub(super) fn start(&self, sql: &mut dyn Sql, now_ms: i64) -> Result<Emergency, Error> {
         let timers = queue::open(sql, TIMER_QUEUE)?;
-        let is_ringing = queue::get(sql, timers, &self.tag)?.is_some();
-        if !is_ringing {
-            let sending_ms = (SEND_TIMEOUT + LEASE_DURATION).as_millis() as i64;
-            self.set(sql, now_ms + sending_ms)?;
-        }
+        let earlier = queue::get(sql, timers, &self.tag)?;
+        let is_ringing = earlier.is_some();
+        let earlier = earlier.and_then(|job| serde_json::from_str::<Self>(&job.metadata).ok());
+        let sending_ms = (SEND_TIMEOUT + LEASE_DURATION).as_millis() as i64;
+        earlier
+            .as_ref()
+            .unwrap_or(self)
+            .set(sql, now_ms + sending_ms)?;
         Ok(Emergency {
             tag: self.tag.clone(),
             is_ringing,

@@ -350,9 +350,11 @@ fn emergency_stops_on_any_server(world: &World) {
         ("a", "alert ack ops key=a"),
         ("b", "alert resolve ops key=b"),
         ("c", "silence ops 1m"),
-        ("d", &delete),
+        ("d", "policy set ops admins"),
+        ("e", &delete),
     ] {
         let mut f = start(world.hub());
+        f.run("policy set ops person:ann");
         Receiver.take(PUSHES);
         open(&mut f, key, 5);
         let push = form(&Receiver.next(PUSHES));
