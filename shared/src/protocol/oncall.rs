@@ -381,7 +381,8 @@ pub struct OncallReply {
     /// The rotations, each with its current and its next shift. With a channel, only those of its
     /// policy.
     pub rotations: Vec<RotationInfo>,
-    /// The problems of those policies in the next two weeks, worst first.
+    /// The problems in the next two weeks, worst first. With a channel, those of the policies that
+    /// match it.
     pub problems: Vec<CoverageProblem>,
     /// When the silence that covers the channel at that time ends (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -122,11 +122,12 @@ fn print_change(reply: &PolicyReply, out: &mut Output) -> Result<(), Failure> {
     }
 
     // The warning covers all policies, but names only the problems that are new.
-    if reply.warning.is_some() {
-        return print_problems(out, reply.warning.as_deref());
-    }
-    for problem in &reply.problems {
-        print_problems(out, Some(&problem.to_string()))?;
+    print_problems(out, reply.warning.as_deref())?;
+    let warning = reply.warning.as_deref().unwrap_or_default();
+    for problem in reply.problems.iter().map(ToString::to_string) {
+        if !warning.contains(&problem) {
+            print_problems(out, Some(&problem))?;
+        }
     }
     Ok(())
 }

@@ -117,6 +117,14 @@ async fn describe(
         let silenced_ms = channel
             .as_ref()
             .and_then(|channel| table.silenced_until(channel, at_ms));
+        // At other times or priorities, the channel follows other policies.
+        let is_relevant = |policy: &&Policy| {
+            policies.contains(policy)
+                || channel
+                    .as_ref()
+                    .is_some_and(|name| policy.matching_pattern(name).is_some())
+        };
+        let relevant: Vec<_> = table.policies.iter().filter(is_relevant).collect();
         let mut reply = OncallReply {
             at: lists::time(at_ms),
             policies: policies.iter().map(policy).collect(),
@@ -128,7 +136,7 @@ async fn describe(
                 .collect(),
             problems: viewer.problems(
                 &Forecast::new(sql, &table, &call.server.access, now_ms)?,
-                &policies,
+                &relevant,
             ),
             silenced_until: silenced_ms.map(lists::time),
             truncated: false,
