@@ -161,7 +161,13 @@ fn person(call: &OwnedCall) -> Result<(Box<str>, u64)> {
 /// manage it.
 fn find(call: &OwnedCall, table: &DeliveryTable) -> Result<Option<Arc<Destination>>> {
     if let Some(id) = arguments::id(&call.command(), "target") {
-        let may_manage = |name: &str| call.is_admin() || call.is_own_account(name);
+        let named = call.command().text("person")?;
+        let may_manage = |name: &str| {
+            (call.is_admin() || call.is_own_account(name))
+                && named
+                    .as_ref()
+                    .is_none_or(|named| named.eq_ignore_ascii_case(name))
+        };
         let contact = table.get(id as DestinationId);
         return Ok(contact
             .filter(|it| it.person().is_some_and(may_manage))
