@@ -27,6 +27,7 @@ use hubbub_store::repository::monitors;
 use hubbub_store::repository::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql};
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 /// How far ahead the timer of an alert is set if nothing is pending.
 const IDLE_MS: i64 = 86_400_000;
@@ -427,9 +428,13 @@ impl<'a> Pager<'a> {
             let filter = &destination.filter;
             let fingerprint = &destination.definition.fingerprint;
             // A page to the same address may have withheld the text of a private channel.
-            let is_withheld =
-                destination.source().is_some() && self.access.is_private(&alert.channel);
-            let is_paged = round.pages.contains_key(fingerprint) && !is_withheld;
+            let is_withheld = |it: &Arc<Destination>| {
+                it.definition.fingerprint == *fingerprint
+                    && self.table.withholds(it, &alert.channel, self.access)
+            };
+            let is_paged = round.pages.contains_key(fingerprint)
+                && !(self.access.is_private(&alert.channel)
+                    && self.table.destinations().any(is_withheld));
             if alert.priority < filter.min_priority() || is_paged {
                 continue;
             }
