@@ -45,6 +45,7 @@ fn person_receives_each_message_once(world: &World) {
     let pager = f.contact("ann", "pager", "");
     assert_eq!(summary(&f.next(&pager)), "alert.opened fire");
     f.run("alert ack team.ops");
+    assert_eq!(f.sent(&shortcut), ["alert.acked fire"]);
 
     // A flood collapses, but does not swallow a direct message.
     f.respond(&phone, Response::RetryAfter(3_600));
