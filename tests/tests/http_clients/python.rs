@@ -170,7 +170,7 @@ fn httpx_sse_receives_events() {
 #[test]
 fn icalendar_and_zoneinfo_agree_with_a_year_of_the_calendar_feed() {
     let hub = Hub::start();
-    python("calendar_feed.py", &[&url(&hub, ""), hub.token()])
+    python("calendar_feed.py", &[&url(&hub, ""), &hub.token()])
         .finish()
         .ok();
 }
