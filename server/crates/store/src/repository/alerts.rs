@@ -619,7 +619,10 @@ pub fn page_summaries(
     sql: &mut dyn Sql,
     alert: &Alert,
 ) -> Result<HashMap<String, PageSummary>, Error> {
-    let select = "SELECT fingerprint, count, first_ms, updated_ms, last_step FROM (
+    let select = "SELECT fingerprint, count, first_ms,
+            CASE WHEN state = 'canceled' AND error IS NOT NULL THEN queued_ms ELSE updated_ms END,
+            last_step
+        FROM (
             SELECT count(*) AS count, min(updated_ms) AS first_ms, max(id) AS last,
                 max(step) AS last_step
             FROM alert_delivery WHERE alert = $1 AND round = $2 AND step >= 0 GROUP BY fingerprint
