@@ -53,6 +53,9 @@ pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
 /// Stores a silence, replacing any with the same identity.
 pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
     delete(sql, silence)?;
+    // If the clock were set back, a silence that has ended could get the same start as this one.
+    let ended = "DELETE FROM silence WHERE pattern = $1 AND until_ms <= now_ms()";
+    sql.execute(ended, &[&silence.pattern])?;
     let insert = "INSERT INTO silence
             (pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8)";
