@@ -285,6 +285,8 @@ pub const MAX_SILENCES: usize = 1_000;
 pub const MAX_SILENCES_PER_TENANT: usize = 100;
 /// The longest that non-admins can silence a channel in advance, if the hub has accounts.
 pub const MAX_MEMBER_SILENCE: Duration = Duration::from_secs(86_400);
+/// The total time for which non-admins may have silenced a channel in advance.
+pub const MAX_MEMBER_SILENCE_TOTAL: Duration = Duration::from_secs(3 * 86_400);
 /// Silences that are less than this apart count as one toward [`MAX_MEMBER_SILENCE`].
 pub const MIN_SILENCE_GAP: Duration = Duration::from_secs(3_600);
 /// The longest silence, escalation delay, heartbeat interval or grace period.

@@ -16,6 +16,7 @@ use hubbub_paging::oncall::policy::Recipient;
 use hubbub_persistence::acl;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::limits::MAX_MEMBER_SILENCE;
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::repository::{self, alerts, calendars, channels, monitors};
 use hubbub_store::{Error, Sql, Transaction};
@@ -169,6 +170,21 @@ impl Comparison<'_> {
         allows(self.before) && !allows(self.after())
     }
 
+    /// Returns `true` if only an admin could set what remains of a silence, and its author stops being
+    /// one.
+    fn needs_lost_role(&self, author: &Principal, silence: &Silence) -> bool {
+        let remaining_ms = silence.until_ms - silence.since_ms.max(self.now_ms);
+        let is_admin = |access: &AccessControl| {
+            let cache = access.cache();
+            let account = author.account().and_then(|id| cache.account(&id.name));
+            account.is_some_and(|account| account.role == Role::Admin)
+        };
+        (silence.pattern.starts_with(['*', '>'])
+            || remaining_ms > MAX_MEMBER_SILENCE.as_millis() as i64)
+            && is_admin(self.before)
+            && !is_admin(self.after())
+    }
+
     /// Returns `true` if `owner` makes the change and is not an admin. Reporting the effects on its
     /// own monitors would let it fill the inboxes of the admins.
     fn is_own_change(&self, owner: &Principal) -> bool {
@@ -206,11 +222,12 @@ impl Comparison<'_> {
         for (pattern, silence) in table.silences(self.now_ms) {
             let principal = serde_json::from_str(&silence.principal).unwrap_or_default();
             let permissions = silence_permissions(pattern);
-            if self.loses(&principal, &permissions, pattern.as_str()) {
+            let is_demoted = self.needs_lost_role(&principal, silence);
+            if is_demoted || self.loses(&principal, &permissions, pattern.as_str()) {
                 silences::delete(sql, silence)?;
                 consequences.lifted.push(silence.clone());
                 let account = Principal::without_credential(&principal);
-                let change = if self.loses(&account, &permissions, pattern.as_str()) {
+                let change = if is_demoted || self.loses(&account, &permissions, pattern.as_str()) {
                     format!("lifted, because {principal} lost access")
                 } else {
                     format!("lifted, because {principal} set it with a revoked password or token")

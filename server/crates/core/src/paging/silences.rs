@@ -16,7 +16,8 @@ use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_MEMBER_SILENCE, MAX_SILENCES, MAX_SILENCES_PER_TENANT, MIN_SILENCE_GAP,
+    MAX_MEMBER_SILENCE, MAX_MEMBER_SILENCE_TOTAL, MAX_SILENCES, MAX_SILENCES_PER_TENANT,
+    MIN_SILENCE_GAP,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::repository::silences::{self, Silence};
@@ -337,6 +338,14 @@ fn check_member_limits(
         .chain([new])
         .collect();
     related.sort_by_key(|silence| silence.since_ms);
+
+    let total_ms: i64 = related
+        .iter()
+        .map(|it| it.until_ms - it.since_ms.max(now_ms))
+        .sum();
+    if total_ms > MAX_MEMBER_SILENCE_TOTAL.as_millis() as i64 {
+        return deny("only admins can plan more than 3d of silence for a channel");
+    }
 
     // Find the run of silences that includes the new one.
     let mut run = 0..0;

@@ -145,6 +145,21 @@ fn members_silence_at_most_a_day(world: &World) {
 
     f.run("account delete ann");
     assert_eq!(periods(&mut f), ["02T14:00 03T02:00", "01T00:00 31T00:00"]);
+
+    for day in [3, 5, 7] {
+        bob.call(&format!("silence web 1d from=2035-02-0{day}T00:00Z"))
+            .ok();
+    }
+    assert_eq!(bob.call("silence web 1h").code(), "not-allowed");
+
+    // What only an admin may set ends with the role.
+    root.call("silence db 1h").ok();
+    f.run("account add other role=admin");
+    let warning = f.run("account change root role=member")["warning"].to_string();
+    assert!(
+        warning.contains("silence/> was lifted") && !warning.contains("silence/db"),
+        "{warning}"
+    );
 }
 
 fn silence_is_announced_to_those_whom_it_affects(world: &World) {
