@@ -23,6 +23,8 @@ use std::sync::Arc;
 pub(super) const LEAD_MS: i64 = 3_600_000;
 /// How long after the end of a shift its person is still told.
 const MAX_DELAY_MS: i64 = 3_600_000;
+/// The pause after a notice or a test, so that many short overrides cannot flood anybody.
+const PAUSE_MS: i64 = 60_000;
 /// The longest period that is searched for a hand-over.
 const HORIZON_MS: i64 = 32 * DAY_MS;
 /// The start of a timer's key. The rest is the case-folded name of its rotation.
@@ -35,8 +37,10 @@ struct Announced {
     person: Option<AccountId>,
     /// Until when that was going to hold, at least.
     until_ms: i64,
-    /// The person who was last tested, and the start of their shift.
-    tested: Option<(AccountId, i64)>,
+    /// The people who were tested within [`LEAD_MS`], and when.
+    tested: Vec<(AccountId, i64)>,
+    /// When the latest notice or test was sent.
+    sent_ms: i64,
 }
 
 /// A transaction that holds the hub lock, and the state that it needs to announce hand-overs.
@@ -70,6 +74,13 @@ impl Announcer<'_> {
             return queue::cancel_timers(self.sql, TIMER_QUEUE, &[format!("{KEY_PREFIX}{name}")]);
         };
         let mut announced = load(self.sql, name)?;
+        let pause = announced.sent_ms..announced.sent_ms + PAUSE_MS;
+        if pause.contains(&now_ms) {
+            return set_timer(self.sql, name, &announced, Some(pause.end));
+        }
+        announced
+            .tested
+            .retain(|(_, at_ms)| (0..LEAD_MS).contains(&(now_ms - at_ms)));
 
         // During a long outage, others may have had their turns.
         let mut previous = announced.person.as_ref();
@@ -90,6 +101,7 @@ impl Announcer<'_> {
         if current != previous {
             let outgoing = if is_late { None } else { previous };
             self.announce(rotation, outgoing, current)?;
+            announced.sent_ms = now_ms;
         }
 
         let mut due_ms = shift.period.end;
@@ -98,12 +110,12 @@ impl Announcer<'_> {
             && let Some(person) = next.person
         {
             let start_ms = next.period.start;
-            let tested = Some((person.clone(), start_ms));
             if now_ms < start_ms - LEAD_MS {
                 due_ms = start_ms - LEAD_MS;
-            } else if announced.tested != tested {
+            } else if announced.tested.iter().all(|(other, _)| other != person) {
                 self.test(rotation, person, start_ms)?;
-                announced.tested = tested;
+                announced.tested.push((person.clone(), now_ms));
+                announced.sent_ms = now_ms;
             }
         }
 

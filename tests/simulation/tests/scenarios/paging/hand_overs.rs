@@ -7,6 +7,7 @@ use hubbub_tests::environment::receiver::{Request, Response};
 simulate!(
     hand_over_is_announced_once_by_several_servers,
     weekly_hours_do_not_interrupt_a_turn,
+    short_overrides_flood_nobody,
     only_the_current_turn_is_announced_after_an_outage,
     hand_over_is_announced_after_the_clock_is_set_back,
     admins_learn_before_the_shift_that_no_method_works,
@@ -83,6 +84,18 @@ fn hand_over_is_announced_once_by_several_servers(world: &World) {
             .sql("SELECT key FROM job WHERE key LIKE 'rotation:%'")
             .is_empty()
     );
+}
+
+fn short_overrides_flood_nobody(world: &World) {
+    let mut f = start(world, "");
+    for _ in 0..100 {
+        f.run("rotation override ops for=1s bob");
+        world.advance(3 * SECOND);
+    }
+    for name in ["ann", "bob"] {
+        let count = Receiver.take(name).len();
+        assert!(count <= 7, "{name} got {count}");
+    }
 }
 
 fn weekly_hours_do_not_interrupt_a_turn(world: &World) {

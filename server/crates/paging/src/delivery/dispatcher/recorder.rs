@@ -327,12 +327,14 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Has the admins alerted if every tested contact method of the same person is failing.
+    /// Has the admins alerted if every tested contact method of the same person is failing, other
+    /// than those that only priority 5 uses.
     fn record_failed_test(&mut self, contact: &Destination) -> Result<(), Error> {
         let contacts = self.table.contacts_of(contact.person().unwrap_or_default());
-        let tested = contacts
-            .iter()
-            .filter(|it| hand_over::is_tested(it, self.now_ms));
+        let tested = contacts.iter().filter(|it| {
+            hand_over::is_tested(it, self.now_ms)
+                && it.filter.min_priority() <= DEFAULT_ALERT_PRIORITY
+        });
         let ids: Vec<_> = tested.map(|it| it.id).collect();
         if destinations::failing(self.sql, &ids, 0)?.len() == ids.len() {
             for id in ids {
