@@ -9,7 +9,7 @@ use hubbub_paging::delivery::coverage::{Coverage, Reach};
 use hubbub_paging::delivery::forecast::{Forecast, example_channel};
 use hubbub_paging::oncall::policy::{Policy, Recipient};
 use hubbub_paging::oncall::rotation::{Rotation, Shift};
-use hubbub_paging::time::Zone;
+use hubbub_paging::time::{Filter, Zone};
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case};
@@ -118,11 +118,19 @@ async fn describe(
             .as_ref()
             .and_then(|channel| table.silenced_until(channel, at_ms));
         // At other times or priorities, the channel follows other policies.
+        let matches = |policy: &Policy| {
+            channel
+                .as_ref()
+                .is_some_and(|name| policy.matching_pattern(name).is_some())
+        };
+        let has_default = !table
+            .policies
+            .iter()
+            .any(|it| matches(it) && it.filter == Filter::default());
         let is_relevant = |policy: &&Policy| {
             policies.contains(policy)
-                || channel
-                    .as_ref()
-                    .is_some_and(|name| policy.matching_pattern(name).is_some())
+                || matches(policy)
+                || has_default && policy.channels.is_empty()
         };
         let relevant: Vec<_> = table.policies.iter().filter(is_relevant).collect();
         let mut reply = OncallReply {
