@@ -433,8 +433,6 @@ pub(crate) fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
 /// The arguments that are sent as JSON numbers. Other arguments remain strings even if they look
 /// numeric, because a client can be named `7`.
 const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms", "alert_id"];
-/// The arguments that are sent as JSON booleans.
-const BOOLEAN_ARGS: &[&str] = &["dry_run", "immediately"];
 
 fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
     let mut args = Map::new();
@@ -444,11 +442,6 @@ fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
         };
         let value = match text.parse::<u64>() {
             Ok(number) if NUMERIC_ARGS.contains(&arg.name) => Value::from(number),
-            _ if BOOLEAN_ARGS.contains(&arg.name)
-                && let Ok(flag) = command.flag(arg.name) =>
-            {
-                Value::from(flag)
-            }
             _ if arg.kind == ArgKind::Words => text::split_arguments(text).collect(),
             _ => Value::from(*text),
         };

@@ -631,12 +631,16 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Returns an optional boolean argument. The text encoding also accepts `on` and `off`.
+    /// Returns an optional boolean argument. It may also be a string, and `on` or `off`.
     pub fn flag(&self, name: &str) -> Result<Option<bool>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
-            Some(Value::Text("on" | "true") | Value::Json("true")) => Ok(Some(true)),
-            Some(Value::Text("off" | "false") | Value::Json("false")) => Ok(Some(false)),
+            Some(Value::Text("on" | "true") | Value::Json("true" | r#""on""# | r#""true""#)) => {
+                Ok(Some(true))
+            }
+            Some(
+                Value::Text("off" | "false") | Value::Json("false" | r#""off""# | r#""false""#),
+            ) => Ok(Some(false)),
             Some(Value::Text(raw) | Value::Json(raw)) => {
                 Err(self.invalid_argument(name, "true or false", raw))
             }
