@@ -218,9 +218,15 @@ impl Rotation {
         now_ms: i64,
     ) -> Option<u64> {
         let shift = self.shift_at(period.start.max(now_ms));
+        // An override that begins now ends a little later each time that its command is repeated.
+        let slack_ms = if period.start == now_ms {
+            ((period.end - now_ms) / 100).min(60_000)
+        } else {
+            0
+        };
         if shift.override_id.is_some()
             && shift.person == Some(&person)
-            && shift.period.end >= period.end
+            && shift.period.end + slack_ms >= period.end
         {
             return None;
         }
