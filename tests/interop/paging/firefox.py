@@ -189,7 +189,7 @@ def main():
     # A subscription that is requested before the handshake never completes.
     wait_until("Firefox to connect to the push service", lambda: autopush.browser)
 
-    firefox.call("WebDriver:Navigate", url=f"{HUB}/?alerts")
+    firefox.call("WebDriver:Navigate", url=f"{HUB}/?contacts")
     firefox.fill("name", NAME)
     firefox.fill("password", PASSWORD)
     firefox.click("Log in")
