@@ -6,7 +6,7 @@
 /** @import { Field } from "./edit-form.js" */
 
 import { el, linkButton, svg } from "../../lib/dom.js";
-import { renderCopyable } from "../delivery/parts.js";
+import { copyable } from "../delivery/controls.js";
 import { openEditForm } from "./edit-form.js";
 import { ACTION_COLUMN, formatExpiry, Section } from "./section.js";
 
@@ -54,7 +54,7 @@ function renderLink({ url, qrRows }) {
         {},
         "Send this link to one person, or let them scan the code. It is shown only once.",
       ),
-      renderCopyable(url),
+      copyable(url),
       isLoopback && el("p", { class: "warning" }, warning),
     ),
   );

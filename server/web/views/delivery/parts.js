@@ -4,7 +4,7 @@
 /** @import { Badge } from "./descriptions.js" */
 
 import { channelKey, urlOf } from "../../core/names.js";
-import { el, linkButton } from "../../lib/dom.js";
+import { el } from "../../lib/dom.js";
 import { formatDateTime, formatRelative } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
 
@@ -38,22 +38,6 @@ export const timedFact = (prefix, timestamp, suffix = "") =>
  */
 export const renderFacts = (...facts) =>
   el("p", { class: "facts" }, ...facts.map((fact) => fact && el("span", {}, fact)));
-
-/**
- * Renders a value with a button that copies it.
- * @param {string} value
- */
-export function renderCopyable(value) {
-  const code = el("code", {}, value);
-  const button = linkButton("Copy", async () => {
-    getSelection()?.selectAllChildren(code);
-    // The Clipboard API is missing on a hub without HTTPS.
-    if (isSecureContext) await navigator.clipboard.writeText(value);
-    else if (!document.execCommand("copy")) return;
-    button.textContent = "Copied";
-  });
-  return el("p", { class: "copyable" }, code, button);
-}
 
 /**
  * @param {string} title

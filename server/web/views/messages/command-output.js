@@ -6,7 +6,7 @@ import { el } from "../../lib/dom.js";
 import { formatDateTime, formatInterval } from "../../lib/format.js";
 import { isObject, MAX_PAYLOAD_LENGTH, sanitizePayload } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
-import { renderCopyable } from "../delivery/parts.js";
+import { copyable } from "../delivery/controls.js";
 
 const MAX_ROWS = 100;
 const MAX_COLUMNS = 16;
@@ -113,7 +113,7 @@ export function renderCommandOutput({ result, error }) {
       continue;
     }
     if (key === "link") {
-      tables.push(renderCopyable(formatValue(value)));
+      tables.push(el(...copyable(formatValue(value))));
       continue;
     }
     if (!isRecordList(value)) {
