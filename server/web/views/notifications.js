@@ -26,6 +26,10 @@ const CLOSE_DELAY_MS = 250;
 const PAGE_WAIT_MS = 1500;
 /** An alert that has rung within this time does not ring again. */
 const MIN_RING_INTERVAL_MS = 20_000;
+/** How long a tab stands by in case another one cannot ring. */
+const RING_STANDBY_MS = 3000;
+/** Older knowledge of the device's state is not trusted. A hidden tab does not refresh it. */
+const MAX_CONTACT_AGE_MS = 90_000;
 
 /**
  * Announces text to screen readers.
@@ -40,20 +44,41 @@ export function announce(text) {
  * @param {ReadonlyState} state
  */
 function receivesPushes({ device, delivery }) {
+  if (Date.now() - delivery.contactsLoadedAt > MAX_CONTACT_AGE_MS) return false;
   const contact = delivery.contacts.items.find(({ id }) => id === device.contactId);
   if (!contact || !canBePaged(contact)) return false;
   return !contact.after_s && !contact.hours && (contact.priority ?? 1) === 1;
 }
 
-/** Plays a short tone. Browsers permit that only once the user has interacted with the page. */
+/** Plays a short tone, and returns whether it could. That needs an earlier interaction with the page. */
 function beep() {
-  if (!navigator.userActivation?.hasBeenActive) return;
+  if (!navigator.userActivation?.hasBeenActive) return false;
   const audio = new AudioContext();
   const tone = new OscillatorNode(audio, { frequency: 880 });
   tone.connect(new GainNode(audio, { gain: 0.2 })).connect(audio.destination);
   tone.onended = () => audio.close();
   tone.start();
   tone.stop(audio.currentTime + 0.5);
+  return true;
+}
+
+/**
+ * Lets the tabs try to ring one after the other, until one has. Without HTTPS, there are no locks and
+ * each tab rings.
+ * @param {string} tag
+ * @param {() => boolean} ring Returns whether it has rung.
+ */
+async function ringInOneTab(tag, ring) {
+  // A hidden tab may release its lock late, which must not hold back the next page.
+  const name = `${tag} ${Math.floor(Date.now() / MIN_RING_INTERVAL_MS)}`;
+  const signal = AbortSignal.timeout(RING_STANDBY_MS);
+  try {
+    await navigator.locks.request(name, { signal }, async () => {
+      if (ring()) await new Promise((resolve) => setTimeout(resolve, MIN_RING_INTERVAL_MS));
+    });
+  } catch {
+    if (!signal.aborted) ring();
+  }
 }
 
 /**
@@ -163,13 +188,16 @@ export function installNotifications({ state, actions, on }) {
     if (!claimRing(tag) || receivesPushes(state)) return;
     const options = { body: singleLine(summary), tag, requireInteraction: true, renotify: true };
     const open = () => actions.navigation.navigate(alertUrl(alert_id));
-    try {
-      if (Notification.permission !== "granted") beep();
-      else show(`You are paged for ${channel}`, options, { key: "", id: tag }, open);
-    } catch {
-      // Mobile browsers have no notifications outside a service worker.
-      beep();
-    }
+    ringInOneTab(tag, () => {
+      try {
+        if (Notification.permission !== "granted") return beep();
+        show(`You are paged for ${channel}`, options, { key: "", id: tag }, open);
+        return true;
+      } catch {
+        // Mobile browsers have no notifications outside a service worker.
+        return beep();
+      }
+    });
   });
   on("change", () => {
     const tags = state.delivery.pages.map(({ alert_id }) => `alert-${alert_id}`);

@@ -32,10 +32,12 @@ import { isDeliveryPage } from "../names.js";
  * @property {Listing<CoverageProblem>} problems
  * @property {Listing<RotationInfo>} rotations With their shifts in the next two weeks.
  * @property {Listing<ContactInfo>} contacts The user's own.
+ * @property {number} contactsLoadedAt When `contacts` was last fetched, in Unix milliseconds.
  * @property {Listing<ContactInfo>} othersContacts For an admin: those of the person in the URL, or
  *   else everybody's.
  * @property {string[]} contactKinds The kinds of contact method that are set up on this hub.
  * @property {PageEvent[]} pages The pages of the user whose alerts are still open, worst first.
+ * @property {number} morePages How many other alerts came with pages that have ended, and may be open.
  */
 
 const PAGE_POLL_INTERVAL_MS = 3000;
@@ -63,9 +65,11 @@ export const createDeliveryData = () => ({
   problems: emptyListing(),
   rotations: emptyListing(),
   contacts: emptyListing(),
+  contactsLoadedAt: 0,
   othersContacts: emptyListing(),
   contactKinds: [],
   pages: [],
+  morePages: 0,
 });
 
 export class DeliveryController {
@@ -123,6 +127,7 @@ export class DeliveryController {
 
   dismissPages() {
     this.#store.state.delivery.pages = [];
+    this.#store.state.delivery.morePages = 0;
     this.#store.emit("change");
   }
 
@@ -193,12 +198,17 @@ export class DeliveryController {
     return this.#execute("monitor", { ...monitor, action: "add" });
   }
 
+  /** @param {string} match A channel, a pattern or an MQTT topic. */
+  async fetchMonitors(match) {
+    return (await this.#connection.request("monitors", { match })).monitors;
+  }
+
   /**
    * Returns the latest runs of a monitor, newest first.
    * @param {string} channel
    */
   async fetchRuns(channel) {
-    const { monitors } = await this.#connection.request("monitors", { match: channel });
+    const monitors = await this.fetchMonitors(channel);
     return monitors.find((monitor) => monitor.channel === channel)?.runs ?? [];
   }
 
@@ -291,8 +301,14 @@ export class DeliveryController {
       const reply = await request("alerts", { alert_id: page.alert_id }).catch(() => null);
       if (!reply || reply.alerts[0]?.state === "open") return;
       delivery.pages = delivery.pages.filter((other) => other !== page);
+      delivery.morePages = Math.max(delivery.morePages, page.more);
     });
     await Promise.all([load(delivery.unresolved, "alerts", request("alerts")), ...checks]);
+
+    const { items, isLoaded, isTruncated, error } = delivery.unresolved;
+    if (!isLoaded || isTruncated || error) return;
+    const open = items.filter(({ state }) => state === "open");
+    delivery.morePages = Math.min(delivery.morePages, open.length);
   }
 
   /** @param {string} person The user's account. */
@@ -302,6 +318,7 @@ export class DeliveryController {
     await load(delivery.contacts, "contacts", reply);
     const { contacts, available } = (await reply.catch(() => null)) ?? {};
     if (!contacts || !available) return;
+    delivery.contactsLoadedAt = Date.now();
     delivery.contactKinds = available;
     this.#store.emit("contactsLoaded", contacts);
   }

@@ -34,11 +34,16 @@ export class PagingBanners {
   };
 
   #renderPage() {
-    const { pages } = this.#state.delivery;
+    const { pages, morePages } = this.#state.delivery;
     const [page] = pages;
     if (page?.alert_id !== this.#shownId) this.#task.clear();
     this.#shownId = page?.alert_id;
-    if (!page) return null;
+    const dismiss = button("Dismiss", () => this.#delivery.dismissPages());
+    if (!page) {
+      const link = h("a", { href: "/?alerts" }, pluralize(morePages, "more alert"));
+      const text = h("p", { role: "alert" }, h("b", {}, "You were also paged for "), link);
+      return morePages > 0 && h("div", {}, icon("max", "", "max"), text, dismiss);
+    }
 
     const { alert_id: id, channel, summary } = page;
     const more = Math.max(page.more, pages.length - 1);
@@ -55,10 +60,7 @@ export class PagingBanners {
         h("a", { href: alertUrl(id) }, singleLine(summary)),
         more > 0 && h("a", { href: "/?alerts" }, `and ${pluralize(more, "more alert")}`),
       ),
-      inline(
-        button("Acknowledge", acknowledge, "primary"),
-        button("Dismiss", () => this.#delivery.dismissPages()),
-      ),
+      inline(button("Acknowledge", acknowledge, "primary"), dismiss),
       this.#task.render(),
     );
   }
