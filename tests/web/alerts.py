@@ -101,7 +101,6 @@ def alert_is_resolved_and_shows_timeline(page):
 
 def monitor_is_added_pinged_and_deleted(page):
     go_to(page, "Monitors")
-    click(page, "New monitor")
     page.get_by_role("textbox", name="Channel").fill("backups")
     page.get_by_label("Time of day").fill("02:30")
     expect(page.locator("#delivery")).to_contain_text("Follows the policy default, which would now page nobody.")
@@ -122,6 +121,12 @@ def monitor_is_added_pinged_and_deleted(page):
     click(row, "Delete")
     click(row.locator(".problem"), "Delete")
     expect(page.get_by_text("No monitors yet")).to_be_visible()
+
+    command("monitor", action="add", channel="home.cellar.temp", kind="activity", every="1h")
+    page.get_by_role("radio", name="Activity").check()
+    page.get_by_role("textbox", name="Channel or MQTT topic").fill("home/cellar/temp")
+    click(page, "Add monitor")
+    expect(page.locator("#delivery").get_by_role("alert")).to_have_text("The channel home.cellar.temp already has a monitor.")
 
 
 def paged_reader_acknowledges_in_banner(page):

@@ -2,6 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import {
+  createDeliveryData,
+  DeliveryController,
+} from "../../server/web/core/controllers/delivery.js";
 import { Conversations } from "../../server/web/core/conversations.js";
 import { pageFromQuery } from "../../server/web/core/names.js";
 import { isSilent, pushTag } from "../../server/web/core/notifications.js";
@@ -16,11 +20,13 @@ import {
 import { formatInterval, formatRelative } from "../../server/web/lib/format.js";
 import { sanitize } from "../../server/web/lib/sanitize.js";
 import {
+  configuredSteps,
   describeConditions,
   describeEdits,
   describeRecipient,
   timelineOf,
 } from "../../server/web/views/delivery/descriptions.js";
+import { troubleOf } from "../../server/web/views/delivery/shifts.js";
 
 const message = (headers) => ({ id: "m1", channel: "ops", ...sanitize({ headers }) });
 const state = { people: new Map([["dan", { name: "dan", display_name: "Dan Ito" }]]) };
@@ -207,4 +213,51 @@ test("edits of policy are told in words", () => {
     describeEdits(state, before, { ...before, steps: [step(0, "rotation:ops+1", "person:dan")] }),
     ["Step 1 will page, at once: Next in ops and Dan Ito.", "It will have 1 step less."],
   );
+});
+
+test("the step that the hub appends for its own alerts is not a configured one", () => {
+  const steps = [{ after_s: 0 }, { after_s: 600 }, { after_s: 0 }];
+  assert.deepEqual(configuredSteps({ steps }), steps.slice(0, 2));
+});
+
+test("quiet hours trouble only the shifts that they overlap", () => {
+  const at = (hours) => new Date(Date.now() + hours * 3_600_000).toISOString();
+  const problem = {
+    person: "ann",
+    recipient: "rotation:ops",
+    obstacle: "quiet-hours",
+    from: at(2),
+    until: at(4),
+  };
+  const state = { delivery: { problems: { items: [problem] } } };
+  const trouble = (start, end, when) =>
+    troubleOf(
+      state,
+      "ops",
+      { person: "ann", methods: ["mail"], start: at(start), end: at(end) },
+      when,
+    );
+  assert.equal(trouble(-1, 3, "during-shift"), "has quiet hours");
+  assert.equal(trouble(-1, 3, "now"), undefined);
+  assert.equal(trouble(-1, 1, "during-shift"), undefined);
+  assert.equal(trouble(5, 6, "during-shift"), undefined);
+});
+
+test("the alerts that came with a page outlast it until none is open", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  globalThis.document = { hidden: false };
+  t.after(() => delete globalThis.document);
+  const alerts = [1, 2, 3].map((id) => ({ id, state: id === 1 ? "acked" : "open" }));
+  const delivery = { ...createDeliveryData(), pages: [{ alert_id: 1, more: 2 }] };
+  const state = { delivery, connection: { isOnline: true }, user: {} };
+  const controller = new DeliveryController(
+    { state, on() {}, emit() {} },
+    { request: async () => ({ alerts }) },
+  );
+
+  await controller.refresh();
+  assert.deepEqual([delivery.pages, delivery.morePages], [[], 2]);
+  alerts.length = 1;
+  await controller.refresh();
+  assert.equal(delivery.morePages, 0);
 });

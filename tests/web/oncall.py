@@ -79,7 +79,12 @@ def local_url(text, pattern):
 def admin_builds_rotation(ann, bob):
     log_in(ann, f"{HUB}/?oncall", "ann")
     expect(region(ann, "Coverage")).to_contain_text("The policy default pages nobody now.")
+    expect(region(ann, "Escalation policies")).to_contain_text("Every alert pages the admins.")
     ann.get_by_role("link", name="New rotation").click()
+    ann.get_by_label("Day of the hand-over").select_option("Thu")
+    for length in ("Daily", "Weekly"):
+        ann.get_by_label("Length of a shift").select_option(length)
+    expect(ann.get_by_label("Day of the hand-over")).to_have_value("Thu")
     ann.get_by_role("textbox", name="Name").fill("ops")
     pick(ann, "People", "Bob")
     pick(ann, "People", "Dave")
@@ -92,6 +97,8 @@ def admin_builds_rotation(ann, bob):
 
 def admin_builds_policy(ann, bob):
     ann.get_by_role("link", name="New policy").click()
+    ann.get_by_role("textbox", name="Name").fill("Default")
+    expect(ann.get_by_text("The name default is taken.")).to_be_visible()
     ann.get_by_role("textbox", name="Name").fill("ops")
     pick(ann, "Channels", "ops", "ops and the channels below it")
     pick(ann, "Who step 1 pages", "Dave")
@@ -102,11 +109,15 @@ def admin_builds_policy(ann, bob):
     ann.get_by_role("radio", name="Webhook").check()
     ann.get_by_label("URL").fill(f"http://{services}/hook?a,b")
     expect(region(ann, "Preview")).to_contain_text("Add somebody to step 3.")
+    click(ann, "Save policy")
+    expect(ann.locator(".steps").get_by_role("alert")).to_be_in_viewport()
     click(ann, "Add to the step")
     expect(region(ann, "Preview")).to_contain_text(re.compile("Dave Novák is skipped.*Webhook at once"))
     ann.get_by_role("combobox", name="Who step 3 pages").click()
     audit(ann, "policy")
     click(ann, "Save policy")
+    expect(ann.locator(".task .problem")).to_contain_text("dave has no contact method")
+    click(ann, "Save anyway")
     expect(ann.locator(".copy code")).to_contain_text("whsec_")
 
     # The stored webhook survives an edit, although the editor never sees its address.

@@ -243,7 +243,7 @@
  * Each of `secrets` is a webhook's masked URL, a space, and its signing secret.
  * @typedef {{
  *   policy: PolicyInfo, follows?: string, problems: CoverageProblem[], secrets?: string[],
- *   warning?: string
+ *   changes: string[], warning?: string
  * }} PolicyReply
  */
 /**

@@ -65,6 +65,9 @@ const KINDS = {
 /** @param {Contact} contact */
 const addressOf = ({ target }) => target.replace(/^[a-z]+:(?!\/\/)/, "");
 
+/** @param {Contact} contact */
+const hasConditions = ({ hours, priority = 1 }) => Boolean(hours) || priority > 1;
+
 /** @param {{ after: string }} draft */
 const delayLine = (draft) =>
   line(
@@ -115,7 +118,7 @@ class MethodRow {
 
   /** @param {Contact} contact */
   render(contact) {
-    const { id, kind, label, added_by, after_s, last_success_at, priority, hours } = contact;
+    const { id, kind, label, added_by, after_s, last_success_at, priority } = contact;
     const name = singleLine(label ?? addressOf(contact));
     const facts = [
       KINDS[kind]?.description ?? targetName(kind),
@@ -149,7 +152,7 @@ class MethodRow {
           { class: "what" },
           h("span", { class: "name" }, name),
           small(facts.filter(Boolean).join(", ")),
-          Boolean(hours || (priority ?? 1) > 1) && small(describeConditions(contact)),
+          hasConditions(contact) && small(describeConditions(contact)),
         ),
         h("p", {}, ...renderState(contact)),
         last_success_at
@@ -318,6 +321,11 @@ export function contactsPage(context, redraw) {
       lead = `${subject} can be paged by ${methods}`;
       detail = `The last success was ${formatMoment(latest)}.`;
       sign = icon("check", "", "sign lead-sign good");
+      if (proven.every(hasConditions)) {
+        lead += ", with conditions";
+        detail = `Each working method is limited to some priorities or hours. ${detail}`;
+        sign = icon("high", "", "sign lead-sign warn");
+      }
     } else if (usable.length) {
       lead = `${subject} would be paged by ${methods}`;
       detail = "Send a test page to see whether it arrives.";
@@ -367,7 +375,8 @@ export function contactsPage(context, redraw) {
       addition.run(async () => {
         const target = fields.read();
         if (!target) return null;
-        const after = `${draft.after}s`;
+        // A method that is already in the list keeps its delay.
+        const after = draft.after === "0" ? undefined : `${draft.after}s`;
         const reply = await actions.oncall.contact({
           action: "add",
           person,
@@ -404,14 +413,15 @@ export function contactsPage(context, redraw) {
       displayName(state, name),
     ]);
     const choice = { person: foldName(person) };
-    const onchange = () =>
-      actions.navigation.navigate(
-        contactsUrl(isOwnAccount(state, choice.person) ? "" : choice.person),
-      );
+    /** @param {Event} event */
+    const oninput = ({ target }) => {
+      const { value } = /** @type {HTMLSelectElement} */ (target);
+      actions.navigation.navigate(contactsUrl(isOwnAccount(state, value) ? "" : value));
+    };
     return h(
       "div",
       { class: "form whose" },
-      line("Person", select(choice, "person", "Person", people, { onchange })),
+      line("Person", select(choice, "person", "Person", people, { oninput })),
     );
   }
 

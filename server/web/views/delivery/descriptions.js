@@ -295,6 +295,13 @@ export function groupProblems(problems) {
 }
 
 /**
+ * Returns a policy's steps without the one that the hub appends to page the admins for its own alerts.
+ * @param {DeepReadonly<PolicyInfo>} policy
+ */
+export const configuredSteps = ({ steps }) =>
+  steps.filter(({ after_s }, index) => index === 0 || after_s > 0);
+
+/**
  * Says how an edit changes a policy, in one sentence per change.
  * @param {HasPeople} state
  * @param {DeepReadonly<PolicyInfo>} before
@@ -306,7 +313,7 @@ export function describeEdits(state, before, after) {
     `It will cover: ${formatList(groupChannels(policy.channels).map(describeChannels))}.`,
     `It will apply to: ${describeConditions(policy)}.`,
     describeRepeat(policy.repeat_s),
-    ...policy.steps.map(({ after_s, recipients }, index) => {
+    ...configuredSteps(policy).map(({ after_s, recipients }, index) => {
       const names = new Map(recipients.map((it) => [it.recipient, describeRecipient(state, it)]));
       const delay = describeDelay(after_s).toLowerCase();
       return `Step ${index + 1} will page, ${delay}: ${formatList([...names.values()])}.`;
@@ -314,7 +321,7 @@ export function describeEdits(state, before, after) {
   ];
   const old = sentences(before);
   const edits = sentences(after).filter((sentence) => !old.includes(sentence));
-  const removed = before.steps.length - after.steps.length;
+  const removed = configuredSteps(before).length - configuredSteps(after).length;
   return removed > 0 ? [...edits, `It will have ${pluralize(removed, "step")} less.`] : edits;
 }
 

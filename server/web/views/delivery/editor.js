@@ -4,6 +4,7 @@
 /** @import { PageView } from "./pane.js" */
 /** @import { Task } from "./requests.js" */
 
+import { foldName } from "../../core/people.js";
 import { h } from "../../lib/tree.js";
 import { buttonLink, form, hint, input, line, status } from "./controls.js";
 
@@ -15,7 +16,8 @@ const NAME_RULE = "Use up to 32 letters, digits, dots, dashes or underscores, su
  * @param {readonly { readonly name: string }[]} existing
  */
 export function checkName(name, existing) {
-  if (existing.some((other) => other.name === name)) return `The name ${name} is taken.`;
+  const taken = existing.find((other) => foldName(other.name) === foldName(name));
+  if (taken) return `The name ${taken.name} is taken.`;
   return /^[\w.-]{0,32}$/.test(name) ? undefined : NAME_RULE;
 }
 
@@ -48,13 +50,14 @@ export const noticeView = (...content) => ({
  * @param {string} editor.noun
  * @param {string} editor.name Empty for a new record.
  * @param {Task} editor.task
+ * @param {() => Promise<{ warning?: string }>} editor.dryRun
  * @param {() => Promise<Child | void>} editor.save
  * @param {Child} editor.unsaved
  * @param {Child[]} editor.fields
  * @param {Child[]} editor.preview
  * @returns {PageView}
  */
-export const editorView = ({ noun, name, task, save, unsaved, fields, preview }) => ({
+export const editorView = ({ noun, name, task, dryRun, save, unsaved, fields, preview }) => ({
   topic: h("span", {}, h("a", { href: "/?oncall" }, "On call"), ` / ${name || `New ${noun}`}`),
   controls: [
     unsaved && hint(unsaved),
@@ -66,7 +69,16 @@ export const editorView = ({ noun, name, task, save, unsaved, fields, preview })
       "div",
       { class: "split" },
       form(
-        { submit: () => task.run(save), id: "editor", className: "sheet" },
+        {
+          submit: () =>
+            task.runUnlessWarned(
+              { question: `Save the ${noun}?`, answer: "Save anyway", refusal: "Keep editing" },
+              dryRun,
+              save,
+            ),
+          id: "editor",
+          className: "sheet",
+        },
         line(null, task.render()),
         ...fields,
       ),

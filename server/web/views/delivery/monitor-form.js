@@ -24,7 +24,7 @@ import {
   zoneSelect,
 } from "./controls.js";
 import { describeRecipient, PRIORITY_OPTIONS, WEEKDAYS } from "./descriptions.js";
-import { freshness, Query, Task } from "./requests.js";
+import { FieldError, freshness, Query, Task } from "./requests.js";
 
 const INTERVAL_MINUTES = [1, 5, 15, 30, 60, 360, 720, 1440, 7 * 1440];
 const GRACE_MINUTES = [1, 5, 15, 30, 60, 360, 1440];
@@ -170,6 +170,7 @@ export class MonitorForm {
         line(
           "Channel",
           input(draft, "channel", name, nameProps),
+          this.#task.render("channel"),
           hint("It names the monitor, and gets its alerts."),
         ),
       line("Kind", kinds, hint(KIND_HINTS.get(draft.kind))),
@@ -193,8 +194,15 @@ export class MonitorForm {
   async #save() {
     const { kind, mode, every, time, day, cron, tz, grace, priority } = this.#draft;
     const channel = this.#draft.channel.trim();
-    if (this.#isNew && this.#state.delivery.monitors.items.some((it) => it.channel === channel)) {
-      throw new Error(`The channel ${channel} already has a monitor.`);
+    if (this.#isNew) {
+      // The hub translates an MQTT topic to its channel.
+      const isTopic = kind === "activity" && channel.includes("/");
+      const matches = isTopic
+        ? await this.#actions.delivery.fetchMonitors(channel)
+        : this.#state.delivery.monitors.items;
+      const taken = matches.find((it) => isTopic || it.channel === channel);
+      if (taken)
+        throw new FieldError("channel", `The channel ${taken.channel} already has a monitor.`);
     }
     const expression = mode === "cron" ? cron : simpleCron(time, mode === "weekly" ? day : "*");
     const schedule = mode === "every" ? { every: `${every}s` } : { cron: expression, tz };

@@ -237,8 +237,10 @@ class MonitorRow {
 
     const { value } = this.#alert.follow(listed, () => actions.delivery.fetchAlert(listed.id));
     const { opened_at, acked_by, acked_at = "", text, deliveries = [] } = value ?? listed;
-    const paged = deliveries.flatMap(({ person, policy }) =>
-      person && policy ? displayName(state, person) : [],
+    const paged = deliveries.flatMap(({ person, policy, state: outcome }) =>
+      person && policy && ["accepted", "bundled"].includes(outcome)
+        ? displayName(state, person)
+        : [],
     );
     const progress = acked_by
       ? `${displayName(state, acked_by)} acknowledged ${formatMoment(acked_at)}`
@@ -358,6 +360,7 @@ export function monitorsPage(context, redraw) {
   /** @type {MonitorForm | null} */
   let form = null;
   let limit = ROWS_PER_PAGE;
+  let wasEmpty = false;
 
   /** @param {string} channel */
   function rowOf(channel) {
@@ -406,6 +409,9 @@ export function monitorsPage(context, redraw) {
   return () => {
     const { monitors } = state.delivery;
     const { items, isLoaded, isTruncated } = monitors;
+    const isEmpty = isLoaded && !items.length;
+    if (isEmpty && !wasEmpty && !form) open();
+    wasEmpty = isEmpty;
     const trouble = ["down", "late"].flatMap((name) => {
       const count = items.filter((monitor) => monitor.state === name).length;
       return count ? `${formatNumber(count)} ${name}` : [];
@@ -414,7 +420,7 @@ export function monitorsPage(context, redraw) {
     const purpose = "Opens an alert when a job fails or something falls silent.";
     const empty =
       "No monitors yet. A monitor opens an alert when a job, such as a backup, does not report in time.";
-    const note = listingNote(monitors) || (!items.length && !form && soft(empty));
+    const note = listingNote(monitors) || (isEmpty && soft(empty));
     return {
       topic: isLoaded && [total, trouble.join(", ")].filter(Boolean).join(": "),
       controls: [!form && button("New monitor", open, "primary")],
@@ -422,13 +428,13 @@ export function monitorsPage(context, redraw) {
         h(
           "div",
           { class: "sheet" },
+          note && line(null, note),
           form &&
             h(
               "div",
               { class: "opened" },
               section({ title: "New monitor", note: purpose }, form.render(close)),
             ),
-          note && line(null, note),
           items.length > 0 && renderList(items),
         ),
       ],

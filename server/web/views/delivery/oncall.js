@@ -46,6 +46,40 @@ import { mayOverride, ShiftForm, ShiftTimeline, troubleOf } from "./shifts.js";
 
 /** The consequences that a problem lists. Any further ones are counted. */
 const MAX_IMPACTS = 3;
+const MAX_SILENCES = 5;
+
+/**
+ * Whether a policy is the default one as the hub provides it.
+ * @param {DeepReadonly<PolicyInfo>} policy
+ */
+const isBuiltIn = ({ name, priority = 1, steps }) =>
+  name === "default" &&
+  priority === 1 &&
+  steps.every(
+    ({ after_s, recipients }) => !after_s && recipients.every((it) => it.recipient === "admins"),
+  );
+
+/**
+ * Renders the silences that are in effect, which the hub's coverage does not consider.
+ * @param {ReadonlyState} state
+ */
+function renderSilences(state) {
+  const { items, error } = state.delivery.silences;
+  if (error) return [problem("The silences are unknown", error)];
+  const active = items.filter(({ since }) => Date.parse(since) <= Date.now());
+  const link = buttonLink("View silences", "/?alerts");
+  const rows = active
+    .slice(0, MAX_SILENCES)
+    .map(({ channel, by, until }) =>
+      problem(
+        `${channel} is silenced by ${displayName(state, by)}`,
+        `Its alerts page nobody until ${formatMoment(until)}.`,
+        link,
+      ),
+    );
+  const more = active.length - rows.length;
+  return more ? [...rows, problem(pluralize(more, "more silence"), null, link)] : rows;
+}
 
 /**
  * Renders who is on call for a rotation.
@@ -65,7 +99,7 @@ function renderNow(state, { name, shifts }) {
     sequel =
       start && next.person === current?.person ? `, and again${start}` : `, then ${who}${start}`;
   }
-  const trouble = current && troubleOf(state, name, current);
+  const trouble = current && troubleOf(state, name, current, "now");
   const reach = trouble
     ? status("warn", capitalize(trouble))
     : current && `Reached by ${describeMethods(current.methods)}`;
@@ -209,7 +243,7 @@ export function oncallPage(context, redraw) {
       h(
         "div",
         { class: "val" },
-        h("div", {}, ...rows),
+        h("div", {}, ...rows, ...renderSilences(state)),
         (!rows.length || isTruncated) && h("p", {}, summary),
         fix.render(),
       ),
@@ -226,10 +260,13 @@ export function oncallPage(context, redraw) {
       h("ul", { class: "val now" }, ...rotations.items.map((it) => renderNow(state, it))),
     );
     const policyNote = listingNote(policies);
+    const hasOnlyBuiltIn = policies.isLoaded && policies.items.every(isBuiltIn);
     const policySection = section(
       {
         title: "Escalation policies",
-        note: "An alert follows the most specific one that matches.",
+        note: hasOnlyBuiltIn
+          ? "Every alert pages the admins."
+          : "An alert follows the most specific one that matches.",
         controls: [state.isAdmin && buttonLink("New policy", policyUrl())],
       },
       h("ul", { class: "rows" }, ...policies.items.map((it) => renderPolicy(state, it))),

@@ -34,6 +34,7 @@ import {
   textButton,
 } from "./controls.js";
 import {
+  configuredSteps,
   describeEdits,
   describeImpact,
   describeMethods,
@@ -56,7 +57,7 @@ import {
   personItem,
   TargetFields,
 } from "./pickers.js";
-import { freshness, Query, Task } from "./requests.js";
+import { FieldError, freshness, Query, Task } from "./requests.js";
 
 /**
  * @typedef {object} StepDraft
@@ -139,7 +140,7 @@ class PolicyEditor {
       repeat: String(saved?.repeat_s ?? "auto"),
     };
     if (saved?.priority === 5) this.#sample.priority = "5";
-    this.#steps = (saved?.steps ?? [{ after_s: 0, recipients: [] }]).map((step) =>
+    this.#steps = (saved ? configuredSteps(saved) : [{ after_s: 0, recipients: [] }]).map((step) =>
       this.#createStep(step.after_s, [...new Set(step.recipients.map((it) => it.recipient))]),
     );
   }
@@ -158,11 +159,12 @@ class PolicyEditor {
     if (!samples.includes(this.#sample.channel)) this.#sample.channel = samples[0] ?? "";
     const inputs = [this.#draft, this.#stepArguments(), this.#sample, freshness(this.#state)];
     const { value } = this.#preview.follow(inputs, () => this.#fetchPreview());
-    const edits = this.#saved && value ? describeEdits(this.#state, this.#saved, value.policy) : [];
+    const edits = value ? this.#describeChanges(value) : [];
     return editorView({
       noun: "policy",
       name: this.#saved?.name ?? "",
       task: this.#task,
+      dryRun: () => this.#set({ dry_run: true }),
       save: async () => {
         this.#secrets = (await this.#set()).secrets ?? [];
         if (!this.#secrets.length) this.#leave();
@@ -171,6 +173,14 @@ class PolicyEditor {
       fields: [this.#renderConditions(), this.#renderSteps(), this.#renderOtherActions()],
       preview: this.#renderPreview(samples, edits),
     });
+  }
+
+  /** @param {PolicyReply} reply */
+  #describeChanges({ policy, changes }) {
+    if (!this.#saved || !changes.length) return [];
+    const edits = describeEdits(this.#state, this.#saved, policy);
+    // Only the hub sees some changes, such as another URL on the same host.
+    return edits.length ? edits : changes.map((change) => `${rephrase(change)}.`);
   }
 
   get #isDefault() {
@@ -186,9 +196,13 @@ class PolicyEditor {
   /** What the user has yet to choose, if anything. */
   get #omission() {
     const empty = this.#steps.findIndex(({ recipients }) => !recipients.length);
-    if (!this.#draft.name) return "Enter a name.";
-    if (!this.#draft.channels.length && !this.#isDefault) return "Add at least one channel.";
-    return empty < 0 ? undefined : `Add somebody to step ${empty + 1}.`;
+    if (!this.#draft.name) return new Error("Enter a name.");
+    if (!this.#draft.channels.length && !this.#isDefault) {
+      return new FieldError("channels", "Add at least one channel.");
+    }
+    return empty < 0
+      ? undefined
+      : new FieldError(`step ${empty}`, `Add somebody to step ${empty + 1}.`);
   }
 
   #leave = () => this.#actions.navigation.navigate("/?oncall");
@@ -213,11 +227,17 @@ class PolicyEditor {
     const early = this.#steps.findIndex(
       ({ after }, index) => Number(after) <= Number(this.#steps[index - 1]?.after ?? -1),
     );
-    const error = this.#nameError ?? this.#omission;
-    if (error) throw new Error(error);
-    if (early > 0) throw new Error(`Step ${early + 1} must start later than step ${early}.`);
-    if (!options && this.#target?.fields.address) {
-      throw new Error("Add the outside target to its step, or discard it.");
+    if (this.#nameError) throw new Error(this.#nameError);
+    if (this.#omission) throw this.#omission;
+    if (early > 0) {
+      throw new FieldError(
+        `step ${early}`,
+        `Step ${early + 1} must start later than step ${early}.`,
+      );
+    }
+    if (!options?.preview && this.#target?.fields.address) {
+      const field = `step ${this.#steps.indexOf(this.#target.step)}`;
+      throw new FieldError(field, "Add the outside target to its step, or discard it.");
     }
     return this.#actions.oncall.policy({
       action: "set",
@@ -269,6 +289,7 @@ class PolicyEditor {
           line(
             "Channels",
             channels,
+            this.#task.render("channels"),
             hasPattern && listed.length > 0 && hint(`Matches ${formatList(listed)}.`),
           ),
           priorityLine(draft),
@@ -362,6 +383,7 @@ class PolicyEditor {
     const delay = select(step, "after", `Delay of step ${number}`, delays);
     const remove = () => {
       this.#steps.splice(index, 1);
+      this.#task.clear();
       if (this.#target?.step === step) this.#target = null;
       if (!index && this.#steps[0]) this.#steps[0].after = "0";
     };
@@ -394,6 +416,7 @@ class PolicyEditor {
         ),
         picker,
         this.#renderTargetFields(step),
+        this.#task.render(`step ${index}`),
         ...unreachable,
       ),
     );
@@ -482,11 +505,13 @@ class PolicyEditor {
     ];
     const { value, error } = this.#preview;
     if (!value) {
-      const text = error ? status("warn", `Coverage is unknown. ${error}`) : soft(this.#omission);
+      const text = error
+        ? status("warn", `Coverage is unknown. ${error}`)
+        : soft(this.#omission?.message);
       return [...top, h("p", { class: "outcome", role: "status" }, text)];
     }
 
-    const { policy, follows, problems } = value;
+    const { policy, follows, problems, warning } = value;
     const opensAt = sample.at ? Date.parse(sample.at) : Date.now();
     const steps = policy.steps.map(({ starts_s, recipients }, index) => {
       const start = opensAt + starts_s * 1000;
@@ -506,6 +531,7 @@ class PolicyEditor {
     const outcomes = groupProblems(problems).map(({ worst }) =>
       status("warn", `${describeObstacle(state, worst)}. ${describeImpact(worst)}`),
     );
+    if (warning) outcomes.unshift(status("warn", rephrase(warning)));
     if (!outcomes.length) {
       outcomes.push(status("good", "Every step reaches somebody for the next two weeks."));
     }

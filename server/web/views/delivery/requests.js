@@ -14,6 +14,19 @@ import { rephrase } from "./descriptions.js";
 /** The least time between two requests of a query, so that typing does not cause one per key. */
 const QUERY_INTERVAL_MS = 150;
 const MAX_RESPONSE_LENGTH = 500;
+let taskCount = 0;
+
+/** An error that a task displays under one field of its form. */
+export class FieldError extends Error {
+  /**
+   * @param {string} field
+   * @param {string} message
+   */
+  constructor(field, message) {
+    super(message);
+    this.field = field;
+  }
+}
 
 /** @param {TestResult[]} results */
 export function renderTestResults(results) {
@@ -33,39 +46,46 @@ export class Task {
   #isRunning = false;
   /** @type {Child} */
   #outcome = null;
+  /** The field that the outcome is about, if any. */
+  #field = "";
+  #id = `task-${taskCount++}`;
 
   /** @param {Work} work */
   async run(work) {
     if (this.#isRunning) return;
     this.#isRunning = true;
-    this.#outcome = null;
+    this.clear();
     try {
       this.#outcome = (await work()) || null;
     } catch (error) {
       this.#outcome = status("bad", rephrase(errorMessage(error)));
+      if (error instanceof FieldError) this.#field = error.field;
+      requestAnimationFrame(() =>
+        document.getElementById(this.#id)?.scrollIntoView({ block: "nearest" }),
+      );
     }
     this.#isRunning = false;
   }
 
   /**
    * Asks before it runs `work`.
-   * @param {{ question: string, consequence: string, answer: string }} prompt
+   * @param {{ question: string, consequence: string, answer: string, refusal?: string }} prompt
    * @param {Work} work
    */
-  ask({ question, consequence, answer }, work) {
+  ask({ question, consequence, answer, refusal = "Keep it" }, work) {
     const onclick = () => this.clear();
     this.#outcome = problem(
       question,
       consequence,
       button(answer, () => this.run(work), "danger"),
-      h("button", { type: "button", class: "button", autofocus: true, onclick }, "Keep it"),
+      h("button", { type: "button", class: "button", autofocus: true, onclick }, refusal),
     );
     return this.#outcome;
   }
 
   /**
    * Runs a command, but asks first if its dry run warns that coverage would suffer.
-   * @param {{ question: string, answer: string }} prompt
+   * @param {{ question: string, answer: string, refusal?: string }} prompt
    * @param {() => Promise<{ warning?: string }>} dryRun
    * @param {Work} work
    */
@@ -87,12 +107,15 @@ export class Task {
 
   clear() {
     this.#outcome = null;
+    this.#field = "";
   }
 
-  render() {
+  /** Renders the errors about one field, or by default all other outcomes. */
+  render(field = "") {
+    if (field !== this.#field) return null;
     return h(
       "div",
-      { class: "task", role: "status" },
+      { class: "task", role: field ? "alert" : "status", id: this.#id },
       this.#isRunning ? "Working…" : this.#outcome,
     );
   }

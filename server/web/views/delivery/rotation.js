@@ -29,7 +29,7 @@ import {
 import { describeMethods, describeShiftLength, rephrase } from "./descriptions.js";
 import { checkName, editorView, nameLine, noticeView } from "./editor.js";
 import { offerPeople, Picker, personItem } from "./pickers.js";
-import { freshness, Query, Task } from "./requests.js";
+import { FieldError, freshness, Query, Task } from "./requests.js";
 
 const WEEK_S = 7 * 86_400;
 const SHIFT_MINUTES = [8, 12, 24, 7 * 24, 14 * 24, 28 * 24].map((hours) => hours * 60);
@@ -62,6 +62,8 @@ export function rotationPage({ state, actions }, redraw) {
   const preview = new Query(redraw);
   /** @type {ReturnType<typeof createDraft> | undefined} */
   let loaded;
+  /** The day of the hand-over, kept while the length of a shift has none. */
+  let lastDay = "Mon";
   const leave = () => actions.navigation.navigate("/?oncall");
   const nameError = () =>
     name ? undefined : checkName(loaded?.name ?? "", state.delivery.rotations.items);
@@ -71,8 +73,9 @@ export function rotationPage({ state, actions }, redraw) {
    * @param {boolean} dry_run
    */
   async function set({ people, every, day, time, tz, hours, applies, ...draft }, dry_run) {
-    const error = nameError() ?? (people.length ? "" : "Add at least one person.");
+    const error = nameError();
     if (error) throw new Error(error);
+    if (!people.length) throw new FieldError("people", "Add at least one person.");
     return actions.oncall.rotation({
       action: "set",
       name: draft.name,
@@ -98,7 +101,8 @@ export function rotationPage({ state, actions }, redraw) {
       isOrdered: true,
     });
     const onchange = () => {
-      draft.day = Number(draft.every) % WEEK_S ? "" : draft.day || "Mon";
+      lastDay = draft.day || lastDay;
+      draft.day = Number(draft.every) % WEEK_S ? "" : lastDay;
     };
     const lengths = durations(SHIFT_MINUTES, draft.every, describeShiftLength);
     /** @type {Options} */
@@ -123,7 +127,7 @@ export function rotationPage({ state, actions }, redraw) {
           "div",
           { class: "form" },
           !name && nameLine(draft, nameError()),
-          line("People", people, hint("They are on call in this order.")),
+          line("People", people, task.render("people"), hint("They are on call in this order.")),
         ),
       ),
       section(
@@ -207,6 +211,7 @@ export function rotationPage({ state, actions }, redraw) {
       noun: "rotation",
       name,
       task,
+      dryRun: () => set(draft, true),
       save: () => set(draft, false).then(leave),
       unsaved: Boolean(name && value?.changes.length) && "Unsaved changes",
       fields: renderFields(draft),

@@ -62,12 +62,18 @@ export const mayOverride = (state, { people }) =>
  * @param {ReadonlyState} state
  * @param {string} rotation
  * @param {Shift} shift
+ * @param {"now" | "during-shift"} when
  */
-export function troubleOf({ delivery }, rotation, { person, methods, end }) {
+export function troubleOf({ delivery }, rotation, { person, methods, start, end }, when) {
   if (Date.parse(end) <= Date.now()) return undefined;
-  const found = delivery.problems.items.find(
-    (it) => it.person === person && rotationOf(it.recipient) === rotation,
-  );
+  const found = delivery.problems.items.find((it) => {
+    if (it.person !== person || rotationOf(it.recipient) !== rotation) return false;
+    if (when === "now") return !it.from;
+    // The times are those of the first occurrence. Other obstacles return with each shift.
+    if (it.obstacle !== "quiet-hours") return true;
+    const startsBeforeEnd = !it.from || Date.parse(it.from) < Date.parse(end);
+    return startsBeforeEnd && (!it.until || Date.parse(it.until) > Date.parse(start));
+  });
   if (found) return obstaclePredicate(found);
   return methods.length ? undefined : obstaclePredicate({ obstacle: "no-contact-method" });
 }
@@ -153,7 +159,12 @@ export class ShiftForm {
     const close = () => {
       this.#choices = [];
     };
-    const submit = () => this.#task.run(() => this.#override(choice, false).then(close));
+    const submit = () =>
+      this.#task.runUnlessWarned(
+        { question: "Add the override?", answer: "Add anyway", refusal: "Keep editing" },
+        () => this.#override(choice, true),
+        () => this.#override(choice, false).then(close),
+      );
 
     const heading = {
       title: "Take a shift",
@@ -351,7 +362,7 @@ export class ShiftTimeline {
     const isOwn = isOwnAccount(state, shift.person);
     const isOverride = shift.override_id !== undefined;
     const isShort = (to - from) * SHOWN_DAYS < MIN_LABELED_DAYS;
-    const trouble = troubleOf(state, rotation.name, shift);
+    const trouble = troubleOf(state, rotation.name, shift, "during-shift");
     const name = isOwn ? "You" : displayName(state, shift.person);
 
     let detail = `from ${formatMoment(shift.start)}`;
