@@ -87,7 +87,7 @@ fn make_readable(reply: &mut Reply) {
 fn confirmation(command: &HubCommand, has_warning: bool) -> String {
     let arg = |key| command.text(key);
     let channel = arg("channel");
-    let is_dry_run = command.args.get("dry_run") == Some(&true.into());
+    let is_dry_run = matches!(arg("dry_run"), "on" | "true");
     match command.op {
         Op::Edit => "edited the message".into(),
         Op::Redact => "deleted the message".into(),
