@@ -51,9 +51,12 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
         .rotation(&name)
         .ok_or_else(|| no_such_rotation(&name))?;
     // The preview shows everybody's turn.
+    let (schedule, applies_ms) = rotation.schedule();
+    let cycle_ms = schedule.people.len() as i64 * schedule.every_s as i64 * 1000;
+    let end_ms = applies_ms.max(changed.now_ms) + cycle_ms + 1;
     let shifts = rotation
-        .shifts(changed.now_ms..i64::MAX)
-        .take(rotation.schedule().0.people.len() + 2);
+        .shifts(changed.now_ms..end_ms)
+        .take(MAX_ROTATION_ITEMS);
     Ok(Reply::Rotation(Box::new(RotationReply {
         rotation: Viewer::new(&call, &changed.table, changed.now_ms)?.rotation(rotation, shifts),
         changes: changed.value,
