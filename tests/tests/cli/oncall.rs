@@ -42,7 +42,7 @@ fn person_adds_and_verifies_own_address_on_the_servers_machine() {
 
     let terminal = Terminal::builder()
         .hub(&hub)
-        .env("HUBBUB_TOKEN", &token_of(&hub, "ann"))
+        .env("HUBBUB_TOKEN", token_of(&hub, "ann"))
         .args(["--run-dir", hub.run_dir().to_str().unwrap()])
         .args(["contact", "add", "mailto:ann@example.org", "--after", "5m"])
         .start();
@@ -93,14 +93,23 @@ fn policy_is_set_explained_and_followed() {
         "reaches nobody",
         "2. at once, instead of after 10m",
     ];
-    let positions = expected.map(|text| oncall.ok().find(text).expect(oncall.ok()));
+    let positions = expected.map(|text| {
+        oncall
+            .ok()
+            .find(text)
+            .unwrap_or_else(|| panic!("{}", oncall.ok()))
+    });
     assert!(positions.is_sorted(), "{oncall:?}");
     assert!(oncall.ok().lines().all(|line| line.len() <= 80));
 
     run(&hub, "alert ops.db full", "").ok();
     let shown = run(&hub, "alerts show ops.db", "");
-    let positions = ["has no contact method", "bob (webhook "]
-        .map(|text| shown.ok().find(text).expect(shown.ok()));
+    let positions = ["has no contact method", "bob (webhook "].map(|text| {
+        shown
+            .ok()
+            .find(text)
+            .unwrap_or_else(|| panic!("{}", shown.ok()))
+    });
     assert!(positions.is_sorted(), "{shown:?}");
 
     assert!(!run(&hub, "policy delete opps", "").ok().contains("deleted"));

@@ -99,7 +99,7 @@ impl Model {
                 && priority >= *lowest
                 && (is_in_hours || !has_hours)
         });
-        let built_in = vec![(0, vec![Recipient::Admins])];
+        let built_in = [(0, vec![Recipient::Admins])];
         let (policy, steps) = match stored {
             Some((name, ..)) => (Some(*name), &self.policies[name][..]),
             None if self.policies.contains_key("default") => (None, &[][..]),
