@@ -52,9 +52,10 @@ fn search_finds_what_the_caller_may_read(storage: &Storage) {
         assert_eq!(reply.code(), "bad-argument");
     }
 
-    // Fill a batch, so that everything so far is indexed.
+    // Fill a batch, so that everything so far is indexed. If a flush splits these messages, SQLite may
+    // stage a few hundred of them, which the indexer does not see.
     ann.call("msg bob a private word").ok();
-    for n in 0..600 {
+    for n in 0..1_000 {
         ann.send_json(json!({"op": "publish", "channel": "sensor", "data": n}));
     }
     wait::until("the index", || {
