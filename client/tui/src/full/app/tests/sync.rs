@@ -127,9 +127,7 @@ fn counts_stay_exact_while_messages_race_with_replies() {
 
 #[test]
 fn silence_is_shown_in_the_conversations_that_it_covers() {
-    let mut app = new_app("");
-    app.clock = |ms| DateTime::from_timestamp_millis(ms).unwrap().naive_utc();
-    app.sync_channels(&[Pattern::parse("ops").unwrap()]);
+    let mut app = app_in_ops();
     for (channel, until) in [
         ("web", None),
         (">", Some("2027-01-09T02:00:00Z")),
