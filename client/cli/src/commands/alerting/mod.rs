@@ -17,7 +17,7 @@ use crate::commands::runner::Runner;
 use hubbub_client::reply::Done;
 use hubbub_console::exit::Failure;
 use hubbub_console::table::or_dash;
-use hubbub_console::units::parse_duration;
+use hubbub_console::units::parse_delay;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::PRIORITIES;
@@ -33,9 +33,14 @@ fn duration_argument(duration: Duration) -> String {
     }
 }
 
-/// Parses a duration into the argument of a command.
+/// Parses a duration into the argument of a command. It needs a unit, because whoever writes
+/// `--for 2` does not mean seconds.
 fn parse_duration_argument(text: &str) -> Result<String, String> {
-    parse_duration(text).map(duration_argument)
+    let time = parse_delay(text)
+        .ok()
+        .filter(|time| time.is_zero() || text.parse::<f64>().is_err());
+    let time = time.ok_or("expected a duration with its unit, such as 90s, 15m, 2h or 1w")?;
+    Ok(duration_argument(time))
 }
 
 /// Runs a command that deletes `what`, or previews that.

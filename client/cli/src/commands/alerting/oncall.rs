@@ -117,7 +117,7 @@ fn first_page(policy: &PolicyInfo) -> String {
 /// Describes how the person of a shift is paged, such as `by webpush, sms`.
 pub(super) fn reached_by(shift: &ShiftInfo) -> String {
     match &shift.methods[..] {
-        [] => "no contact method".to_owned(),
+        [] => "cannot be paged".to_owned(),
         methods => format!("by {}", methods.join(", ")),
     }
 }

@@ -1,6 +1,6 @@
 //! `hubbub silence`: pause the pages and routes of some channels.
 
-use super::duration_argument;
+use super::parse_duration_argument;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse, joined};
@@ -11,8 +11,8 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_warning};
 use hubbub_console::table::Table;
-use hubbub_console::units::parse_delay;
 use hubbub_shared::Op;
+use hubbub_shared::protocol::reply::Done;
 use serde_json::json;
 
 /// Stop the pages and routes of a channel or pattern for a time
@@ -70,8 +70,12 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
 
     let hub = Runner::connect(globals, TokenUse::Author).await?;
     if time == "off" {
-        let confirmation = format!("ended the silence of {}", args.pattern);
-        return hub.confirm(Op::Silence, params, &confirmation).await;
+        // A warning may say that there was nothing to end.
+        let print = |reply: &Done, out: &mut Output| match &reply.warning {
+            Some(warning) => print_warning(out, Some(warning)),
+            None => out.line(&format!("ended the silence of {}", args.pattern)),
+        };
+        return hub.print(Op::Silence, params, print).await;
     }
 
     hub.print(Op::Silence, params, |reply: &SilencesReply, out| {
@@ -111,5 +115,5 @@ fn parse_time(text: &str) -> Result<String, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok("off".to_owned());
     }
-    parse_delay(text).map(duration_argument)
+    parse_duration_argument(text)
 }
