@@ -195,10 +195,11 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
 
         account.role = role.unwrap_or(account.role);
         if account.role != Role::Admin && !call.server.access.has_other_admin(&name) {
-            return Err(ProtocolError::new(
-                Code::NotAllowed,
-                "the first account must be an admin: add role=admin",
-            ));
+            let message = match cache.account(&name) {
+                Some(_) => format!("{name} is the only admin; make another account an admin first"),
+                None => "the first account must be an admin: add role=admin".to_owned(),
+            };
+            return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         changes.rules.extend(
             rules
