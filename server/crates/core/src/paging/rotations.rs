@@ -279,10 +279,11 @@ fn add_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
         let message = "the override would already be over; give a later time, as in from=\"Fri 18:00\" for=2d";
         return Err(ProtocolError::bad_argument(message).into());
     }
-    if rotation.overrides(now_ms).count() >= MAX_ROTATION_ITEMS {
-        let message = format!(
-            "a rotation may have {MAX_ROTATION_ITEMS} overrides; remove some with rotation cancel"
-        );
+    // The last tenth is reserved for admins.
+    let limit = MAX_ROTATION_ITEMS / 10 * if call.is_admin() { 10 } else { 9 };
+    if rotation.overrides(now_ms).count() >= limit {
+        let message =
+            format!("a rotation may have {limit} overrides; remove some with rotation cancel");
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
 
