@@ -1,7 +1,7 @@
 //! The `oncall` and `policies` commands, and what a caller may see of policies and rotations.
 
 use super::{arguments, lists};
-use crate::context::{OwnedCall, Result, SqlResult};
+use crate::context::{OwnedCall, Result};
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_paging::delivery::DeliveryTable;
@@ -20,8 +20,7 @@ use hubbub_shared::protocol::oncall::{
     RecipientInfo, RotationInfo, ShiftInfo, StepInfo,
 };
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::Sql;
-use hubbub_store::repository::destinations;
+use hubbub_store::repository::destinations::{self, DestinationId};
 use std::sync::Arc;
 
 /// The maximum number of problems in a warning.
@@ -79,7 +78,7 @@ async fn describe(
             Ok(parsed) => parsed,
             Err(error) => return Ok(Err(error)),
         };
-        viewer.load_failures(sql)?;
+        viewer.set_failing(destinations::all_failing(sql)?);
 
         let channel = channel.map(|pattern| example_channel(pattern.as_str()));
         let policies: Vec<_> = match &channel {
@@ -226,12 +225,9 @@ impl<'a> Viewer<'a> {
         })
     }
 
-    /// Makes [`Viewer::policy`] take failing destinations into account.
-    pub(super) fn load_failures(&mut self, sql: &mut dyn Sql) -> SqlResult<()> {
-        self.coverage
-            .failing
-            .extend(destinations::all_failing(sql)?);
-        Ok(())
+    /// Makes the descriptions take failing destinations into account.
+    pub(super) fn set_failing(&mut self, failing: Vec<DestinationId>) {
+        self.coverage.failing.extend(failing);
     }
 
     /// Returns a channel that stands for the first visible one of a policy.
@@ -350,7 +346,7 @@ impl<'a> Viewer<'a> {
         name
     }
 
-    /// Returns the distinct types of an account's contact methods, in the order of their use.
+    /// Returns the distinct types of an account's working contact methods, in the order of their use.
     fn method_kinds(&self, account: &AccountId) -> Vec<String> {
         let mut kinds = Vec::new();
         let current = self
@@ -361,7 +357,10 @@ impl<'a> Viewer<'a> {
             .map(|it| it.serial);
         for contact in self.coverage.table.contacts_of(&fold_case(&account.name)) {
             let kind = contact.target.kind().to_owned();
-            if current == Some(account.serial) && !kinds.contains(&kind) {
+            if current == Some(account.serial)
+                && !self.coverage.failing.contains(&contact.id)
+                && !kinds.contains(&kind)
+            {
                 kinds.push(kind);
             }
         }

@@ -20,7 +20,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::repository::destinations::{Definition, DestinationId};
+use hubbub_store::repository::destinations::{self, Definition, DestinationId};
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +75,7 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
             Ok(viewer) => viewer,
             Err(error) => return Ok(Err(error)),
         };
-        viewer.load_failures(sql)?;
+        viewer.set_failing(destinations::all_failing(sql)?);
         let describe = || {
             let policy = table
                 .policies

@@ -16,6 +16,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
 use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::repository::destinations::{self, DestinationId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,11 +68,12 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
 
 pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
     let max_bytes = lists::max_bytes(&call.caller)?;
-    let list = move |call: &OwnedCall| {
+    let list = move |call: &OwnedCall, failing: Vec<DestinationId>| {
         let command = &call.command();
         let table = call.server.delivery.table();
         let now_ms = clock::unix_ms();
-        let viewer = Viewer::new(call, &table, now_ms)?;
+        let mut viewer = Viewer::new(call, &table, now_ms)?;
+        viewer.set_failing(failing);
         let listed = match command.text("name")? {
             Some(name) => vec![
                 table
@@ -98,7 +100,8 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
         }))
     };
     // The reader thread keeps a long list from delaying other clients.
-    call.query(move |_, call| Ok(list(call))).await?
+    call.query(move |sql, call| Ok(list(call, destinations::all_failing(sql)?)))
+        .await?
 }
 
 pub(super) fn no_such_rotation(name: &str) -> ProtocolError {
@@ -136,22 +139,24 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
                 changes
                     .push("replaced deleted accounts with new ones of the same names".to_owned());
             }
-            let is_removed = |it: &&Override| {
-                latest.people.contains(&it.person) && !schedule.people.contains(&it.person)
-            };
-            for Override { id, person, .. } in old.overrides(now_ms).filter(is_removed) {
-                changes.push(format!(
-                    "{} keeps override {id} until you cancel it",
-                    person.name
-                ));
-            }
             let mut rotation = old.clone();
+            for Override { id, person, .. } in old.overrides(now_ms) {
+                let name = &person.name;
+                if arguments::account(call, name).as_ref() != Ok(person) {
+                    rotation.cancel_override(*id);
+                    changes.push(format!(
+                        "canceled override {id} of the deleted account {name}"
+                    ));
+                } else if latest.people.contains(person) && !schedule.people.contains(person) {
+                    changes.push(format!("{name} keeps override {id} until you cancel it"));
+                }
+            }
             if command.flag("immediately")? == Some(true)
                 && (!changes.is_empty() || applies_ms > now_ms)
             {
                 rotation.restart(schedule, now_ms);
                 changes.push("this applies at once, as if the rotation were new".to_owned());
-            } else if !changes.is_empty() {
+            } else if *latest != schedule {
                 rotation.edit(schedule, now_ms);
                 let applies_ms = rotation.schedule().1;
                 if applies_ms > now_ms {
