@@ -379,7 +379,7 @@ fn verify(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
         && !contact.definition.is_verified
     {
         let problem = match destinations::attempt_code(draft.sql, id, MAX_VERIFICATION_ATTEMPTS)? {
-            Some(code) if code == entered.trim() => None,
+            Some(code) if code == entered.replace(' ', "") => None,
             Some(_) => Some("that is not the latest code; enter its six digits".to_owned()),
             None => Some(format!(
                 "the code has expired or had too many attempts; get a new one with contact verify {id}"

@@ -325,6 +325,9 @@ impl StepParser<'_, '_> {
                     || ProtocolError::bad_argument("no policy has that target; give its address");
                 found.map(|it| Recipient::Target(it.id)).ok_or_else(unknown)
             }
+            None if arguments::account(call, text).is_ok() => Err(ProtocolError::bad_argument(
+                format!("write an account as person:{text}"),
+            )),
             None if text != "ntfy-ios" => Err(ProtocolError::bad_argument(
                 "a recipient is person:NAME, rotation:NAME, rotation:NAME+1, admins or an outside target \
                  such as https://example.org/hook, in which a comma must be written as %2C",

@@ -23,6 +23,10 @@ use std::time::Duration;
 
 /// Parses a target. Fails with `bad-argument`.
 pub(super) fn parse(text: &str) -> Result<Target> {
+    if text.contains('@') && !text.contains(':') {
+        let message = "a mail address needs a prefix, as in mailto:ann@example.org";
+        return Err(ProtocolError::bad_argument(message));
+    }
     Target::parse(text).map_err(|error| ProtocolError::bad_argument(error.0))
 }
 
