@@ -152,7 +152,7 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
                 }
             }
             if command.flag("immediately")? == Some(true)
-                && (!changes.is_empty() || applies_ms > now_ms)
+                && (*latest != schedule || applies_ms > now_ms)
             {
                 rotation.restart(schedule, now_ms);
                 changes.push("this applies at once, as if the rotation were new".to_owned());
