@@ -174,7 +174,7 @@ export function rotationPage({ state, actions }, redraw) {
           small(
             shift.methods.length
               ? `Reached by ${describeMethods(shift.methods)}`
-              : status("warn", "Has no contact method"),
+              : status("warn", "Has no contact method that works"),
           ),
         ),
       ),

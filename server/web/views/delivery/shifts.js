@@ -75,7 +75,7 @@ export function troubleOf({ delivery }, rotation, { person, methods, start, end 
     return startsBeforeEnd && (!it.until || Date.parse(it.until) > Date.parse(start));
   });
   if (found) return obstaclePredicate(found);
-  return methods.length ? undefined : obstaclePredicate({ obstacle: "no-contact-method" });
+  return methods.length ? undefined : "has no contact method that works";
 }
 
 /** @param {Choice} choice */

@@ -59,6 +59,8 @@ pub(super) struct Changed<T> {
     pub value: T,
     pub table: DeliveryTable,
     pub forecast: Forecast,
+    /// The destinations whose latest attempt has failed.
+    pub failing: Vec<DestinationId>,
     pub now_ms: i64,
     /// How the change reduces coverage.
     pub warning: Option<String>,
@@ -126,6 +128,7 @@ pub(super) async fn change<T: Send + 'static>(
                 .or_else(|| fallback_warning(&old_table, &table, &forecast)),
             table,
             forecast,
+            failing: destinations::all_failing(sql)?,
             now_ms,
         })
     });

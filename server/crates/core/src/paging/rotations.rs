@@ -55,11 +55,18 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     let (schedule, applies_ms) = rotation.schedule();
     let cycle_ms = schedule.people.len() as i64 * schedule.every_s as i64 * 1000;
     let end_ms = applies_ms.max(changed.now_ms) + cycle_ms + 1;
-    let shifts = rotation
+    let count = rotation
         .shifts(changed.now_ms..end_ms)
-        .take(MAX_ROTATION_ITEMS);
+        .take(MAX_ROTATION_ITEMS)
+        .count()
+        .max(schedule.people.len() + 2);
+    let shifts = rotation
+        .shifts(changed.now_ms..i64::MAX)
+        .take(count.min(MAX_ROTATION_ITEMS));
+    let mut viewer = Viewer::new(&call, &changed.table, changed.now_ms)?;
+    viewer.set_failing(changed.failing);
     Ok(Reply::Rotation(Box::new(RotationReply {
-        rotation: Viewer::new(&call, &changed.table, changed.now_ms)?.rotation(rotation, shifts),
+        rotation: viewer.rotation(rotation, shifts),
         changes: changed.value,
         dry_run: is_dry_run,
         warning: changed.warning,
