@@ -327,15 +327,17 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Has the admins alerted if every tested contact method of the same person is failing, other
-    /// than those that only priority 5 uses.
+    /// Has the admins alerted if every tested contact method of the same person is failing. Those
+    /// that only priority 5 uses count only if there are no others.
     fn record_failed_test(&mut self, contact: &Destination) -> Result<(), Error> {
         let contacts = self.table.contacts_of(contact.person().unwrap_or_default());
-        let tested = contacts.iter().filter(|it| {
-            hand_over::is_tested(it, self.now_ms)
-                && it.filter.min_priority() <= DEFAULT_ALERT_PRIORITY
-        });
-        let ids: Vec<_> = tested.map(|it| it.id).collect();
+        let tested = contacts
+            .iter()
+            .filter(|it| hand_over::is_tested(it, self.now_ms));
+        let (usual, urgent): (Vec<_>, Vec<_>) =
+            tested.partition(|it| it.filter.min_priority() <= DEFAULT_ALERT_PRIORITY);
+        let deciding = if usual.is_empty() { urgent } else { usual };
+        let ids: Vec<_> = deciding.iter().map(|it| it.id).collect();
         if destinations::failing(self.sql, &ids, 0)?.len() == ids.len() {
             for id in ids {
                 destinations::record_failed_page(self.sql, id, DEFAULT_ALERT_PRIORITY)?;
