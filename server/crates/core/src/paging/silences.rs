@@ -341,7 +341,7 @@ fn check_member_limits(
 
     let total_ms: i64 = related
         .iter()
-        .filter(|it| it.author == new.author)
+        .filter(|it| it.tenant == new.tenant)
         .map(|it| it.until_ms - it.since_ms.max(now_ms))
         .sum();
     if total_ms > MAX_MEMBER_SILENCE_TOTAL.as_millis() as i64 {
