@@ -111,7 +111,7 @@ fn confirmation(command: &HubCommand, has_warning: bool) -> String {
             format!("deleted {} {}", command.name, arg("name"))
         }
         Op::Route => "deleted the route".into(),
-        Op::Silence => format!("ended the silence of {channel}"),
+        Op::Silence if !has_warning => format!("ended the silence of {channel}"),
         Op::Monitor => format!("deleted the monitor of {channel}"),
         Op::Calendar => "deleted your calendar feed".into(),
         Op::Discard => format!("discarded session {}", arg("session_id")),

@@ -120,11 +120,19 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
             lift_command(other)
         ));
     }
+    let mut summary = "nothing changed".to_owned();
+    if !change.is_empty() {
+        summary = format!("lifted the silence of {name}");
+        // Clients show a warning in place of their own confirmation.
+        if !warnings.is_empty() {
+            warnings.insert(0, summary.clone());
+        }
+    }
     for old in change.ended {
         announce(&call, old, true).await;
     }
     Ok(Reply::Done(Done {
-        summary: format!("lifted the silence of {name}"),
+        summary,
         warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
     }))
 }
