@@ -11,7 +11,6 @@ use hubbub_engine::{Envelope, Hint};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Item};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
-use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, shorten};
 use hubbub_shared::message::{Headers, ItemBuf, Seq, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
@@ -249,19 +248,8 @@ pub(super) fn enqueue_test(
     at_ms: i64,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    let delivery = DeliveryJob {
-        message: Envelope {
-            id: MessageId::default(),
-            origin: String::new(),
-            seq: Seq::ZERO,
-            at_ms,
-            from: HUB_SENDER.to_owned(),
-            failure: None,
-        },
-        notification_id: format!("test_{}", digest(&[text, &at_ms.to_string()])),
-        subject: JobSubject::Test,
-        more: 0,
-    };
+    let id = format!("test_{}", digest(&[text, &at_ms.to_string()]));
+    let delivery = DeliveryJob::from_hub(id, JobSubject::Test, at_ms);
     let job = delivery.encode(None, Item::new(Payload::Text(text)));
     write(sql, contact.id, &[job], wakeups)
 }

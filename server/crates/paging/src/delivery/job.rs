@@ -5,7 +5,8 @@ use hubbub_hub::Item;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};
-use hubbub_shared::message::{Headers, alert};
+use hubbub_shared::message::{Headers, Seq, alert};
+use hubbub_shared::names::HUB_SENDER;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::repository::alerts::AlertId;
 use hubbub_store::repository::envelope;
@@ -59,6 +60,28 @@ pub struct AlertNotice {
 }
 
 impl DeliveryJob {
+    /// Creates the delivery of a notification that the hub makes up at `at_ms`, in milliseconds since
+    /// the Unix epoch. No channel has its message.
+    pub(crate) fn from_hub(
+        notification_id: String,
+        subject: JobSubject,
+        at_ms: i64,
+    ) -> DeliveryJob {
+        DeliveryJob {
+            message: Envelope {
+                id: MessageId::default(),
+                origin: String::new(),
+                seq: Seq::ZERO,
+                at_ms,
+                from: HUB_SENDER.to_owned(),
+                failure: None,
+            },
+            notification_id,
+            subject,
+            more: 0,
+        }
+    }
+
     /// Decodes the envelope of a job. Returns `None` if it is corrupt.
     pub fn of(job: &Job) -> Option<DeliveryJob> {
         envelope::decode(job).ok().map(|(delivery, _)| delivery)

@@ -6,13 +6,9 @@
 use super::DeliveryTable;
 use super::job::{DeliveryJob, JobSubject};
 use super::wakeups::Wakeups;
-use hubbub_engine::Envelope;
 use hubbub_hub::{Item, Principal};
 use hubbub_notify::{Invalid, Target, new_signing_secret};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::Seq;
-use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::HUB_SENDER;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
 use hubbub_store::repository::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql, repository};
@@ -109,20 +105,8 @@ impl Watchdog {
         };
 
         let at_ms = repository::now_ms(sql)?;
-        let job = DeliveryJob {
-            message: Envelope {
-                id: MessageId::default(),
-                origin: String::new(),
-                seq: Seq::ZERO,
-                at_ms,
-                from: HUB_SENDER.to_owned(),
-                failure: None,
-            },
-            notification_id: format!("ping_{at_ms}"),
-            subject: JobSubject::Message,
-            more: 0,
-        }
-        .encode(Some(SOURCE), Item::new(Payload::Text("The hub can page.")));
+        let job = DeliveryJob::from_hub(format!("ping_{at_ms}"), JobSubject::Message, at_ms)
+            .encode(Some(SOURCE), Item::new(Payload::Text("The hub can page.")));
         let row = NewJob {
             key: Some(JOB_KEY),
             ..job.to_row()
