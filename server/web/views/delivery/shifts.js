@@ -214,7 +214,7 @@ export class ShiftForm {
     if (!methods) return soft(`${text}.`);
     return methods.length
       ? status("good", `${text}.`)
-      : status("warn", `${text}, but has no contact method.`);
+      : status("warn", `${text}, but has no contact method that works.`);
   }
 
   /**
