@@ -227,6 +227,7 @@
  * @property {string} [target] An outside target, with its secret parts masked.
  * @property {{ kind: string, starts_s: number }[]} methods
  * @property {Obstacle} [obstacle]
+ * @property {string} [last_error] Why an outside target is `failing`. Only admins see it.
  */
 /**
  * @typedef {"nobody-on-call" | "off-hours" | "deleted" | "banned" | "cannot-read"
@@ -278,7 +279,8 @@
  * @property {string} [next_page_at]
  * @property {string} [policy]
  * @property {DeliveryInfo[]} [deliveries]
- * @property {{ recipient: string, obstacle: Obstacle, at: string }[]} [skipped]
+ * @property {{ recipient: string, obstacle: Obstacle | "silenced", at: string }[]} [skipped]
+ *   The recipient of `silenced` is the account that set the silence.
  */
 /**
  * @typedef {object} DeliveryInfo

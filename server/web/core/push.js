@@ -47,10 +47,9 @@ export function deviceName(agent) {
  * Returns the target of the contact method that leads to a subscription.
  * @param {PushSubscriptionJSON} subscription
  * @param {string} origin The origin that the links in notifications lead to.
- * @param {string} name
  */
-export function deviceTarget({ endpoint, keys = {} }, origin, name) {
-  const fields = Object.entries({ p256dh: keys.p256dh, auth: keys.auth, origin, name });
+export function deviceTarget({ endpoint, keys = {} }, origin) {
+  const fields = Object.entries({ p256dh: keys.p256dh, auth: keys.auth, origin });
   const fragment = fields.map(([key, value = ""]) => `${key}=${encodeURIComponent(value)}`);
   return `webpush:${endpoint}#${fragment.join("&")}`;
 }

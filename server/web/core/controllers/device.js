@@ -144,11 +144,10 @@ export class DeviceController {
   async #register(previous) {
     const { account = "" } = this.#store.state.user;
     const subscription = await push.subscribe((await this.#connection.request("pushkey")).key);
-    const name = push.deviceName(navigator);
     const { contact } = await this.#controllers.oncall.contact({
       action: "add",
-      target: push.deviceTarget(subscription.toJSON(), location.origin, name),
-      label: previous ? previous.label : name,
+      target: push.deviceTarget(subscription.toJSON(), location.origin),
+      label: previous ? previous.label : push.deviceName(navigator),
       after: previous && `${previous.after_s}s`,
       priority: previous?.priority?.toString(),
       hours: previous?.hours,

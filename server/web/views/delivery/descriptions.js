@@ -144,6 +144,10 @@ export function timelineOf(state, alert) {
   }
   if (resolved_at) steps.push({ at: resolved_at, text: `Resolved by ${alert.resolved_by}` });
   for (const { recipient, obstacle, at } of skipped) {
+    if (obstacle === "silenced") {
+      steps.push({ at, text: `Silenced by ${displayName(state, recipient)}` });
+      continue;
+    }
     const person = recipient.includes(":") || recipient === "admins" ? undefined : recipient;
     const text = describeObstacle(state, { recipient, person, obstacle });
     steps.push({ at, text, badge: { label: "Skipped", tone: "warning" } });

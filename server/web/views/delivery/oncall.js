@@ -122,7 +122,8 @@ function renderStep(state, { after_s, recipients }, index) {
   const names = new Set(recipients.map((entry) => describeRecipient(state, entry)));
   const outcomes = recipients.map((entry) => {
     const name = entry.person && displayName(state, entry.person);
-    if (entry.obstacle) return status("warn", `${describeObstacle(state, entry)}: skipped`);
+    const cause = entry.last_error ? ` (${entry.last_error})` : "";
+    if (entry.obstacle) return status("warn", `${describeObstacle(state, entry)}${cause}: skipped`);
     return name && !entry.recipient.startsWith("person:") && soft(`Now ${name}`);
   });
   return h(

@@ -90,6 +90,7 @@ function renderReach(state, entry, start) {
       {},
       status("warn", `${name} is skipped`),
       small(capitalize(obstaclePredicate(entry))),
+      entry.last_error && small(entry.last_error),
     );
   }
   const methods = entry.methods.map(({ kind, starts_s }) => {
