@@ -107,8 +107,8 @@ test("device target escapes its fields", () => {
     keys: { p256dh: "B-_", auth: "x" },
   };
   assert.equal(
-    deviceTarget(subscription, "https://hub:8", "A & B"),
-    "webpush:https://push.example/a?b=c#p256dh=B-_&auth=x&origin=https%3A%2F%2Fhub%3A8&name=A%20%26%20B",
+    deviceTarget(subscription, "https://hub:8"),
+    "webpush:https://push.example/a?b=c#p256dh=B-_&auth=x&origin=https%3A%2F%2Fhub%3A8",
   );
 });
 
@@ -130,6 +130,7 @@ test("timeline puts each change before its notifications", () => {
     skipped: [
       { recipient: "dan", obstacle: "no-contact-method", at: at(0) },
       { recipient: "rotation:db", obstacle: "off-hours", at: at(0) },
+      { recipient: "dan", obstacle: "silenced", at: at(1) },
     ],
     deliveries: [delivery("escalated", "accepted", 5), delivery("acked", "queued", 9)],
   });
@@ -139,6 +140,7 @@ test("timeline puts each change before its notifications", () => {
       ["Opened by cron", undefined],
       ["Dan Ito has no contact method", "Skipped"],
       ["The rotation db is outside its hours", "Skipped"],
+      ["Silenced by Dan Ito", undefined],
       ["Escalation to bob by e-mail", "Accepted by the service"],
       ["Acknowledged by bob", undefined],
       ["Notice of the acknowledgment to bob by e-mail", "Queued"],
@@ -260,4 +262,45 @@ test("the alerts that came with a page outlast it until none is open", async (t)
   alerts.length = 1;
   await controller.refresh();
   assert.equal(delivery.morePages, 0);
+});
+
+test("coverage is polled often only on the On call page", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+  globalThis.document = { hidden: false };
+  t.after(() => delete globalThis.document);
+  const state = { delivery: createDeliveryData(), connection: { isOnline: true }, user: {} };
+  const request = t.mock.fn(async () => ({ alerts: [] }));
+  const controller = new DeliveryController({ state, on() {}, emit() {} }, { request });
+  const countAfterPoll = async (page, seconds) => {
+    state.page = page;
+    t.mock.timers.setTime(seconds * 1000);
+    await controller.refresh();
+    return request.mock.calls.filter((call) => call.arguments[0] === "oncall").length;
+  };
+
+  assert.equal(await countAfterPoll("conversation", 0), 1);
+  assert.equal(await countAfterPoll("contacts", 599), 1);
+  assert.equal(await countAfterPoll("conversation", 600), 2);
+  assert.equal(await countAfterPoll("oncall", 603), 3);
+});
+
+test("a new connection restores the pages of its account", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  globalThis.document = { hidden: true };
+  t.after(() => delete globalThis.document);
+  const alerts = [
+    { deliveries: [{ person: "dan" }, { policy: "ops", person: "bob" }] },
+    { skipped: [{ recipient: "dan", obstacle: "silenced" }] },
+    { skipped: [{ recipient: "dan", obstacle: "no-contact-method" }] },
+  ].map((alert, id) => ({ ...alert, id, state: "open", priority: 4 }));
+  const request = async (_, args) => ({ alerts: args ? [alerts[args.alert_id]] : alerts });
+  const state = { connection: { isOnline: true }, user: { account: "dan" } };
+
+  await new Promise((emit) =>
+    new DeliveryController({ state, on() {}, emit }, { request }).handleReady(),
+  );
+  assert.deepEqual(
+    state.delivery.pages.map(({ alert_id }) => alert_id),
+    [2],
+  );
 });

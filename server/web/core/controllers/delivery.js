@@ -44,12 +44,18 @@ const PAGE_POLL_INTERVAL_MS = 3000;
 const MAX_PAGE_POLL_INTERVAL_MS = 15_000;
 /** Other pages need only the numbers in the sidebar, and the silences. */
 const BACKGROUND_POLL_INTERVAL_MS = 30_000;
+/** `oncall` computes a two-week forecast, which is expensive on a large hub. */
+const COVERAGE_POLL_INTERVAL_MS = 600_000;
 /** Alert messages that arrive within this time cause one refresh. */
 const MESSAGE_REFRESH_DELAY_MS = 1000;
 /** The poll interval is at least this multiple of the last poll's duration, as on the dashboard. */
 const POLL_DURATION_MULTIPLIER = 20;
 
 const MAX_PAGES = 20;
+/** How many open alerts a new connection checks for pages, with one request each. */
+const MAX_PAGE_LOOKUPS = 100;
+
+const DUTY_PAGES = ["oncall", "policy", "rotation", "contacts"];
 
 const emptyListing = () => ({ items: [], isLoaded: false, isTruncated: false });
 
@@ -82,6 +88,8 @@ export class DeliveryController {
   #account;
   /** When the lists that only the sidebar needs are due again, in Unix milliseconds. */
   #backgroundDueAt = 0;
+  /** When the problems of coverage are due again, in Unix milliseconds. */
+  #coverageDueAt = 0;
 
   /**
    * @param {Store} store
@@ -90,14 +98,7 @@ export class DeliveryController {
   constructor(store, connection) {
     this.#store = store;
     this.#connection = connection;
-    store.on("paged", (page) => {
-      const { delivery } = store.state;
-      const others = delivery.pages.filter(({ alert_id }) => alert_id !== page.alert_id);
-      delivery.pages = [...others, page]
-        .sort((a, b) => b.priority - a.priority)
-        .slice(0, MAX_PAGES);
-      this.#refreshSoon();
-    });
+    store.on("paged", (page) => this.#addPage(page));
     store.on("silencesChanged", () => this.#refreshSoon());
   }
 
@@ -107,6 +108,8 @@ export class DeliveryController {
     if (state.user.account !== this.#account) state.delivery = createDeliveryData();
     this.#account = state.user.account;
     this.refresh({ isComplete: true });
+    // The next connection tries again, and an alert that repeats pages again.
+    this.#restorePages().catch(() => {});
   }
 
   /** Fetches the data for a new URL. */
@@ -117,6 +120,7 @@ export class DeliveryController {
     // An editor must not start from an outdated record.
     if (state.page === "policy") state.delivery.policies = emptyListing();
     if (state.page === "rotation") state.delivery.rotations = emptyListing();
+    if (DUTY_PAGES.includes(state.page)) this.#coverageDueAt = 0;
     if (isDeliveryPage(state.page)) this.refresh();
   }
 
@@ -129,6 +133,33 @@ export class DeliveryController {
     this.#store.state.delivery.pages = [];
     this.#store.state.delivery.morePages = 0;
     this.#store.emit("change");
+  }
+
+  /** @param {PageEvent} page */
+  #addPage(page) {
+    const { delivery } = this.#store.state;
+    const others = delivery.pages.filter(({ alert_id }) => alert_id !== page.alert_id);
+    delivery.pages = [...others, page].sort((a, b) => b.priority - a.priority).slice(0, MAX_PAGES);
+    this.#refreshSoon();
+  }
+
+  /** Finds the open alerts that paged the user before this connection. */
+  async #restorePages() {
+    const { state } = this.#store;
+    const { account } = state.user;
+    if (!account) return;
+    const { alerts } = await this.#connection.request("alerts");
+    const candidates = alerts
+      .filter((alert) => alert.state === "open")
+      .sort((a, b) => b.priority - a.priority)
+      .slice(0, MAX_PAGE_LOOKUPS);
+    for (const { id, channel, title, text, priority } of candidates) {
+      const alert = await this.fetchAlert(id);
+      if (state.user.account !== account) return;
+      if (alert?.state !== "open" || !hasPaged(alert, account)) continue;
+      this.#addPage({ alert_id: id, channel, summary: title || text, priority, more: 0 });
+      this.#store.emit("change");
+    }
   }
 
   #refreshSoon() {
@@ -144,7 +175,10 @@ export class DeliveryController {
    */
   async refresh({ isComplete = false } = {}) {
     const { state } = this.#store;
-    if (isComplete) this.#backgroundDueAt = 0;
+    if (isComplete) {
+      this.#backgroundDueAt = 0;
+      this.#coverageDueAt = 0;
+    }
     if ((document.hidden && !state.delivery.pages.length) || !state.connection.isOnline) return;
     const start = performance.now();
     await Promise.all(this.#fetchForPage());
@@ -259,7 +293,7 @@ export class DeliveryController {
     const { request } = this.#connection;
     const isDue = Date.now() >= this.#backgroundDueAt;
     if (isDue) this.#backgroundDueAt = Date.now() + BACKGROUND_POLL_INTERVAL_MS;
-    const showsDuty = ["oncall", "policy", "rotation", "contacts"].includes(page);
+    const showsDuty = DUTY_PAGES.includes(page);
 
     const requests = [
       this.#fetchAlerts(),
@@ -276,14 +310,16 @@ export class DeliveryController {
     if (isDue || page === "monitors") {
       requests.push(load(delivery.monitors, "monitors", request("monitors")));
     }
-    if (isDue || showsDuty) {
+    const needsRetry = isDue && delivery.problems.error;
+    if (page === "oncall" || needsRetry || Date.now() >= this.#coverageDueAt) {
+      this.#coverageDueAt = Date.now() + COVERAGE_POLL_INTERVAL_MS;
       const reply = request("oncall");
       requests.push(
         load(delivery.policies, "policies", reply),
         load(delivery.problems, "problems", reply),
       );
-      if (user.account) requests.push(this.#fetchContacts(user.account));
     }
+    if (user.account && (isDue || showsDuty)) requests.push(this.#fetchContacts(user.account));
     if (showsDuty) requests.push(load(delivery.rotations, "rotations", request("rotations")));
     if (isAdmin && (page === "policy" || page === "rotation" || query.person)) {
       const reply = request("contacts", { person: query.person });
@@ -322,6 +358,20 @@ export class DeliveryController {
     delivery.contactKinds = available;
     this.#store.emit("contactsLoaded", contacts);
   }
+}
+
+/**
+ * Whether an alert has paged an account. One without a usable contact method is skipped, but is still
+ * paged in its open clients.
+ * @param {AlertInfo} alert
+ * @param {string} account
+ */
+function hasPaged({ deliveries = [], skipped = [] }, account) {
+  const unpaged = ["deleted", "banned", "cannot-read", "silenced"];
+  return (
+    deliveries.some(({ policy, person }) => policy && person === account) ||
+    skipped.some(({ recipient, obstacle }) => recipient === account && !unpaged.includes(obstacle))
+  );
 }
 
 /**
