@@ -188,6 +188,8 @@ def member_takes_shift(ann, bob):
 def alert_skips_unreachable_person_and_key_press_acknowledges(ann, bob):
     command("alert", action="open", channel="ops.db", key="disk", text="disk full", priority="5")
     expect(bob.locator("#paged")).to_contain_text("You are paged for ops.db: disk full")
+    bob.reload()
+    expect(bob.locator("#paged")).to_contain_text("You are paged for ops.db: disk full")
     expect(bob).to_have_title(re.compile("^Paged: disk full"))
     bob.locator("#paged").get_by_role("link").click()
     expect(bob.locator(".timeline")).to_contain_text("Dave Novák has no contact methodSkipped")
@@ -230,6 +232,27 @@ def planned_silence_shows_in_conversation_until_canceled(ann, bob):
     expect(bob.locator("#silences")).to_be_empty(timeout=10_000)
 
 
+def slash_commands_are_readable(ann, bob):
+    ann.goto(f"{HUB}/ops.db")
+    expect(ann.locator(".log")).to_contain_text("disk full")
+    composer = ann.locator("textarea").first
+    for line, text in (
+        ("/oncall ops.db", "rotation:ops"),
+        ("/rotations ops", "override"),
+        ("/rotation set spare dry_run=on bob", "spare"),
+        ("/policy set extra channels=extra dry_run=on person:bob", "extra"),
+        ("/contacts", "bob@example.org"),
+        ("/alerts ops.db disk", "accepted"),
+    ):
+        composer.fill(line)
+        composer.press("Enter")
+        expect(ann.locator(".log")).to_contain_text(text)
+    expect(ann.locator(".log")).not_to_contain_text('{"')
+    composer.fill("/list policies")
+    composer.press("Enter")
+    expect(region(ann, "Escalation policies")).to_be_visible()
+
+
 def pushover_repeats_have_stopped(ann, bob):
     assert cancellations.get(timeout=30) == f"/1/receipts/cancel_by_tag/{tags[0]}.json"
 
@@ -262,6 +285,7 @@ with sync_playwright() as playwright:
         alert_skips_unreachable_person_and_key_press_acknowledges,
         member_subscribes_to_calendar,
         planned_silence_shows_in_conversation_until_canceled,
+        slash_commands_are_readable,
         pushover_repeats_have_stopped,
     ):
         step(*pages)

@@ -117,6 +117,7 @@ export function createApp(isScrolledToEnd) {
     session,
     navigation,
     messages,
+    delivery,
   });
 
   function start() {

@@ -4,6 +4,7 @@
 /** @import { CommandOutput } from "../conversations.js" */
 /** @import { Commands, Credentials, SubscribeArgs } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
+/** @import { DeliveryController } from "./delivery.js" */
 /** @import { MessageController } from "./messages.js" */
 /** @import { Loaders, NavigationController } from "./navigation.js" */
 /** @import { SessionController } from "./session.js" */
@@ -15,9 +16,19 @@ import { channelArgument, channelKey, invitationUrl, kindOf } from "../names.js"
 
 /**
  * @typedef {Loaders & {
- *   session: SessionController, navigation: NavigationController, messages: MessageController
+ *   session: SessionController, navigation: NavigationController, messages: MessageController,
+ *   delivery: DeliveryController
  * }} Controllers
  */
+
+/** The pages that these commands open if they have no arguments. */
+const PAGE_BY_COMMAND = new Map([
+  ["oncall", "/?oncall"],
+  ["policies", "/?oncall"],
+  ["rotations", "/?oncall"],
+]);
+/** The commands that change who can be paged. */
+const COVERAGE_COMMANDS = ["contact", "policy", "rotation"];
 
 /**
  * Converts user input to a conversation key. A leading `#` is optional, except before `@`.
@@ -123,6 +134,9 @@ export class SlashCommandController {
     const channel = kindOf(current.key) === "channel" ? channelArgument(current.key) : undefined;
     const { op, args, spec } = parseCommand(line, commands, channel);
 
+    const page = PAGE_BY_COMMAND.get(op);
+    if (page && !Object.keys(args).length) return navigation.navigate(page);
+
     // These commands also change the client's state, so they cannot simply be forwarded.
     if (op === "subscribe") return this.#subscribe(args);
     if (op === "login") return session.logIn(/** @type {Credentials} */ (args));
@@ -144,6 +158,7 @@ export class SlashCommandController {
       this.#addOutput({ command: op, result: forDisplay(op, result) });
     }
     subscriptions.refreshDetails();
+    if (COVERAGE_COMMANDS.includes(op)) this.#controllers.delivery.refresh({ isComplete: true });
   }
 
   /** @param {SubscribeArgs} args */

@@ -1,6 +1,7 @@
 // Renders the result of a slash command: lists as tables, and other values as key-value pairs.
 
 /** @import { CommandOutput } from "../../core/conversations.js" */
+/** @import { PolicyInfo } from "../../core/protocol.js" */
 
 import { el } from "../../lib/dom.js";
 import { formatDateTime, formatInterval } from "../../lib/format.js";
@@ -25,7 +26,9 @@ const COLUMNS_BY_LIST = new Map([
   ["routes", ["id", "state", "source", "target", "waiting", "last_success_at", "last_error"]],
 ]);
 /** The keys under which a reply nests the record that the command changed. */
-const NESTED_RECORDS = ["alert", "contact", "monitor", "route"];
+const NESTED_RECORDS = ["alert", "contact", "monitor", "policy", "rotation", "route"];
+/** The lists within a record that get tables of their own. */
+const NESTED_LISTS = ["deliveries", "skipped", "runs", "steps", "shifts", "overrides"];
 const INTERVAL_KEY = /^(every|grace|after|repeat)_s$/;
 const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;
@@ -53,6 +56,20 @@ function formatValue(untrusted, maxLength = MAX_CELL_LENGTH) {
 }
 
 /**
+ * Turns the steps of a policy into one row per recipient.
+ * @param {Record<string, unknown>[]} steps
+ */
+const flattenSteps = (steps) =>
+  /** @type {PolicyInfo["steps"]} */ (steps).flatMap(({ after_s, recipients }, index) =>
+    recipients.map(({ methods, ...recipient }) => ({
+      step: index + 1,
+      after_s,
+      ...recipient,
+      methods: methods.map(({ kind }) => kind),
+    })),
+  );
+
+/**
  * Returns the label and the text of a field in a reply.
  * @param {string} key
  * @param {unknown} value
@@ -76,7 +93,9 @@ const isRecordList = (value) => Array.isArray(value) && value.length > 0 && valu
  */
 function renderTable(records, keys) {
   const rows = records.slice(0, MAX_ROWS).map((record) => {
-    const entries = Object.entries(record).slice(0, 2 * MAX_COLUMNS);
+    const entries = Object.entries(record)
+      .filter(([key]) => !NESTED_LISTS.includes(key))
+      .slice(0, 2 * MAX_COLUMNS);
     return new Map(entries.map(([key, value]) => formatField(key, value)));
   });
   const columns = (keys ?? [...new Set(rows.flatMap((row) => [...row.keys()]))])
@@ -97,6 +116,27 @@ function renderTable(records, keys) {
   );
 }
 
+/**
+ * Renders a list, followed by the lists within its first record. Policies and rotations consist
+ * mostly of such lists, so each is rendered by itself.
+ * @param {string} key
+ * @param {Record<string, unknown>[]} records
+ * @returns {HTMLElement[]}
+ */
+function renderList(key, records) {
+  if (["policies", "rotations"].includes(key) && records.length > 1)
+    return records.slice(0, MAX_ROWS).flatMap((record) => renderList(key, [record]));
+
+  const rows = key === "steps" ? flattenSteps(records) : records;
+  const table = renderTable(rows, COLUMNS_BY_LIST.get(key));
+  table.classList.toggle("wrapped", key === "commands");
+  const details = NESTED_LISTS.flatMap((name) => {
+    const list = records[0]?.[name];
+    return isRecordList(list) ? renderList(name, list) : [];
+  });
+  return [table, ...details];
+}
+
 /** @param {Readonly<CommandOutput>} output */
 export function renderCommandOutput({ result, error }) {
   if (error) return el("p", { class: "error" }, truncate(error, MAX_PAYLOAD_LENGTH));
@@ -112,6 +152,10 @@ export function renderCommandOutput({ result, error }) {
       tables.push(el("p", { class: "warning" }, `Warning: ${formatValue(value)}`));
       continue;
     }
+    if (key === "unchanged") {
+      if (value) tables.push(el("p", { class: "remark" }, "Nothing changed"));
+      continue;
+    }
     if (key === "link") {
       tables.push(el(...copyable(formatValue(value))));
       continue;
@@ -122,11 +166,7 @@ export function renderCommandOutput({ result, error }) {
     }
     // The reply to `alert` is a confirmation. `alerts` shows the deliveries.
     if (key === "deliveries") continue;
-    const table = renderTable(value, COLUMNS_BY_LIST.get(key));
-    table.classList.toggle("wrapped", key === "commands");
-    tables.push(table);
-    const details = key === "alerts" ? value[0]?.deliveries : value[0]?.runs;
-    if (isRecordList(details)) tables.push(renderTable(details));
+    tables.push(...renderList(key, value));
   }
   if (!tables.length && !pairs.length) return el("p", { class: "remark" }, "Done");
   return el("div", {}, ...tables, pairs.length > 0 && renderKeyValues(pairs));
