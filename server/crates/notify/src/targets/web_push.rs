@@ -1,13 +1,12 @@
 //! Web Push (RFC 8030), with payload encryption (RFC 8291) and VAPID (RFC 8292).
 //!
 //! The target is `webpush:ENDPOINT#p256dh=KEY&auth=SECRET`, optionally followed by `&origin=` with
-//! the web client's origin and `&name=` with a label, both percent-encoded.
+//! the web client's origin, percent-encoded.
 
 use super::notifier::{Notifier, Parsed};
 use crate::address::top_level_domain;
 use crate::endpoint::PostUrl;
 use crate::keys::{hmac_sha256, random, sha256_hex};
-use crate::notification::{single_line, truncate};
 use crate::sender::SendAttempt;
 use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome, SenderConfig, Verdict};
 use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -30,7 +29,6 @@ const PUBLIC_KEY_BYTES: u8 = 65;
 /// How long a push service holds a message for an offline device, in seconds.
 const TTL: &str = "86400";
 
-const MAX_NAME_BYTES: usize = 80;
 const MAX_ORIGIN_BYTES: usize = 300;
 const MAX_TAG_BYTES: usize = 400;
 
@@ -42,7 +40,6 @@ struct Device {
     keys: SubscriptionKeys,
     /// The origin under which the device reaches the web client.
     origin: Option<String>,
-    name: Option<String>,
 }
 
 struct SubscriptionKeys {
@@ -76,13 +73,11 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     let origin = field("origin")
         .map(|text| parse_origin(&text))
         .transpose()?;
-    let name = field("name").map(|name| truncate(&single_line(&name), MAX_NAME_BYTES).into_owned());
 
     Ok(Arc::new(Device {
         endpoint,
         keys: SubscriptionKeys { p256dh, auth },
         origin,
-        name,
     }))
 }
 
@@ -149,10 +144,13 @@ impl Notifier for Device {
 
     fn masked(&self) -> String {
         let host = self.endpoint.url().host_str().unwrap_or_default();
-        match &self.name {
-            Some(name) => format!("webpush:{host} ({name})"),
-            None => format!("webpush:{host}"),
-        }
+        format!("webpush:{host}")
+    }
+
+    /// Includes the secret, so that knowing an endpoint does not suffice to take its device over.
+    fn identity(&self) -> String {
+        let auth = BASE64_URL_SAFE_NO_PAD.encode(self.keys.auth);
+        format!("{} {auth}", self.endpoint.identity())
     }
 
     fn endpoint(&self) -> Option<&PostUrl> {

@@ -15,7 +15,7 @@ fn device(url: &str) -> String {
 
 #[test]
 fn targets_are_masked() {
-    let phone = device("https://push.example.org/SECRET") + "&name=Ann%27s%0Aphone";
+    let phone = device("https://push.example.org/SECRET");
     for (text, masked) in [
         (
             "HTTPS://ann:SECRET@Example.org:8443/SECRET?SECRET",
@@ -45,7 +45,7 @@ fn targets_are_masked() {
             "ntfy-ios:https://SECRET@example.org",
             "ntfy-ios:https://example.org",
         ),
-        (&phone, "webpush:push.example.org (Ann's phone)"),
+        (&phone, "webpush:push.example.org"),
     ] {
         assert_eq!(target(text).masked(), masked);
     }
@@ -90,9 +90,10 @@ fn errors_give_an_example_and_never_quote_the_target() {
 fn fingerprints_identify_the_destination() {
     let same = |a: &str, b: &str| target(a).fingerprint() == target(b).fingerprint();
     let phone = device("https://example.org/a");
-    assert!(same(
+    assert!(same(&phone, &format!("{phone}&origin=https://hub.example")));
+    assert!(!same(
         &phone,
-        &(phone.replace(AUTH, "AAAAAAAAAAAAAAAAAAAAAA") + "&name=x")
+        &phone.replace(AUTH, "AAAAAAAAAAAAAAAAAAAAAA")
     ));
     assert!(same("mailto:Ann@Example.org", "mailto:ann@example.org"));
     assert!(same("https://example.org:443", "https://EXAMPLE.org/#x"));
