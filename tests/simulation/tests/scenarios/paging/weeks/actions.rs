@@ -179,6 +179,11 @@ impl Week<'_> {
         ));
         self.model.order = names.map(|name| self.model.account(name)).into();
         self.model.shift_s = hours * HOUR_S;
+        // This cancels the overrides of deleted accounts.
+        let order = &self.model.order;
+        self.model
+            .overrides
+            .retain(|_, (account, _)| order.contains(account));
     }
 
     fn add_override(&mut self, name: &'static str) {
