@@ -146,7 +146,7 @@ fn override_is_the_users_own_and_times_are_in_their_zone() {
     ])
     .ok();
     let oncall = bob(&["oncall", "--at", "2060-01-10T03:30"]);
-    let expected = "rotation ops: bob until Sat 10 Jan 2060 04:00, cannot be paged";
+    let expected = "rotation ops: bob until Sat 10 Jan 2060 04:00 JST, cannot be paged";
     assert!(oncall.ok().contains(expected), "{oncall:?}");
 
     assert!(bob(&["rotation", "list"]).ok().contains("override 1: bob"));

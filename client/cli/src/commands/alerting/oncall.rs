@@ -2,7 +2,7 @@
 
 use crate::commands::messaging::publish::parse_priority;
 use crate::commands::runner::{Runner, TokenUse};
-use chrono::{DateTime, Datelike, Local, NaiveDateTime};
+use chrono::{DateTime, NaiveDateTime};
 use clap::Args;
 use console::measure_text_width;
 use hubbub_client::oncall::{OncallReply, PolicyInfo, RotationInfo, ShiftInfo};
@@ -11,6 +11,8 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, print_warning};
 use hubbub_shared::encoding::text::oncall::{policy_heading, recipient_summary, step_start};
 use hubbub_shared::{Op, clock, datetime};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use serde::Serialize;
 
 /// The width at which sentences are wrapped, in columns.
@@ -177,16 +179,18 @@ pub(super) fn print_wrapped(out: &mut Output, indent: usize, text: &str) -> Resu
     out.line(&line)
 }
 
-/// Formats an RFC 3339 time in the user's zone, such as `Mon 4 Jan 09:00`. The year is included if
-/// it is not obvious.
+/// Formats an RFC 3339 time in the user's zone, such as `Mon 4 Jan 09:00 CET`. The year is included
+/// if it is not obvious.
 pub(super) fn local_time(at: &str) -> String {
-    let Ok(time) = DateTime::parse_from_rfc3339(at) else {
+    let Ok(time) = at.parse::<Timestamp>() else {
         return at.to_owned();
     };
-    let time = time.with_timezone(&Local);
-    let days = time.num_days_from_ce() - clock::local().num_days_from_ce();
+    let days = (time.as_millisecond() - clock::unix_ms()) / 86_400_000;
     let year = if days.abs() > 180 { " %Y" } else { "" };
-    time.format(&format!("%a %-d %b{year} %H:%M")).to_string()
+    let format = format!("%a %-d %b{year} %H:%M %Z");
+    time.to_zoned_datetime(TimeZone::system())
+        .strftime(&format)
+        .to_string()
 }
 
 /// Parses a time in the user's zone into RFC 3339.
