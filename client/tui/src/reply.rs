@@ -34,7 +34,8 @@ pub(crate) fn push_reply(
             welcome.text = "no welcome message is set".into();
         }
         Reply::Help(help) => *help = without_json_only(help.clone()),
-        Reply::Done(done) => done.summary = confirmation(command, done.warning.is_some()),
+        Reply::Done(done) if done.unchanged => done.summary = "nothing changed".into(),
+        Reply::Done(done) => done.summary = confirmation(command),
         other => make_readable(other),
     }
     text::push_ok(&reply, out);
@@ -84,7 +85,7 @@ fn make_readable(reply: &mut Reply) {
 }
 
 /// Describes the effect of a command whose reply is empty.
-fn confirmation(command: &HubCommand, has_warning: bool) -> String {
+fn confirmation(command: &HubCommand) -> String {
     let arg = |key| command.text(key);
     let channel = arg("channel");
     let is_dry_run = matches!(arg("dry_run"), "on" | "true");
@@ -105,13 +106,12 @@ fn confirmation(command: &HubCommand, has_warning: bool) -> String {
         Op::Contact | Op::Rotation | Op::Policy if is_dry_run => {
             "preview, nothing was deleted".into()
         }
-        // A warning may say that there was nothing to delete.
-        Op::Contact if !has_warning => "deleted the contact method".into(),
-        Op::Rotation | Op::Policy if !has_warning => {
+        Op::Contact => "deleted the contact method".into(),
+        Op::Rotation | Op::Policy => {
             format!("deleted {} {}", command.name, arg("name"))
         }
         Op::Route => "deleted the route".into(),
-        Op::Silence if !has_warning => format!("ended the silence of {channel}"),
+        Op::Silence => format!("ended the silence of {channel}"),
         Op::Monitor => format!("deleted the monitor of {channel}"),
         Op::Calendar => "deleted your calendar feed".into(),
         Op::Discard => format!("discarded session {}", arg("session_id")),

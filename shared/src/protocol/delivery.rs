@@ -221,6 +221,16 @@ pub struct SkipInfo {
     pub at: String,
 }
 
+impl SkipInfo {
+    /// Returns the word for this entry in a timeline.
+    pub fn label(&self) -> &'static str {
+        match self.obstacle {
+            Obstacle::Silenced => "held",
+            _ => "skipped",
+        }
+    }
+}
+
 /// Whether an alert that nobody has acknowledged will page somebody, or why not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -224,9 +224,10 @@ pub const MAX_SMS_PER_WINDOW: usize = 5;
 pub const MAX_PAID_TESTS_PER_DAY: u64 = 10;
 /// The longest delay of a contact method, and of the first step of an escalation policy.
 pub const MAX_FIRST_PAGE_DELAY: Duration = Duration::from_secs(3_600);
-/// The maximum number of verification codes per hour for one account, and for one address, on each
-/// server (`rate-limited`).
+/// The maximum number of verification codes per hour for one account on each server (`rate-limited`).
 pub const MAX_VERIFICATION_CODES_PER_HOUR: u64 = 5;
+/// Like [`MAX_VERIFICATION_CODES_PER_HOUR`], for one address. No single account can use it up.
+pub const MAX_ADDRESS_CODES_PER_HOUR: u64 = 3 * MAX_VERIFICATION_CODES_PER_HOUR;
 /// The number of attempts to enter one verification code.
 pub const MAX_VERIFICATION_ATTEMPTS: u32 = 5;
 /// How long a verification code is valid.

@@ -205,6 +205,10 @@ pub struct RecipientInfo {
     /// Why no page would arrive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Obstacle>,
+    /// The response to the latest attempt of an outside target, if that has failed. Only admins see
+    /// it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
 }
 
 /// A contact method or an outside target, without its address.
@@ -240,6 +244,8 @@ pub enum Obstacle {
     QuietHours,
     /// The latest attempt of each contact method, or of the outside target, has failed.
     Failing,
+    /// Only in an alert's timeline: the account has set a silence, which holds all pages.
+    Silenced,
 }
 
 impl Obstacle {
@@ -255,6 +261,7 @@ impl Obstacle {
             Obstacle::BelowPriority => "is paged only for higher priorities",
             Obstacle::QuietHours => "has quiet hours",
             Obstacle::Failing => "cannot be reached, because deliveries fail",
+            Obstacle::Silenced => "has silenced the channel",
         }
     }
 }

@@ -131,7 +131,10 @@ impl Reply {
             // `Done` fits any object, so it would hide a malformed reply of another kind.
             if kinds.len() > 1 && matches!(kind, ReplyKind::Done) {
                 let fields: serde_json::Map<_, _> = serde_json::from_str(json)?;
-                if fields.keys().any(|key| key != "warning") {
+                if fields
+                    .keys()
+                    .any(|key| key != "warning" && key != "unchanged")
+                {
                     continue;
                 }
             }
@@ -164,7 +167,7 @@ pub struct CreateReply {
     pub warning: Option<String>,
 }
 
-/// The reply to commands that have no result. It is an empty object unless there is a warning.
+/// The reply to commands that have no result. It is usually an empty object.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Done {
@@ -174,6 +177,9 @@ pub struct Done {
     /// Describes effects of the command that the caller may not expect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Whether there was nothing to delete. The warning then says why.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged: bool,
 }
 
 impl Done {
@@ -182,7 +188,23 @@ impl Done {
         Done {
             summary,
             warning: None,
+            unchanged: false,
         }
+    }
+
+    /// Creates the reply to the deletion of something that does not exist, which may be a repetition.
+    pub fn unchanged(warning: String) -> Done {
+        Done {
+            summary: "nothing changed".to_owned(),
+            warning: Some(warning),
+            unchanged: true,
+        }
+    }
+
+    /// Adds a warning, unless the reply has one.
+    pub fn with_warning(mut self, warning: Option<String>) -> Done {
+        self.warning = self.warning.or(warning);
+        self
     }
 }
 
@@ -952,7 +974,10 @@ mod tests {
     #[test]
     fn malformed_reply_is_not_a_confirmation() {
         let parse = |json| Reply::parse(&[ReplyKind::Route, ReplyKind::Done], json, |_| "");
-        assert!(matches!(parse(r#"{"warning":"x"}"#), Ok(Reply::Done(_))));
+        assert!(matches!(
+            parse(r#"{"warning":"x","unchanged":true}"#),
+            Ok(Reply::Done(_))
+        ));
         assert!(parse(r#"{"route":1}"#).is_err());
     }
 }

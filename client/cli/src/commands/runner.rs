@@ -71,6 +71,10 @@ impl<'a> Runner<'a> {
                 client.login_with_token(&token).await?;
                 Ok(client.command(op.spec().name, &params).await?)
             }
+            Err(Error::Rejected(mut error)) => {
+                error.message = with_options(op, &error.message).into();
+                Err(error.into())
+            }
             reply => Ok(reply?),
         }
     }
@@ -101,8 +105,13 @@ impl<'a> Runner<'a> {
         message: &str,
     ) -> Result<(), Failure> {
         let print = |reply: &Done, out: &mut Output| {
-            out.line(message)?;
-            print_warning(out, reply.warning.as_deref())
+            out.line(if reply.unchanged {
+                "nothing changed"
+            } else {
+                message
+            })?;
+            let warning = reply.warning.as_deref().map(|text| with_options(op, text));
+            print_warning(out, warning.as_deref())
         };
         self.print(op, params, print).await
     }
@@ -111,6 +120,31 @@ impl<'a> Runner<'a> {
 /// Adjusts `options` for [`TokenUse::Author`].
 pub(crate) fn as_author(globals: &Globals, options: Options) -> Options {
     options.prefer_fallback_token(globals.name.is_none())
+}
+
+/// Rewrites the examples in the hub's `message` about `op`, such as `for=2d`, as options.
+fn with_options(op: Op, message: &str) -> String {
+    // Only these commands name their options after the arguments.
+    let ops = [
+        Op::Contact,
+        Op::Monitor,
+        Op::Policy,
+        Op::Rotation,
+        Op::Route,
+        Op::Silence,
+    ];
+    let is_argument = |name| {
+        ops.iter()
+            .flat_map(|op| op.spec().args)
+            .any(|arg| arg.name == name)
+    };
+    let rewrite = |word| match str::split_once(word, '=') {
+        Some((name, value)) if ops.contains(&op) && is_argument(name) => {
+            format!("--{name} {value}")
+        }
+        _ => word.to_owned(),
+    };
+    Vec::from_iter(message.split(' ').map(rewrite)).join(" ")
 }
 
 /// Joins `words` into an optional argument, which is absent if there are none.
@@ -144,6 +178,14 @@ mod tests {
         let present = present_arguments(Op::Schedule, params);
         assert!(present.keys().eq(["channel", "data"]));
         assert!(present_arguments(Op::Stats, ()).is_empty());
+    }
+
+    #[test]
+    fn examples_are_shown_as_options() {
+        let message = r#"as in from="Fri 18:00" for=2d, or 10m=person:ann"#;
+        let expected = r#"as in --from "Fri 18:00" --for 2d, or 10m=person:ann"#;
+        assert_eq!(with_options(Op::Rotation, message), expected);
+        assert_eq!(with_options(Op::Publish, message), message);
     }
 
     #[test]

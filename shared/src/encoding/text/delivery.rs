@@ -183,8 +183,10 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
         for skip in &alert.skipped {
             let reason = skip.obstacle.predicate();
             rows.row(&format!(
-                "  {} skipped: {} {reason}",
-                skip.at, skip.recipient
+                "  {} {}: {} {reason}",
+                skip.at,
+                skip.label(),
+                skip.recipient
             ));
         }
         for delivery in &alert.deliveries {

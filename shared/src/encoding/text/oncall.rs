@@ -46,7 +46,12 @@ pub fn recipient_summary(info: &RecipientInfo) -> String {
         (None, None) => info.recipient.clone(),
     };
     if let Some(obstacle) = info.obstacle {
-        return format!("{who} {}", obstacle.predicate());
+        let error = info.last_error.as_ref().map(|error| format!(" ({error})"));
+        return format!(
+            "{who} {}{}",
+            obstacle.predicate(),
+            error.unwrap_or_default()
+        );
     }
     let methods: Vec<_> = (info.methods.iter())
         .map(|method| match method.starts_s {

@@ -242,7 +242,7 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
     };
     let skipped = alert.skipped.iter().map(|skip| TimelineRow {
         at: &skip.at,
-        reason: "skipped".to_owned(),
+        reason: skip.label().to_owned(),
         policy: None,
         recipient: skip.recipient.clone(),
         outcome: skip.obstacle.predicate().to_owned(),

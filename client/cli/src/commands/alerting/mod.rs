@@ -52,12 +52,10 @@ async fn confirm_deletion(
     is_dry_run: bool,
 ) -> Result<(), Failure> {
     hub.print(op, params, |reply: &Done, out| {
-        // A warning may say that there was nothing to delete.
-        match (is_dry_run, &reply.warning) {
-            (true, Some(_)) => out.line("preview, nothing was deleted")?,
-            (true, None) => out.line(&format!("would delete {what}"))?,
-            (false, Some(_)) => {}
-            (false, None) => out.line(&format!("deleted {what}"))?,
+        match (reply.unchanged, is_dry_run) {
+            (true, _) => out.line("nothing changed")?,
+            (false, true) => out.line(&format!("would delete {what}"))?,
+            (false, false) => out.line(&format!("deleted {what}"))?,
         }
         oncall::print_problems(out, reply.warning.as_deref())
     })

@@ -12,7 +12,6 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_warning};
 use hubbub_console::table::Table;
 use hubbub_shared::Op;
-use hubbub_shared::protocol::reply::Done;
 use serde_json::json;
 
 /// Stop the pages and routes of a channel or pattern for a time
@@ -70,12 +69,8 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
 
     let hub = Runner::connect(globals, TokenUse::Author).await?;
     if time == "off" {
-        // A warning may say that there was nothing to end.
-        let print = |reply: &Done, out: &mut Output| match &reply.warning {
-            Some(warning) => print_warning(out, Some(warning)),
-            None => out.line(&format!("ended the silence of {}", args.pattern)),
-        };
-        return hub.print(Op::Silence, params, print).await;
+        let message = format!("ended the silence of {}", args.pattern);
+        return hub.confirm(Op::Silence, params, &message).await;
     }
 
     hub.print(Op::Silence, params, |reply: &SilencesReply, out| {

@@ -66,7 +66,7 @@ impl OwnedCall {
 
 /// Returns the reply to a committed change.
 pub(crate) fn done(summary: String, warning: Option<String>) -> Result<Reply> {
-    Ok(Reply::Done(Done { summary, warning }))
+    Ok(Reply::Done(Done::new(summary).with_warning(warning)))
 }
 
 fn adds_rows(

@@ -8,7 +8,7 @@ use crate::paging::oncall::reduction_warning;
 use hubbub_auth::records::{Account, AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::{AccountId, Principal};
-use hubbub_paging::delivery::forecast::Forecast;
+use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{
     DeliveryService, DeliveryTable, Wakeups, enqueue_report, respond_permission,
 };
@@ -266,9 +266,10 @@ impl Comparison<'_> {
         old: &DeliveryTable,
         new: &DeliveryTable,
     ) -> Result<[Forecast; 2], Error> {
+        let observations = Observations::load(sql, self.after())?;
         Ok([
-            Forecast::new(sql, old, self.before, self.now_ms)?,
-            Forecast::new(sql, new, self.after(), self.now_ms)?,
+            Forecast::new(old, self.before, &observations, self.now_ms),
+            Forecast::new(new, self.after(), &observations, self.now_ms),
         ])
     }
 

@@ -206,10 +206,10 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     );
     // More of the channel's jobs may have failed meanwhile.
     cascade.run(engine, tenant.id).await?;
-    Ok(Reply::Done(Done {
-        summary: format!("deleted {name}"),
-        warning: losses.map(|losses| format!("this also deleted {losses}")),
-    }))
+    let warning = losses.map(|losses| format!("this also deleted {losses}"));
+    Ok(Reply::Done(
+        Done::new(format!("deleted {name}")).with_warning(warning),
+    ))
 }
 
 /// Names a channel's monitor and unresolved alerts, if it has any.

@@ -10,7 +10,7 @@ pub(crate) mod suspended;
 pub(crate) mod task;
 
 pub(crate) use self::deferred::{DeferredReply, until_closed};
-pub(crate) use self::owned::{OwnedCall, SqlResult, run_async};
+pub(crate) use self::owned::{OwnedCall, SqlResult, Stage, run_async};
 
 use self::deferred::PendingReads;
 use self::task::ClientTask;
@@ -49,9 +49,9 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    Limits, MAX_COMMAND_CHANNELS, MAX_CONTACT_TESTS_PER_HOUR, MAX_DIRECT_BYTES_PER_DAY,
-    MAX_PAID_TESTS_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY,
-    MAX_TOKENS_PER_DAY, MAX_VERIFICATION_CODES_PER_HOUR,
+    Limits, MAX_ADDRESS_CODES_PER_HOUR, MAX_COMMAND_CHANNELS, MAX_CONTACT_TESTS_PER_HOUR,
+    MAX_DIRECT_BYTES_PER_DAY, MAX_PAID_TESTS_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY,
+    MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_TOKENS_PER_DAY, MAX_VERIFICATION_CODES_PER_HOUR,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Database;
@@ -149,6 +149,7 @@ pub struct Server {
     pub(super) paid_test_quota: WindowQuota,
     /// Limits the number of verification codes per hour, by account and by address.
     pub(super) verification_quota: WindowQuota,
+    pub(super) address_verification_quota: WindowQuota,
     /// Limits the bytes of direct messages that each non-admin account stores per day.
     pub(super) direct_quota: WindowQuota,
     /// Limits the bytes that each account's snoozes add per day to channels that it may only read.
@@ -247,6 +248,10 @@ impl Server {
             paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, Duration::from_secs(86_400)),
             verification_quota: WindowQuota::new(
                 MAX_VERIFICATION_CODES_PER_HOUR,
+                Duration::from_secs(3_600),
+            ),
+            address_verification_quota: WindowQuota::new(
+                MAX_ADDRESS_CODES_PER_HOUR,
                 Duration::from_secs(3_600),
             ),
             channel_sync,

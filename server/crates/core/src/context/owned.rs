@@ -8,15 +8,18 @@
 //! authorized again, and must themselves omit what the caller may no longer see.
 
 use super::{Call, Caller, Outcome, RequestContext, Result, Server, run_bulk_read, spawn_then};
-use futures::FutureExt;
 use futures::channel::oneshot;
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_hub::quota::{QuotaLease, Tenant};
 use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_net::connection_handler::lease_input;
+use hubbub_runtime::rt;
 use hubbub_runtime::supervisor;
 use hubbub_services::{GatherRequest, ReplyTo};
 use hubbub_shared::clock;
+use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -40,18 +43,39 @@ pub(crate) struct OwnedCall {
     _memory: QuotaLease,
 }
 
+/// The state of a command whose effects on the hub are complete.
+pub(crate) enum Stage {
+    Done(Reply),
+    /// The reply depends on an outside service. The caller's later commands run meanwhile.
+    Waiting(BoxFuture<'static, Result<Reply>>),
+}
+
 impl Call<'_> {
     /// Runs `operation`, and replies with its result. See [`run_async`].
     pub(crate) fn spawn<F>(self, operation: impl FnOnce(Arc<OwnedCall>) -> F) -> Result<Outcome>
     where
         F: Future<Output = Result<Reply>> + Send + 'static,
     {
+        self.spawn_staged(|call| operation(call).map_ok(Stage::Done))
+    }
+
+    /// Like [`Call::spawn`], for an operation that may end by waiting for an outside service.
+    pub(crate) fn spawn_staged<F>(
+        self,
+        operation: impl FnOnce(Arc<OwnedCall>) -> F,
+    ) -> Result<Outcome>
+    where
+        F: Future<Output = Result<Stage>> + Send + 'static,
+    {
         let call = OwnedCall::new(&self)?;
         for (raw, _) in call.arguments.iter().flatten() {
             self.turn.consume_budget(raw.len());
         }
-        let future = operation(call);
-        run_async(self.into(), future, |_, reply| Ok(Outcome::Reply(reply)))
+        let future = operation(call.clone());
+        run_async(self.into(), future, |ctx, stage| match stage {
+            Stage::Done(reply) => Ok(Outcome::Reply(reply)),
+            Stage::Waiting(future) => reply_later(ctx, call, future),
+        })
     }
 
     /// Passes the command to [`run_bulk_read`], and authorizes it again when `operation` may start.
@@ -72,6 +96,35 @@ impl Call<'_> {
     }
 }
 
+/// Replies with the result of `future`. Like a request to a service, it delays neither the later
+/// commands of a client nor its pings, unless the client's replies have no IDs.
+fn reply_later(
+    ctx: RequestContext<'_>,
+    call: Arc<OwnedCall>,
+    future: BoxFuture<'static, Result<Reply>>,
+) -> Result<Outcome> {
+    let Some(id) = ctx.id.map(str::to_owned) else {
+        return run_async(ctx, future, |_, reply| Ok(Outcome::Reply(reply)));
+    };
+    let client = ctx.caller.client()?.clone();
+    client.pending_bytes.fetch_add(1, Ordering::AcqRel);
+    rt::spawn(async move {
+        let hub = &call.server.hub;
+        let result = supervisor::isolate_task(future.map(Some)).await;
+        call.turn(|turn| match result.unwrap_or_else(|| Err(panicked())) {
+            Ok(reply) => hub.send(&client, &Outgoing::Ok(Some(&id), &reply), 0, turn),
+            Err(error) => hub.send_error(&client, Some(&id), &error, turn),
+        });
+        client.pending_bytes.fetch_sub(1, Ordering::AcqRel);
+        client.waker.wake();
+    });
+    Ok(Outcome::Deferred)
+}
+
+fn panicked() -> ProtocolError {
+    ProtocolError::new(Code::Internal, "the command panicked")
+}
+
 /// Like [`spawn_then`], but runs `future` on the connection until it first has to wait. Rejecting a
 /// command thus needs no task.
 pub(crate) fn run_async<T: Send + 'static>(
@@ -86,7 +139,7 @@ pub(crate) fn run_async<T: Send + 'static>(
     let isolated = supervisor::isolate_task(future.map(Some));
     spawn_then(ctx, isolated, |ctx, result| match result {
         Some(result) => finish(ctx, result?),
-        None => Err(ProtocolError::new(Code::Internal, "the command panicked")),
+        None => Err(panicked()),
     })
 }
 

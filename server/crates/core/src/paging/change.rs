@@ -6,7 +6,7 @@
 use super::oncall::reduction_warning;
 use crate::context::{OwnedCall, Result};
 use hubbub_notify::{Target, new_signing_secret};
-use hubbub_paging::delivery::forecast::Forecast;
+use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, hand_over};
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy};
 use hubbub_paging::oncall::rotation::Rotation;
@@ -15,6 +15,7 @@ use hubbub_shared::names::{HUB_ALERTS, Pattern, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
 use hubbub_shared::protocol::oncall::Impact;
+use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Sql;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
 use hubbub_store::repository::{self, alerts, lock_hub, oncall};
@@ -59,11 +60,16 @@ pub(super) struct Changed<T> {
     pub value: T,
     pub table: DeliveryTable,
     pub forecast: Forecast,
-    /// The destinations whose latest attempt has failed.
-    pub failing: Vec<DestinationId>,
+    pub observations: Observations,
     pub now_ms: i64,
     /// How the change reduces coverage.
     pub warning: Option<String>,
+}
+
+impl Changed<Done> {
+    pub(super) fn into_reply(self) -> Reply {
+        Reply::Done(self.value.with_warning(self.warning))
+    }
 }
 
 /// Commits `work`, and waits until all servers have applied it.
@@ -102,10 +108,18 @@ pub(super) async fn change<T: Send + 'static>(
         if call.is_admin() && !draft.audit_entries.is_empty() {
             alerts::expedite_timers(draft.sql, &all_alerts)?;
         }
-        Ok(Ok((value, table, draft.table, now_ms, draft.audit_entries)))
+        let observations = Observations::load(draft.sql, &call.server.access)?;
+        let tables = (table, draft.table);
+        Ok(Ok((
+            value,
+            tables,
+            observations,
+            now_ms,
+            draft.audit_entries,
+        )))
     });
 
-    let (value, old_table, table, now_ms, audit_entries) = write.await??;
+    let (value, (old_table, table), observations, now_ms, audit_entries) = write.await??;
     for (object, change) in &audit_entries {
         call.audit(object, change);
     }
@@ -117,22 +131,26 @@ pub(super) async fn change<T: Send + 'static>(
         delivery.wake(wakeups);
     }
 
-    // This can take a while, so it does not hold the hub lock.
-    let compare = call.query(move |sql, call| {
+    // This can take a while, so it does not hold the hub lock. It cannot fail, because the reply may
+    // have the only copy of a secret.
+    let call = call.clone();
+    let compare = rt::unblock(move || {
         let access = &call.server.access;
-        let before = Forecast::new(sql, &old_table, access, now_ms)?;
-        let forecast = Forecast::new(sql, &table, access, now_ms)?;
-        Ok(Changed {
+        let before = Forecast::new(&old_table, access, &observations, now_ms);
+        let forecast = Forecast::new(&table, access, &observations, now_ms);
+        let reduction = reduction_warning(access, call.caller.login.clone(), &before, &forecast);
+        let fallback = fallback_warning(&old_table, &table, &forecast);
+        let warnings = Vec::from_iter(reduction.into_iter().chain(fallback));
+        Changed {
             value,
-            warning: reduction_warning(access, call.caller.login.clone(), &before, &forecast)
-                .or_else(|| fallback_warning(&old_table, &table, &forecast)),
+            warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
             table,
             forecast,
-            failing: destinations::all_failing(sql)?,
+            observations,
             now_ms,
-        })
+        }
     });
-    compare.await
+    Ok(compare.await)
 }
 
 /// Returns a warning if a change leaves alerts to a default policy that reaches nobody. That problem

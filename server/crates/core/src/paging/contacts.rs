@@ -2,7 +2,7 @@
 
 use super::change::{ChangeResult, Draft, change, to_json};
 use super::{arguments, lists, targets};
-use crate::context::{OwnedCall, Result, SqlResult, validate_short_text};
+use crate::context::{OwnedCall, Result, SqlResult, Stage, validate_short_text};
 use hubbub_auth::{digest, random_secret};
 use hubbub_hub::Principal;
 use hubbub_notify::OutboundKind;
@@ -14,8 +14,8 @@ use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON, MAX_FIRST_PAGE_DELAY,
-    MAX_PAID_TESTS_PER_DAY, MAX_PHONES_PER_PERSON, MAX_VERIFICATION_ATTEMPTS,
+    MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON,
+    MAX_FIRST_PAGE_DELAY, MAX_PAID_TESTS_PER_DAY, MAX_PHONES_PER_PERSON, MAX_VERIFICATION_ATTEMPTS,
     MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
 };
 use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
@@ -26,46 +26,46 @@ use hubbub_store::repository::lock_hub;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
+pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Stage> {
     require_account(&call)?;
     let command = &call.command();
     let action = command.choice("action", &["add", "verify", "delete", "test", "retry"])?;
     let is_dry_run = arguments::dry_run(command, action == Some("delete"))?;
     let table = call.server.delivery.table();
-    match action {
+    let reply = match action {
         Some("add") => {
             let changed = change(&call, false, add).await?;
-            let mut reply = changed.value;
+            let mut reply = Box::new(changed.value);
             reply.warning = changed.warning;
             if reply.created && reply.contact.status.state == TargetState::Unverified {
                 let contact = changed.table.get(reply.contact.id as DestinationId);
-                let sent = send_code(&call, contact.ok_or_else(no_such_contact)?).await;
-                reply.code_sent = sent.is_ok();
-                reply.warning = sent.err().map(|error| error.message.into_owned());
+                let contact = contact.ok_or_else(no_such_contact)?.clone();
+                return Ok(Stage::Waiting(Box::pin(async move {
+                    let sent = send_code(&call, &contact).await;
+                    reply.code_sent = sent.is_ok();
+                    reply.warning = sent.err().map(|error| error.message.into_owned());
+                    Ok(Reply::Contact(reply))
+                })));
             }
-            Ok(Reply::Contact(Box::new(reply)))
+            Reply::Contact(reply)
         }
         Some("verify") => {
             let contact = find(&call, &table)?.ok_or_else(no_such_contact)?;
-            let code_sent = !command.has("code") && !contact.definition.is_verified;
-            if code_sent {
-                send_code(&call, &contact).await?;
+            let mut reply = Box::new(change(&call, false, verify).await?.value);
+            if reply.contact.status.state == TargetState::Unverified {
+                return Ok(Stage::Waiting(Box::pin(async move {
+                    send_code(&call, &contact).await?;
+                    reply.code_sent = true;
+                    Ok(Reply::Contact(reply))
+                })));
             }
-            let reply = change(&call, false, verify).await?.value;
-            Ok(Reply::Contact(Box::new(ContactReply {
-                code_sent,
-                ..reply
-            })))
+            Reply::Contact(reply)
         }
-        Some("delete") => {
-            let changed = change(&call, is_dry_run, delete).await?;
-            let Done { summary, warning } = changed.value;
-            let warning = warning.or(changed.warning);
-            Ok(Reply::Done(Done { summary, warning }))
-        }
-        Some("test") => test(&call, &table).await,
-        _ => targets::retry(&call, &*find(&call, &table)?.ok_or_else(no_such_contact)?).await,
-    }
+        Some("delete") => change(&call, is_dry_run, delete).await?.into_reply(),
+        Some("test") => return test(call, &table),
+        _ => targets::retry(&call, &*find(&call, &table)?.ok_or_else(no_such_contact)?).await?,
+    };
+    Ok(Stage::Done(reply))
 }
 
 /// Lists the caller's contact methods. An admin sees everybody's.
@@ -327,17 +327,20 @@ fn define(draft: &mut Draft<'_>) -> ChangeResult<Definition> {
 /// `rate-limited`, or `bad-argument` if the target does not accept the message.
 async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<()> {
     let id = contact.id;
-    let keys = [
-        &call.caller.principal().namespace(),
-        &contact.definition.fingerprint,
-    ];
-    if !keys
-        .iter()
-        .all(|key| call.server.verification_quota.consume(key, 1, clock::now()))
+    let account = call.caller.principal().namespace();
+    let address = &contact.definition.fingerprint;
+    if !call
+        .server
+        .verification_quota
+        .consume(&account, 1, clock::now())
+        || !call
+            .server
+            .address_verification_quota
+            .consume(address, 1, clock::now())
     {
         let message = format!(
-            "an account or an address gets at most {MAX_VERIFICATION_CODES_PER_HOUR} codes per hour; \
-             ask for one later with contact verify {id}"
+            "an account gets at most {MAX_VERIFICATION_CODES_PER_HOUR} codes per hour, and an address \
+             {MAX_ADDRESS_CODES_PER_HOUR}; ask for one later with contact verify {id}"
         );
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
@@ -406,11 +409,11 @@ fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
 }
 
 /// Tests one verified contact method, or all of a person's.
-async fn test(call: &OwnedCall, table: &DeliveryTable) -> Result<Reply> {
+fn test(call: Arc<OwnedCall>, table: &DeliveryTable) -> Result<Stage> {
     let mut contacts = if call.command().has("target") {
-        vec![find(call, table)?.ok_or_else(no_such_contact)?]
+        vec![find(&call, table)?.ok_or_else(no_such_contact)?]
     } else {
-        table.contacts_of(&person(call)?.0).to_vec()
+        table.contacts_of(&person(&call)?.0).to_vec()
     };
     contacts.retain(|contact| contact.definition.is_verified);
     if contacts.is_empty() {
@@ -429,8 +432,8 @@ async fn test(call: &OwnedCall, table: &DeliveryTable) -> Result<Reply> {
         let message = format!("an account may run {MAX_CONTACT_TESTS_PER_HOUR} tests per hour");
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
-    charge_paid(call, &contacts)?;
-    targets::test(call, contacts).await
+    charge_paid(&call, &contacts)?;
+    Ok(targets::test(call, contacts))
 }
 
 /// Charges a member for the calls and text messages to `contacts`. Fails with `rate-limited`.

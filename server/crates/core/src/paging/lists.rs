@@ -48,16 +48,10 @@ pub(super) fn deleted(what: &str, is_dry_run: bool) -> Done {
     } else {
         "deleted"
     };
-    Done {
-        summary: format!("{verb} {what}"),
-        warning: None,
-    }
+    Done::new(format!("{verb} {what}"))
 }
 
 /// Returns the reply to the deletion of something that is `missing`, which may be a repetition.
 pub(super) fn nothing_deleted(missing: ProtocolError) -> Done {
-    Done {
-        summary: "nothing changed".to_owned(),
-        warning: Some(missing.message.into_owned()),
-    }
+    Done::unchanged(missing.message.into_owned())
 }

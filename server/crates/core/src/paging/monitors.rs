@@ -341,7 +341,7 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let was_down = delete.await??;
     call.audit(&object, "deleted");
     let warning = was_down.then(|| "its alert stays until somebody resolves it".to_owned());
-    Ok(Reply::Done(Done { summary, warning }))
+    Ok(Reply::Done(Done::new(summary).with_warning(warning)))
 }
 
 /// Returns the channel that a `monitor` command names. A name with a slash is an MQTT topic, unless a

@@ -6,7 +6,7 @@ use hubbub_auth::{AccessControl, Visibility};
 use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::coverage::{Coverage, Reach};
-use hubbub_paging::delivery::forecast::{Forecast, example_channel};
+use hubbub_paging::delivery::forecast::{Forecast, Observations, example_channel};
 use hubbub_paging::oncall::policy::{Policy, Recipient};
 use hubbub_paging::oncall::rotation::{Rotation, Shift};
 use hubbub_paging::time::{Filter, Zone};
@@ -20,22 +20,33 @@ use hubbub_shared::protocol::oncall::{
     RecipientInfo, RotationInfo, ShiftInfo, StepInfo,
 };
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::destinations::{self, DestinationId};
 use std::sync::Arc;
 
 /// The maximum number of problems in a warning.
 const MAX_WARNINGS: usize = 5;
 
 pub(crate) async fn policies(call: Arc<OwnedCall>) -> Result<Reply> {
-    let OncallReply {
-        policies,
-        truncated,
-        ..
-    } = describe(&call, None, None).await?;
-    Ok(Reply::Policies(PoliciesReply {
-        policies,
-        truncated,
-    }))
+    let max_bytes = lists::max_bytes(&call.caller)?;
+    let read = call.query(move |sql, call| {
+        let table = call.server.delivery.current_table(sql)?;
+        let observations = Observations::load(sql, &call.server.access)?;
+        let now_ms = clock::unix_ms();
+        Ok(
+            Viewer::new(call, &table, &observations, now_ms).map(|viewer| {
+                let visible = table.policies.iter().filter(|it| viewer.may_see_policy(it));
+                let describe = |policy| {
+                    let channel = viewer.sample_channel(policy);
+                    viewer.policy(policy, &channel, policy.typical_priority(), now_ms)
+                };
+                let mut policies = visible.map(describe).collect();
+                Reply::Policies(PoliciesReply {
+                    truncated: lists::truncate(&mut policies, max_bytes),
+                    policies,
+                })
+            }),
+        )
+    });
+    read.await?
 }
 
 pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -64,21 +75,15 @@ async fn describe(
     let read = call.query(move |sql, call| {
         let table = call.server.delivery.current_table(sql)?;
         let now_ms = clock::unix_ms();
+        let observations = Observations::load(sql, &call.server.access)?;
         let parse = || {
-            let command = &call.command();
-            let has_time = command.spec.args.iter().any(|arg| arg.name == "at");
-            let at_ms = if has_time {
-                arguments::time(command, "at", &Zone::get(None)?, now_ms)?
-            } else {
-                now_ms
-            };
-            Ok((Viewer::new(call, &table, now_ms)?, at_ms))
+            let at_ms = arguments::time(&call.command(), "at", &Zone::get(None)?, now_ms)?;
+            Ok((Viewer::new(call, &table, &observations, now_ms)?, at_ms))
         };
-        let (mut viewer, at_ms) = match parse() {
+        let (viewer, at_ms) = match parse() {
             Ok(parsed) => parsed,
             Err(error) => return Ok(Err(error)),
         };
-        viewer.set_failing(destinations::all_failing(sql)?);
 
         let channel = channel.map(|pattern| example_channel(pattern.as_str()));
         let policies: Vec<_> = match &channel {
@@ -142,7 +147,7 @@ async fn describe(
                 .map(rotation)
                 .collect(),
             problems: viewer.problems(
-                &Forecast::new(sql, &table, &call.server.access, now_ms)?,
+                &Forecast::new(&table, &call.server.access, &observations, now_ms),
                 &relevant,
             ),
             silenced_until: silenced_ms.map(lists::time),
@@ -202,6 +207,7 @@ pub(super) struct Viewer<'a> {
     call: &'a OwnedCall,
     visibility: Visibility,
     coverage: Coverage<'a>,
+    observations: &'a Observations,
     now_ms: i64,
 }
 
@@ -210,6 +216,7 @@ impl<'a> Viewer<'a> {
     pub(super) fn new(
         call: &'a OwnedCall,
         table: &'a DeliveryTable,
+        observations: &'a Observations,
         now_ms: i64,
     ) -> Result<Viewer<'a>> {
         let access = &call.server.access;
@@ -217,17 +224,15 @@ impl<'a> Viewer<'a> {
             let message = "log in to see who is on call";
             return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
         }
+        let mut coverage = Coverage::new(table, access);
+        coverage.failing.extend(observations.failing.keys());
         Ok(Viewer {
             call,
             visibility: Visibility::new(access, call.caller.login.clone()),
-            coverage: Coverage::new(table, access),
+            coverage,
+            observations,
             now_ms,
         })
-    }
-
-    /// Makes the descriptions take failing destinations into account.
-    pub(super) fn set_failing(&mut self, failing: Vec<DestinationId>) {
-        self.coverage.failing.extend(failing);
     }
 
     /// Returns a channel that stands for the first visible one of a policy.
@@ -388,6 +393,7 @@ impl<'a> Viewer<'a> {
             target: target.map(|destination| destination.target.masked()),
             methods: methods.collect(),
             obstacle: reach.obstacle,
+            last_error: target.and_then(|it| self.observations.failing.get(&it.id)?.clone()),
         }
     }
 }

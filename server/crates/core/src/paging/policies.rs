@@ -4,12 +4,14 @@ use super::change::{ChangeResult, Draft, change, describe_changes};
 use super::oncall::Viewer;
 use super::rotations::no_such_rotation;
 use super::{arguments, lists, targets};
-use crate::context::{OwnedCall, Result};
+use crate::context::{OwnedCall, Result, Stage};
 use hubbub_paging::delivery::forecast::example_channel;
 use hubbub_paging::delivery::{DeliveryTable, Purpose};
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy, PolicyStep, Recipient};
 use hubbub_paging::oncall::validate_name;
 use hubbub_paging::time::{Zone, parse_next_time};
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, quote};
@@ -20,7 +22,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::repository::destinations::{self, Definition, DestinationId};
+use hubbub_store::repository::destinations::{Definition, DestinationId};
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +31,6 @@ use std::time::Duration;
 const MAX_DELAY: Duration = Duration::from_secs(86_400);
 /// The value of `repeat` for an interval that grows.
 const GROWING: &str = "auto";
-const EXAMPLE: &str = "policy set ops channels=ops.> rotation:ops 10m=person:ann,admins";
 
 /// The alert for which `policy set` shows whom the policy would page.
 #[derive(Default, Deserialize)]
@@ -40,20 +41,15 @@ struct Preview {
     at: Option<String>,
 }
 
-pub(crate) async fn policy(call: Arc<OwnedCall>) -> Result<Reply> {
+pub(crate) async fn policy(call: Arc<OwnedCall>) -> Result<Stage> {
     let command = &call.command();
     let action = command.choice("action", &["set", "delete", "test"])?;
     let is_dry_run = arguments::dry_run(command, action != Some("test"))?;
-    match action {
-        Some("set") => set_and_describe(&call, is_dry_run).await,
-        Some("delete") => {
-            let changed = change(&call, is_dry_run, delete).await?;
-            let Done { summary, warning } = changed.value;
-            let warning = warning.or(changed.warning);
-            Ok(Reply::Done(Done { summary, warning }))
-        }
-        _ => test(&call).await,
-    }
+    Ok(Stage::Done(match action {
+        Some("set") => set_and_describe(&call, is_dry_run).await?,
+        Some("delete") => change(&call, is_dry_run, delete).await?.into_reply(),
+        _ => return test(call),
+    }))
 }
 
 async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
@@ -66,45 +62,39 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
         })?,
         _ => Preview::default(),
     };
+    let preview_ms = match preview.at {
+        Some(text) => {
+            let parse = move || parse_next_time(&text, &Zone::get(None)?, clock::unix_ms());
+            Some(rt::unblock(parse).await?)
+        }
+        None => None,
+    };
     let changed = change(call, is_dry_run, set).await?;
-    let name = command.required("name")?.into_owned();
 
-    let describe = call.query(move |sql, call| {
-        let table = &changed.table;
-        let mut viewer = match Viewer::new(call, table, changed.now_ms) {
-            Ok(viewer) => viewer,
-            Err(error) => return Ok(Err(error)),
-        };
-        viewer.set_failing(destinations::all_failing(sql)?);
-        let describe = || {
-            let policy = table
-                .policies
-                .get(&name)
-                .ok_or_else(|| no_such_policy(&name))?;
-            let channel = preview
-                .channel
-                .as_deref()
-                .map_or_else(|| viewer.sample_channel(policy), example_channel);
-            let priority = preview.priority.unwrap_or(policy.typical_priority());
-            let at_ms = match &preview.at {
-                Some(text) => parse_next_time(text, &Zone::get(None)?, changed.now_ms)?,
-                None => changed.now_ms,
-            };
-            let followed = table.policies.select(&channel, priority, at_ms);
-            let (changes, secrets) = changed.value;
-            Ok(PolicyReply {
-                policy: viewer.policy(policy, &channel, priority, at_ms),
-                changes,
-                dry_run: is_dry_run,
-                follows: followed.map(|policy| policy.name.clone()),
-                problems: viewer.problems(&changed.forecast, &[policy]),
-                secrets: if is_dry_run { Vec::new() } else { secrets },
-                warning: changed.warning,
-            })
-        };
-        Ok(describe())
-    });
-    Ok(Reply::Policy(Box::new(describe.await??)))
+    let name = command.required("name")?;
+    let table = &changed.table;
+    let viewer = Viewer::new(call, table, &changed.observations, changed.now_ms)?;
+    let policy = table
+        .policies
+        .get(&name)
+        .ok_or_else(|| no_such_policy(&name))?;
+    let channel = preview
+        .channel
+        .as_deref()
+        .map_or_else(|| viewer.sample_channel(policy), example_channel);
+    let priority = preview.priority.unwrap_or(policy.typical_priority());
+    let at_ms = preview_ms.unwrap_or(changed.now_ms);
+    let followed = table.policies.select(&channel, priority, at_ms);
+    let (changes, secrets) = changed.value;
+    Ok(Reply::Policy(Box::new(PolicyReply {
+        policy: viewer.policy(policy, &channel, priority, at_ms),
+        changes,
+        dry_run: is_dry_run,
+        follows: followed.map(|policy| policy.name.clone()),
+        problems: viewer.problems(&changed.forecast, &[policy]),
+        secrets: if is_dry_run { Vec::new() } else { secrets },
+        warning: changed.warning,
+    })))
 }
 
 fn no_such_policy(name: &str) -> ProtocolError {
@@ -237,11 +227,6 @@ fn check(policy: &Policy) -> Result<()> {
     let is_default = policy.name == DEFAULT_POLICY;
     let is_reserved =
         |pattern: &Pattern| is_system_channel(pattern.as_str()) && pattern.as_str() != HUB_ALERTS;
-    let longest = steps
-        .iter()
-        .map(|step| step.recipients.len())
-        .chain([steps.len(), channels.len()])
-        .max();
 
     let problem = if is_default
         && (!channels.is_empty()
@@ -250,19 +235,16 @@ fn check(policy: &Policy) -> Result<()> {
     {
         "the default policy covers all channels at all hours, from priority high or lower; give a narrower policy another name".to_owned()
     } else if !is_default && channels.is_empty() || steps.is_empty() {
-        format!("a policy needs channels and at least one step, as in: {EXAMPLE}")
+        "a policy needs channels, as in channels=ops.*, and at least one step, such as rotation:ops"
+            .to_owned()
     } else if channels.iter().any(is_reserved) {
         format!("channels that start with $ have no alerts, except for {HUB_ALERTS}")
-    } else if longest > Some(MAX_POLICY_ITEMS) {
-        format!(
-            "a policy may have {MAX_POLICY_ITEMS} channels, as many steps, and as many recipients in each"
-        )
+    } else if steps.len().max(channels.len()) > MAX_POLICY_ITEMS {
+        format!("a policy may have {MAX_POLICY_ITEMS} channels, and as many steps")
     } else if steps[0].after_s > MAX_FIRST_PAGE_DELAY.as_secs() {
         "the first step must start within an hour".to_owned()
     } else if !steps.is_sorted_by(|step, next| step.after_s < next.after_s) {
-        format!(
-            "each step needs a longer delay than the one before, counted from the start, as in: {EXAMPLE}"
-        )
+        "each step needs a longer delay than the one before, counted from the start, as in 10m=person:ann,admins".to_owned()
     } else {
         return Ok(());
     };
@@ -292,7 +274,11 @@ impl StepParser<'_, '_> {
                 after_s,
                 recipients: Vec::new(),
             };
-            for text in recipients.split(',').take(MAX_POLICY_ITEMS + 1) {
+            if recipients.split(',').count() > MAX_POLICY_ITEMS {
+                let message = format!("a step may have {MAX_POLICY_ITEMS} recipients");
+                return Err(ProtocolError::bad_argument(message));
+            }
+            for text in recipients.split(',') {
                 let recipient = self.parse_recipient(text.trim())?;
                 if !step.recipients.contains(&recipient) {
                     step.recipients.push(recipient);
@@ -405,7 +391,7 @@ fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
 }
 
 /// Tests a policy's outside targets.
-async fn test(call: &OwnedCall) -> Result<Reply> {
+fn test(call: Arc<OwnedCall>) -> Result<Stage> {
     let name = call.command().required("name")?;
     let table = call.server.delivery.table();
     let policy = table
@@ -421,5 +407,5 @@ async fn test(call: &OwnedCall) -> Result<Reply> {
             "the policy has no outside target; to test a person, use contact test person=NAME";
         return Err(ProtocolError::bad_argument(message));
     }
-    targets::test(call, used).await
+    Ok(targets::test(call.clone(), used))
 }

@@ -9,8 +9,7 @@ use hubbub_auth::digest;
 use hubbub_hub::Timestamp;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::{quota, transition};
-use hubbub_paging::delivery::coverage::Coverage;
-use hubbub_paging::delivery::forecast::Forecast;
+use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, watchdog};
 use hubbub_paging::oncall::policy::Policy;
 use hubbub_shared::encoding::Payload;
@@ -124,8 +123,11 @@ impl Inspection<'_> {
         {
             return Ok(None);
         }
-        let coverage = Coverage::new(self.table, &self.server.access);
-        let forecast = Forecast::with_coverage(sql, &coverage, self.now_ms)?;
+        let access = &self.server.access;
+        let mut observations = Observations::load(sql, access)?;
+        // Failing targets have an alert of their own.
+        observations.failing.clear();
+        let forecast = Forecast::new(self.table, access, &observations, self.now_ms);
 
         let mut lines = Vec::new();
         let mut members = Vec::new();

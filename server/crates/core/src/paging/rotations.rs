@@ -5,7 +5,7 @@ use super::contacts::require_account;
 use super::oncall::Viewer;
 use super::{arguments, lists};
 use crate::context::{OwnedCall, Result};
-use hubbub_paging::delivery::forecast::HORIZON_MS;
+use hubbub_paging::delivery::forecast::{HORIZON_MS, Observations};
 use hubbub_paging::oncall::rotation::{Override, Rotation, RotationSchedule};
 use hubbub_paging::oncall::validate_name;
 use hubbub_paging::time::{Hours, TimeSpec, Zone, parse_next_time};
@@ -16,7 +16,6 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
 use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::repository::destinations::{self, DestinationId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,10 +38,7 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
         Some("set") => set,
         Some("override") => add_override,
         Some("cancel") => cancel_override,
-        _ => {
-            let changed = change(&call, is_dry_run, delete).await?;
-            return Ok(Reply::Done(changed.value));
-        }
+        _ => return Ok(change(&call, is_dry_run, delete).await?.into_reply()),
     };
 
     let changed = change(&call, is_dry_run, work).await?;
@@ -63,24 +59,26 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     let shifts = rotation
         .shifts(changed.now_ms..i64::MAX)
         .take(count.min(MAX_ROTATION_ITEMS));
-    let mut viewer = Viewer::new(&call, &changed.table, changed.now_ms)?;
-    viewer.set_failing(changed.failing);
+    let viewer = Viewer::new(&call, &changed.table, &changed.observations, changed.now_ms)?;
+    let mut warning = changed.warning;
+    if action == Some("cancel") && changed.value.is_empty() {
+        warning = Some(format!("rotation {name} has no such override"));
+    }
     Ok(Reply::Rotation(Box::new(RotationReply {
         rotation: viewer.rotation(rotation, shifts),
         changes: changed.value,
         dry_run: is_dry_run,
-        warning: changed.warning,
+        warning,
     })))
 }
 
 pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
     let max_bytes = lists::max_bytes(&call.caller)?;
-    let list = move |call: &OwnedCall, failing: Vec<DestinationId>| {
+    let list = move |call: &OwnedCall, observations: Observations| {
         let command = &call.command();
         let table = call.server.delivery.table();
         let now_ms = clock::unix_ms();
-        let mut viewer = Viewer::new(call, &table, now_ms)?;
-        viewer.set_failing(failing);
+        let viewer = Viewer::new(call, &table, &observations, now_ms)?;
         let listed = match command.text("name")? {
             Some(name) => vec![
                 table
@@ -107,7 +105,7 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
         }))
     };
     // The reader thread keeps a long list from delaying other clients.
-    call.query(move |sql, call| Ok(list(call, destinations::all_failing(sql)?)))
+    call.query(move |sql, call| Ok(list(call, Observations::load(sql, &call.server.access)?)))
         .await?
 }
 

@@ -7,7 +7,7 @@ use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
 use hubbub_engine::Hint;
 use hubbub_hub::quota::exceeded;
-use hubbub_hub::{AccountId, Login};
+use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_paging::time::{Zone, parse_next_time};
 use hubbub_persistence::acl;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
@@ -120,21 +120,15 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
             lift_command(other)
         ));
     }
-    let mut summary = "nothing changed".to_owned();
-    if !change.is_empty() {
-        summary = format!("lifted the silence of {name}");
-        // Clients show a warning in place of their own confirmation.
-        if !warnings.is_empty() {
-            warnings.insert(0, summary.clone());
-        }
+    if change.is_empty() {
+        return Ok(Reply::Done(Done::unchanged(warnings.join("; "))));
     }
     for old in change.ended {
         announce(&call, old, true).await;
     }
-    Ok(Reply::Done(Done {
-        summary,
-        warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
-    }))
+    let done = Done::new(format!("lifted the silence of {name}"));
+    let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
+    Ok(Reply::Done(done.with_warning(warning)))
 }
 
 /// Lists the silences that cover a channel which the caller may read.
@@ -336,10 +330,9 @@ fn check_member_limits(
         );
     }
 
-    let is_by_member = |other: &Silence| {
-        let principal = serde_json::from_str(&other.principal).unwrap_or_default();
-        !access.is_admin(Some(&access.login(principal)))
-    };
+    let author =
+        |it: &Silence| serde_json::from_str::<Principal>(&it.principal).unwrap_or_default();
+    let is_by_member = |other: &Silence| !access.is_admin(Some(&access.login(author(other))));
     let mut related: Vec<_> = others
         .iter()
         .filter(|other| overlap(&other.pattern, &new.pattern).is_some() && is_by_member(other))
@@ -347,9 +340,11 @@ fn check_member_limits(
         .collect();
     related.sort_by_key(|silence| silence.since_ms);
 
+    // A tenant changes with the role of its account.
+    let account = |silence: &Silence| author(silence).account().cloned();
     let total_ms: i64 = related
         .iter()
-        .filter(|it| it.tenant == new.tenant)
+        .filter(|it| account(it) == account(new))
         .map(|it| it.until_ms - it.since_ms.max(now_ms))
         .sum();
     if total_ms > MAX_MEMBER_SILENCE_TOTAL.as_millis() as i64 {

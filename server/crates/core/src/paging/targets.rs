@@ -3,7 +3,7 @@
 
 use super::change::change;
 use super::lists;
-use crate::context::{OwnedCall, Result, SqlResult, text_reply};
+use crate::context::{OwnedCall, Result, SqlResult, Stage, text_reply};
 use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::Resource;
@@ -76,11 +76,13 @@ pub(super) fn status(sql: &mut dyn Sql, stored: &StoredDestination) -> SqlResult
 }
 
 /// Sends a test notification to each of `targets`. Conditions and silences are ignored.
-pub(super) async fn test(call: &OwnedCall, targets: Vec<Arc<Destination>>) -> Result<Reply> {
-    let text =
-        |target: &Destination| format!("{} sent this message to test {target}.", call.caller.name);
-    let results = send_now(call, targets, OutboundKind::Test, text).await?;
-    Ok(Reply::Test(TestReply { results }))
+pub(super) fn test(call: Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Stage {
+    Stage::Waiting(Box::pin(async move {
+        let name = &call.caller.name;
+        let text = |target: &Destination| format!("{name} sent this message to test {target}.");
+        let results = send_now(&call, targets, OutboundKind::Test, text).await?;
+        Ok(Reply::Test(TestReply { results }))
+    }))
 }
 
 /// Makes one attempt to send a notification to each of `targets`, and records the responses.

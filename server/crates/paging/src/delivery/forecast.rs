@@ -12,10 +12,11 @@ use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
-use hubbub_store::repository::{destinations, monitors};
+use hubbub_store::repository::destinations::{self, DestinationId};
+use hubbub_store::repository::monitors;
 use hubbub_store::{Error, Sql};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::LazyLock;
 
@@ -51,48 +52,49 @@ struct Extent {
     total_ms: i64,
 }
 
+/// What coverage depends on, besides the cached tables.
+pub struct Observations {
+    /// The destinations whose latest attempt has failed, each with that error.
+    pub failing: HashMap<DestinationId, Option<String>>,
+    /// The channels that have a monitor, if any channel is private.
+    monitored: HashSet<String>,
+}
+
+impl Observations {
+    /// Reads the current ones, for use with the private channels of `access`.
+    pub fn load(sql: &mut dyn Sql, access: &AccessControl) -> Result<Observations, Error> {
+        let mut monitored = HashSet::new();
+        if access.cache().private_channels().len() > 0 {
+            monitored.extend(monitors::channels(sql)?);
+        }
+        Ok(Observations {
+            failing: destinations::all_failing(sql)?,
+            monitored,
+        })
+    }
+}
+
 impl Forecast {
     /// Examines the two weeks from `now_ms`, in milliseconds since the Unix epoch. A destination that
     /// is failing now is assumed to keep failing.
     pub fn new(
-        sql: &mut dyn Sql,
         table: &DeliveryTable,
         access: &AccessControl,
+        observations: &Observations,
         now_ms: i64,
-    ) -> Result<Forecast, Error> {
+    ) -> Forecast {
         let mut coverage = Coverage::new(table, access);
-        coverage.failing.extend(destinations::all_failing(sql)?);
-        Forecast::with_coverage(sql, &coverage, now_ms)
-    }
-
-    /// Like [`Forecast::new`], but `coverage` says which destinations are failing.
-    pub fn with_coverage(
-        sql: &mut dyn Sql,
-        coverage: &Coverage<'_>,
-        now_ms: i64,
-    ) -> Result<Forecast, Error> {
-        let Coverage { table, access, .. } = coverage;
-        let has_private = access.cache().private_channels().len() > 0;
-        let mut monitored = HashSet::new();
-        if has_private
-            && table
-                .policies
-                .iter()
-                .any(|policy| *policy != Policy::default())
-        {
-            monitored.extend(monitors::channels(sql)?);
-        }
-
+        coverage.failing.extend(observations.failing.keys());
         let mut forecast = Forecast {
             problems: BTreeMap::new(),
             now_ms,
         };
         for policy in table.policies.iter() {
-            for channel in sample_channels(coverage, policy, &monitored, now_ms) {
-                forecast.examine(coverage, policy, &channel);
+            for channel in sample_channels(&coverage, policy, &observations.monitored, now_ms) {
+                forecast.examine(&coverage, policy, &channel);
             }
         }
-        Ok(forecast)
+        forecast
     }
 
     /// Iterates over the problems, worst first.

@@ -11,6 +11,7 @@
 use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Param, Row, Sql};
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// The name of the queue of timers that purge the deliveries of deleted destinations. A timer's key is
@@ -173,9 +174,12 @@ pub fn contacts_of(sql: &mut dyn Sql, account: &str) -> Result<Vec<DestinationId
     )?)
 }
 
-/// Returns the destinations whose latest attempt has failed.
-pub fn all_failing(sql: &mut dyn Sql) -> Result<Vec<DestinationId>, Error> {
-    ids(&sql.query("SELECT queue FROM destination WHERE is_failing", &[])?)
+/// Returns the destinations whose latest attempt has failed, each with that error.
+pub fn all_failing(sql: &mut dyn Sql) -> Result<HashMap<DestinationId, Option<String>>, Error> {
+    let rows = sql.query("SELECT queue, error FROM destination WHERE is_failing", &[])?;
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
 }
 
 /// Returns those of `destinations` whose latest attempt has failed, at `since_ms` or later, in

@@ -118,6 +118,15 @@ fn codes_are_limited_per_account_and_per_address(world: &World) {
     );
 
     assert_eq!(ann.call(&verify).code(), "rate-limited");
+    // One account cannot use up the codes of an address, but three can.
+    for name in ["carol", "dan"] {
+        let mut client = f.account(name, "role=member");
+        let verify = format!("contact verify {}", add(&mut client, 42)["contact"]["id"]);
+        for _ in 1..MAX_VERIFICATION_CODES_PER_HOUR {
+            client.call(&verify).ok();
+        }
+    }
+    Receiver.take(BOT);
     for added in [add(&mut ann, 43), add(&mut bob, 42)] {
         assert!(
             text(&added["warning"]).contains("codes per hour"),

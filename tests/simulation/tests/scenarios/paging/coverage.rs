@@ -214,6 +214,8 @@ fn repeated_commands_and_dry_runs_write_nothing(world: &World) {
 
 fn unknown_people_zones_and_times_are_rejected_with_an_example(world: &World) {
     let mut f = team(world);
+    // The notice of the first shift changes the state of a contact method.
+    world.advance(SECOND);
     let before = [f.run("policies"), f.run("rotations"), f.run("contacts")];
     let url = Receiver.url("new");
     for (command, example) in [
@@ -241,7 +243,7 @@ fn unknown_people_zones_and_times_are_rejected_with_an_example(world: &World) {
         ("policy set ops soon=admins", "such as 90s"),
         (
             &format!("policy set ops 10m={url} 5m=admins"),
-            "as in: policy set",
+            "as in 10m=person:ann",
         ),
         ("rotation delete ops", "change that policy first"),
     ] {
