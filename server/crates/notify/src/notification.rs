@@ -81,6 +81,8 @@ pub struct AlertDetails {
     pub count: u64,
     /// Who acknowledged or resolved the alert, if that is the reason.
     pub by: Option<String>,
+    /// Whether the page precedes its time, because the step before reaches nobody.
+    pub is_early: bool,
     /// The credential in the link `/v1/ack/TOKEN`, which acknowledges the alert without a login.
     /// Only [private](crate::Target::is_private) targets may reveal it.
     pub ack_token: Option<String>,
@@ -189,6 +191,9 @@ impl OutboundMessage {
         }
         if let Some(alert) = self.alert().filter(|alert| alert.count > 1) {
             footer += &format!("\nReported {} times", alert.count);
+        }
+        if self.alert().is_some_and(|alert| alert.is_early) {
+            footer += "\nEscalated early, because the previous step reaches nobody";
         }
         if self.more > 0 && self.alert().is_none() {
             footer += &format!("\nand {} more", self.more);

@@ -52,6 +52,7 @@ pub(crate) fn alert(reason: DeliveryReason) -> OutboundMessage {
         reason,
         count: 1,
         by: (!reason.is_page()).then(|| "ann".into()),
+        is_early: false,
         ack_token: Some("ACKTOKEN".into()),
         emergency: None,
     });

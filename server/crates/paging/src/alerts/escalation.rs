@@ -101,6 +101,16 @@ impl Plan {
     }
 }
 
+/// Why a notification is created now.
+#[derive(Clone, Copy)]
+enum Context<'a> {
+    Due,
+    /// The step before this page's reaches nobody.
+    Early,
+    /// This message, by this author, has acknowledged or resolved the alert.
+    FollowUp(MessageId, &'a str),
+}
+
 /// The progress of one call of [`Pager::page`].
 struct Round {
     /// The time from which escalations are measured.
@@ -183,7 +193,7 @@ impl<'a> Pager<'a> {
                 reason,
                 ..paged
             };
-            self.enqueue(alert, &delivery, id, Some(by))?;
+            self.enqueue(alert, &delivery, Context::FollowUp(id, by))?;
         }
         Ok(())
     }
@@ -224,11 +234,7 @@ impl<'a> Pager<'a> {
         if job::hops(&Headers::trusted(alert.headers.as_deref())) >= MAX_HOPS {
             return Ok(plan);
         }
-        if let Some(until_ms) = table.silenced_until(&alert.channel, now_ms) {
-            if alert.paging_since_ms.is_some() {
-                self.start_round(alert)?;
-                alerts::update(self.sql, alert)?;
-            }
+        if let Some(until_ms) = self.apply_silence(alert)? {
             plan.page_at(PagingStatus::Silenced, until_ms);
             return Ok(plan);
         }
@@ -238,7 +244,6 @@ impl<'a> Pager<'a> {
             Some(_) => alerts::page_summaries(self.sql, alert)?,
             None => HashMap::new(),
         };
-        // After a silence, the first recipient gets the usual time before the alert escalates.
         if alert.paging_since_ms.is_none() {
             alert.paging_since_ms = Some(now_ms);
             alerts::update(self.sql, alert)?;
@@ -247,7 +252,7 @@ impl<'a> Pager<'a> {
             alerts::trim_deliveries(self.sql, alert.id, alert.round, RETAINED_DELIVERIES)?;
         }
         let mut round = Round {
-            since_ms: alert.paging_since_ms.unwrap_or(now_ms),
+            since_ms: alert.paging_since_ms.unwrap_or(now_ms).min(now_ms),
             pages,
             people: BTreeSet::new(),
             plan,
@@ -279,6 +284,42 @@ impl<'a> Pager<'a> {
             .map(|person| (person, page_event(alert)));
         self.wakeups.pages.extend(pages);
         Ok(round.plan)
+    }
+
+    /// Returns the end of the silence that holds an alert, if any.
+    ///
+    /// A silence stops the clock of the escalation. When it ends, the steps that are due page again.
+    fn apply_silence(&mut self, alert: &mut Alert) -> Result<Option<i64>, Error> {
+        let now_ms = self.now_ms;
+        let silence = self.table.silence(&alert.channel, now_ms);
+        let until_ms = silence.map(|silence| silence.until_ms);
+        let previous_ms = match alert.paging {
+            Some((PagingStatus::Silenced, until_ms)) => Some(until_ms),
+            _ => None,
+        };
+        if until_ms == previous_ms {
+            return Ok(until_ms);
+        }
+
+        if let Some(since_ms) = alert.paging_since_ms {
+            if previous_ms.is_none() {
+                self.start_round(alert)?;
+            }
+            let extension_ms =
+                until_ms.unwrap_or(now_ms) - previous_ms.unwrap_or(now_ms).max(now_ms);
+            alert.paging_since_ms = Some(since_ms + extension_ms);
+            alerts::update(self.sql, alert)?;
+        }
+        if let Some(silence) = silence {
+            let skip = Skip {
+                recipient: silence.author.clone(),
+                obstacle: Obstacle::Silenced,
+                round: alert.round,
+                at_ms: now_ms,
+            };
+            skip.record(alert);
+        }
+        Ok(until_ms)
     }
 
     /// Returns the steps of an alert's policy. A destination counts as failing if it has failed since
@@ -328,18 +369,26 @@ impl<'a> Pager<'a> {
         let start_ms = round.since_ms + step.starts_s as i64 * 1000;
         let mut is_news = false;
         for (destination, starts_s) in &reach.methods {
-            let mut next_ms = start_ms + *starts_s as i64 * 1000;
-            if next_ms <= now_ms {
-                let delay_s = (step.after_s + destination.definition.after_s) as i64;
-                let page = new_page(alert, destination, Some(policy), delay_s);
-                is_news |= self.page_destination(alert, page, policy, round)?;
-                next_ms = next_repeat_ms(
-                    policy,
-                    &round.pages[&destination.definition.fingerprint],
-                    now_ms,
-                );
+            let fingerprint = &destination.definition.fingerprint;
+            let due_ms = start_ms + *starts_s as i64 * 1000;
+            let delay_s = (step.after_s + destination.definition.after_s) as i64;
+            let page = new_page(alert, destination, Some(policy), delay_s);
+            if due_ms > now_ms {
+                round.plan.page_at(PagingStatus::Active, due_ms);
+            } else {
+                let is_early = now_ms < round.since_ms + step.after_s as i64 * 1000;
+                is_news |= self.page_first(alert, &page, is_early, round)?;
             }
-            round.plan.page_at(PagingStatus::Active, next_ms);
+            // An address that was paged early is not dropped when the reason for that ends.
+            if let Some(pages) = round.pages.get_mut(fingerprint)
+                && (due_ms <= now_ms || pages.last_step >= delay_s)
+            {
+                if next_repeat_ms(policy, pages, now_ms) <= now_ms {
+                    is_news |= self.repeat(alert, page, pages, round.since_ms)?;
+                }
+                let repeat_ms = next_repeat_ms(policy, pages, now_ms);
+                round.plan.page_at(PagingStatus::Active, repeat_ms);
+            }
             // Once quiet hours begin, another method or step may have to take over.
             round.plan.wake_at(destination.filter.is_open(now_ms).1);
         }
@@ -378,49 +427,61 @@ impl<'a> Pager<'a> {
         Ok(())
     }
 
-    /// Creates `first` unless its address has had it, or else a repeat if one is due. Returns whether
-    /// it did. Afterwards, the address is in [`Round::pages`].
-    fn page_destination(
+    /// Creates a step's first `page`, unless its address has had it. Returns whether it did.
+    /// Afterwards, the address is in [`Round::pages`].
+    fn page_first(
         &mut self,
         alert: &Alert,
-        first: NewDelivery,
-        policy: &Policy,
+        page: &NewDelivery,
+        is_early: bool,
         round: &mut Round,
     ) -> Result<bool, Error> {
         let now_ms = self.now_ms;
-        let id = alert.message_id.parse().unwrap_or_default();
-        let is_first = self.enqueue(alert, &first, id, None)?;
+        let context = if is_early {
+            Context::Early
+        } else {
+            Context::Due
+        };
+        let is_first = self.enqueue(alert, page, context)?;
         let pages = round
             .pages
-            .entry(first.fingerprint.clone())
+            .entry(page.fingerprint.clone())
             .or_insert(PageSummary {
                 count: 1,
                 first_ms: now_ms,
                 last_ms: now_ms,
-                last_step: first.step,
+                last_step: page.step,
             });
-        if !is_first && next_repeat_ms(policy, pages, now_ms) > now_ms {
-            return Ok(false);
-        }
-        pages.last_ms = now_ms;
-
-        // A page that is still waiting needs no repeat.
-        let key = alert_job_key(alert.id, first.reason);
-        if !is_first && queue::get(self.sql, first.destination, &key)?.is_none() {
-            let repeat = NewDelivery {
-                step: ((now_ms - round.since_ms) / 1000).max(pages.last_step + 1),
-                reason: DeliveryReason::Repeated,
-                ..first
-            };
-            return self.enqueue(alert, &repeat, id, None);
+        if is_first {
+            pages.last_ms = now_ms;
         }
         Ok(is_first)
+    }
+
+    /// Repeats the `first` page of an address, unless a page is still waiting. Returns whether it did.
+    fn repeat(
+        &mut self,
+        alert: &Alert,
+        first: NewDelivery,
+        pages: &mut PageSummary,
+        since_ms: i64,
+    ) -> Result<bool, Error> {
+        pages.last_ms = self.now_ms;
+        let key = alert_job_key(alert.id, first.reason);
+        if queue::get(self.sql, first.destination, &key)?.is_some() {
+            return Ok(false);
+        }
+        let repeat = NewDelivery {
+            step: ((self.now_ms - since_ms) / 1000).max(pages.last_step + 1),
+            reason: DeliveryReason::Repeated,
+            ..first
+        };
+        self.enqueue(alert, &repeat, Context::Due)
     }
 
     /// Sends an alert once per round to the routes of its channel and to those who follow it, unless
     /// its policy has paged them.
     fn forward(&mut self, alert: &Alert, round: &mut Round) -> Result<(), Error> {
-        let id = alert.message_id.parse().unwrap_or_default();
         for destination in self
             .table
             .subscribers(&alert.channel, self.access, self.now_ms)
@@ -447,20 +508,23 @@ impl<'a> Pager<'a> {
                 fingerprint: format!("forward {fingerprint}"),
                 ..new_page(alert, destination, None, 0)
             };
-            self.enqueue(alert, &delivery, id, None)?;
+            self.enqueue(alert, &delivery, Context::Due)?;
         }
         Ok(())
     }
 
-    /// Records a notification about the message `id` and adds its job, unless its destination
+    /// Records a notification and adds its job, unless its destination
     /// already has it. Returns whether it did.
     fn enqueue(
         &mut self,
         alert: &Alert,
         delivery: &NewDelivery,
-        id: MessageId,
-        by: Option<&str>,
+        context: Context<'_>,
     ) -> Result<bool, Error> {
+        let (id, by) = match context {
+            Context::FollowUp(id, by) => (id, Some(by)),
+            _ => (alert.message_id.parse().unwrap_or_default(), None),
+        };
         let Some(record) = alerts::add_delivery(self.sql, delivery)? else {
             return Ok(false);
         };
@@ -509,6 +573,7 @@ impl<'a> Pager<'a> {
                 is_forwarded: delivery.policy.is_none(),
                 count: alert.open_count,
                 by: by.map(str::to_owned),
+                is_early: matches!(context, Context::Early),
             }),
             more: 0,
         }

@@ -57,6 +57,8 @@ pub struct AlertNotice {
     pub count: u64,
     /// Who acknowledged or resolved the alert.
     pub by: Option<String>,
+    /// Whether the page precedes its time, because the step before reaches nobody.
+    pub is_early: bool,
 }
 
 impl DeliveryJob {

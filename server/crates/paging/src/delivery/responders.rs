@@ -36,14 +36,16 @@ impl Skip {
     pub(crate) fn rings(&self) -> bool {
         !matches!(
             self.obstacle,
-            Obstacle::Deleted | Obstacle::Banned | Obstacle::CannotRead
+            Obstacle::Deleted | Obstacle::Banned | Obstacle::CannotRead | Obstacle::Silenced
         )
     }
 
     /// Adds the skip to an alert, which the caller must store. Returns `false` if it is not news.
     pub(crate) fn record(self, alert: &mut Alert) -> bool {
         let mut skips = Skip::all(alert);
-        skips.retain(|old| old.round == self.round);
+        // The timeline of a silenced alert still shows what has led up to the silence.
+        let is_silence = self.obstacle == Obstacle::Silenced;
+        skips.retain(|old| old.round == self.round || is_silence && old.obstacle != self.obstacle);
         let is_known =
             |old: &Skip| old.recipient == self.recipient && old.obstacle == self.obstacle;
         if skips.len() >= MAX_SKIPS || skips.iter().any(is_known) {

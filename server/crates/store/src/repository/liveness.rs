@@ -86,7 +86,8 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
         WHERE paging_status = 'nobody'";
     sql.execute(unpaged, &[&step_ms])?;
     let escalations = "UPDATE alert SET paging_since_ms = paging_since_ms - $2
-        WHERE resolved_ms IS NULL AND paging_since_ms > $1";
+        WHERE resolved_ms IS NULL AND paging_since_ms > $1
+            AND coalesce(paging_status, '') <> 'silenced'";
     sql.execute(escalations, &[&now_ms, &step_ms])?;
     let timers = "UPDATE job SET due_ms = $1, created_ms = $1
         WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3))";

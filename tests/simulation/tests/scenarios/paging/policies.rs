@@ -11,6 +11,9 @@ simulate!(
     open_alert_changes_its_policy_with_the_hours_and_its_priority,
     unreachable_steps_are_skipped_at_once_and_named,
     step_whose_methods_fail_or_are_gone_escalates_at_once,
+    step_that_started_early_says_why_and_keeps_repeating,
+    silence_only_pauses_an_escalation,
+    hanging_test_delays_no_other_command,
     delay_of_a_method_applies_only_while_an_earlier_one_works,
     step_escalates_when_its_quiet_hours_begin,
     everybody_is_paged_again_after_the_last_step,
@@ -184,6 +187,66 @@ fn step_whose_methods_fail_or_are_gone_escalates_at_once(world: &World) {
     }
     for name in ["ended", "expired"] {
         assert_eq!(f.skipped(name, "a"), [format!("{name} no-contact-method")]);
+    }
+}
+
+fn step_that_started_early_says_why_and_keeps_repeating(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    Receiver.respond("first", Response::Status(500));
+    let [first, second] = ["first", "second"].map(|path| Receiver.url(path));
+    f.run(&format!(
+        "policy set ops channels=ops repeat=5m {first} 1h=slack:{second}"
+    ));
+    f.run("alert open ops key=a fire");
+    let page = Receiver.next("second").json();
+    assert!(
+        text(&page["text"]).contains("previous step reaches nobody"),
+        "{page}"
+    );
+    let policies = f.run("oncall ops");
+    let error = &policies["policies"][0]["steps"][0]["recipients"][0]["last_error"];
+    assert!(text(error).contains("500"), "{policies}");
+
+    Receiver.respond("first", Response::OK);
+    world.fast_forward(11 * MINUTE);
+    assert_eq!(Receiver.take("second").len(), 2);
+}
+
+fn silence_only_pauses_an_escalation(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let [ann, bob] = ["ann", "bob"].map(|name| f.person(name));
+    let token = f.token("ann");
+    f.run("policy set ops channels=ops repeat=1d person:ann 10m=person:bob");
+    f.run("alert open ops key=a fire");
+    for (length, is_lifted) in [("2s", false), ("1h", false), ("5h", true)] {
+        assert_eq!(f.pages(&ann), OPENED);
+        world.fast_forward(2 * MINUTE);
+        f.login(&token).call(&format!("silence ops {length}")).ok();
+        world.advance(3 * SECOND);
+        assert_eq!(f.skipped("ops", "a"), ["ann silenced"]);
+        if length != "2s" {
+            world.fast_forward(HOUR);
+        }
+        if is_lifted {
+            f.run("silence ops off");
+        }
+    }
+    world.fast_forward(3 * MINUTE);
+    assert_eq!(f.pages(&bob), NOTHING);
+    world.fast_forward(2 * MINUTE);
+    assert_eq!(f.pages(&bob), ESCALATED);
+}
+
+fn hanging_test_delays_no_other_command(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.pager("ops", "hanging", "");
+    Receiver.respond("hanging", Response::Hold);
+    let socket = f.operator.socket();
+    socket.send(r#"{"op":"policy","action":"test","name":"hanging","id":1}"#.to_owned() + "\n");
+    socket.send(r#"{"op":"ping","id":2}"#.to_owned() + "\n");
+    for expected in ["pong", "timed out"] {
+        let line = socket.line_within(MINUTE).flatten().unwrap();
+        assert!(line.contains(expected), "{line}");
     }
 }
 

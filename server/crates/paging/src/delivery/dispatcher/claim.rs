@@ -490,6 +490,7 @@ fn to_notification(
             reason: notice.reason,
             count: notice.count,
             by: notice.by,
+            is_early: notice.is_early,
             ack_token,
             emergency: None,
         }),
