@@ -53,7 +53,7 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 
 
 def route_is_added_and_tested(page):
-    log_in(page, f"{HUB}/?routes", "ann")
+    log_in(page, f"{HUB}/?admin=routes", "ann")
     expect(page.get_by_text("No routes yet")).to_be_visible()
     click(page, "New")
     pick(page, "Channel", "ops")

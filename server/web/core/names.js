@@ -132,7 +132,7 @@ export const PAGE_TITLES = Object.freeze({
   rotation: "Rotation",
   monitors: "Monitors",
   contacts: "How I am reached",
-  routes: "Routes",
+  admin: "Admin",
 });
 /** @typedef {"conversation" | "sidebar" | keyof typeof PAGE_TITLES} PageName */
 /** @typedef {{ id: number | null, showsResolved: boolean }} AlertsView `id` selects one alert. */
@@ -144,7 +144,7 @@ const DELIVERY_PAGES = /** @type {const} */ ([
   "rotation",
   "monitors",
   "contacts",
-  "routes",
+  "admin",
 ]);
 /** @type {[parameter: string, page: PageName][]} */
 const PAGE_BY_PARAMETER = [
@@ -172,6 +172,9 @@ export function pageFromQuery(search) {
 
 /** @param {number} id */
 export const alertUrl = (id) => `/?alerts=${id}`;
+
+/** @param {string} tab */
+export const adminUrl = (tab) => `/?admin=${tab}`;
 
 /** Returns the URL of the editor of a policy, by default of a new one. */
 export const policyUrl = (name = "") => `/?policy${name && `=${name}`}`;

@@ -24,7 +24,7 @@ const PAGE_LINKS = /** @type {const} */ ([
   { page: "oncall", iconName: "calendar" },
   { page: "monitors", iconName: "pulse" },
   { page: "contacts", iconName: "mobile" },
-  { page: "routes", iconName: "route" },
+  { page: "admin", iconName: "shield" },
 ]);
 
 /**
@@ -129,7 +129,7 @@ export class Sidebar {
     );
     const { isAdmin, user } = this.#state;
     const links = PAGE_LINKS.filter(
-      ({ page }) => (page !== "routes" || isAdmin) && (page !== "contacts" || user.account),
+      ({ page }) => (page !== "admin" || isAdmin) && (page !== "contacts" || user.account),
     );
     const isEditing = this.#state.page === "policy" || this.#state.page === "rotation";
     const current = isEditing ? "oncall" : this.#state.page;

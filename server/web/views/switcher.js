@@ -6,10 +6,11 @@
 /** @import { Shell } from "./shell.js" */
 
 import { findDestinations } from "../core/destinations.js";
-import { kindOf, nameOf } from "../core/names.js";
+import { adminUrl, kindOf, nameOf } from "../core/names.js";
 import { findPerson } from "../core/people.js";
 import { $, closeOnBackdropClick, el, icon, query } from "../lib/dom.js";
 import { formatNumber } from "../lib/format.js";
+import { adminTabs } from "./admin/page.js";
 import { channelIcon, conversationIcon, personLabel } from "./labels.js";
 import { Listbox } from "./listbox.js";
 
@@ -22,8 +23,6 @@ const PAGES = [
   { label: "On call", hint: "rotations, escalation policies", url: "/?oncall" },
   { label: "Monitors", hint: "monitors of jobs", url: "/?monitors" },
   { label: "How I am reached", hint: "devices, e-mail, phone", url: "/?contacts" },
-  { label: "Routes", hint: "forward to other services", url: "/?routes", isForAdmins: true },
-  { label: "Invitations", hint: "add a person", url: "/?hub#invitations", isForAdmins: true },
 ];
 
 /**
@@ -84,8 +83,13 @@ export class Switcher {
   /** @returns {PageDestination[]} */
   #pages() {
     const { channelDialog, settings } = this.#views;
+    const tabs = adminTabs(this.#state).map(({ id, title, hint }) => ({
+      label: title,
+      hint,
+      url: adminUrl(id),
+    }));
     return [
-      ...PAGES.filter(({ isForAdmins }) => !isForAdmins || this.#state.isAdmin).map((page) => ({
+      ...[...PAGES, ...tabs].map((page) => ({
         ...page,
         open: () => this.#actions.navigation.navigate(page.url),
       })),

@@ -304,7 +304,7 @@ export class DeliveryController {
       requests.push(load(delivery.selected, "alerts", reply));
     } else if (page === "alerts" && alertsView.showsResolved) {
       requests.push(load(delivery.resolved, "alerts", request("alerts", { state: "resolved" })));
-    } else if (page === "routes") {
+    } else if (query.admin === "routes" && isAdmin) {
       requests.push(load(delivery.routes, "routes", request("routes")));
     }
     if (isDue || page === "monitors") {

@@ -1,4 +1,4 @@
-// The pane that displays the pages for alerts, on-call duty, monitors, contact methods and routes.
+// The pane that displays the pages for alerts, on-call duty, monitors, contact methods and admins.
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Child } from "../../lib/dom.js" */
@@ -7,28 +7,29 @@ import { isDeliveryPage, PAGE_TITLES } from "../../core/names.js";
 import { $ } from "../../lib/dom.js";
 import { formatTime } from "../../lib/format.js";
 import { h, renderTree } from "../../lib/tree.js";
+import { adminPage } from "../admin/page.js";
 import { alertListPage, alertPage } from "./alerts.js";
 import { contactsPage } from "./contacts.js";
 import { monitorsPage } from "./monitors.js";
 import { oncallPage } from "./oncall.js";
 import { policyPage } from "./policy.js";
 import { rotationPage } from "./rotation.js";
-import { routesPage } from "./routes.js";
 
 /**
- * What a page displays now. `topic` and `controls` go in the header.
- * @typedef {{ title?: string, topic?: Child, controls?: Child[], content: Child[] }} PageView
+ * What a page displays now. `tabs`, `topic` and `controls` go in the header.
+ * @typedef {{ title?: string, tabs?: Child[], topic?: Child, controls?: Child[], content: Child[] }
+ *   } PageView
  */
 /** @typedef {(context: ViewContext, redraw: () => void) => () => PageView} Page */
 
 const PAGES = {
+  admin: adminPage,
   alerts: alertListPage,
   contacts: contactsPage,
   monitors: monitorsPage,
   oncall: oncallPage,
   policy: policyPage,
   rotation: rotationPage,
-  routes: routesPage,
 };
 
 export class DeliveryPane {
@@ -52,7 +53,7 @@ export class DeliveryPane {
   render() {
     const { page, connection } = this.#context.state;
     if (!this.#view || !isDeliveryPage(page)) return;
-    const { title = PAGE_TITLES[page], topic, controls = [], content } = this.#view();
+    const { title = PAGE_TITLES[page], tabs = [], topic, controls = [], content } = this.#view();
     const warning =
       connection.lostAt &&
       `Offline since ${formatTime(connection.lostAt)}. This may be out of date.`;
@@ -60,6 +61,8 @@ export class DeliveryPane {
     const hadFocus = this.#pane.contains(document.activeElement);
     const offline = h("span", { class: "warn", role: "status" }, warning || "");
     renderTree($("#delivery h1"), [title], this.#redraw);
+    $("#delivery > header > nav").hidden = !tabs.length;
+    renderTree($("#delivery > header > nav"), tabs, this.#redraw);
     renderTree($("#delivery .topic"), [offline, !warning && topic], this.#redraw);
     renderTree($("#delivery > header > .inline"), controls, this.#redraw);
     renderTree(this.#container, content, this.#redraw);

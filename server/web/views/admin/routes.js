@@ -1,10 +1,10 @@
-// The page of routes.
+// The routes that forward channels to other services.
 
 /** @import { Actions } from "../../core/app.js" */
 /** @import { RouteInfo } from "../../core/protocol.js" */
-/** @import { Badge } from "./descriptions.js" */
-/** @import { Page } from "./pane.js" */
-/** @import { RecordData } from "./record-list.js" */
+/** @import { Badge } from "../delivery/descriptions.js" */
+/** @import { Section } from "./page.js" */
+/** @import { RecordData } from "../delivery/record-list.js" */
 
 import { hoursArguments, parseHours } from "../../core/schedules.js";
 import { el } from "../../lib/dom.js";
@@ -18,16 +18,15 @@ import {
   line,
   priorityLine,
   secretNotice,
+  section,
   status,
   submitButton,
-  textButton,
-} from "./controls.js";
-import { describeConditions } from "./descriptions.js";
-import { noticeView } from "./editor.js";
-import { renderEmpty, renderFacts, renderSection, timedFact } from "./parts.js";
-import { channelLine, OUTSIDE_KINDS, Picker, TargetFields } from "./pickers.js";
-import { confirmedAction, RecordList } from "./record-list.js";
-import { renderTestResults, Task } from "./requests.js";
+} from "../delivery/controls.js";
+import { describeConditions } from "../delivery/descriptions.js";
+import { renderFacts, timedFact } from "../delivery/parts.js";
+import { channelLine, OUTSIDE_KINDS, Picker, TargetFields } from "../delivery/pickers.js";
+import { confirmedAction, RecordList } from "../delivery/record-list.js";
+import { renderTestResults, Task } from "../delivery/requests.js";
 
 const MAX_TEXT_LENGTH = 500;
 
@@ -90,8 +89,8 @@ const createDraft = () => ({
   target: new TargetFields("slack"),
 });
 
-/** @type {Page} */
-export function routesPage({ state, actions: { delivery } }, redraw) {
+/** @type {Section} */
+export function routesSection({ state, actions: { delivery } }, redraw) {
   const list = new RecordList();
   const picker = new Picker(redraw);
   const task = new Task();
@@ -123,7 +122,7 @@ export function routesPage({ state, actions: { delivery } }, redraw) {
       return !created && status("good", "The conditions of the existing route were replaced.");
     };
     return form(
-      { submit: () => task.run(add), className: "form nested" },
+      { submit: () => task.run(add) },
       channelLine(picker, state, draft),
       ...draft.target.render([...OUTSIDE_KINDS, "ntfy-ios"], { mayUseOwnBot: true }),
       priorityLine(draft),
@@ -135,15 +134,15 @@ export function routesPage({ state, actions: { delivery } }, redraw) {
   }
 
   return () => {
-    if (state.serverAddresses && !state.isAdmin) return noticeView("Only admins can see routes.");
-    const explanation =
-      "A route forwards the messages of a channel to a webhook, a mailbox or a chat service.";
-    list.update(
-      state.delivery.routes,
-      (route) => routeRecord(route, delivery),
-      renderEmpty("No routes yet", explanation),
+    list.update(state.delivery.routes, (route) => routeRecord(route, delivery), ["No routes yet."]);
+    return section(
+      {
+        title: "Routes",
+        note: "A route forwards a channel to a webhook, a mailbox or a chat service.",
+        controls: [!opened && button("New route", open)],
+      },
+      opened && renderForm(opened),
+      line(null, task.render(), list.element),
     );
-    const content = [opened && renderForm(opened), task.render(), list.element];
-    return { content: [renderSection("Routes", textButton("New", open), ...content)] };
   };
 }
