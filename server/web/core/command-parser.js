@@ -52,6 +52,7 @@ const OPTIONS_BY_COMMAND = new Map([
   ["profile", ["account"]],
   ["route", ["priority", "hours", "tz"]],
   ["contact", ["person", "after", "label", "priority", "hours", "tz", "dry_run"]],
+  ["provider", ["from", "dry_run"]],
   ["rotation", ["every", "from", "for", "tz", "hours", "immediately", "dry_run"]],
   ["rotations", ["from", "for"]],
   ["policy", ["channels", "repeat", "priority", "hours", "tz", "dry_run"]],
@@ -96,7 +97,7 @@ export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
  * @param {string} text
  */
 export const containsSecret = (text) =>
-  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|qr|route|signup|token)\b/im.test(
+  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|provider|qr|route|signup|token)\b/im.test(
     text,
   );
 

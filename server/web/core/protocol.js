@@ -196,6 +196,17 @@
  * }} ContactReply
  */
 /**
+ * @typedef {{
+ *   kind: "mail" | "twilio" | "pushover" | "telegram", url: string, user?: string, from?: string,
+ *   state: "untested" | "ok" | "failing", last_error?: string, checked_at?: string, targets: number
+ * }} ProviderInfo
+ */
+/**
+ * @typedef {{
+ *   action: "set" | "test" | "delete", kind: string, url?: string, from?: string, dry_run?: boolean
+ * }} ProviderArgs
+ */
+/**
  * @typedef {object} RotationInfo
  * @property {string} name
  * @property {string[]} people
@@ -423,6 +434,8 @@
  * @property {Command<{ name: string }, { name: string }>} name
  * @property {Command<{ channel?: string, priority?: string }, OncallReply>} oncall
  * @property {Command<{ password: string }>} password
+ * @property {Command<ProviderArgs, { warning?: string, results: TestResult[] }>} provider
+ * @property {Command<NoArgs, { providers: ProviderInfo[] }>} providers
  * @property {Command<{ name?: string }, { people: PersonInfo[] }>} people
  * @property {Command<NoArgs>} ping
  * @property {Command<PolicyArgs, PolicyReply & { results: TestResult[] }>} policy

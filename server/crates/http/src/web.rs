@@ -46,6 +46,7 @@ files! {
     "views/search.js" "views/settings.js" "views/shell.js" "views/shortcuts.js" "views/sidebar.js"
     "views/switcher.js"
     "views/admin/page.js" "views/admin/routes.js"
+    "views/admin/providers.js"
     "views/labels.js" "views/signup-form.js"
     "views/channels/browser.js" "views/channels/dialog.js" "views/channels/people-picker.js"
     "views/channels/retained-value.js"

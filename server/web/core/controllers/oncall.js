@@ -1,8 +1,8 @@
-// Runs the commands for contact methods, rotations and escalation policies. With `dry_run`, a command
-// only returns what would happen.
+// Runs the commands for contact methods, providers, rotations and escalation policies. With
+// `dry_run`, a command only returns what would happen.
 
 /** @import { Connection } from "../connection.js" */
-/** @import { ContactArgs, PolicyArgs, Request, RotationArgs } from "../protocol.js" */
+/** @import { ContactArgs, PolicyArgs, ProviderArgs, Request, RotationArgs } from "../protocol.js" */
 /** @import { DeliveryController } from "./delivery.js" */
 
 export class OncallController {
@@ -21,6 +21,15 @@ export class OncallController {
   /** @param {ContactArgs} args */
   contact(args) {
     return this.#execute("contact", args);
+  }
+
+  /** @param {ProviderArgs} args */
+  provider(args) {
+    return this.#execute("provider", args);
+  }
+
+  fetchProviders() {
+    return this.#connection.request("providers");
   }
 
   /** @param {RotationArgs} args */

@@ -28,7 +28,7 @@ const PAGE_BY_COMMAND = new Map([
   ["rotations", "/?oncall"],
 ]);
 /** The commands that change who can be paged. */
-const COVERAGE_COMMANDS = ["contact", "policy", "rotation"];
+const COVERAGE_COMMANDS = ["contact", "policy", "provider", "rotation"];
 
 /**
  * Converts user input to a conversation key. A leading `#` is optional, except before `@`.

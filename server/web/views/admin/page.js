@@ -7,6 +7,7 @@
 import { adminUrl } from "../../core/names.js";
 import { h } from "../../lib/tree.js";
 import { line } from "../delivery/controls.js";
+import { providersSection } from "./providers.js";
 import { routesSection } from "./routes.js";
 
 /**
@@ -35,6 +36,12 @@ const TABS = [
     title: "Routes",
     hint: "forward to other services",
     sections: [routesSection],
+  },
+  {
+    id: "providers",
+    title: "Mail and phone",
+    hint: "SMTP, SMS, calls, Pushover, Telegram",
+    sections: [providersSection],
   },
 ];
 

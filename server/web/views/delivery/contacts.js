@@ -6,7 +6,7 @@
 /** @import { Options } from "./controls.js" */
 /** @import { Page } from "./pane.js" */
 
-import { contactsUrl } from "../../core/names.js";
+import { adminUrl, contactsUrl } from "../../core/names.js";
 import { displayName, foldName, isOwnAccount } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
 import { icon } from "../../lib/dom.js";
@@ -367,9 +367,14 @@ export function contactsPage(context, redraw) {
       kind !== "webpush" &&
       delivery.contacts.isLoaded &&
       !delivery.contactKinds.includes(kind);
-    const unavailable = isUnavailable
-      ? `${kind === "call" ? "Calls are" : `${targetName(kind)} is`} not set up on this hub.`
-      : undefined;
+    const unavailable =
+      isUnavailable &&
+      h(
+        "span",
+        {},
+        `${kind === "call" ? "Calls are" : `${targetName(kind)} is`} not set up on this hub. `,
+        isAdmin && h("a", { href: adminUrl("providers") }, "Set up mail and phone"),
+      );
 
     const submit = () =>
       addition.run(async () => {

@@ -273,6 +273,11 @@ export class TargetFields {
     this.kind = kind;
   }
 
+  /** Says what a valid address looks like. */
+  get advice() {
+    return TARGETS[this.kind]?.advice ?? "";
+  }
+
   /** Returns the target in the hub's notation, or `null` after marking the address as invalid. */
   read() {
     const { prefix = "", type, field, pattern } = TARGETS[this.kind] ?? {};
@@ -286,7 +291,7 @@ export class TargetFields {
 
   /**
    * @param {string[]} kinds
-   * @param {{ mayUseOwnBot: boolean, unavailable?: string }} options `unavailable` says why the chosen
+   * @param {{ mayUseOwnBot: boolean, unavailable?: Child }} options `unavailable` says why the chosen
    *   kind cannot be added.
    */
   render(kinds, { mayUseOwnBot, unavailable }) {
