@@ -86,7 +86,7 @@ class DocumentationTests:
 
         for pattern in self.completions:
             self.assertIn("monitor", Path(str(pattern).format("hubbub")).read_text())
-            self.assertIn("smtp-from", Path(str(pattern).format("hubbubd")).read_text())
+            self.assertIn("base-url", Path(str(pattern).format("hubbubd")).read_text())
 
         reference = (REPOSITORY / "docs/reference/configuration.md").read_text()
         options = set(re.findall(r"^\| `--([a-z-]+) ", reference, re.MULTILINE))

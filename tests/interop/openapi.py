@@ -250,6 +250,9 @@ def on_call():
     contact = command("contact", action="add", person="bob", target=hook, label="Pager", priority="2")["contact"]
     assert command("contact", action="test", person="bob")["results"][0]["accepted"]
     assert query("contacts", person="bob")["contacts"][0]["state"] == "ok"
+    command("provider", action="set", kind="mail", url="smtp://hub:secret@127.0.0.1:9", **{"from": "hub@example.org"})
+    assert not command("provider", action="test", kind="mail", url="mailto:ann@example.org")["results"][0]["accepted"]
+    assert query("providers")["providers"][0]["state"] == "failing"
     command("rotation", action="set", name="day", people=["ann", "bob"], every="1d", tz="UTC")
     assert command("rotation", action="override", name="day", people=["bob"], **{"for": "1h"})["rotation"]["overrides"]
     assert query("rotations", name="day")["rotations"][0]["shifts"]

@@ -20,8 +20,8 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
     let mut relay = MailRelay::start();
     let addr = port::reserve();
     let base_url = format!("http://{addr}");
-    let builder = relay.configure(hub::builder().listen(addr).args(["--base-url", &base_url]));
-    let (hub, token) = with_accounts(builder.start());
+    let builder = hub::builder().listen(addr).args(["--base-url", &base_url]);
+    let (hub, token) = with_accounts(relay.start_hub(builder));
     let alertmanager = Alertmanager::start(json!({
         "webhook_configs": [{
             "url": format!("{base_url}/v1/alertmanager/ops"),
@@ -116,7 +116,7 @@ fn member_verifies_a_mail_address_and_is_paged_there() {
     let builder = storage
         .hub()
         .args(["--base-url", "https://hub.example.org"]);
-    let (hub, _) = with_accounts(relay.configure(builder).start());
+    let (hub, _) = with_accounts(relay.start_hub(builder));
     let mut operator = hub.operator();
     operator
         .call("account add mia role=member correct-horse")
@@ -599,7 +599,7 @@ impl Firefox {
 
 /// An SMTP server that requires STARTTLS and a login.
 struct MailRelay {
-    /// The value for `--smtp`.
+    /// The value for `provider set mail`.
     url: String,
     /// The server's self-signed certificate.
     certificate: PathBuf,
@@ -633,11 +633,14 @@ impl MailRelay {
         }
     }
 
-    /// Makes a hub send its mail through the server.
-    fn configure(&self, builder: hub::Builder) -> hub::Builder {
-        builder
-            .args(["--smtp", &self.url, "--smtp-from", "hub@example.org"])
+    /// Starts a hub that sends its mail through the server.
+    fn start_hub(&self, builder: hub::Builder) -> Hub {
+        let hub = builder
             .env("SSL_CERT_FILE", self.certificate.to_str().unwrap())
+            .start();
+        let command = format!("provider set mail {} from=hub@example.org", self.url);
+        hub.operator().call(&command).ok();
+        hub
     }
 
     fn next_mail(&mut self) -> Value {

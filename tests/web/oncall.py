@@ -6,6 +6,7 @@ The script stands in for a mail relay, Twilio and Pushover. It prints the option
 reads the hub's URL and operator token from one line of its input. The prerequisites are those of browser.py.
 """
 
+import base64
 import email
 import email.policy
 import http.server
@@ -24,6 +25,7 @@ from playwright.sync_api import expect, sync_playwright
 from support import DESKTOP, PHONE, auditor, click, commander, go_to, log_in, pick
 
 PUBLIC_URL = "http://hub.example.org"
+MAIL_PASSWORD = "p@ss: w/rd#"
 mails, calls, pushes, cancellations = (queue.Queue() for _ in range(4))
 
 
@@ -31,6 +33,13 @@ class MailRelay(socketserver.StreamRequestHandler):
     def handle(self):
         self.wfile.write(b"220 relay\r\n")
         for line in self.rfile:
+            if line.startswith(b"EHLO"):
+                self.wfile.write(b"250-relay\r\n250 AUTH PLAIN\r\n")
+                continue
+            if line.startswith(b"AUTH"):
+                is_valid = base64.b64decode(line.split()[2]) == f"\0hub@example.org\0{MAIL_PASSWORD}".encode()
+                self.wfile.write(b"235 welcome\r\n" if is_valid else b"535 wrong password\r\n")
+                continue
             if line.upper().startswith(b"DATA"):
                 self.wfile.write(b"354 go on\r\n")
                 message = email.message_from_bytes(b"".join(iter(self.rfile.readline, b".\r\n")), policy=email.policy.default)
@@ -129,6 +138,42 @@ def admin_builds_policy(ann, bob):
     expect(region(ann, "Escalation policies")).to_contain_text("After 30 minWebhook")
     policy = command("policies")["policies"][0]
     assert (policy["channels"], [step["after_s"] for step in policy["steps"]]) == (["ops", "ops.>"], [0, 600, 1800]), policy
+
+
+def admin_sets_up_mail(ann, bob):
+    go_to(ann, "How I am reached")
+    ann.get_by_role("radio", name="E-mail").check()
+    ann.get_by_role("link", name="Set up mail and phone").click()
+    mail = region(ann, "Mail")
+    click(mail, "Set up")
+    server, password = mail.get_by_label("SMTP server"), mail.get_by_label("Password")
+    server.fill(relay)
+    mail.get_by_label("Security").select_option("None, port 25")
+    mail.get_by_label("User name").fill("hub@example.org")
+    password.fill("hunter2")
+    mail.get_by_label("Send from").fill("hub@example.org")
+    mail.get_by_label("Your address").fill("ann@example.org")
+    click(mail, "Save and send a test")
+    expect(password).to_have_accessible_description(re.compile("logging in.*535.*wrong password"))
+    expect(mail).to_contain_text("The latest attempt failed")
+    audit(ann, "providers")
+    password.fill(MAIL_PASSWORD)
+    click(mail, "Save and send a test")
+    expect(mail).to_contain_text("Working")
+    assert "ann sent this message" in mails.get(timeout=30)
+
+    # The stored password serves for another sender, but not for another server.
+    click(mail, "Close")
+    click(mail, "Edit or test")
+    mail.get_by_label("Send from").fill("Hubbub <pager@example.org>")
+    mail.get_by_label("Your address").fill("ann@example.org")
+    server.fill("localhost:9")
+    click(mail, "Save and send a test")
+    expect(password).to_have_accessible_description(re.compile("Enter the password again"))
+    server.fill(relay)
+    click(mail, "Save and send a test")
+    expect(mail).to_contain_text(re.compile("from Hubbub <pager@example.org>.*Accepted by mailto:ann@example.org"))
+    mails.get(timeout=30)
 
 
 def admin_adds_phone_for_member(ann, bob):
@@ -258,12 +303,12 @@ def pushover_repeats_have_stopped(ann, bob):
 
 
 services = serve(PhoneServices)
-print(
-    f"--base-url {PUBLIC_URL} --smtp smtp://{serve(MailRelay)}?tls=none --smtp-from hub@example.org",
-    f"--twilio http://AC123:secret@{services}?from=%2B12025550100 --pushover http://{'a' * 30}@{services}",
-)
+relay = serve(MailRelay)
+print(f"--base-url {PUBLIC_URL}")
 HUB, OPERATOR_TOKEN = input().split()
 command, audit, tags = commander(HUB, OPERATOR_TOKEN), auditor(*sys.argv[1:]), []
+command("provider", action="set", kind="twilio", url=f"http://AC123:secret@{services}", **{"from": "+12025550100"})
+command("provider", action="set", kind="pushover", url=f"http://{'a' * 30}@{services}")
 for name, role, display_name in (("ann", "admin", "Ann Lee"), ("bob", "member", "Bob Okafor"), ("dave", "member", "Dave Novák")):
     command("account", action="add", name=name, role=role, password="correct-horse")
     command("profile", account=name, display_name=display_name)
@@ -279,6 +324,7 @@ with sync_playwright() as playwright:
     for step in (
         admin_builds_rotation,
         admin_builds_policy,
+        admin_sets_up_mail,
         admin_adds_phone_for_member,
         member_adds_and_verifies_mail_address,
         member_takes_shift,

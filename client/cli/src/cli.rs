@@ -2,7 +2,8 @@
 
 use crate::commands::admin::{access, accounts, drain, mqtt};
 use crate::commands::alerting::{
-    alerts, calendar, contacts, monitors, oncall, open, policies, rotations, routes, silences,
+    alerts, calendar, contacts, monitors, oncall, open, policies, providers, rotations, routes,
+    silences,
 };
 use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
@@ -129,6 +130,16 @@ Examples:
   hubbub route delete 3"
     )]
     Route(routes::RouteCommand),
+    /// Set up the services that send mail and reach phones
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub provider set mail - --from hub@example.org < relay-url.txt
+  hubbub provider test mail mailto:ann@example.org
+  hubbub provider list"
+    )]
+    Provider(providers::ProviderCommand),
     /// Stop the pages and routes of a channel or pattern for a time
     Silence(silences::SilenceArgs),
     /// Print or revoke the URL of your calendar feed of on-call shifts
@@ -145,6 +156,9 @@ Examples:
     /// The same as policy list
     #[command(hide = true)]
     Policies,
+    /// The same as provider list
+    #[command(hide = true)]
+    Providers,
     /// The same as route list
     #[command(hide = true)]
     Routes(routes::RoutesArgs),
@@ -379,6 +393,7 @@ const COMBINED_ROWS: &[(&str, &str)] = &[
     ),
     ("access, allow, deny", "Show, grant or deny permissions"),
     ("account, token", "Manage accounts and access tokens"),
+    ("provider", "Set up mail, SMS, calls, Pushover or Telegram"),
     ("kick, ban, unban", "Disconnect, ban or unban a client"),
     ("ping, bench", "Measure round-trip time or throughput"),
     (
@@ -468,6 +483,8 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         }
         CliCommand::Policy(command) => policies::run(globals, command).await,
         CliCommand::Policies => policies::run(globals, policies::PolicyCommand::List).await,
+        CliCommand::Provider(command) => providers::run(globals, command).await,
+        CliCommand::Providers => providers::run(globals, providers::ProviderCommand::List).await,
         CliCommand::Route(command) => routes::route(globals, command).await,
         CliCommand::Routes(args) => routes::route(globals, routes::RouteCommand::List(args)).await,
         CliCommand::Silence(args) => silences::silence(globals, args).await,

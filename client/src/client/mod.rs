@@ -916,7 +916,7 @@ fn parse_reply<T: DeserializeOwned>(op: &str, reply: &RawValue) -> Result<T, Err
 /// Returns `true` if the hub replies to a command only once an outside target has responded.
 fn waits_for_target(op: Op, args: impl Serialize) -> bool {
     let actions: &[&str] = match op {
-        Op::Route | Op::Policy => &["test"],
+        Op::Route | Op::Policy | Op::Provider => &["test"],
         Op::Contact => &["test", "add", "verify"],
         _ => return false,
     };

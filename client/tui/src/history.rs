@@ -82,7 +82,7 @@ pub(crate) fn contains_secret(line: &str) -> bool {
         .trim_start_matches('/')
         .split_ascii_whitespace();
     match words.next().and_then(CommandSpec::find).map(|spec| spec.op) {
-        Some(Op::Login | Op::Account | Op::Password | Op::Signup) => true,
+        Some(Op::Login | Op::Account | Op::Password | Op::Signup | Op::Provider) => true,
         Some(Op::Route | Op::Contact | Op::Policy) => {
             let mut parts = words.flat_map(|word| word.split([',', '=']));
             parts.any(is_target_or_code)
@@ -169,6 +169,7 @@ mod tests {
             ("/route add https://ci.example/s3cret", true),
             ("/route test 3", false),
             ("/contact add pushover:s3cret", true),
+            ("/provider set mail smtp://hub:s3cret@example.org", true),
             ("/contact verify 3 492817", true),
             ("/contact verify 3 492 817", true),
             ("/contact verify 3", false),

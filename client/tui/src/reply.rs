@@ -103,13 +103,17 @@ fn confirmation(command: &HubCommand) -> String {
         Op::Route | Op::Contact if arg("action").eq_ignore_ascii_case("retry") => {
             "retrying the waiting notifications".into()
         }
-        Op::Contact | Op::Rotation | Op::Policy if is_dry_run => {
+        Op::Provider if arg("action").eq_ignore_ascii_case("set") => {
+            format!("set provider {}", arg("kind"))
+        }
+        Op::Contact | Op::Provider | Op::Rotation | Op::Policy if is_dry_run => {
             "preview, nothing was deleted".into()
         }
         Op::Contact => "deleted the contact method".into(),
         Op::Rotation | Op::Policy => {
             format!("deleted {} {}", command.name, arg("name"))
         }
+        Op::Provider => format!("deleted provider {}", arg("kind")),
         Op::Route => "deleted the route".into(),
         Op::Silence => format!("ended the silence of {channel}"),
         Op::Monitor => format!("deleted the monitor of {channel}"),

@@ -108,8 +108,6 @@ impl Instance {
             delivery: hubbub_notify::SenderConfig {
                 base_url: config.web.base_url.clone(),
                 local_url: format!("{scheme}://{}", advertised(resources.client_addr)),
-                mail: config.mail.clone(),
-                providers: config.providers.clone(),
                 http_override: resources.http_override,
             },
         };

@@ -6,7 +6,6 @@
 
 mod cluster;
 mod legacy;
-mod mail;
 mod options;
 mod paths;
 mod ports;
@@ -101,10 +100,6 @@ pub struct Config {
     pub web: WebConfig,
     /// The networks whose connections must start with a PROXY protocol header.
     pub proxy_protocol: Vec<ipnet::IpNet>,
-    /// The relay and the sender's address for routes to e-mail addresses.
-    pub mail: Option<(hubbub_notify::SmtpUrl, hubbub_notify::MailFrom)>,
-    /// The accounts through which phones are reached.
-    pub providers: hubbub_notify::Providers,
     /// The outside monitor to ping while the hub can page.
     pub watchdog: Option<hubbub_core::WatchdogUrl>,
     /// Additional listeners that each serve one protocol, as pairs of protocol name and address.
@@ -304,9 +299,7 @@ impl Resolver {
         let ports = self.ports(insecure || tls.is_some());
         let web = self.web();
         let proxy_protocol = self.networks("proxy-protocol", Vec::new());
-        let mail = self.mail();
-        let providers = self.providers();
-        let watchdog = self.optional("watchdog", str::parse);
+        let watchdog = self.watchdog();
         let legacy = self.legacy(insecure);
         let allow_shutdown =
             self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
@@ -404,8 +397,6 @@ impl Resolver {
             tls,
             web,
             proxy_protocol,
-            mail,
-            providers,
             watchdog,
             ports,
             store,

@@ -117,22 +117,6 @@ options! {
     "proxy-protocol" "NETWORK" ["none"] (many)
         "TCP proxies that start each connection with a PROXY protocol header, version 1 or 2: an \
          IP address, or a network such as 10.0.0.0/24. Their connections are rejected without it";
-    "smtp" "URL" ["none"]
-        "Mail relay for mailto: routes, as smtp://USER:PASSWORD@HOST:587 for STARTTLS or \
-         smtps://… for implicit TLS. Add ?tls=none for a relay without TLS. Set it in the \
-         configuration file, because flags are visible to all local users";
-    "smtp-from" "ADDRESS" ["none"]
-        "Sender of the hub's e-mail, such as hub@example.org or Hubbub <hub@example.org>";
-    "twilio" "URL" ["none"]
-        "Twilio account for sms: and call: targets, as \
-         https://SID:TOKEN@api.twilio.com?from=+12025550100. Set it in the configuration file, \
-         because flags are visible to all local users";
-    "pushover" "URL" ["none"]
-        "Pushover application for pushover: targets, as https://APP_TOKEN@api.pushover.net. Set it \
-         in the configuration file, because flags are visible to all local users";
-    "telegram" "URL" ["none"]
-        "The hub's bot for telegram:CHAT_ID targets, as https://BOT_TOKEN@api.telegram.org. Set it \
-         in the configuration file, because flags are visible to all local users";
     "watchdog" "URL" ["none"]
         "Ping URL of an outside monitor, such as Healthchecks or another hub. It gets a request \
          every minute while this hub can page. Set it in the configuration file, because flags \

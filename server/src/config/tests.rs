@@ -231,11 +231,6 @@ fn invalid_value_error_names_its_source() {
         ("allow-origin", "status"),
         ("trusted-proxy", "nginx"),
         ("proxy-protocol", "true"),
-        ("smtp", "mail.example.org"),
-        ("smtp-from", "hub"),
-        ("twilio", "https://AC1:hush@api.twilio.com"),
-        ("pushover", "hush"),
-        ("telegram", "https://hush@api.telegram.org"),
         ("watchdog", "mailto:ann@example.org"),
         ("files", "lots"),
         ("tls", "requird"),
@@ -285,9 +280,6 @@ fn invalid_value_error_names_its_source() {
         // Errors must not echo secrets, even invalid ones.
         let expected = match name {
             "cluster-secret" => "a secret of 4 ".into(),
-            "smtp" => "the URL is invalid".into(),
-            "smtp-from" => "the sender must be".into(),
-            "twilio" | "pushover" | "telegram" => "expected a URL such as".into(),
             "watchdog" => "expected an HTTP URL".into(),
             "store" => "expected hubbub.db, memory or postgres://".into(),
             _ => format!("\"{value}\""),

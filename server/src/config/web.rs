@@ -3,13 +3,26 @@
 
 use super::Resolver;
 use super::values::{self, ParseResult};
+use hubbub_core::WatchdogUrl;
 use hubbub_core::parse_channels;
 use hubbub_http::WebConfig;
+use hubbub_notify::Invalid;
 use hubbub_shared::names::quote;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 impl Resolver {
+    /// Returns the ping URL of the outside monitor, unless it is `none`.
+    pub(super) fn watchdog(&mut self) -> Option<WatchdogUrl> {
+        let parse = |text: &str| match text {
+            "none" => Ok(None),
+            text => text.parse().map(Some).map_err(|Invalid(error)| error),
+        };
+        let display =
+            |url: &Option<WatchdogUrl>| url.as_ref().map_or("none".to_owned(), ToString::to_string);
+        self.resolve("watchdog", None, parse, display)
+    }
+
     /// Resolves an option that lists IP addresses and networks.
     pub(super) fn networks(&mut self, name: &'static str, default: Vec<IpNet>) -> Vec<IpNet> {
         self.resolve(

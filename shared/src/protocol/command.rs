@@ -6,6 +6,7 @@
 use crate::encoding::json;
 use crate::names::{closest_match, quote};
 use crate::protocol::access::SubjectKind;
+use crate::protocol::delivery::PROVIDER_KINDS;
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::reply::ReplyKind;
 use std::borrow::Cow;
@@ -324,6 +325,14 @@ commands! {
     Contacts "contacts" ["list contacts"] "[PERSON]"
         "list your contact methods; admins see those of everybody, or of one person"
         [opt("person", Word)] AnyPermission -> Contacts, ReadOnly;
+    Provider "provider" [] "set|test|delete mail|twilio|pushover|telegram [URL] [from=SENDER]"
+        "set the service through which the hub sends mail or reaches phones; what is left out keeps \
+         its value; test sends to a URL such as mailto:ADDRESS; delete takes dry_run=on"
+        [req("action", Choice(&["set", "test", "delete"])), req("kind", Choice(PROVIDER_KINDS)),
+         opt("url", Word), opt("from", Flag), opt("dry_run", Flag)] Admin -> Test | Done;
+    Providers "providers" ["list providers"] ""
+        "list the providers of mail and phone notifications, without their secrets"
+        [] Admin -> Providers, ReadOnly;
     Rotation "rotation" [] "set|override|cancel|delete NAME [OPTION=VALUE…] [PERSON…|ID]"
         "let people take turns being on call; set takes every=1w, from=\"Mon 09:00\", tz=, hours= and \
          immediately=on; override puts one person on call from= a time and for= a duration, and \

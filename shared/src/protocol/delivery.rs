@@ -1,9 +1,12 @@
-//! The replies to the commands for routes, alerts, silences and monitors.
+//! The replies to the commands for routes, providers, alerts, silences and monitors.
 
 use super::oncall::Obstacle;
 use crate::message::alert::AlertState;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+
+/// The kinds of provider. A hub has at most one of each.
+pub const PROVIDER_KINDS: &[&str] = &["mail", "twilio", "pushover", "telegram"];
 
 /// A route: a subscription that the hub serves by sending each message to an outside target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -50,7 +53,7 @@ pub struct TargetStatus {
     pub last_error_at: Option<String>,
 }
 
-/// The health of a route or a contact method.
+/// The health of a route, a contact method or a provider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
@@ -61,7 +64,7 @@ pub enum TargetState {
     Untested,
     /// The latest attempt succeeded.
     Ok,
-    /// The latest attempt failed.
+    /// The latest attempt failed, or the target's provider is not set.
     Failing,
     /// The target responded that it no longer exists, so nothing is sent.
     Ended,
@@ -112,11 +115,45 @@ pub struct RoutesReply {
     pub truncated: bool,
 }
 
+/// A provider: the hub's account with a service that sends mail or reaches phones.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProviderInfo {
+    /// `mail`, `twilio`, `pushover` or `telegram`.
+    pub kind: String,
+    /// The address of the service, without credentials.
+    pub url: String,
+    /// The user name at the mail relay, or the SID of the Twilio account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The sender's mail address or phone number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// `untested`, `ok` or `failing`, after the latest test or delivery with the current settings.
+    pub state: TargetState,
+    /// The error of that attempt, if it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+    /// When that attempt was made (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checked_at: Option<String>,
+    /// The number of contact methods, routes and outside targets that rely on the provider.
+    pub targets: u64,
+}
+
+/// The reply to `providers`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProvidersReply {
+    /// The providers that are set, by kind.
+    pub providers: Vec<ProviderInfo>,
+}
+
 /// The result of sending a test notification to one target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TestResult {
-    /// The id of the route, the contact method or the policy's outside target.
+    /// The id of the route, the contact method or the policy's outside target. 0 for `provider test`.
     pub id: u64,
     /// The target, with its secret parts masked.
     pub target: String,
@@ -126,7 +163,7 @@ pub struct TestResult {
     pub response: String,
 }
 
-/// The reply to `route test`, `contact test` and `policy test`.
+/// The reply to `route test`, `contact test`, `policy test` and `provider test`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TestReply {

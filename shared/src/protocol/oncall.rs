@@ -242,7 +242,7 @@ pub enum Obstacle {
     BelowPriority,
     /// The person's contact methods are in their quiet hours.
     QuietHours,
-    /// The latest attempt of each contact method, or of the outside target, has failed.
+    /// Each contact method, or the outside target, has failed its latest attempt or lacks its provider.
     Failing,
     /// Only in an alert's timeline: the account has set a silence, which holds all pages.
     Silenced,

@@ -9,8 +9,8 @@ use crate::message::id::{MessageId, Seq};
 use crate::protocol::access::{Access, Rule};
 use crate::protocol::conversation::ConversationsReply;
 use crate::protocol::delivery::{
-    AlertReply, AlertsReply, MonitorReply, MonitorsReply, PushKeyReply, RouteReply, RoutesReply,
-    SilencesReply, TestReply,
+    AlertReply, AlertsReply, MonitorReply, MonitorsReply, ProvidersReply, PushKeyReply, RouteReply,
+    RoutesReply, SilencesReply, TestReply,
 };
 use crate::protocol::event::{Message, StoredDirect};
 use crate::protocol::limits::Limits;
@@ -90,6 +90,7 @@ replies! {
     Test(TestReply),
     Contact(Box<ContactReply>),
     Contacts(ContactsReply),
+    Providers(ProvidersReply),
     Rotation(Box<RotationReply>),
     Rotations(RotationsReply),
     Policy(Box<PolicyReply>),

@@ -3,9 +3,9 @@
 use crate::cli::accounts::run_as_operator;
 use crate::cli::alerts::start_webhook;
 use crate::cli::{EXIT_REJECTED, EXIT_USAGE};
-use crate::http::alerts::receive_mail;
+use crate::http::alerts::{receive_mail, set_relay};
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{Finished, Hub, Program, Terminal};
+use hubbub_tests::{Finished, Hub, Program, Terminal, port};
 use std::net::TcpListener;
 
 /// Creates the admin `root`, and members with these names.
@@ -32,10 +32,44 @@ fn run(hub: &Hub, line: &str, input: &str) -> Finished {
 }
 
 #[test]
+fn mail_relay_is_set_tested_and_replaced_without_a_restart() {
+    let hub = Hub::start();
+    let closed = port::reserve();
+    let url = format!("smtp://hub:hunter2@{closed}\n");
+    run(&hub, "provider set mail - --from hub@example.org", &url).ok();
+    let test = "provider test mail mailto:ann@example.org";
+    run(&hub, test, "").failed(EXIT_REJECTED);
+    let list = run(&hub, "provider list", "");
+    let list = list.ok();
+    assert!(
+        list.contains("failing") && list.contains("mail relay, connecting"),
+        "{list}"
+    );
+    assert!(!list.contains("hunter2") && !hub.log().contains("hunter2"));
+
+    let relay = TcpListener::bind("127.0.0.1:0").unwrap();
+    let set = format!("provider set mail smtp://{}", relay.local_addr().unwrap());
+    run(&hub, &set, "").ok();
+    let mail = std::thread::spawn(move || receive_mail(&relay));
+    assert!(run(&hub, test, "").ok().contains("accepted"));
+    assert!(mail.join().unwrap().contains("From: hub@example.org"));
+    let list = run(&hub, "provider list --json", "").json();
+    assert_eq!(list[0]["providers"][0]["state"], "ok");
+
+    run(&hub, "route add ops mailto:ops@example.org", "").ok();
+    let deleted = run(&hub, "provider delete mail --json", "").json();
+    let warning = deleted[0]["warning"].as_str().unwrap();
+    assert!(
+        warning.starts_with("1 target will receive nothing"),
+        "{warning}"
+    );
+}
+
+#[test]
 fn person_adds_and_verifies_own_address_on_the_servers_machine() {
     let relay = TcpListener::bind("127.0.0.1:0").unwrap();
-    let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
-    let hub = Hub::with(["--smtp", &smtp, "--smtp-from", "hub@example.org"]);
+    let hub = Hub::start();
+    set_relay(&hub, &relay);
     add_people(&hub, &["ann"]);
     let nobody = run(&hub, "contact add mailto:ann@example.org", "");
     assert!(nobody.failed(EXIT_USAGE).contains("--person NAME"));

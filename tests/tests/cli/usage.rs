@@ -41,6 +41,7 @@ const SUBCOMMANDS: &[&str] = &[
     "rotation",
     "policy",
     "route",
+    "provider",
     "silence",
     "monitor",
     "whois",

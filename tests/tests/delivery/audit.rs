@@ -61,6 +61,12 @@ fn changes_name_the_account_instead_of_the_connection() {
             "contact/",
             "deleted",
         ),
+        (
+            "provider set pushover http://app@a.invalid",
+            "provider/pushover",
+            "set to http://a.invalid",
+        ),
+        ("provider delete pushover", "provider/pushover", "deleted"),
         ("rotation set day root", "rotation/day", "created"),
         ("rotation override day", "rotation/day", "added override 1"),
         ("rotation cancel day 1", "rotation/day", "canceled"),

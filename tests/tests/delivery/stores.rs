@@ -29,6 +29,7 @@ fn migration_carries_everything_that_pages() {
     f.wait_for(hook.id, "state", "failing");
     f.run("monitor add backup every=1h grace=1s kind=activity");
     f.run("silence quiet 1d");
+    f.run("provider set mail smtp://hub:secret@mail.invalid from=hub@example.org");
     let lists = |f: &mut Fixture| {
         let rotation = f.run("rotations")["rotations"][0].take();
         let lists = [
@@ -38,6 +39,7 @@ fn migration_carries_everything_that_pages() {
             "alerts ops a",
             "monitors",
             "silences",
+            "providers",
             "pushkey",
         ];
         (lists.map(|list| f.run(list)), rotation["overrides"].clone())

@@ -117,8 +117,8 @@ fn hop_count_is_kept_on_every_publish_path() {
 #[test]
 fn link_acknowledges_by_post_without_login() {
     let relay = TcpListener::bind("127.0.0.1:0").unwrap();
-    let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
-    let hub = Hub::with(["--smtp", &smtp, "--smtp-from", "hub@example.org"]);
+    let hub = Hub::start();
+    set_relay(&hub, &relay);
     let mail = std::thread::spawn(move || receive_mail(&relay));
     add_ann(&hub);
     for request_line in [
@@ -164,9 +164,8 @@ fn link_acknowledges_by_post_without_login() {
 fn link_is_invalid_once_its_ids_are_reused() {
     let storage = Backend::Sqlite.storage();
     let relay = TcpListener::bind("127.0.0.1:0").unwrap();
-    let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
-    let options = ["--smtp", &smtp, "--smtp-from", "hub@example.org"];
-    let hub = storage.hub().args(options).start();
+    let hub = storage.hub().start();
+    set_relay(&hub, &relay);
     let mail = std::thread::spawn(move || receive_mail(&relay));
     let mut operator = hub.operator();
     operator.call("route add ops mailto:ann@example.org").ok();
@@ -184,7 +183,7 @@ fn link_is_invalid_once_its_ids_are_reused() {
         ("UPDATE destination SET fingerprint = 'other'", 404),
     ] {
         storage.sql(change);
-        let hub = storage.hub().args(options).start();
+        let hub = storage.hub().start();
         assert_eq!(hub.http(&request, &[], "").status, status, "{change}");
     }
 }
@@ -192,8 +191,8 @@ fn link_is_invalid_once_its_ids_are_reused() {
 #[test]
 fn following_a_channel_gives_reader_no_acknowledgment_link() {
     let relay = TcpListener::bind("127.0.0.1:0").unwrap();
-    let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
-    let hub = Hub::with(["--smtp", &smtp, "--smtp-from", "hub@example.org"]);
+    let hub = Hub::start();
+    set_relay(&hub, &relay);
     let mail = std::thread::spawn(move || receive_mail(&relay));
     let login = format!("Authorization: Bearer {}", add_ann(&hub));
     let mut operator = hub.operator();
@@ -211,6 +210,12 @@ fn following_a_channel_gives_reader_no_acknowledgment_link() {
         mail.contains("fire") && !mail.contains("/v1/ack/"),
         "{mail}"
     );
+}
+
+pub(crate) fn set_relay(hub: &Hub, relay: &TcpListener) {
+    let address = relay.local_addr().unwrap();
+    let command = format!("provider set mail smtp://{address} from=hub@example.org");
+    hub.operator().call(&command).ok();
 }
 
 /// Accepts one mail over SMTP, and returns it without quoted-printable's soft line breaks.

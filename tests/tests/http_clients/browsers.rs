@@ -133,7 +133,7 @@ fn team_sets_up_on_call_and_is_paged() {
     let options = browser.expect_line();
     let hub = hub::builder().args(options.split(' ')).start();
     browser.feed(format!("{} {}\n", url(&hub, ""), hub.token()));
-    assert_eq!(collect_lines(browser).len(), 9);
+    assert_eq!(collect_lines(browser).len(), 11);
 }
 
 #[test]

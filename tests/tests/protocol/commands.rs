@@ -126,6 +126,16 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                     let line = format!("{word} test");
                     assert_eq!(bob.call(&line).code(), "not-allowed")
                 }
+                "provider" | "providers" => {
+                    let arguments = if *word == "provider" {
+                        "delete mail"
+                    } else {
+                        ""
+                    };
+                    hub.operator()
+                        .call(format!("{word} {arguments}").trim())
+                        .ok();
+                }
                 "rotation" => assert_eq!(bob.call("rotation override ops").code(), "not-allowed"),
                 "policy" => {
                     let line = "policy set ops channels=ops admins";

@@ -150,6 +150,8 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Routes => call.spawn(paging::routes::routes),
         Op::Contact => call.spawn_staged(paging::contacts::contact),
         Op::Contacts => call.spawn(paging::contacts::contacts),
+        Op::Provider => call.spawn_staged(paging::providers::provider),
+        Op::Providers => call.spawn(paging::providers::providers),
         Op::PushKey => call.spawn(paging::contacts::push_key),
         Op::Rotation => call.spawn(paging::rotations::rotation),
         Op::Rotations => call.queue(|call| call.spawn(paging::rotations::rotations)),
@@ -192,6 +194,7 @@ fn needs_shared_database(op: Op) -> bool {
             | Op::Cancel
             | Op::Route
             | Op::Contact
+            | Op::Provider
             | Op::Rotation
             | Op::Policy
             | Op::Calendar
@@ -230,7 +233,7 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
         Op::Edit | Op::Redact | Op::Conversation | Op::Private | Op::Calendar => true,
         Op::Profile => command.value("display_name").is_some(),
         Op::Route | Op::Alert | Op::Silence | Op::Monitor => true,
-        Op::Contact | Op::Rotation | Op::Policy => true,
+        Op::Contact | Op::Provider | Op::Rotation | Op::Policy => true,
         Op::Topic => command.value("topic").is_some(),
         Op::Welcome => command.value("text").is_some(),
         Op::Name => command.value("name").is_some(),

@@ -26,7 +26,6 @@ pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage};
 pub use outcome::{SendOutcome, Verdict};
 pub use provider::{Provider, Providers};
 pub use sender::{Context, SEND_TIMEOUT, Sender, SenderConfig};
-pub use smtp::{MailFrom, SmtpUrl};
 pub use targets::{EMERGENCY_DURATION, Target};
 
 /// The error for a target or a setting that cannot be used. The message gives an example of a valid

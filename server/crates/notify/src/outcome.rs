@@ -1,5 +1,6 @@
 //! The result of an attempt, and the redaction of secrets from it.
 
+use crate::Invalid;
 use crate::notification::{single_line, truncate};
 use percent_encoding::percent_decode_str;
 use std::cmp::Reverse;
@@ -51,6 +52,14 @@ impl SendOutcome {
             moved_to: None,
             receipt: None,
         }
+    }
+}
+
+impl From<Invalid> for SendOutcome {
+    /// Returns the outcome of an attempt that lacks a setting. It is retried, because an admin can
+    /// supply that.
+    fn from(Invalid(reason): Invalid) -> SendOutcome {
+        SendOutcome::new(Verdict::Retry(None), &reason)
     }
 }
 

@@ -1,81 +1,145 @@
-//! The operator's accounts with Twilio, Pushover and Telegram, which all people share.
+//! Providers: the hub's mail relay, and its accounts with Twilio, Pushover and Telegram.
 
-use crate::Invalid;
 use crate::endpoint::{PostUrl, percent_decode};
+use crate::smtp::{SmtpUrl, parse_sender};
 use crate::targets::{bot_endpoint, parse_number};
-use std::fmt;
+use crate::{Invalid, Target};
+use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
+use lettre::message::Mailbox;
+use std::collections::BTreeMap;
 use url::Url;
 
-/// The accounts that the operator has configured.
-#[derive(Debug, Clone, Default)]
-pub struct Providers {
-    pub twilio: Option<Provider>,
-    pub pushover: Option<Provider>,
-    pub telegram: Option<Provider>,
-}
+/// The providers that an admin has set, by kind.
+#[derive(Clone, Default)]
+pub struct Providers(pub BTreeMap<String, Provider>);
 
-/// The address of a service's API, with the hub's credentials. It is displayed without them.
-///
-/// The errors of its constructors give an example, and never quote the text.
+/// A service, with the hub's credentials for it.
 #[derive(Clone)]
 pub struct Provider {
-    pub(crate) api: PostUrl,
+    /// The address of the service, without secrets.
+    pub url: String,
+    /// The user name at the mail relay, or the SID of the Twilio account.
+    pub user: Option<String>,
+    service: Service,
+}
+
+#[derive(Clone)]
+enum Service {
+    Mail(SmtpUrl, Mailbox),
+    Api(Api),
+}
+
+/// The HTTP API of a service.
+#[derive(Clone)]
+pub(crate) struct Api {
+    pub(crate) endpoint: PostUrl,
     /// What a form names as its sender: a phone number for Twilio, and the application's token for
     /// Pushover.
     pub(crate) sender: String,
 }
 
+impl Providers {
+    /// Fails if `target` needs a provider that is not set.
+    pub fn check(&self, target: &Target) -> Result<(), Invalid> {
+        match target.provider() {
+            Some(kind) if !self.0.contains_key(kind) => Err(not_set_up(kind)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the mail relay and the sender's address.
+    pub(crate) fn mail(&self) -> Result<(&SmtpUrl, &Mailbox), Invalid> {
+        match self.0.get("mail").map(|it| &it.service) {
+            Some(Service::Mail(url, from)) => Ok((url, from)),
+            _ => Err(not_set_up("mail")),
+        }
+    }
+
+    pub(crate) fn api(&self, kind: &str) -> Result<&Api, Invalid> {
+        match self.0.get(kind).map(|it| &it.service) {
+            Some(Service::Api(api)) => Ok(api),
+            _ => Err(not_set_up(kind)),
+        }
+    }
+}
+
 impl Provider {
-    /// Parses `https://SID:TOKEN@api.twilio.com?from=+12025550100`.
-    pub fn twilio(text: &str) -> Result<Provider, Invalid> {
-        let parse = || {
-            let mut url = Url::parse(text).ok()?;
-            let from = percent_decode(url.query()?.strip_prefix("from=")?);
-            url.set_query(None);
-            if !is_token(url.username()) || url.password().is_none() {
-                return None;
+    /// Parses the settings of a provider. Only `mail` and `twilio` have a sender, `from`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are malformed. The error gives an example, and never quotes them.
+    pub fn parse(kind: &str, url: &str, from: Option<&str>) -> Result<Provider, Invalid> {
+        let is_unusable =
+            |text: &str| text.len() > MAX_SHORT_TEXT_BYTES || text.contains(char::is_control);
+        if is_unusable(url) || from.is_some_and(is_unusable) {
+            return Err(Invalid(format!(
+                "a setting can have at most {MAX_SHORT_TEXT_BYTES} bytes, and no control characters"
+            )));
+        }
+
+        match (kind, from) {
+            ("mail", _) => {
+                let url: SmtpUrl = url.parse()?;
+                Ok(Provider {
+                    url: url.to_string(),
+                    user: url.user().map(str::to_owned),
+                    service: Service::Mail(url, parse_sender(from.unwrap_or_default())?),
+                })
             }
-            let account = format!("2010-04-01/Accounts/{}", url.username());
-            Some(Provider {
-                api: PostUrl::parse(url.as_str()).ok()?.join(&account),
-                sender: parse_number(&from).ok()?,
-            })
-        };
-        parse().ok_or_else(|| expected("https://SID:TOKEN@api.twilio.com?from=+12025550100"))
+            ("twilio", _) => {
+                let number = from.unwrap_or_default().replace(' ', "");
+                let number = parse_number(&number).map_err(|problem| {
+                    Invalid(format!("the sender must be your Twilio number; {problem}"))
+                })?;
+                twilio(url, number).ok_or_else(|| expected("https://SID:TOKEN@api.twilio.com"))
+            }
+            (_, Some(_)) => Err(Invalid::new("only mail and twilio have a sender")),
+            ("pushover", _) => {
+                pushover(url).ok_or_else(|| expected("https://APP_TOKEN@api.pushover.net"))
+            }
+            _ => telegram(url).ok_or_else(|| expected("https://123456:SECRET@api.telegram.org")),
+        }
     }
 
-    /// Parses `https://APP_TOKEN@api.pushover.net`.
-    pub fn pushover(text: &str) -> Result<Provider, Invalid> {
-        let parse = || {
-            let (api, token) = split_token(text).filter(|(_, token)| is_token(token))?;
-            Some(Provider {
-                api: PostUrl::parse(&api).ok()?.with_secret(&token),
-                sender: token,
-            })
-        };
-        parse().ok_or_else(|| expected("https://APP_TOKEN@api.pushover.net"))
-    }
-
-    /// Parses `https://BOT_TOKEN@api.telegram.org`.
-    pub fn telegram(text: &str) -> Result<Provider, Invalid> {
-        let api = split_token(text).and_then(|(api, token)| bot_endpoint(&api, &token).ok());
-        Ok(Provider {
-            api: api.ok_or_else(|| expected("https://123456:SECRET@api.telegram.org"))?,
-            sender: String::new(),
-        })
+    fn with_api(endpoint: PostUrl, sender: String) -> Provider {
+        Provider {
+            url: endpoint.origin(),
+            user: None,
+            service: Service::Api(Api { endpoint, sender }),
+        }
     }
 }
 
-impl fmt::Display for Provider {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.api.origin())
+fn twilio(text: &str, number: String) -> Option<Provider> {
+    let url = Url::parse(text).ok()?;
+    if !is_token(url.username()) || url.password().is_none() || url.query().is_some() {
+        return None;
     }
+    let account = format!("2010-04-01/Accounts/{}", url.username());
+    Some(Provider {
+        user: Some(url.username().to_owned()),
+        ..Provider::with_api(PostUrl::parse(text).ok()?.join(&account), number)
+    })
 }
 
-impl fmt::Debug for Provider {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Provider({self})")
-    }
+fn pushover(text: &str) -> Option<Provider> {
+    let (api, token) = split_token(text).filter(|(_, token)| is_token(token))?;
+    let endpoint = PostUrl::parse(&api).ok()?.with_secret(&token);
+    Some(Provider::with_api(endpoint, token))
+}
+
+fn telegram(text: &str) -> Option<Provider> {
+    let (api, token) = split_token(text)?;
+    let endpoint = bot_endpoint(&api, &token).ok()?;
+    Some(Provider::with_api(endpoint, String::new()))
+}
+
+fn not_set_up(kind: &str) -> Invalid {
+    Invalid(format!(
+        "the provider {kind} is not set up; an admin can do that under Admin, Mail and phone, or \
+         with provider set {kind}"
+    ))
 }
 
 /// Returns `true` if `text` consists of ASCII letters and digits, so that it is safe in a URL.

@@ -5,8 +5,10 @@ use crate::http::{FORM_HEADER, HttpClient, HttpOverride, PostRequest, PostRespon
 use crate::jwt_cache::JwtCache;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
-use crate::{MailFrom, Network, OutboundMessage, Providers, SendOutcome, SmtpUrl, VapidKey};
+use crate::{Invalid, Network, OutboundMessage, Providers, SendOutcome, VapidKey};
+use parking_lot::Mutex;
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The longest that [`Sender::send`] blocks.
@@ -20,6 +22,7 @@ pub struct Context<'a> {
     pub signing_secret: Option<&'a str>,
     /// The hub's identity for Web Push.
     pub vapid: Option<&'a VapidKey>,
+    pub providers: &'a Providers,
 }
 
 /// The configuration of a [`Sender`].
@@ -29,9 +32,6 @@ pub struct SenderConfig {
     pub base_url: Option<String>,
     /// The URL of this server's listener. Links use it if there is no `base_url`.
     pub local_url: String,
-    /// The mail relay and the sender's address.
-    pub mail: Option<(SmtpUrl, MailFrom)>,
-    pub providers: Providers,
     pub http_override: Option<HttpOverride>,
 }
 
@@ -39,7 +39,9 @@ pub struct SenderConfig {
 pub struct Sender {
     pub(crate) settings: SenderConfig,
     pub(crate) http: HttpClient,
-    pub(crate) relay: Option<Relay>,
+    options: TransportOptions,
+    /// The client for the mail relay that was used last.
+    relay: Mutex<Option<Arc<Relay>>>,
     pub(crate) jwt_cache: JwtCache,
 }
 
@@ -67,16 +69,22 @@ impl Sender {
     }
 
     pub(crate) fn with_options(settings: SenderConfig, options: TransportOptions) -> Sender {
-        let relay = settings
-            .mail
-            .clone()
-            .map(|(url, from)| Relay::new(url, from, options.clone()));
         Sender {
-            http: HttpClient::new(options, settings.http_override),
+            http: HttpClient::new(options.clone(), settings.http_override),
             settings,
-            relay,
+            options,
+            relay: Mutex::default(),
             jwt_cache: JwtCache::default(),
         }
+    }
+
+    /// Returns the client for the mail relay of `providers`, or fails if there is none.
+    pub(crate) fn relay(&self, providers: &Providers) -> Result<Arc<Relay>, Invalid> {
+        let (url, from) = providers.mail()?;
+        let create = || Relay::new(url.clone(), from.clone(), self.options.clone()).into();
+        let mut relay = self.relay.lock();
+        relay.take_if(|it| it.url != *url || it.from != *from);
+        Ok(relay.get_or_insert_with(create).clone())
     }
 
     /// Returns the URL under which links to the hub are built.

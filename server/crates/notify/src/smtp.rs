@@ -43,7 +43,7 @@ const AUTHENTICATION_CODES: [u16; 4] = [530, 534, 535, 538];
 /// requires STARTTLS by default, except on loopback. The default port is 465 for `smtps`, 587 if
 /// STARTTLS is required, and 25 otherwise.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SmtpUrl {
+pub(crate) struct SmtpUrl {
     /// A name or an address, without brackets.
     host: String,
     port: u16,
@@ -61,6 +61,12 @@ enum TlsMode {
     /// STARTTLS if the relay offers it. The certificate must then be valid.
     Opportunistic,
     None,
+}
+
+impl SmtpUrl {
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.login.as_ref().map(|(user, _)| user.as_str())
+    }
 }
 
 impl FromStr for SmtpUrl {
@@ -148,37 +154,20 @@ impl fmt::Debug for SmtpUrl {
     }
 }
 
-/// A sender's address, such as `Hubbub <hub@example.org>`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MailFrom(pub(crate) Mailbox);
-
-impl FromStr for MailFrom {
-    type Err = Invalid;
-
-    fn from_str(text: &str) -> Result<MailFrom, Invalid> {
-        match text.parse::<Mailbox>() {
-            Ok(mailbox)
-                if mailbox.email.to_string().is_ascii() && !text.contains(char::is_control) =>
-            {
-                Ok(MailFrom(mailbox))
-            }
-            _ => Err(Invalid::new(
-                "the sender must be an ASCII address such as hub@example.org or \
-                 'Hubbub <hub@example.org>'",
-            )),
-        }
+/// Parses a sender's address, such as `Hubbub <hub@example.org>`.
+pub(crate) fn parse_sender(text: &str) -> Result<Mailbox, Invalid> {
+    match text.parse::<Mailbox>() {
+        Ok(mailbox) if mailbox.email.to_string().is_ascii() => Ok(mailbox),
+        _ => Err(Invalid::new(
+            "the sender must be an ASCII address such as hub@example.org or \
+             'Hubbub <hub@example.org>'",
+        )),
     }
 }
 
-impl fmt::Display for MailFrom {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// The SMTP client for the operator's relay.
+/// The SMTP client for the hub's relay.
 pub(crate) struct Relay {
-    url: SmtpUrl,
+    pub(crate) url: SmtpUrl,
     pub(crate) from: Mailbox,
     options: TransportOptions,
     tls: OnceLock<TlsParameters>,
@@ -197,10 +186,10 @@ impl Drop for Permit<'_> {
 }
 
 impl Relay {
-    pub(crate) fn new(url: SmtpUrl, from: MailFrom, options: TransportOptions) -> Relay {
+    pub(crate) fn new(url: SmtpUrl, from: Mailbox, options: TransportOptions) -> Relay {
         Relay {
             url,
-            from: from.0,
+            from,
             options,
             tls: OnceLock::new(),
             connections: Mutex::new(0),
@@ -277,7 +266,7 @@ impl Relay {
             url.tls == TlsMode::Required || (url.login.is_some() && !is_loopback(&url.host));
         if needs_tls && !connection.is_encrypted() {
             return Err(retry(
-                "the mail relay does not offer STARTTLS, which --smtp requires",
+                "the mail relay does not offer STARTTLS, which its settings require",
             ));
         }
 

@@ -367,6 +367,16 @@ CREATE TABLE rotation (
     definition TEXT NOT NULL -- JSON
 );
 
+-- The hub's accounts with the services that send mail or reach phones.
+CREATE TABLE provider (
+    kind TEXT PRIMARY KEY,
+    url TEXT NOT NULL, -- a secret
+    sender TEXT, -- a mail address or a phone number
+    updated_ms BIGINT NOT NULL, -- when it was last set or tested
+    is_tested BOOLEAN NOT NULL,
+    error TEXT -- of the latest test
+);
+
 -- The secret URL of each account's calendar feed.
 CREATE TABLE calendar (
     account TEXT PRIMARY KEY REFERENCES account ON DELETE CASCADE,

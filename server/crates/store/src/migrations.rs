@@ -72,6 +72,7 @@ pub(crate) const TABLES: &[&str] = &[
     "private_channel",
     "escalation_policy",
     "rotation",
+    "provider",
     "calendar",
     // Append here.
 ];

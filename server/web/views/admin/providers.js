@@ -69,7 +69,7 @@ const SERVICES = {
   },
   twilio: {
     title: "SMS and calls",
-    note: "Through your Twilio account. For calls, Twilio must reach the hub's public address.",
+    note: "Through Twilio. Calls need the hub's public address.",
     api: "https://api.twilio.com",
     target: "sms",
     fields: {
@@ -348,7 +348,12 @@ export function providersSection(context, redraw) {
         });
         const consequence = rephrase(warning ?? "Nobody relies on them.");
         return deletion.ask(
-          { question: "Delete these settings?", consequence, answer: "Delete them" },
+          {
+            question: "Delete these settings?",
+            consequence,
+            answer: "Delete them",
+            refusal: "Keep them",
+          },
           remove,
         );
       });

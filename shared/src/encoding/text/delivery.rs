@@ -7,7 +7,8 @@ use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, Conditions, DeliveryInfo, MonitorInfo, MonitorReply,
-    MonitorsReply, PagingStatus, RouteReply, RoutesReply, SilencesReply, TargetStatus, TestReply,
+    MonitorsReply, PagingStatus, ProvidersReply, RouteReply, RoutesReply, SilencesReply,
+    TargetStatus, TestReply,
 };
 use std::time::Duration;
 
@@ -105,6 +106,23 @@ pub(super) fn routes(list: &RoutesReply, rows: &mut RowWriter<'_>) -> String {
         ));
     }
     list_summary(&list.routes, "route", list.truncated, &[])
+}
+
+pub(super) fn providers(list: &ProvidersReply, rows: &mut RowWriter<'_>) -> String {
+    for provider in &list.providers {
+        rows.row(&format!(
+            "{} {} {} targets={}{}{}{}{}",
+            provider.kind,
+            provider.url,
+            provider.state,
+            provider.targets,
+            field("user", provider.user.as_deref().map(quoted)),
+            field("from", provider.from.as_deref().map(quoted)),
+            field("checked", provider.checked_at.as_ref()),
+            remark(provider.last_error.as_deref().unwrap_or_default())
+        ));
+    }
+    pluralize(list.providers.len(), "provider")
 }
 
 pub(super) fn test(reply: &TestReply, rows: &mut RowWriter<'_>) -> String {

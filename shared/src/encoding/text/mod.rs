@@ -568,6 +568,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Retry(retry) => format!("retried {}", pluralize(retry.retried, "dead letter")),
         Reply::Route(reply) => delivery::route(reply, &mut rows),
         Reply::Routes(list) => delivery::routes(list, &mut rows),
+        Reply::Providers(list) => delivery::providers(list, &mut rows),
         Reply::Test(reply) => delivery::test(reply, &mut rows),
         Reply::Contact(reply) => oncall::contact(reply, &mut rows),
         Reply::Contacts(list) => oncall::contacts(list, &mut rows),

@@ -58,6 +58,8 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "cancel" => ("00000000000g", "reader writer admin"),
         "route" => ("add team.x https://ci.example.org/hook", "admin"),
         "contact" => ("add person=target https://pager.example.org/hook", "admin"),
+        "provider" => ("set pushover https://app@pushover.example.org", "admin"),
+        "providers" => ("", "admin"),
         "rotation" => ("set day target", "admin"),
         "policy" => ("set team channels=team.x rotation:day", "admin"),
         "contacts" | "rotations" | "policies" => ("", "reader writer admin"),

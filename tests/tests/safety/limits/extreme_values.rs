@@ -43,6 +43,8 @@ fn valid_value(op: Op, arg: &Arg, tested: &Arg) -> Option<&'static str> {
         (_, ArgKind::Choice(choices)) => choices[0],
         ("channels" | "source", _) => "ops",
         ("target", _) if matches!(op, Op::Route | Op::Contact) => "http://127.0.0.1:9/",
+        ("url", _) if op == Op::Provider => "smtp://127.0.0.1:9",
+        ("from", _) if op == Op::Provider => "hub@example.org",
         ("steps", _) => "admins",
         ("group", _) if needs_group => "workers",
         ("ack", _) if needs_group => "true",

@@ -7,6 +7,7 @@ pub(crate) mod monitors;
 pub(crate) mod oncall;
 pub(crate) mod open;
 pub(crate) mod policies;
+pub(crate) mod providers;
 pub(crate) mod rotations;
 pub(crate) mod routes;
 pub(crate) mod silences;

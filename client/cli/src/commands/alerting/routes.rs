@@ -55,7 +55,7 @@ pub(crate) struct RouteIdArg {
 #[command(after_help = "\
 Targets:
   https://HOST/PATH            a signed webhook; its secret is printed once
-  mailto:ADDRESS               e-mail; the server needs --smtp
+  mailto:ADDRESS               e-mail; see hubbub provider
   slack:URL, discord:URL       an incoming webhook of that service
   telegram:BOT_TOKEN/CHAT_ID   a Telegram chat
   apprise:URL                  an Apprise API server

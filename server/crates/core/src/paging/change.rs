@@ -1,4 +1,5 @@
-//! The transaction in which a command changes routes, contact methods, policies or rotations.
+//! The transaction in which a command changes routes, contact methods, policies, rotations or
+//! providers.
 //!
 //! Each change is applied to a copy of the table as well as to the database. The reply can therefore
 //! say how it reduces coverage, and a dry run needs to write nothing.

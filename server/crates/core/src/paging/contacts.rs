@@ -98,7 +98,8 @@ pub(crate) async fn contacts(call: Arc<OwnedCall>) -> Result<Reply> {
             contacts,
             available: delivery
                 .sender
-                .self_service_kinds()
+                .self_service_kinds(&table.providers)
+                .into_iter()
                 .map(Into::into)
                 .collect(),
         })
@@ -207,7 +208,7 @@ fn describe(
             added_by: (!is_own).then(|| author.unwrap_or_else(|| Principal::Operator.to_string())),
             after_s: stored.definition.after_s,
             conditions: contact.filter.conditions(),
-            status: targets::status(sql, &stored)?,
+            status: targets::status(sql, table, &stored)?,
             created_at: lists::time(stored.created_ms),
             label: stored.definition.label,
         });

@@ -63,10 +63,14 @@ impl Server {
         let has_expired = now_ms - job.created_ms > EMERGENCY_DURATION.as_millis() as i64;
 
         let service = self.delivery.clone();
-        let request = rt::unblock(move || match receipt {
-            _ if !should_ring => service.sender.cancel_emergency(&tag).map(|()| true),
-            Some(receipt) => service.sender.is_acknowledged(&receipt),
-            None => Ok(false),
+        let request = rt::unblock(move || {
+            let sender = &service.sender;
+            let providers = &service.table().providers;
+            match receipt {
+                _ if !should_ring => sender.cancel_emergency(providers, &tag).map(|()| true),
+                Some(receipt) => sender.is_acknowledged(providers, &receipt),
+                None => Ok(false),
+            }
         });
         let has_stopped = request.await.unwrap_or_else(|outcome| {
             log::warn!(destination; "cannot follow an emergency message: {}", outcome.response);

@@ -363,7 +363,7 @@ impl<'a> Viewer<'a> {
         for contact in self.coverage.table.contacts_of(&fold_case(&account.name)) {
             let kind = contact.target.kind().to_owned();
             if current == Some(account.serial)
-                && !self.coverage.failing.contains(&contact.id)
+                && !self.coverage.is_failing(contact)
                 && !kinds.contains(&kind)
             {
                 kinds.push(kind);

@@ -110,7 +110,7 @@ fn describe(
             target: route.target.masked(),
             added_by: lists::owner_name(&stored.definition.author),
             conditions: route.filter.conditions(),
-            status: targets::status(sql, &stored)?,
+            status: targets::status(sql, table, &stored)?,
             created_at: lists::time(stored.created_ms),
             source: stored.definition.source.unwrap_or_default(),
         });

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::Resource;
 use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
-use hubbub_paging::delivery::{self, Destination, Wakeups};
+use hubbub_paging::delivery::{self, DeliveryTable, Destination, Wakeups};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -37,7 +37,10 @@ pub(super) fn check(call: &OwnedCall, target: &Target) -> Result<()> {
     } else {
         Network::Public
     };
-    let checked = call.server.delivery.sender.check(target, network);
+    let delivery = &call.server.delivery;
+    let checked = delivery
+        .sender
+        .check(target, &delivery.table().providers, network);
     checked.map_err(|error| ProtocolError::bad_argument(error.0))
 }
 
@@ -52,16 +55,22 @@ pub(super) fn parse_outside(call: &OwnedCall, text: &str) -> Result<Target> {
 }
 
 /// Describes how a destination's deliveries have fared.
-pub(super) fn status(sql: &mut dyn Sql, stored: &StoredDestination) -> SqlResult<TargetStatus> {
+pub(super) fn status(
+    sql: &mut dyn Sql,
+    table: &DeliveryTable,
+    stored: &StoredDestination,
+) -> SqlResult<TargetStatus> {
     let StoredDestination {
         definition, status, ..
     } = stored;
+    let destination = table.get(stored.id);
+    let missing_provider = destination.and_then(|it| table.providers.check(&it.target).err());
     Ok(TargetStatus {
         state: if !definition.is_verified {
             TargetState::Unverified
         } else if definition.is_ended {
             TargetState::Ended
-        } else if status.is_failing {
+        } else if status.is_failing || missing_provider.is_some() {
             TargetState::Failing
         } else if status.success_ms.is_some() {
             TargetState::Ok
@@ -70,7 +79,7 @@ pub(super) fn status(sql: &mut dyn Sql, stored: &StoredDestination) -> SqlResult
         },
         waiting: destinations::count_jobs(sql, stored.id)?,
         last_success_at: status.success_ms.map(lists::time),
-        last_error: status.error.clone(),
+        last_error: missing_provider.map(|it| it.0).or(status.error.clone()),
         last_error_at: status.error_ms.map(lists::time),
     })
 }

@@ -49,16 +49,14 @@ pub(crate) async fn start(server: &Arc<Server>) {
         let server = handler.clone();
         async move { server.handle_monitor_timers(timers).await }
     }));
-    if server.delivery.sender.has_emergencies() {
-        let handler = server.clone();
-        rt::spawn(run(server.clone(), emergency::TIMER_QUEUE, move |timers| {
-            let server = handler.clone();
-            async move {
-                server.handle_emergency_timers(timers).await;
-                Ok(Vec::new())
-            }
-        }));
-    }
+    let handler = server.clone();
+    rt::spawn(run(server.clone(), emergency::TIMER_QUEUE, move |timers| {
+        let server = handler.clone();
+        async move {
+            server.handle_emergency_timers(timers).await;
+            Ok(Vec::new())
+        }
+    }));
 }
 
 /// Passes the due timers of a queue to `handle`, and publishes the messages that it returns, until

@@ -1,10 +1,10 @@
-//! Mail, submitted to the operator's relay.
+//! Mail, submitted to the hub's relay.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundMessage, SendOutcome, SenderConfig, Verdict};
+use crate::{Invalid, OutboundMessage, SendOutcome, Verdict};
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, MultiPart};
 use lettre::{Address, Message};
@@ -12,9 +12,6 @@ use std::sync::Arc;
 
 /// With its HTML copy, a body of this size stays below the 102 KB at which Gmail clips a message.
 const MAX_BODY_BYTES: usize = 32 << 10;
-
-const NEEDS_RELAY: &str = "mail needs the server options --smtp and --smtp-from, such as --smtp \
-                           smtp://USER:PASSWORD@mail.example.org --smtp-from hub@example.org";
 
 struct Mail(Address);
 
@@ -31,10 +28,7 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
 
 impl Notifier for Mail {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
-        let Some(relay) = &attempt.sender.relay else {
-            return Err(SendOutcome::new(Verdict::Retry(None), NEEDS_RELAY));
-        };
-
+        let relay = attempt.sender.relay(attempt.context.providers)?;
         let message = compose(
             attempt.notification,
             attempt.sender.hub_url(),
@@ -62,11 +56,8 @@ impl Notifier for Mail {
         self.0.to_string().to_ascii_lowercase()
     }
 
-    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
-        if settings.mail.is_none() {
-            return Err(Invalid::new(NEEDS_RELAY));
-        }
-        Ok(())
+    fn provider(&self) -> Option<&'static str> {
+        Some("mail")
     }
 
     fn is_private(&self) -> bool {

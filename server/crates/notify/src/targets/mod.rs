@@ -21,9 +21,7 @@ pub(crate) use self::twilio::parse_number;
 use self::notifier::{Notifier, Parsed};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{
-    Context, Invalid, Network, OutboundMessage, SendOutcome, Sender, SenderConfig, Verdict,
-};
+use crate::{Context, Invalid, Network, OutboundMessage, Providers, SendOutcome, Sender, Verdict};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt;
@@ -112,22 +110,18 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
 ];
 
-/// The types of target that people may add for themselves, each with whether a server supports it.
-const SELF_SERVICE: [(&str, IsConfigured); 6] = [
-    ("webpush", |_| true),
-    ("mail", |settings| settings.mail.is_some()),
-    ("telegram", |settings| settings.providers.telegram.is_some()),
-    ("pushover", |settings| settings.providers.pushover.is_some()),
-    ("sms", |settings| settings.providers.twilio.is_some()),
-    ("call", |settings| {
-        settings.providers.twilio.is_some() && settings.base_url.is_some()
-    }),
+/// The types of target that people may add for themselves, each with the provider that it needs.
+const SELF_SERVICE: [(&str, Option<&str>); 6] = [
+    ("webpush", None),
+    ("mail", Some("mail")),
+    ("telegram", Some("telegram")),
+    ("pushover", Some("pushover")),
+    ("sms", Some("twilio")),
+    ("call", Some("twilio")),
 ];
 
 /// The types of target that are phone numbers. The operator pays for each notification.
 const PHONES: [&str; 2] = ["sms", "call"];
-
-type IsConfigured = fn(&SenderConfig) -> bool;
 
 struct TargetType {
     kind: &'static str,
@@ -210,6 +204,11 @@ impl Target {
         sha256_hex(&format!("{} {}", self.kind, self.notifier.identity()))
     }
 
+    /// Returns the kind of [provider](crate::Provider) that the target needs, if any.
+    pub fn provider(&self) -> Option<&'static str> {
+        self.notifier.provider()
+    }
+
     /// Returns `true` if the target is a browser's push subscription.
     pub fn is_device(&self) -> bool {
         self.notifier.is_device()
@@ -272,21 +271,28 @@ impl fmt::Debug for Target {
 const SHORTER_TEXT_BYTES: [usize; 3] = [2000, 600, 150];
 
 impl Sender {
-    /// Returns the [self-service](Target::is_self_service) types of target that this sender is
-    /// configured for.
-    pub fn self_service_kinds(&self) -> impl Iterator<Item = &'static str> {
-        let rows = SELF_SERVICE.iter();
-        rows.filter(|(_, is_configured)| is_configured(&self.settings))
-            .map(|(kind, _)| *kind)
+    /// Returns the [self-service](Target::is_self_service) types of target that are set up.
+    pub fn self_service_kinds(&self, providers: &Providers) -> Vec<&'static str> {
+        let available = SELF_SERVICE.iter().filter(|(kind, provider)| {
+            provider.is_none_or(|provider| providers.0.contains_key(provider))
+                && (*kind != "call" || self.settings.base_url.is_some())
+        });
+        available.map(|(kind, _)| *kind).collect()
     }
 
-    /// Checks, without I/O, that this sender is configured for a target and may connect to it.
-    /// `network` does not restrict the operator's mail relay and [`Providers`](crate::Providers).
+    /// Checks, without I/O, that this sender is set up for a target and may connect to it. `network`
+    /// does not restrict the providers.
     ///
     /// # Errors
     ///
-    /// Fails if a server option is missing, or if the target's URL is outside `network`.
-    pub fn check(&self, target: &Target, network: Network) -> Result<(), Invalid> {
+    /// Fails if a provider or a server option is missing, or if the target's URL is outside `network`.
+    pub fn check(
+        &self,
+        target: &Target,
+        providers: &Providers,
+        network: Network,
+    ) -> Result<(), Invalid> {
+        providers.check(target)?;
         target.notifier().check(&self.settings)?;
         check_address(target, network)
     }

@@ -29,6 +29,10 @@ pub(crate) trait Notifier: Send + Sync {
         Ok(())
     }
 
+    fn provider(&self) -> Option<&'static str> {
+        None
+    }
+
     fn is_device(&self) -> bool {
         false
     }

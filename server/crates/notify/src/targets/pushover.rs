@@ -1,4 +1,4 @@
-//! Pushover, through the operator's application.
+//! Pushover, through the hub's application.
 //!
 //! An *emergency message* rings again and again, until somebody acknowledges it in the app, it is
 //! canceled by its tag, or it expires. Its *receipt* tells whether it has been acknowledged.
@@ -7,9 +7,9 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::http::{FORM_HEADER, PostRequest, PostResponse, encode_form};
 use crate::notification::truncate;
-use crate::provider::{Provider, is_token};
+use crate::provider::{Api, is_token};
 use crate::sender::SendAttempt;
-use crate::{Invalid, Network, SendOutcome, Sender, SenderConfig, Verdict};
+use crate::{Invalid, Network, Providers, SendOutcome, Sender};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,8 +24,6 @@ const MAX_TEXT_BYTES: usize = 1024;
 const MAX_URL_BYTES: usize = 512;
 const USER_KEY_BYTES: usize = 30;
 
-const NOT_SET_UP: &str = "Pushover is not set up; it needs the server option --pushover";
-
 /// The key of a user or a group.
 struct Pushover(String);
 
@@ -39,7 +37,7 @@ pub(super) fn parse(_scheme: &str, key: &str) -> Parsed {
 impl Notifier for Pushover {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let sender = attempt.sender;
-        let pushover = sender.pushover()?;
+        let pushover = attempt.context.providers.api("pushover")?;
         let notification = attempt.notification;
         let emergency = notification.alert().and_then(|it| it.emergency.as_ref());
 
@@ -77,11 +75,11 @@ impl Notifier for Pushover {
             ]);
             if emergency.is_ringing {
                 // If this fails, two messages ring until the tag is canceled.
-                let _ = sender.cancel_until(&emergency.tag, attempt.deadline);
+                let _ = sender.cancel_until(pushover, &emergency.tag, attempt.deadline);
             }
         }
 
-        let endpoint = pushover.api.clone().join("1/messages.json");
+        let endpoint = pushover.endpoint.clone().join("1/messages.json");
         let response = attempt.post_form(&endpoint.with_secret(&self.0), &form)?;
         let receipt = response.json_field("/receipt");
         let receipt = receipt.as_ref().and_then(|value| value.as_str());
@@ -103,11 +101,8 @@ impl Notifier for Pushover {
         self.0.clone()
     }
 
-    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
-        if settings.providers.pushover.is_none() {
-            return Err(Invalid::new(NOT_SET_UP));
-        }
-        Ok(())
+    fn provider(&self) -> Option<&'static str> {
+        Some("pushover")
     }
 
     fn recipient(&self) -> Option<String> {
@@ -124,17 +119,16 @@ impl Notifier for Pushover {
 }
 
 impl Sender {
-    /// Returns `true` if this sender can check and cancel emergency messages.
-    pub fn has_emergencies(&self) -> bool {
-        self.pushover().is_ok()
-    }
-
     /// Asks whether the emergency message with this [receipt](SendOutcome::receipt) has been
     /// acknowledged. Blocks like [`Sender::send`], and fails with the outcome of the request.
-    pub fn is_acknowledged(&self, receipt: &str) -> Result<bool, SendOutcome> {
-        let pushover = self.pushover()?;
+    pub fn is_acknowledged(
+        &self,
+        providers: &Providers,
+        receipt: &str,
+    ) -> Result<bool, SendOutcome> {
+        let pushover = providers.api("pushover")?;
         let endpoint = pushover
-            .api
+            .endpoint
             .clone()
             .join(&format!("1/receipts/{receipt}.json"))
             .with_query("token", &pushover.sender);
@@ -144,21 +138,24 @@ impl Sender {
 
     /// Stops the emergency messages with this [tag](crate::Emergency::tag). Blocks like
     /// [`Sender::send`], and fails with the outcome of the request.
-    pub fn cancel_emergency(&self, tag: &str) -> Result<(), SendOutcome> {
-        self.cancel_until(tag, self.http.deadline())
+    pub fn cancel_emergency(&self, providers: &Providers, tag: &str) -> Result<(), SendOutcome> {
+        self.cancel_until(providers.api("pushover")?, tag, self.http.deadline())
     }
 
-    fn cancel_until(&self, tag: &str, deadline: Instant) -> Result<(), SendOutcome> {
-        let pushover = self.pushover()?;
+    fn cancel_until(
+        &self,
+        pushover: &Api,
+        tag: &str,
+        deadline: Instant,
+    ) -> Result<(), SendOutcome> {
         let path = format!("1/receipts/cancel_by_tag/{tag}.json");
         let form = encode_form(&[("token", &pushover.sender)]);
-        self.request(&pushover.api.clone().join(&path), Some(&form), deadline)
-            .map(drop)
-    }
-
-    fn pushover(&self) -> Result<&Provider, SendOutcome> {
-        let pushover = self.settings.providers.pushover.as_ref();
-        pushover.ok_or_else(|| SendOutcome::new(Verdict::Retry(None), NOT_SET_UP))
+        self.request(
+            &pushover.endpoint.clone().join(&path),
+            Some(&form),
+            deadline,
+        )
+        .map(drop)
     }
 
     /// Posts a form, or sends a GET request if there is none. Fails unless the service accepts it.

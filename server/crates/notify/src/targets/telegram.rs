@@ -6,7 +6,7 @@
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::sender::SendAttempt;
-use crate::{Invalid, SendOutcome, SenderConfig, Verdict};
+use crate::{Invalid, SendOutcome, Verdict};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -14,9 +14,6 @@ const DEFAULT_API: &str = "https://api.telegram.org";
 
 /// Telegram accepts 4,096 characters.
 const MAX_TEXT_BYTES: usize = 4096;
-
-const NOT_SET_UP: &str = "the hub's Telegram bot is not set up; it needs the server option \
-                          --telegram, or name a bot, as in telegram:BOT_TOKEN/CHAT_ID";
 
 struct Telegram {
     /// `None` for the hub's bot.
@@ -65,19 +62,12 @@ pub(crate) fn bot_endpoint(api: &str, token: &str) -> Result<PostUrl, Invalid> {
     Ok(endpoint.with_secret(secret))
 }
 
-impl Telegram {
-    fn bot<'a>(&'a self, settings: &'a SenderConfig) -> Result<&'a PostUrl, Invalid> {
-        let hub = settings.providers.telegram.as_ref().map(|bot| &bot.api);
-        let endpoint = self.endpoint.as_ref().or(hub);
-        endpoint.ok_or_else(|| Invalid::new(NOT_SET_UP))
-    }
-}
-
 impl Notifier for Telegram {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
-        let endpoint = self
-            .bot(&attempt.sender.settings)
-            .map_err(|error| SendOutcome::new(Verdict::Retry(None), &error.0))?;
+        let endpoint = match &self.endpoint {
+            Some(endpoint) => endpoint,
+            None => &attempt.context.providers.api("telegram")?.endpoint,
+        };
         // Without a `parse_mode`, the text needs no escaping.
         let body = json!({
             "chat_id": self.chat.parse::<i64>().map_or_else(|_| json!(self.chat), |id| json!(id)),
@@ -118,8 +108,8 @@ impl Notifier for Telegram {
         format!("{bot} {}", self.chat.to_ascii_lowercase())
     }
 
-    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
-        self.bot(settings).map(drop)
+    fn provider(&self) -> Option<&'static str> {
+        self.endpoint.is_none().then_some("telegram")
     }
 }
 

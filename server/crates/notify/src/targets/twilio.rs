@@ -1,10 +1,10 @@
-//! Text messages and calls, through the operator's Twilio account.
+//! Text messages and calls, through the hub's Twilio account.
 
 use super::mail::escape_html;
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome, SenderConfig, Verdict};
+use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome, SenderConfig};
 use hubbub_shared::message::notification::shorten;
 use std::sync::Arc;
 
@@ -46,23 +46,10 @@ pub(crate) fn parse_number(text: &str) -> Result<String, Invalid> {
     Ok(number)
 }
 
-impl Phone {
-    fn not_set_up(&self) -> String {
-        let service = if self.is_call {
-            "calls"
-        } else {
-            "text messages"
-        };
-        format!("{service} are not set up; they need the server option --twilio")
-    }
-}
-
 impl Notifier for Phone {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let settings = &attempt.sender.settings;
-        let Some(twilio) = &settings.providers.twilio else {
-            return Err(SendOutcome::new(Verdict::Retry(None), &self.not_set_up()));
-        };
+        let twilio = attempt.context.providers.api("twilio")?;
 
         let (resource, content, limit) = if self.is_call {
             let twiml = twiml(attempt.notification, settings.base_url.as_deref());
@@ -78,7 +65,7 @@ impl Notifier for Phone {
             (content.0, &content.1),
             limit,
         ];
-        let response = attempt.post_form(&twilio.api.clone().join(resource), &form)?;
+        let response = attempt.post_form(&twilio.endpoint.clone().join(resource), &form)?;
         Ok(response.outcome())
     }
 
@@ -91,10 +78,11 @@ impl Notifier for Phone {
         None
     }
 
+    fn provider(&self) -> Option<&'static str> {
+        Some("twilio")
+    }
+
     fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
-        if settings.providers.twilio.is_none() {
-            return Err(Invalid(self.not_set_up()));
-        }
         if self.is_call && settings.base_url.is_none() {
             return Err(Invalid::new(NEEDS_BASE_URL));
         }

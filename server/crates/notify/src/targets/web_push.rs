@@ -8,7 +8,9 @@ use crate::address::top_level_domain;
 use crate::endpoint::PostUrl;
 use crate::keys::{hmac_sha256, random, sha256_hex};
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome, SenderConfig, Verdict};
+use crate::{
+    Invalid, OutboundKind, OutboundMessage, Providers, SendOutcome, SenderConfig, Verdict,
+};
 use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::agreement::{self, ECDH_P256, ParsedPublicKey, PrivateKey, UnparsedPublicKey};
 use aws_lc_rs::error::Unspecified;
@@ -112,7 +114,7 @@ impl Notifier for Device {
                 SendOutcome::new(Verdict::Rejected, "could not encrypt the push message")
             })?;
 
-        let subject = subject(&sender.settings, self.origin.as_deref());
+        let subject = subject(&sender.settings, context.providers, self.origin.as_deref());
         let jwt = sender.jwt_cache.get(
             vapid,
             self.endpoint.origin(),
@@ -332,7 +334,7 @@ fn urgency(notification: &OutboundMessage) -> &'static str {
 }
 
 /// Returns the contact for the JWT's `sub` claim. Apple answers 403 if its domain is not public.
-fn subject(settings: &SenderConfig, origin: Option<&str>) -> String {
+fn subject(settings: &SenderConfig, providers: &Providers, origin: Option<&str>) -> String {
     let is_public = |domain: &str| {
         let reserved = [
             "example",
@@ -350,7 +352,7 @@ fn subject(settings: &SenderConfig, origin: Option<&str>) -> String {
         (url.scheme() == "https" && url.domain().is_some_and(is_public)).then(|| text.to_owned())
     };
     let mailto = || {
-        let address = &settings.mail.as_ref()?.1.0.email;
+        let address = &providers.mail().ok()?.1.email;
         is_public(address.domain()).then(|| format!("mailto:{address}"))
     };
 
@@ -472,22 +474,19 @@ mod tests {
 
     #[test]
     fn subject_is_never_local() -> Result<(), Invalid> {
-        let mut settings = SenderConfig {
+        let settings = SenderConfig {
             base_url: Some("https://localhost:8080".into()),
-            mail: Some(("smtp://localhost".parse()?, "hub@hub.invalid".parse()?)),
             ..SenderConfig::default()
         };
-        assert_eq!(
-            subject(&settings, Some("https://10.0.0.1")),
-            FALLBACK_SUBJECT
-        );
-        assert_eq!(subject(&settings, Some("https://a.org")), "https://a.org");
-
-        settings.mail = Some(("smtp://localhost".parse()?, "hub@b.org".parse()?));
-        assert_eq!(
-            subject(&settings, Some("https://a.org")),
-            "mailto:hub@b.org"
-        );
+        for (from, origin, expected) in [
+            ("hub@hub.invalid", "https://10.0.0.1", FALLBACK_SUBJECT),
+            ("hub@hub.invalid", "https://a.org", "https://a.org"),
+            ("hub@b.org", "https://a.org", "mailto:hub@b.org"),
+        ] {
+            let mail = crate::Provider::parse("mail", "smtp://localhost", Some(from))?;
+            let providers = Providers([("mail".into(), mail)].into());
+            assert_eq!(subject(&settings, &providers, Some(origin)), expected);
+        }
         Ok(())
     }
 }

@@ -72,13 +72,22 @@ fn loopback_is_blocked_in_every_spelling() {
 
     for url in urls.chain(["http://example.org/".to_owned()]) {
         let target = target(&url);
-        assert!(sender.check(&target, Network::Public).is_err(), "{url}");
-        assert_eq!(sender.check(&target, Network::Any), Ok(()));
+        assert!(
+            sender
+                .check(&target, &NO_PROVIDERS, Network::Public)
+                .is_err(),
+            "{url}"
+        );
+        assert_eq!(sender.check(&target, &NO_PROVIDERS, Network::Any), Ok(()));
         let outcome = sender.send(&target, &message("hi"), context(Network::Public));
         assert_eq!(outcome.verdict, Verdict::Rejected, "{url}");
     }
     assert_eq!(
-        sender.check(&target("https://example.org/"), Network::Public),
+        sender.check(
+            &target("https://example.org/"),
+            &NO_PROVIDERS,
+            Network::Public
+        ),
         Ok(())
     );
 }
@@ -144,7 +153,7 @@ fn connections_are_reused_and_replaced_when_stale() {
 fn dripping_headers_time_out() {
     let address = listen(|stream| drip(stream, "HTTP/1.1 200 OK\r\nx-slow: "));
     let outcome = send(
-        &sender_with(SHORT_TIMEOUT, None),
+        &sender_with(SHORT_TIMEOUT),
         &format!("http://{address}"),
         &message("hi"),
     );
@@ -158,7 +167,7 @@ fn dripping_headers_time_out() {
 fn dripping_tls_handshake_times_out() {
     // The header of a handshake record of 16,191 bytes.
     let address = listen(|stream| drip(stream, "\x16\x03\x03??"));
-    let sender = sender_with(SHORT_TIMEOUT, None);
+    let sender = sender_with(SHORT_TIMEOUT);
     let outcome = send(&sender, &format!("https://{address}"), &message("hi"));
     assert_eq!(outcome.response, "timed out after 300ms");
 }

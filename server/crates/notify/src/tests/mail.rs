@@ -2,13 +2,20 @@
 
 use super::server::{accept_tls, drip, listen};
 use super::*;
-use crate::Verdict;
 use crate::smtp::MAX_CONNECTIONS;
+use crate::{Provider, Verdict};
 use parking_lot::Mutex;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::Arc;
 
-const ANN: &str = "mailto:ann@example.org";
+fn send_mail(sender: &Sender, relay: &str, notification: &OutboundMessage) -> SendOutcome {
+    let mail = Provider::parse("mail", relay, Some("Hubbub <hub@example.org>")).expect(relay);
+    let context = Context {
+        providers: &Providers([("mail".into(), mail)].into()),
+        ..context(Network::Any)
+    };
+    sender.send(&target("mailto:ann@example.org"), notification, context)
+}
 
 /// Sends a notification to a relay that gives `reply` to the line `trigger`. Returns the outcome
 /// and what the relay received. In `url`, `RELAY` stands for the address.
@@ -31,8 +38,8 @@ fn submit(
         converse(&mut accept_tls(stream), trigger, reply, &log)
     });
 
-    let sender = sender_with(LONG_TIMEOUT, Some(&url.replace("RELAY", &address)));
-    let outcome = send(&sender, ANN, notification);
+    let sender = sender();
+    let outcome = send_mail(&sender, &url.replace("RELAY", &address), notification);
     (outcome, transcript.lock().clone())
 }
 
@@ -163,11 +170,11 @@ fn dripping_session_is_closed_at_its_deadline() {
             let _ = report.send(());
             result
         });
-        let sender = sender_with(SHORT_TIMEOUT, Some(&format!("smtp://{address}")));
+        let sender = sender_with(SHORT_TIMEOUT);
 
         // The last attempt needs the connection of an earlier one.
         for _ in 0..=MAX_CONNECTIONS {
-            let outcome = send(&sender, ANN, &message("hi"));
+            let outcome = send_mail(&sender, &format!("smtp://{address}"), &message("hi"));
             assert_eq!(outcome.response, "the mail relay timed out after 300ms");
         }
         closed

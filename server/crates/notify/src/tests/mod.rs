@@ -7,7 +7,7 @@ mod targets;
 
 use crate::transport::TransportOptions;
 use crate::{
-    AlertDetails, Context, Network, OutboundKind, OutboundMessage, SendOutcome, Sender,
+    AlertDetails, Context, Network, OutboundKind, OutboundMessage, Providers, SendOutcome, Sender,
     SenderConfig, Target, VapidKey,
 };
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -28,6 +28,7 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 static SECRET: LazyLock<String> = LazyLock::new(crate::new_signing_secret);
+static NO_PROVIDERS: LazyLock<Providers> = LazyLock::new(Providers::default);
 static VAPID: LazyLock<VapidKey> =
     LazyLock::new(|| VapidKey::parse(&VapidKey::generate()).expect("a generated key is valid"));
 
@@ -63,14 +64,10 @@ pub(crate) fn alert(reason: DeliveryReason) -> OutboundMessage {
 }
 
 /// Returns a sender that trusts the certificate of the test servers.
-fn sender_with(timeout: Duration, smtp: Option<&str>) -> Sender {
-    let from = "Hubbub <hub@example.org>"
-        .parse()
-        .expect("the address is valid");
+fn sender_with(timeout: Duration) -> Sender {
     let settings = SenderConfig {
         base_url: Some(HUB_URL.into()),
         local_url: "http://127.0.0.1:1".into(),
-        mail: smtp.map(|url| (url.parse().expect("the URL is valid"), from)),
         ..SenderConfig::default()
     };
     Sender::with_options(
@@ -83,7 +80,7 @@ fn sender_with(timeout: Duration, smtp: Option<&str>) -> Sender {
 }
 
 fn sender() -> Sender {
-    sender_with(LONG_TIMEOUT, None)
+    sender_with(LONG_TIMEOUT)
 }
 
 fn target(text: &str) -> Target {
@@ -95,6 +92,7 @@ fn context(network: Network) -> Context<'static> {
         network,
         signing_secret: Some(&SECRET),
         vapid: Some(&VAPID),
+        providers: &NO_PROVIDERS,
     }
 }
 

@@ -103,18 +103,21 @@ fn fingerprints_identify_the_destination() {
 }
 
 #[test]
-fn missing_options_are_named() {
+fn missing_settings_are_named() {
     let sender = Sender::new(SenderConfig::default());
     for (text, option) in [
-        ("mailto:ann@example.org", "--smtp-from"),
+        ("mailto:ann@example.org", "provider set mail"),
         ("ntfy-ios", "--base-url"),
-        ("telegram:1", "--telegram"),
-        ("pushover:u123456789abcdefghijklmnopqrst", "--pushover"),
-        ("sms:+12025550142", "--twilio"),
+        ("telegram:1", "provider set telegram"),
+        (
+            "pushover:u123456789abcdefghijklmnopqrst",
+            "provider set pushover",
+        ),
+        ("sms:+12025550142", "provider set twilio"),
     ] {
         assert!(
             sender
-                .check(&target(text), Network::Any)
+                .check(&target(text), &NO_PROVIDERS, Network::Any)
                 .expect_err(text)
                 .0
                 .contains(option)

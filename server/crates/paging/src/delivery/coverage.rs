@@ -62,7 +62,7 @@ pub fn paged_destinations<'a>(steps: &[StepCoverage<'a>]) -> impl Iterator<Item 
 }
 
 impl<'a> Coverage<'a> {
-    /// Creates a view in which no destination is failing.
+    /// Creates a view in which no attempt has failed.
     pub fn new(table: &'a DeliveryTable, access: &'a AccessControl) -> Coverage<'a> {
         Coverage {
             table,
@@ -70,6 +70,12 @@ impl<'a> Coverage<'a> {
             failing: HashSet::new(),
             admins: OnceCell::new(),
         }
+    }
+
+    /// Returns `true` if a destination's deliveries fail, or would for lack of its provider.
+    pub fn is_failing(&self, destination: &Destination) -> bool {
+        self.failing.contains(&destination.id)
+            || self.table.providers.check(&destination.target).is_err()
     }
 
     /// Returns whom `policy` pages at `at_ms` for an alert with this channel and priority.
@@ -238,7 +244,7 @@ impl<'a> Coverage<'a> {
                 reach
                     .methods
                     .push((destination, if has_to_wait { after_s } else { 0 }));
-                if !self.failing.contains(&destination.id) {
+                if !self.is_failing(destination) {
                     first_working_s.get_or_insert(after_s);
                 }
             }

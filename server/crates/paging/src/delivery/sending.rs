@@ -18,6 +18,7 @@ pub fn send(
         network: destination.network(),
         signing_secret: destination.definition.secret.as_deref(),
         vapid: table.vapid_key.as_deref(),
+        providers: &table.providers,
     };
 
     let started = clock::now();

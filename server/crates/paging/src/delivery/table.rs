@@ -1,5 +1,5 @@
 //! An immutable snapshot of what decides deliveries, indexed for lookups: the destinations, the
-//! escalation policies, the rotations, the silences and the signing keys.
+//! escalation policies, the rotations, the silences, the providers and the signing keys.
 //!
 //! A new snapshot reads only the destinations that have changed, and shares the others with the
 //! previous one.
@@ -9,11 +9,11 @@ use crate::oncall::policy::Policies;
 use crate::oncall::rotation::Rotation;
 use hubbub_auth::AccessControl;
 use hubbub_hub::{PatternTree, PrivateChannels};
-use hubbub_notify::{LinkKey, VapidKey};
+use hubbub_notify::{LinkKey, Provider, Providers, VapidKey};
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_store::repository::destinations::{self, DestinationId, StoredDestination};
-use hubbub_store::repository::oncall;
 use hubbub_store::repository::silences::{self, Silence};
+use hubbub_store::repository::{oncall, providers};
 use hubbub_store::{Error, Sql};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, HashMap};
@@ -32,6 +32,7 @@ pub struct DeliveryTable {
     pub vapid_key: Option<Arc<VapidKey>>,
     /// The key that signs acknowledgment links, once [`SigningKeys::store`] has run.
     pub link_key: Option<Arc<LinkKey>>,
+    pub providers: Providers,
     pub policies: Policies,
     /// The rotations, by case-folded name.
     pub rotations: BTreeMap<Box<str>, Rotation>,
@@ -112,6 +113,12 @@ impl DeliveryTable {
             ..DeliveryTable::empty(previous.private.clone())
         };
 
+        for stored in providers::all(sql)? {
+            match Provider::parse(&stored.kind, &stored.url, stored.sender.as_deref()) {
+                Ok(provider) => drop(table.providers.0.insert(stored.kind, provider)),
+                Err(error) => log::error!("cannot load the provider {}: {error}", stored.kind),
+            }
+        }
         for policy in parse_all(oncall::policies(sql)?) {
             table.policies.insert(policy);
         }

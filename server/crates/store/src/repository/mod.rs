@@ -19,6 +19,7 @@ pub mod monitors;
 pub mod mqtt;
 pub mod oncall;
 pub mod peers;
+pub mod providers;
 pub mod queue;
 pub mod retention;
 pub mod schedule;

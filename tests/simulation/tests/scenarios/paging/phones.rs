@@ -1,14 +1,22 @@
 //! Calls, text messages, Pushover and the hub's Telegram bot. The receiver plays the services.
 
-use crate::fixture::Fixture;
-use hubbub_simulation::{Builder, DAY, HOUR, MINUTE, Receiver, SECOND, World, simulate};
+use crate::fixture::{Fixture, text};
+use hubbub_simulation::{
+    Builder, DAY, DatabaseFault, HOUR, MINUTE, Receiver, SECOND, World, simulate,
+};
 use hubbub_tests::environment::receiver::{Request, Response};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
 simulate!(
     members_verify_phones_within_limits,
-    missing_options_are_named,
+    missing_settings_are_named,
+    provider_applies_on_every_server_and_after_a_restart,
+    provider_is_as_healthy_as_its_latest_attempt,
+    provider_secret_is_never_shown_or_sent_elsewhere,
+    demoted_admin_cannot_touch_providers,
+    deleted_provider_is_a_gap_until_it_is_set_again,
+    provider_sends_the_notice_of_a_database_outage,
     only_a_key_press_acknowledges_a_call,
     paid_pages_are_limited_and_bundled,
     warnings_leave_a_call_for_a_critical_alert,
@@ -28,15 +36,16 @@ const CALL: &str = "call:+12025550142";
 const SMS: &str = "sms:+12025550142";
 const PUSHOVER: &str = "pushover:u123456789abcdefghijklmnopqrst";
 
+const SET_TWILIO: &str = "provider set twilio http://AC1:secret@127.0.0.1:8080 from=+12025550100";
+
 type Form = HashMap<String, String>;
 
 fn start(builder: Builder<'_>) -> Fixture {
-    Fixture::start(builder.args([
-        "--twilio=http://AC1:secret@127.0.0.1:8080?from=+12025550100",
-        "--pushover=http://app1@127.0.0.1:8080",
-        "--telegram=http://12:secret@127.0.0.1:8080",
-        &format!("--base-url={HUB}"),
-    ]))
+    let mut f = Fixture::start(builder.args([format!("--base-url={HUB}")]));
+    f.run(SET_TWILIO);
+    f.run("provider set pushover http://app1@127.0.0.1:8080");
+    f.run("provider set telegram http://12:secret@127.0.0.1:8080");
+    f
 }
 
 /// Starts a hub that pages `ann` for the channel `ops`, through `contacts`.
@@ -145,9 +154,9 @@ fn members_verify_phones_within_limits(world: &World) {
     assert!(error.contains("only page"), "{error}");
 }
 
-fn missing_options_are_named(world: &World) {
-    let twilio = "--twilio=http://AC1:secret@127.0.0.1:8080?from=%2B12025550100";
-    let mut f = Fixture::start(world.hub().args([twilio]));
+fn missing_settings_are_named(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(SET_TWILIO);
     let mut ann = f.account("ann", "role=admin");
     assert_eq!(
         ann.call("contacts").json()["available"],
@@ -155,8 +164,8 @@ fn missing_options_are_named(world: &World) {
     );
     for (target, option) in [
         (CALL, "--base-url"),
-        (PUSHOVER, "--pushover"),
-        ("telegram:42", "--telegram"),
+        (PUSHOVER, "provider set pushover"),
+        ("telegram:42", "provider set telegram"),
     ] {
         let (_, error) = ann.call(&format!("contact add {target}")).error();
         assert!(
@@ -164,6 +173,152 @@ fn missing_options_are_named(world: &World) {
             "{error}"
         );
     }
+}
+
+fn twilio(f: &mut Fixture) -> Value {
+    let list = f.run("providers");
+    let mut rows = list["providers"].as_array().unwrap().iter();
+    rows.find(|row| row["kind"] == "twilio")
+        .cloned()
+        .unwrap_or_default()
+}
+
+fn provider_applies_on_every_server_and_after_a_restart(world: &World) {
+    let mut alpha = Fixture::with_accounts(world.hub_named("alpha"));
+    let mut beta = Fixture::start(world.hub_named("beta"));
+    alpha.run(SET_TWILIO);
+    beta.run(&format!("contact add person=root {SMS}"));
+    alpha.run("provider set twilio from=+12025550199");
+    beta.run("contact test person=root");
+    assert_eq!(sent(TEXTS, "From"), ["+12025550199"]);
+
+    alpha.hub.kill();
+    beta.hub.kill();
+    let mut f = Fixture::start(world.hub());
+    f.run("contact test person=root");
+    assert_eq!(sent(TEXTS, "From"), ["+12025550199"]);
+}
+
+fn provider_is_as_healthy_as_its_latest_attempt(world: &World) {
+    let mut f = on_call(world, "1h", &[SMS]);
+    assert_eq!(twilio(&mut f)["state"], "untested");
+    let test = format!("provider test twilio {SMS}");
+    assert_eq!(f.run(&test)["results"][0]["accepted"], true);
+    assert_eq!(twilio(&mut f)["state"], "ok");
+    f.run(SET_TWILIO);
+    assert_eq!(twilio(&mut f)["state"], "ok");
+
+    Receiver.respond(TEXTS, Response::Status(401));
+    open(&mut f, "db", 5);
+    world.advance(SECOND);
+    assert_eq!(twilio(&mut f)["state"], "failing");
+    f.run("alert resolve ops key=db");
+    world.advance(MINUTE);
+    f.run("provider set twilio from=+12025550199");
+    assert_eq!(twilio(&mut f)["state"], "untested");
+
+    Receiver.set_body(TEXTS, "no such token: secret");
+    let response = f.run(&test)["results"][0]["response"].take();
+    assert!(
+        text(&response).ends_with("no such token: ***"),
+        "{response}"
+    );
+    assert_eq!(twilio(&mut f)["last_error"], response);
+    let (_, error) = f
+        .operator
+        .call(&format!("provider test twilio {PUSHOVER}"))
+        .error();
+    assert!(error.contains("such as sms:"), "{error}");
+}
+
+fn provider_secret_is_never_shown_or_sent_elsewhere(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    for (arguments, is_valid) in [
+        (
+            "mail smtp://hub:hunter2@example.org from=hub@example.org",
+            true,
+        ),
+        (
+            "twilio https://AC1:hunter2@example.org from=+12025550100",
+            true,
+        ),
+        ("pushover https://hunter2@example.org", true),
+        ("telegram https://12:hunter2@example.org", true),
+        ("mail smtp://hub@elsewhere.example.org", false),
+        ("twilio https://AC1@elsewhere.example.org", false),
+        ("pushover https://elsewhere.example.org", false),
+        ("mail smtp://hub:hunter2@example.org?tls=none", false),
+        ("mail from=smtp://hub:hunter2@example.org", false),
+        ("telegram https://hunter2@example.org", false),
+        ("https://hunter2@example.org", false),
+    ] {
+        let reply = f.operator.call(&format!("provider set {arguments}"));
+        let reply = reply.raw_json();
+        assert_eq!(reply.get("ok").is_some(), is_valid, "{arguments}: {reply}");
+        assert!(!reply.to_string().contains("hunter2"), "{reply}");
+    }
+    let list = f.run("providers");
+    assert_eq!(list["providers"].as_array().unwrap().len(), 4);
+    assert!(!list.to_string().contains("hunter2"), "{list}");
+}
+
+fn demoted_admin_cannot_touch_providers(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run("account add eve role=admin");
+    let token = f.token("eve");
+    f.login(&token).call(SET_TWILIO).ok();
+    f.run("account change eve role=member");
+
+    let mut eve = f.login(&token);
+    let test = format!("provider test twilio {SMS}");
+    for command in ["providers", SET_TWILIO, &test, "provider delete twilio"] {
+        assert_eq!(eve.call(command).code(), "not-allowed", "{command}");
+    }
+    // The provider belongs to the hub.
+    f.run("account delete eve");
+    assert_eq!(f.run(&test)["results"][0]["accepted"], true);
+}
+
+fn deleted_provider_is_a_gap_until_it_is_set_again(world: &World) {
+    let mut f = on_call(world, "1h", &[PUSHOVER]);
+    let root = f.contact("root", "root", "");
+    f.run("route add news pushover:r123456789abcdefghijklmnopqrst");
+    let warning = f.run("provider delete pushover dry_run=on")["warning"].take();
+    for part in ["2 targets will receive nothing", "ann cannot be reached"] {
+        assert!(text(&warning).contains(part), "{warning}");
+    }
+    assert_eq!(f.run("oncall ops")["problems"], json!([]));
+
+    assert_eq!(f.run("provider delete pushover")["warning"], warning);
+    assert_eq!(f.run("oncall ops")["problems"][0]["impact"], "nobody-paged");
+    let contact = f.run("contacts ann")["contacts"][0].take();
+    assert_eq!(contact["state"], "failing");
+    assert!(text(&contact["last_error"]).contains("provider set pushover"));
+    assert_eq!(f.next(&root).json()["alert"]["key"], "coverage-gaps");
+
+    // By now, the next retry is most of an hour away.
+    f.run("publish news waiting");
+    world.fast_forward(20 * MINUTE);
+    let mut other = Fixture::start(world.hub_named("other"));
+    assert!(Receiver.take(PUSHES).is_empty());
+    other.run("provider set pushover http://app2@127.0.0.1:8080");
+    world.advance(2 * SECOND);
+    assert_eq!(sent(PUSHES, "token"), ["app2"]);
+    assert_eq!(f.run("oncall ops")["problems"], json!([]));
+}
+
+fn provider_sends_the_notice_of_a_database_outage(world: &World) {
+    let mut f = on_call(world, "1h", &[]);
+    f.run(&format!("contact add person=root {SMS}"));
+    world.set_database_fault(Some(DatabaseFault::Down));
+    assert_eq!(f.operator.call("provider delete twilio").code(), "storage");
+    world.advance(30 * SECOND);
+    let texts = sent(TEXTS, "Body");
+    assert!(
+        texts.len() == 1 && texts[0].contains("The hub cannot page"),
+        "{texts:?}"
+    );
+    world.set_database_fault(None);
 }
 
 fn only_a_key_press_acknowledges_a_call(world: &World) {

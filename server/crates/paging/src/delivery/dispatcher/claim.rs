@@ -202,9 +202,7 @@ fn check_jobs(
                     let token = ack_token(recorder, destination, &delivery)?;
                     to_notification(job, delivery, message, token)
                 };
-                if service.sender.has_emergencies() {
-                    mark_emergency(recorder, &mut attempt, &mut notification)?;
-                }
+                mark_emergency(recorder, &mut attempt, &mut notification)?;
                 jobs.push(Claimed {
                     attempt,
                     notification,
@@ -435,7 +433,9 @@ fn mark_emergency(
     attempt: &mut Attempt,
     notification: &mut OutboundMessage,
 ) -> Result<(), Error> {
-    if attempt.destination.target.has_emergencies()
+    let target = &attempt.destination.target;
+    if target.has_emergencies()
+        && recorder.table.providers.check(target).is_ok()
         && attempt.priority >= emergency::MIN_PRIORITY
         && let Some(notice) = attempt.alert.as_ref().filter(|notice| !notice.is_forwarded)
         && let OutboundKind::Alert(details) = &mut notification.kind

@@ -1,0 +1,74 @@
+//! Providers: the hub's accounts with the services that send mail or reach phones.
+//!
+//! Servers cache their settings together with the destinations, under [`destinations::version`].
+//! Changing them requires [`super::lock_hub`].
+
+use super::destinations;
+use crate::{Error, Row, Sql};
+
+/// A stored provider.
+#[derive(Clone)]
+pub struct StoredProvider {
+    pub kind: String,
+    /// The address of the service, with the credentials.
+    pub url: String,
+    /// The mail address or phone number that the hub sends from.
+    pub sender: Option<String>,
+    /// When it was last set or tested, in milliseconds since the Unix epoch.
+    pub updated_ms: i64,
+    /// Whether it has been tested since it was set.
+    pub is_tested: bool,
+    /// The error of the latest test, if that failed.
+    pub error: Option<String>,
+}
+
+/// Returns all providers, by kind.
+pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredProvider>, Error> {
+    let select =
+        "SELECT kind, url, sender, updated_ms, is_tested, error FROM provider ORDER BY kind";
+    let decode = |row: &Row| {
+        Ok(StoredProvider {
+            kind: row.get(0)?,
+            url: row.get(1)?,
+            sender: row.get(2)?,
+            updated_ms: row.get(3)?,
+            is_tested: row.get(4)?,
+            error: row.get(5)?,
+        })
+    };
+    sql.query(select, &[])?.iter().map(decode).collect()
+}
+
+/// Returns the provider of this kind, if it is set.
+pub fn get(sql: &mut dyn Sql, kind: &str) -> Result<Option<StoredProvider>, Error> {
+    Ok(all(sql)?.into_iter().find(|it| it.kind == kind))
+}
+
+/// Creates or replaces a provider, which is then untested.
+pub fn set(sql: &mut dyn Sql, kind: &str, url: &str, sender: Option<&str>) -> Result<(), Error> {
+    delete(sql, kind)?;
+    let insert = "INSERT INTO provider (kind, url, sender, updated_ms, is_tested)
+        VALUES ($1, $2, $3, now_ms(), false)";
+    sql.execute(insert, &[&kind, &url, &sender]).map(drop)
+}
+
+/// Deletes a provider, if it exists.
+pub fn delete(sql: &mut dyn Sql, kind: &str) -> Result<(), Error> {
+    if sql.execute("DELETE FROM provider WHERE kind = $1", &[&kind])? > 0 {
+        sql.request_scrub();
+    }
+    destinations::bump_version(sql, &[])
+}
+
+/// Records the result of a test, unless the settings have changed since `tested` was read.
+pub fn record_test(
+    sql: &mut dyn Sql,
+    tested: &StoredProvider,
+    error: Option<&str>,
+) -> Result<(), Error> {
+    let update = "UPDATE provider SET updated_ms = now_ms(), is_tested = true, error = $4
+        WHERE kind = $1 AND url = $2 AND coalesce(sender, '') = $3";
+    let sender = tested.sender.as_deref().unwrap_or_default();
+    sql.execute(update, &[&tested.kind, &tested.url, &sender, &error])
+        .map(drop)
+}
