@@ -105,6 +105,7 @@ impl Instance {
                 base_url: config.web.base_url.clone(),
                 channels: config.web.default_channels.clone(),
             },
+            oidc: config.oidc.clone(),
             delivery: hubbub_notify::SenderConfig {
                 base_url: config.web.base_url.clone(),
                 local_url: format!("{scheme}://{}", advertised(resources.client_addr)),

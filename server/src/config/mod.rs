@@ -6,6 +6,7 @@
 
 mod cluster;
 mod legacy;
+mod oidc;
 mod options;
 mod paths;
 mod ports;
@@ -98,6 +99,8 @@ pub struct Config {
     /// `None` if TLS is disabled.
     pub tls: Option<TlsConfig>,
     pub web: WebConfig,
+    /// `None` if single sign-on is disabled.
+    pub oidc: Option<hubbub_core::OidcConfig>,
     /// The networks whose connections must start with a PROXY protocol header.
     pub proxy_protocol: Vec<ipnet::IpNet>,
     /// The outside monitor to ping while the hub can page.
@@ -301,6 +304,7 @@ impl Resolver {
         let proxy_protocol = self.networks("proxy-protocol", Vec::new());
         let watchdog = self.watchdog();
         let legacy = self.legacy(insecure);
+        let oidc = self.oidc();
         let allow_shutdown =
             self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
         let until_stdin_ends =
@@ -396,6 +400,7 @@ impl Resolver {
             insecure,
             tls,
             web,
+            oidc,
             proxy_protocol,
             watchdog,
             ports,

@@ -134,6 +134,20 @@ options! {
         "TLS private key in PEM format, if it is not in the certificate file";
     "tls-client-ca" "FILE" ["none"]
         "CA certificates for authenticating clients by certificate, in PEM format";
+    "oidc-issuer" "URL" ["none"]
+        "OpenID Connect provider for single sign-on, such as https://login.example.org. Register \
+         BASE_URL/v1/sso/callback there as the redirect URI";
+    "oidc-client-id" "TEXT" ["none"]
+        "The hub's client ID at the provider";
+    "oidc-client-secret" "TEXT" ["none"]
+        "The hub's client secret. Set it in the configuration file, because flags are visible to \
+         all local users";
+    "oidc-admin-group" "GROUP" ["none"]
+        "Group at the provider whose people are admins";
+    "oidc-member-group" "GROUP" ["none"]
+        "Group that others need in order to log in. Without it, everybody at the provider can";
+    "oidc-groups-claim" "CLAIM" ["groups"]
+        "Claim that lists a person's groups";
     "threads" "N" ["1"]
         "Number of threads that serve clients. One is fastest for most workloads; more only help \
          if cores are idle";

@@ -237,6 +237,12 @@ fn invalid_value_error_names_its_source() {
         ("tls-cert", "~/cert.pem"),
         ("tls-key", "~/key.pem"),
         ("tls-client-ca", "~/ca.pem"),
+        ("oidc-issuer", "http://login.example.org"),
+        ("oidc-client-id", "hubbub"),
+        ("oidc-client-secret", "hush"),
+        ("oidc-admin-group", "admins"),
+        ("oidc-member-group", "staff"),
+        ("oidc-groups-claim", "roles"),
         ("threads", "0"),
         ("workers", "0"),
         ("data-dir", "~/hub"),
@@ -282,6 +288,9 @@ fn invalid_value_error_names_its_source() {
             "cluster-secret" => "a secret of 4 ".into(),
             "watchdog" => "expected an HTTP URL".into(),
             "store" => "expected hubbub.db, memory or postgres://".into(),
+            _ if name.starts_with("oidc-") && name != "oidc-issuer" => {
+                "requires --oidc-issuer".into()
+            }
             _ => format!("\"{value}\""),
         };
         assert!(

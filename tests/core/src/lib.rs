@@ -32,6 +32,7 @@ pub fn config(name: &str) -> ServerConfig {
         marker: None,
         workers: 1,
         invitation_defaults: Default::default(),
+        oidc: None,
         delivery: Default::default(),
     }
 }

@@ -212,6 +212,7 @@ impl Hub {
             name_reused_ms: None,
             created_ms: 0,
             display_name: None,
+            oidc_id: None,
         };
         let secret = new_token().unwrap();
         let (id, hash) = token_id_and_hash(&secret);

@@ -70,6 +70,8 @@ pub struct AccessControl {
     /// request of the legacy protocol for persistent connections.
     pub allow_shutdown: bool,
     anonymous: AnonymousPolicy,
+    /// Whether an identity provider has accounts that may log in.
+    has_sso: bool,
     /// The resource limits that apply to each tenant.
     pub quota: TenantLimits,
     /// The names of the private channels in the cache, shared with the code that matches patterns.
@@ -104,6 +106,7 @@ impl AccessControl {
             operator,
             allow_shutdown: false,
             anonymous,
+            has_sso: false,
             quota: TenantLimits::default(),
             private: Arc::default(),
             cache: RwLock::default(),
@@ -120,6 +123,13 @@ impl AccessControl {
             OperatorToken::generate().expect("failed to generate a random token"),
             AnonymousPolicy::Open,
         )
+    }
+
+    /// Makes the hub count as having accounts, even before anybody has used single sign-on.
+    pub fn enable_sso(&mut self) {
+        self.has_sso = true;
+        self.anonymous = AnonymousPolicy::Closed;
+        *self.is_open.get_mut() = false;
     }
 
     /// Returns a value that changes whenever the permissions of `login` may have changed.
@@ -198,7 +208,8 @@ impl AccessControl {
 
     /// Returns a separate instance that evaluates `cache`, such as the state within a transaction.
     pub fn with_cache(&self, cache: AclCache) -> AccessControl {
-        let other = AccessControl::new(self.operator.clone(), self.anonymous);
+        let mut other = AccessControl::new(self.operator.clone(), self.anonymous);
+        other.has_sso = self.has_sso;
         other.replace(cache, !self.is_open());
         other
     }
@@ -602,10 +613,11 @@ impl AccessControl {
             })
     }
 
-    /// Returns `true` if an account has ever been created. This remains `true` after the last
-    /// account is deleted, so that anonymous clients do not regain full access.
+    /// Returns `true` if an account has ever been created, or single sign-on is enabled. This
+    /// remains `true` after the last account is deleted, so that anonymous clients do not regain full
+    /// access.
     pub fn has_accounts(&self) -> bool {
-        self.cache().has_accounts()
+        self.has_sso || self.cache().has_accounts()
     }
 
     /// Returns `true` if an admin account other than `name` exists.

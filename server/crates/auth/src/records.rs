@@ -60,6 +60,8 @@ pub struct Account {
     pub created_ms: i64,
     /// The name that clients show, in any script.
     pub display_name: Option<String>,
+    /// For an account of single sign-on, the person's identity at the provider: `ISSUER#SUBJECT`.
+    pub oidc_id: Option<String>,
 }
 
 impl Account {
@@ -68,6 +70,11 @@ impl Account {
             name: self.name.as_str().into(),
             serial: self.serial,
         }
+    }
+
+    /// Returns `false` for the account of a program, which can log in only with tokens.
+    pub fn is_person(&self) -> bool {
+        self.password.is_some() || self.oidc_id.is_some()
     }
 
     /// Returns the principal that the current password authenticates.
@@ -133,7 +140,7 @@ impl Token {
     }
 
     /// Returns `true` if the token is a login session: unrestricted, and obtained with its own
-    /// account's password.
+    /// account's password or by single sign-on.
     pub fn is_session(&self) -> bool {
         let was_issued_by_own_password = matches!(
             &self.issued_by,

@@ -26,6 +26,7 @@ mod tasks;
 pub mod translate;
 
 pub use auth::login::PendingLogin;
+pub use auth::oidc::{AuthorizationRequest, AuthorizationResponse, OidcConfig, check_oidc_url};
 pub use broker_compat::PublishBatch;
 pub use channels::metadata::ChannelUpdate;
 pub use context::RetainedChannels;
@@ -42,6 +43,7 @@ pub use paging::calendar::CalendarFeed;
 pub use paging::links::{LinkedAlert, acknowledge_link};
 pub use paging::pings::publish_ping;
 pub use people::invitations::parse_channels;
+pub use people::sso::finish_sso;
 pub use publish::effects::EffectContext;
 pub use publish::submission::PublishAck;
 pub use publish::{Messages, PublishFuture, PublishGrant, needs_own_batch, publish_one};

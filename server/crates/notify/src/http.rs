@@ -52,6 +52,17 @@ pub type HttpOverride = fn(
     MiddlewareNext<'_>,
 ) -> Result<http::Response<Body>, ureq::Error>;
 
+/// Returns a client for a service that the operator has configured. It follows no redirects, and
+/// treats no status as an error. Blocks while it loads the system's root certificates.
+pub fn http_agent(http_override: Option<HttpOverride>) -> Agent {
+    let options = TransportOptions {
+        timeout: Duration::MAX,
+        extra_roots: Vec::new(),
+    };
+    let client = HttpClient::new(options, http_override);
+    client.agent(Network::Any).clone()
+}
+
 /// An HTTP client with one connection pool for each [`Network`], so that a restricted delivery
 /// never reuses an unrestricted connection.
 pub(crate) struct HttpClient {

@@ -20,7 +20,7 @@ mod tests;
 mod transport;
 
 pub use address::Network;
-pub use http::HttpOverride;
+pub use http::{HttpOverride, http_agent};
 pub use keys::{LinkKey, VapidKey, new_signing_secret};
 pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage};
 pub use outcome::{SendOutcome, Verdict};

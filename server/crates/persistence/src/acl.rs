@@ -336,7 +336,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
     changes.accounts.extend(rows!(
         "account",
         "SELECT key, name, serial, role, password, password_version, name_reused_ms, created_ms, \
-         display_name FROM account",
+         display_name, oidc_id FROM account",
         "key",
         |keys| list(&keys.accounts),
         |row| decode_account(row).map(Some)
@@ -416,6 +416,7 @@ fn decode_account(row: &Row) -> Result<Account, Error> {
         name_reused_ms: row.get(6)?,
         created_ms: row.get(7)?,
         display_name: row.get(8)?,
+        oidc_id: row.get(9)?,
     })
 }
 
@@ -467,8 +468,8 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
 
     let upsert = "INSERT INTO account
             (key, name, serial, role, password, password_version, name_reused_ms, created_ms,
-            display_name)
-        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+            display_name, oidc_id)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
         ON CONFLICT (key) DO UPDATE
         SET role = excluded.role, password = excluded.password,
             password_version = excluded.password_version, display_name = excluded.display_name";
@@ -483,6 +484,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
             account.name_reused_ms.to_param(),
             account.created_ms.to_param(),
             account.display_name.to_param(),
+            account.oidc_id.to_param(),
         ]
     });
     execute_all(sql, upsert, rows)

@@ -124,7 +124,8 @@ CREATE TABLE account (
     password_version BIGINT NOT NULL,
     name_reused_ms BIGINT,
     created_ms BIGINT NOT NULL,
-    display_name TEXT
+    display_name TEXT,
+    oidc_id TEXT UNIQUE -- ISSUER#SUBJECT, for single sign-on
 );
 
 CREATE TABLE token (

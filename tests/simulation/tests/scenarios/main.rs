@@ -11,3 +11,4 @@ mod paging;
 mod queues;
 mod random;
 mod schedules;
+mod sso;

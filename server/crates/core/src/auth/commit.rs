@@ -24,6 +24,15 @@ impl OwnedCall {
         self: &Arc<Self>,
         plan: impl Fn(&OwnedCall, &AclCache, &mut AclChanges) -> Result<()> + Send + 'static,
     ) -> Result<Option<String>> {
+        self.change_acl_as(self.caller.actor(), plan).await
+    }
+
+    /// Like [`OwnedCall::change_acl`], but the audit log names `actor` instead of the caller.
+    pub(crate) async fn change_acl_as(
+        self: &Arc<Self>,
+        actor: Actor,
+        plan: impl Fn(&OwnedCall, &AclCache, &mut AclChanges) -> Result<()> + Send + 'static,
+    ) -> Result<Option<String>> {
         let server = &self.server;
         server.require_shared_database()?;
         let client = self.caller.client()?;
@@ -44,9 +53,9 @@ impl OwnedCall {
             revocation::write(sql, &call.server.delivery, changes, call.caller.principal())
         };
         let on_commit = |changes: &AclChanges, consequences: &Consequences| {
-            audit(&self.caller.actor(), &server.access.cache(), changes);
+            audit(&actor, &server.access.cache(), changes);
             for (object, change) in &consequences.audit_entries {
-                self.audit(object, change);
+                actor.log(object, change);
             }
             renew_login(client, &server.access, changes);
         };
@@ -137,7 +146,10 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
                 };
                 format!("changed, role {}{password}", role.as_str())
             }
-            (None, Some(account)) => format!("created, role {}", account.role.as_str()),
+            (None, Some(Account { role, oidc_id, .. })) => match oidc_id {
+                Some(id) => format!("created for {id}, role {}", role.as_str()),
+                None => format!("created, role {}", role.as_str()),
+            },
             (_, None) => "deleted".to_owned(),
         };
         log(format!("account/{name}"), &change);

@@ -7,6 +7,7 @@ pub(crate) mod admission;
 pub(crate) mod commit;
 pub(crate) mod enforce;
 pub(crate) mod login;
+pub(crate) mod oidc;
 pub(crate) mod ownership;
 pub(crate) mod passwords;
 pub(crate) mod revocation;
@@ -208,6 +209,11 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
         );
         check_rule_count(cache, &name, changes)?;
         if let Some(hash) = &hash {
+            // A password would outlive the person's removal at the provider.
+            if account.oidc_id.is_some() {
+                let message = format!("{name} uses single sign-on, and cannot have a password");
+                return Err(ProtocolError::new(Code::NotAllowed, message));
+            }
             set_password(call, &mut account, hash, changes);
         }
         changes.accounts.insert(key, Some(account));
@@ -241,6 +247,7 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<A
         name_reused_ms: cache.deleted_ms(name),
         created_ms: now_ms,
         display_name: None,
+        oidc_id: None,
     })
 }
 
@@ -330,13 +337,16 @@ pub(super) async fn token(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Checks that the caller may create and delete an account's tokens.
 ///
-/// Restricted tokens and accounts without a password are meant for scripts, so they may not manage
-/// even their own tokens.
+/// Restricted tokens and the accounts of programs may not manage even their own tokens.
 fn authorize_token_management(call: &OwnedCall, account: &str) -> Result<()> {
     let access = &call.server.access;
     let login = call.login();
     let is_own = call.is_own_account(account);
-    if is_own && access.password_hash(account).is_some() && !access.is_restricted(login) {
+    let is_person = access
+        .cache()
+        .account(account)
+        .is_some_and(Account::is_person);
+    if is_own && is_person && !access.is_restricted(login) {
         return Ok(());
     }
     let action = if is_own {
@@ -388,15 +398,6 @@ async fn create_token(call: Arc<OwnedCall>, name: &str) -> Result<Reply> {
         authorize_token_management(call, &name)?;
         let issuer = call.caller.principal();
         let account = find_account(cache, &name)?;
-        let TokenUsage {
-            usable,
-            bytes,
-            prunable,
-        } = cache.token_usage(&name, now.unix_ms);
-        if usable >= MAX_TOKENS {
-            let message = format!("{name} already has {MAX_TOKENS} tokens; delete unused ones");
-            return Err(ProtocolError::new(Code::TooMany, message));
-        }
         if cache.issuers(issuer).count() > MAX_TOKEN_DEPTH {
             let message = format!(
                 "a chain of tokens may be at most {MAX_TOKEN_DEPTH} long; log in with a password \
@@ -416,21 +417,43 @@ async fn create_token(call: Arc<OwnedCall>, name: &str) -> Result<Reply> {
             logged_out: false,
             created_ms: now.unix_ms,
         };
-        if !memory::may_hold(bytes + token.memory_size()) {
-            return Err(memory::exhausted_error());
-        }
-        let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
-        let pruned = &prunable[..excess];
-        let deletions = pruned.iter().map(|id| (id.clone(), None));
-        changes.tokens = deletions.chain([(id.clone(), Some(token))]).collect();
-        changes.pruned_tokens = pruned.iter().cloned().collect();
-        Ok(())
+        add_token(cache, &id, token, changes)
     });
     let result = commit.await;
     if is_limited && result.is_err() {
         server.token_quota.refund(&namespace, 1);
     }
     result.map(|_| reply)
+}
+
+/// Records a new token, and the deletion of the oldest inactive ones. Fails with `too-many` if its
+/// account has no room for it.
+pub(super) fn add_token(
+    cache: &AclCache,
+    id: &str,
+    token: Token,
+    changes: &mut AclChanges,
+) -> Result<()> {
+    let name = &token.account;
+    let TokenUsage {
+        usable,
+        bytes,
+        prunable,
+    } = cache.token_usage(name, token.created_ms);
+    if usable >= MAX_TOKENS {
+        let message = format!("{name} already has {MAX_TOKENS} tokens; delete unused ones");
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
+    if !memory::may_hold(bytes + token.memory_size()) {
+        return Err(memory::exhausted_error());
+    }
+
+    let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
+    let pruned = &prunable[..excess];
+    let deletions = pruned.iter().map(|id| (id.clone(), None));
+    changes.tokens = deletions.chain([(id.to_owned(), Some(token))]).collect();
+    changes.pruned_tokens = pruned.iter().cloned().collect();
+    Ok(())
 }
 
 async fn delete_token(call: Arc<OwnedCall>, id: String) -> Result<Reply> {

@@ -29,6 +29,8 @@ pub struct PasswordVerifier {
     throttle: Arc<Mutex<Throttle>>,
     /// Counts wrong secrets in URLs separately, so that outdated URLs cannot block logins.
     url_throttle: Mutex<Throttle>,
+    /// Counts failures of single sign-on separately, so that an outage cannot block passwords.
+    sso_throttle: Mutex<Throttle>,
     pool: WorkerPool,
     /// A single, deliberately slow thread for attempts on accounts that are under a distributed
     /// attack.
@@ -44,6 +46,7 @@ impl PasswordVerifier {
         PasswordVerifier {
             throttle: Arc::default(),
             url_throttle: Mutex::default(),
+            sso_throttle: Mutex::default(),
             pool,
             tarpit: WorkerPool::new(Priority::Low, 1),
         }
@@ -81,6 +84,25 @@ impl PasswordVerifier {
             .finish(&attempt, false, clock::now());
         let wrong = ProtocolError::new(Code::NotAllowed, "wrong secret in the URL");
         audit::login_failed(client, "url", None, result.as_ref().err().unwrap_or(&wrong));
+        result
+    }
+
+    /// Awaits a login at the identity provider, and counts its failure. During a backoff, fails with
+    /// `rate-limited` instead, so that nobody can flood the provider through the hub.
+    pub(crate) async fn throttle_sso<T>(
+        &self,
+        client: &Client,
+        login: impl Future<Output = Result<T, ProtocolError>>,
+    ) -> Result<T, ProtocolError> {
+        // The account is unknown, and a unique name leaves only the limits per address.
+        let attempt = LoginAttempt::new(client.ip(), &fastrand::u64(..).to_string(), "", None);
+        self.sso_throttle.lock().begin(&attempt, clock::now())?;
+        let result = login.await;
+        if result.is_err() {
+            self.sso_throttle
+                .lock()
+                .finish(&attempt, false, clock::now())?;
+        }
         result
     }
 

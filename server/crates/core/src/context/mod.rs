@@ -14,6 +14,7 @@ pub(crate) use self::owned::{OwnedCall, SqlResult, Stage, run_async};
 
 use self::deferred::PendingReads;
 use self::task::ClientTask;
+use super::auth::oidc::{OidcConfig, RelyingParty};
 use super::auth::passwords::PasswordVerifier;
 use super::publish::effects::EffectContext;
 use event_listener::Event;
@@ -66,6 +67,9 @@ use std::time::Duration;
 /// most 1,000 bytes.
 const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
 
+/// Maximum number of concurrent requests to the identity provider.
+const SSO_THREADS: usize = 4;
+
 /// An index of the channels that have a retained message.
 pub trait RetainedChannels: Send + Sync {
     /// Makes all servers save the updates that they have accepted, and refreshes the index. Times
@@ -104,6 +108,8 @@ pub struct ServerConfig {
     /// The maximum number of threads for CPU-intensive requests.
     pub workers: usize,
     pub invitation_defaults: InvitationDefaults,
+    /// The identity provider for single sign-on, if there is one.
+    pub oidc: Option<OidcConfig>,
     pub delivery: hubbub_notify::SenderConfig,
 }
 
@@ -158,6 +164,9 @@ pub struct Server {
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
     pub passwords: PasswordVerifier,
+    /// The client of the identity provider, and the threads that wait for it.
+    pub(super) relying_party: Option<Arc<RelyingParty>>,
+    pub(super) sso_pool: WorkerPool,
     /// A dedicated thread for rendering ntfy message templates, so that notifications do not wait
     /// behind other work.
     pub template_pool: WorkerPool,
@@ -182,7 +191,12 @@ impl Server {
         config: ServerConfig,
         mut database: Box<dyn Database>,
     ) -> std::result::Result<Server, hubbub_store::Error> {
-        let access = Arc::new(config.access);
+        let mut access = config.access;
+        let relying_party = config.oidc.map(|oidc| {
+            access.enable_sso();
+            Arc::new(RelyingParty::new(oidc, config.delivery.http_override))
+        });
+        let access = Arc::new(access);
         let authorizer = super::services::authorizer(access.clone());
         let services = Arc::new(Services::new(config.workers, authorizer));
         let cluster = Arc::new(ClusterView::new(
@@ -271,6 +285,8 @@ impl Server {
             conversations,
             inboxes: Arc::default(),
             passwords: PasswordVerifier::new(config.workers),
+            relying_party,
+            sso_pool: WorkerPool::new(Priority::Normal, SSO_THREADS),
             template_pool: WorkerPool::new(Priority::Normal, 1),
             retained_channels: OnceLock::new(),
             schedules: Schedules::new(&engine),

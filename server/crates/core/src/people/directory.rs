@@ -140,7 +140,7 @@ fn describe(server: &Server, caller: &Caller, account: &Account) -> Option<Perso
         name: name.clone(),
         display_name: account.display_name.clone(),
         admin: account.role == Role::Admin,
-        bot: account.password.is_none(),
+        bot: !account.is_person(),
         online,
         channel,
     })

@@ -11,6 +11,7 @@ mod inbound;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
 mod ping;
+mod sso;
 pub(crate) mod websocket;
 
 use self::attachments::NewFile;
@@ -378,6 +379,7 @@ impl HttpSession {
                 self.run_command(Op::Token.spec(), request, arguments.as_bytes())
                     .await
             }
+            (_, ["sso", rest @ ..]) => self.route_sso(rest, request, body).await,
             (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
             _ => Err(HttpError::new(40401, "page not found")),
         }

@@ -117,7 +117,7 @@ pub(crate) fn is_public(request: &HttpRequest<'_>) -> bool {
                 [] => true,
                 [name] => name != "metrics",
                 [prefix, _] => prefix == "static" || prefix == "file",
-                [prefix, ..] => prefix == "static",
+                path @ [prefix, ..] => prefix == "static" || path == ["v1", "sso", "callback"],
             }
 }
 

@@ -1,0 +1,284 @@
+//! Single sign-on: exchanges a login at the identity provider for an account and a token.
+//!
+//! The provider is asked only at a login. Its accounts therefore have no password, and their tokens
+//! always expire.
+
+use super::display_name;
+use crate::auth::oidc::{AuthorizationRequest, AuthorizationResponse, Identity, RelyingParty};
+use crate::auth::{add_token, new_account, parse_account_name};
+use crate::context::task::BlockingTask;
+use crate::context::{Call, Caller, Outcome, OwnedCall, Result, Server, until_closed};
+use futures::channel::oneshot;
+use hubbub_auth::records::{Account, AclChanges, Role, Token};
+use hubbub_auth::{new_token, token_id_and_hash};
+use hubbub_hub::{Client, Timestamp, TurnContext};
+use hubbub_runtime::logging::audit::{self, Actor};
+use hubbub_shared::names::{ClientName, fold_case, quote};
+use hubbub_shared::protocol::command::{Command, MAX_ARGS};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::{Reply, TokenReply};
+use hubbub_shared::{Op, clock};
+use std::sync::Arc;
+use unicode_normalization::UnicodeNormalization;
+
+/// The lifetime of a login, in milliseconds.
+const LOGIN_MS: i64 = 86_400_000;
+/// The lifetime of a login that stays. It bounds how long a person outlives their removal at the
+/// provider.
+const LONG_LOGIN_MS: i64 = 30 * LOGIN_MS;
+/// Maximum length of a name from the provider. It leaves room for a number of six digits.
+const MAX_NAME_CHARS: usize = 26;
+
+impl Server {
+    /// Returns the issuer of the identity provider, if single sign-on is configured.
+    pub fn sso_issuer(&self) -> Option<&str> {
+        Some(&self.relying_party.as_ref()?.config.issuer)
+    }
+
+    /// Starts a login that returns to `redirect_uri`. Stores nothing. Fails with `no-responders` if
+    /// the provider is unusable.
+    pub async fn start_sso(
+        &self,
+        client: &Arc<Client>,
+        redirect_uri: String,
+    ) -> Result<AuthorizationRequest> {
+        self.ask_provider(client, move |party| party.authorize(&redirect_uri))
+            .await
+            .inspect_err(|error| audit::login_failed(client, "sso", None, error))
+    }
+
+    fn relying_party(&self) -> Result<&Arc<RelyingParty>> {
+        self.relying_party.as_ref().ok_or_else(|| {
+            ProtocolError::bad_argument("single sign-on is not set up; it needs --oidc-issuer")
+        })
+    }
+
+    /// Runs `work` on the threads for the provider, which serve addresses in turn.
+    async fn ask_provider<T: Send + 'static>(
+        &self,
+        client: &Arc<Client>,
+        work: impl FnOnce(&RelyingParty) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.require_shared_database()?;
+        let party = self.relying_party()?.clone();
+        let (sender, output) = oneshot::channel();
+        let _task = BlockingTask::start(&self.sso_pool, client, move || {
+            let _ = sender.send(work(&party));
+        })?;
+        match until_closed(client, output).await {
+            Some(Ok(output)) => output,
+            _ => Err(ProtocolError::new(Code::Internal, "the login was canceled")),
+        }
+    }
+}
+
+/// Finishes a login that [`Server::start_sso`] has started on any server, and replies with a token.
+/// Fails with `not-allowed` if the person may not log in.
+pub fn finish_sso(
+    server: &Arc<Server>,
+    caller: &mut Caller,
+    turn: &mut TurnContext,
+    response: AuthorizationResponse,
+    redirect_uri: String,
+) -> Result<Outcome> {
+    let client = caller.client()?.clone();
+    let call = Call {
+        server,
+        caller,
+        command: &Command {
+            spec: Op::Login.spec(),
+            id: None,
+            values: [None; MAX_ARGS],
+        },
+        turn,
+    };
+    call.spawn(|call| async move {
+        log_in(call, response, redirect_uri)
+            .await
+            .inspect(|_| audit::login_succeeded("sso"))
+            .inspect_err(|error| audit::login_failed(&client, "sso", None, error))
+    })
+}
+
+async fn log_in(
+    call: Arc<OwnedCall>,
+    response: AuthorizationResponse,
+    redirect_uri: String,
+) -> Result<Reply> {
+    let server = &call.server;
+    let client = call.caller.client()?;
+    let lifetime_ms = if response.stay_logged_in {
+        LONG_LOGIN_MS
+    } else {
+        LOGIN_MS
+    };
+    let identify = server.ask_provider(client, move |party| {
+        party.identify(&response, &redirect_uri)
+    });
+    let identity = server.passwords.throttle_sso(client, identify).await?;
+    let person = Person::admit(server, identity)?;
+
+    let now_ms = clock::unix_ms();
+    let expires_ms = now_ms + lifetime_ms;
+    let secret = new_token()?;
+    let (id, hash) = token_id_and_hash(&secret);
+    let actor = Actor {
+        id: "$sso".to_owned(),
+        ..call.caller.actor()
+    };
+    let token_id = id.clone();
+    let commit = call.change_acl_as(actor, move |call, cache, changes| {
+        let account = person.plan(&call.server, now_ms, changes)?;
+        let token = Token {
+            account: account.name.clone(),
+            hash: hash.clone(),
+            label: "single sign-on".to_owned(),
+            expires_ms: Some(expires_ms),
+            restrictions: None,
+            serial: account.serial,
+            // This makes it a session, like the token that a password is exchanged for.
+            issued_by: account.password_principal(),
+            logged_out: false,
+            created_ms: now_ms,
+        };
+        add_token(cache, &token_id, token, changes)
+    });
+    commit.await?;
+
+    let account = server
+        .access
+        .cache()
+        .token(&id)
+        .map(|it| it.account.clone());
+    let revoked = || ProtocolError::new(Code::NotAllowed, "your token was revoked");
+    Ok(Reply::Token(TokenReply {
+        token: secret,
+        id,
+        account: account.ok_or_else(revoked)?,
+        expires_at: Some(Timestamp::from_unix_ms(expires_ms).to_string()),
+    }))
+}
+
+/// A person who may log in.
+struct Person {
+    /// See [`Account::oidc_id`].
+    oidc_id: String,
+    /// Whether the person is in the admin group, or `None` if there is no such group.
+    is_admin: Option<bool>,
+    /// The names for a new account, best first.
+    names: Vec<ClientName>,
+    display_name: Option<String>,
+}
+
+impl Person {
+    /// Fails with `not-allowed` unless the groups of `identity` permit a login.
+    fn admit(server: &Server, identity: Identity) -> Result<Person> {
+        let config = &server.relying_party()?.config;
+        let is_in = |group: &str| identity.has(&config.groups_claim, group);
+        let is_admin = config.admin_group.as_deref().map(is_in);
+        if let Some(group) = &config.member_group
+            && !is_in(group)
+            && is_admin != Some(true)
+        {
+            let message = format!(
+                "only the group {} may log in, and your claim {} does not name it; ask an admin",
+                quote(group),
+                quote(&config.groups_claim)
+            );
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+
+        let is_allowed = |name: &str| server.check_not_system_name(name).is_ok();
+        let names = candidate_names(&identity)
+            .filter(|name| is_allowed(name))
+            .filter_map(|name| parse_account_name(&name).ok())
+            .collect();
+        let display_name = display_name::parse(identity.text("name").unwrap_or_default());
+        Ok(Person {
+            oidc_id: identity.id,
+            is_admin,
+            names,
+            display_name: display_name.ok().flatten().filter(|name| is_allowed(name)),
+        })
+    }
+
+    /// Returns the person's account, and records its creation or its new role.
+    fn plan(&self, server: &Server, now_ms: i64, changes: &mut AclChanges) -> Result<Account> {
+        let cache = server.access.cache();
+        let existing = cache
+            .accounts()
+            .find(|account| account.oidc_id.as_ref() == Some(&self.oidc_id));
+        let mut account = match existing {
+            Some(account) => account.clone(),
+            None => self.plan_new(server, now_ms, changes)?,
+        };
+        cache.check_not_banned(&account.name, now_ms)?;
+
+        // A login does not widen an account that an admin has limited to its rules.
+        account.role = match (self.is_admin, account.role) {
+            (Some(true), _) => Role::Admin,
+            (Some(false), Role::Admin) => Role::Member,
+            (_, role) => role,
+        };
+        if account.role != Role::Admin && cache.accounts().next().is_none() {
+            let message = "the first account must be an admin; log in after an admin has";
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+        if existing != Some(&account) {
+            let key = fold_case(&account.name).into();
+            changes.accounts.insert(key, Some(account.clone()));
+        }
+        Ok(account)
+    }
+
+    /// Returns a member whose name neither is nor resembles that of a present or former account, and
+    /// records its name and its first conversations.
+    fn plan_new(&self, server: &Server, now_ms: i64, changes: &mut AclChanges) -> Result<Account> {
+        let cache = server.access.cache();
+        let is_distinct = |name: &str| cache.check_not_confusable(name, None).is_ok();
+        let account = self
+            .names
+            .iter()
+            .filter(|name| server.access.check_name(name, None).is_ok())
+            .filter(|name| is_distinct(name.as_str()))
+            .find_map(|name| new_account(&cache, name.as_str(), now_ms).ok())
+            .ok_or_else(|| ProtocolError::new(Code::NameTaken, "found no free name; try again"))?;
+
+        let key = String::from(fold_case(&account.name));
+        for channel in &server.invitation_defaults.channels {
+            if cache.private_channel(channel).is_none() {
+                changes.followed.insert((key.clone(), channel.clone()));
+            }
+        }
+        changes.names.insert(key, None);
+        Ok(Account {
+            role: Role::Member,
+            oidc_id: Some(self.oidc_id.clone()),
+            display_name: self.display_name.clone().filter(|name| is_distinct(name)),
+            ..account
+        })
+    }
+}
+
+/// Returns names such as `ann.lee`, `annlee` and `annlee2`. The later ones have no punctuation,
+/// because the account `ann` reserves `ann.lee`.
+fn candidate_names(identity: &Identity) -> impl Iterator<Item = String> {
+    let is_allowed = |c: &char| c.is_ascii_alphanumeric() || "._-".contains(*c);
+    let to_name = |text: &str| {
+        let local_part = text.nfkd().take_while(|c| *c != '@');
+        let name: String = local_part.filter(is_allowed).take(MAX_NAME_CHARS).collect();
+        name.trim_matches(['.', '_', '-']).to_ascii_lowercase()
+    };
+    let preferred = ["preferred_username", "email", "name"]
+        .into_iter()
+        .filter_map(|claim| identity.text(claim).map(to_name))
+        .find(|name| !name.is_empty())
+        .unwrap_or_else(|| "user".to_owned());
+
+    let plain = preferred.replace(['.', '_', '-'], "");
+    let random = std::iter::repeat_with(|| fastrand::u32(10..1_000_000));
+    let numbers = (2..10).chain(random.take(4));
+    [preferred, plain.clone()]
+        .into_iter()
+        .chain(numbers.map(move |number| format!("{plain}{number}")))
+}

@@ -1,0 +1,44 @@
+//! The endpoints under `/v1/sso`, through which the web client logs in with OpenID Connect.
+
+use crate::error::HttpError;
+use crate::request::HttpRequest;
+use crate::response::{self, Response, ResponseExt};
+use crate::session::HttpSession;
+use crate::web;
+use hyper::header;
+use serde_json::json;
+
+impl HttpSession {
+    /// Routes a request. `path` is what follows `/v1/sso`.
+    pub(super) async fn route_sso(
+        &mut self,
+        path: &[&str],
+        request: &HttpRequest<'_>,
+        body: &[u8],
+    ) -> Result<Response, HttpError> {
+        let not_found = || HttpError::new(40401, "page not found");
+        let server = &self.shared.server;
+        let redirect_uri = format!("{}/v1/sso/callback", self.base_url(request));
+        let response = match (request.method, path) {
+            ("GET", []) => response::json(&json!({"issuer": server.sso_issuer()})),
+            ("POST", ["start"]) => {
+                response::json(&server.start_sso(&self.client, redirect_uri).await?)
+            }
+            // The web client reads the code from its URL, and posts it with the secret it has kept.
+            ("GET", ["callback"]) => web::respond("index.html", request)
+                .await
+                .ok_or_else(not_found)?,
+            ("POST", ["finish"]) => {
+                let response = serde_json::from_slice(body).map_err(|_| {
+                    HttpError::new(40024, "expected JSON with a code, a state and a verifier")
+                })?;
+                let finished = self.execute(None, |server, caller, turn| {
+                    hubbub_core::finish_sso(server, caller, turn, response, redirect_uri)
+                });
+                finished.await?
+            }
+            _ => return Err(not_found()),
+        };
+        Ok(response.with_header(header::CACHE_CONTROL, "no-store"))
+    }
+}

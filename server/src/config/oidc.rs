@@ -1,0 +1,54 @@
+//! The options of single sign-on.
+
+use super::Resolver;
+use hubbub_core::{OidcConfig, check_oidc_url};
+
+impl Resolver {
+    /// Returns `None` unless an identity provider is configured.
+    pub(super) fn oidc(&mut self) -> Option<OidcConfig> {
+        let issuer = self.resolve(
+            "oidc-issuer",
+            None,
+            |text| check_oidc_url(text).map(|()| Some(text.to_owned())),
+            |url: &Option<String>| url.as_deref().unwrap_or("none").to_owned(),
+        );
+        let client_id = self.oidc_text("oidc-client-id", None);
+        let client_secret = self.oidc_text("oidc-client-secret", None);
+        let admin_group = self.oidc_text("oidc-admin-group", None);
+        let member_group = self.oidc_text("oidc-member-group", None);
+        let groups_claim = self.oidc_text("oidc-groups-claim", Some("groups"));
+
+        let issuer = issuer?;
+        if !self.is_set("oidc-client-id") || !self.is_set("oidc-client-secret") {
+            let message = "requires --oidc-client-id and --oidc-client-secret, from the provider";
+            self.reject("oidc-issuer", message.to_owned());
+        }
+        Some(OidcConfig {
+            issuer,
+            client_id: client_id?,
+            client_secret: client_secret?,
+            admin_group,
+            member_group,
+            groups_claim: groups_claim?,
+        })
+    }
+
+    /// Resolves an option that requires `--oidc-issuer`.
+    fn oidc_text(&mut self, name: &'static str, default: Option<&str>) -> Option<String> {
+        let has_issuer = self.is_set("oidc-issuer");
+        let parse = |text: &str| {
+            if !has_issuer {
+                Err("requires --oidc-issuer".to_owned())
+            } else if text.is_empty() {
+                Err("must not be empty".to_owned())
+            } else {
+                Ok(Some(text.to_owned()))
+            }
+        };
+        let display = |value: &Option<String>| match value {
+            Some(_) if name == "oidc-client-secret" => "(set)".to_owned(),
+            value => value.as_deref().unwrap_or("none").to_owned(),
+        };
+        self.resolve(name, default.map(str::to_owned), parse, display)
+    }
+}

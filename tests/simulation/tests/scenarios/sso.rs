@@ -1,0 +1,458 @@
+//! Single sign-on, with an identity provider whose answers the tests forge.
+
+use crate::fixture::{Fixture, device, text};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+use hubbub_shared::clock;
+use hubbub_simulation::{DAY, DatabaseFault, Hub, MINUTE, Receiver, World, simulate};
+use hubbub_tests::Encoding;
+use hubbub_tests::client::http::Response;
+use hubbub_tests::environment::receiver::Response::{Hold, Status};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::HashMap;
+
+simulate!(
+    login_finishes_on_another_server,
+    invalid_id_tokens_are_refused,
+    code_works_only_in_the_login_that_requested_it,
+    rotated_key_applies_at_once,
+    role_follows_the_groups_at_each_login,
+    people_are_matched_by_issuer_and_subject,
+    credentials_expire_but_paging_needs_no_provider,
+    unusable_provider_is_reported,
+);
+
+const ISSUER: &str = "https://id.example.org";
+const DISCOVERY: &str = ".well-known/openid-configuration";
+
+struct Provider {
+    issuer: &'static str,
+    key: EncodingKey,
+    key_id: &'static str,
+}
+
+/// A login that a browser has started.
+struct Login {
+    /// The parameters of the authorization request.
+    query: HashMap<String, String>,
+    verifier: String,
+}
+
+impl Provider {
+    /// Generates a key, and publishes it with the provider's metadata.
+    fn publish(issuer: &'static str, key_id: &'static str) -> Provider {
+        let provider = Provider {
+            issuer,
+            key: new_key(),
+            key_id,
+        };
+        let mut jwk = json!(Jwk::from_encoding_key(&provider.key, Algorithm::ES256).unwrap());
+        jwk["kid"] = key_id.into();
+        let shared = json!({"kty": "oct", "kid": key_id, "k": "c2hhcmVk"});
+        let keys = json!({"keys": [{"kid": 7}, shared, jwk]});
+        Receiver.set_body("keys", &keys.to_string());
+        Receiver.set_body(DISCOVERY, &provider.metadata().to_string());
+        provider
+    }
+
+    fn metadata(&self) -> Value {
+        let url = |path| format!("{}/{path}", self.issuer);
+        json!({
+            "issuer": self.issuer,
+            "authorization_endpoint": url("authorize?tenant=1"),
+            "token_endpoint": url("token"),
+            "jwks_uri": url("keys"),
+            "userinfo_endpoint": url("userinfo"),
+            "scopes_supported": ["openid", "profile", "groups"],
+        })
+    }
+
+    fn hub(&self, world: &World, name: &str, args: &[&str]) -> Hub {
+        let builder = world.hub_named(name).args(["--oidc-issuer", self.issuer]);
+        let client = ["--oidc-client-id=hubbub", "--oidc-client-secret=a:b c"];
+        builder.args(client).args(args.iter().copied()).start()
+    }
+
+    /// Returns the claims of a valid ID token.
+    fn claims(&self, login: &Login, subject: &str) -> Value {
+        json!({
+            "iss": self.issuer,
+            "aud": "hubbub",
+            "sub": subject,
+            "exp": clock::unix_ms() / 1000 + 600,
+            "nonce": login.query["nonce"],
+        })
+    }
+
+    fn sign(&self, claims: &Value) -> String {
+        self.sign_with(Algorithm::ES256, &self.key, claims)
+    }
+
+    fn sign_with(&self, algorithm: Algorithm, key: &EncodingKey, claims: &Value) -> String {
+        let mut header = Header::new(algorithm);
+        header.kid = Some(self.key_id.to_owned());
+        jsonwebtoken::encode(&header, claims, key).unwrap()
+    }
+
+    /// Logs in the person whom `user_info` describes.
+    fn log_in(&self, hub: &Hub, user_info: Value) -> Response {
+        let login = Login::start(hub);
+        let token = self.sign(&self.claims(&login, &text(&user_info["sub"])));
+        login.finish(hub, &token, &user_info)
+    }
+}
+
+impl Login {
+    fn start(hub: &Hub) -> Login {
+        let reply = hub.http("POST /v1/sso/start", &[], "").ok();
+        let url = text(&reply["url"]);
+        Login {
+            query: parse_form(url.split_once('?').unwrap().1.as_bytes()),
+            verifier: text(&reply["verifier"]),
+        }
+    }
+
+    /// Presents a code for which the provider returns `id_token`.
+    fn finish(&self, hub: &Hub, id_token: &str, user_info: &Value) -> Response {
+        let tokens = json!({"id_token": id_token, "access_token": "access"});
+        Receiver.set_body("token", &tokens.to_string());
+        Receiver.set_body("userinfo", &user_info.to_string());
+        let body = json!({
+            "code": "code",
+            "state": self.query["state"],
+            "verifier": self.verifier,
+            "stay_logged_in": true,
+        });
+        hub.http("POST /v1/sso/finish", &[], body.to_string())
+    }
+}
+
+fn new_key() -> EncodingKey {
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+    EncodingKey::from_ec_der(&pair.unwrap().serialize_der())
+}
+
+fn parse_form(form: &[u8]) -> HashMap<String, String> {
+    form_urlencoded::parse(form).into_owned().collect()
+}
+
+fn add_admin(hub: &Hub) {
+    hub.operator().call("account add root role=admin").ok();
+}
+
+fn ann() -> Value {
+    json!({"sub": "1", "preferred_username": "ann", "name": "Ann Lee"})
+}
+
+#[track_caller]
+fn assert_fails(response: &Response, status: u32, reason: &str) {
+    assert!(
+        response.status == status && response.body.contains(reason),
+        "expected {status} {reason}: {response:?}"
+    );
+}
+
+fn login_finishes_on_another_server(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let alpha = provider.hub(world, "alpha", &[]);
+    let beta = provider.hub(world, "beta", &[]);
+    let anonymous = alpha.client(Encoding::Json).call("subscribe general");
+    assert_eq!(anonymous.code(), "not-allowed");
+    let guess = alpha.http("GET /v1/account", &["Authorization: Bearer tk_guess"], "");
+    assert_eq!(guess.status, 401);
+
+    let login = Login::start(&alpha);
+    assert_ne!(Login::start(&alpha).verifier, login.verifier);
+    assert_eq!(Receiver.take(DISCOVERY).len(), 1);
+    assert_eq!(login.query["scope"], "openid profile groups");
+    assert_eq!(login.query["tenant"], "1");
+    assert!(!login.query.values().any(|it| it.contains(&login.verifier)));
+    alpha.kill();
+
+    let token = provider.sign(&provider.claims(&login, "1"));
+    assert_fails(
+        &login.finish(&beta, &token, &ann()),
+        403,
+        "must be an admin",
+    );
+    add_admin(&beta);
+    let reply = login.finish(&beta, &token, &ann()).ok();
+    let request = Receiver.next("token");
+    let form = parse_form(&request.body);
+    let challenge = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&form["code_verifier"]));
+    assert_eq!(challenge, login.query["code_challenge"]);
+    assert_eq!(
+        form["redirect_uri"],
+        "http://localhost:7411/v1/sso/callback"
+    );
+    let credentials = BASE64_STANDARD.encode("hubbub:a%3Ab+c");
+    assert_eq!(
+        request.headers["authorization"],
+        format!("Basic {credentials}")
+    );
+
+    beta.kill();
+    let f = Fixture::new(provider.hub(world, "alpha", &[]));
+    let mut client = f.login(&text(&reply["token"]));
+    client.call("publish general hello").ok();
+    let person = client.call("people ann").json()["people"][0].clone();
+    assert_eq!(person["display_name"], "Ann Lee");
+    assert!(person["bot"] != true && person["admin"] != true, "{person}");
+    let conversations = client.call("conversations").json().to_string();
+    assert!(conversations.contains("\"general\""), "{conversations}");
+    assert_eq!(provider.log_in(&f.hub, ann()).ok()["account"], "ann");
+}
+
+fn invalid_id_tokens_are_refused(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let hub = provider.hub(world, "alpha", &[]);
+    add_admin(&hub);
+    let login = Login::start(&hub);
+    let valid = provider.claims(&login, "1");
+    let now_s = clock::unix_ms() / 1000;
+
+    for (claim, value, reason) in [
+        ("aud", json!("other"), "InvalidAudience"),
+        ("aud", json!([]), "InvalidAudience"),
+        ("aud", json!(["hubbub", "other"]), "another client"),
+        ("aud", Value::Null, "claim: aud"),
+        ("azp", json!("other"), "another client"),
+        ("iss", json!("https://evil.example"), "InvalidIssuer"),
+        ("iss", Value::Null, "claim: iss"),
+        ("nonce", json!("other"), "nonce"),
+        ("nonce", Value::Null, "nonce"),
+        ("exp", json!(now_s - 61), "expired"),
+        ("exp", Value::Null, "claim: exp"),
+        ("nbf", json!(now_s + 300), "not valid yet"),
+        ("sub", json!(""), "invalid subject"),
+        ("sub", json!("2"), "another subject"),
+        ("sub", Value::Null, "claim: sub"),
+    ] {
+        let mut claims = valid.clone();
+        claims[claim] = value;
+        claims
+            .as_object_mut()
+            .unwrap()
+            .retain(|_, it| !it.is_null());
+        let response = login.finish(&hub, &provider.sign(&claims), &ann());
+        assert_fails(&response, 403, reason);
+    }
+
+    world.fast_forward(5 * MINUTE);
+    let signed = provider.sign(&valid);
+    let (unsigned, _) = signed.rsplit_once('.').unwrap();
+    let (_, payload) = unsigned.split_once('.').unwrap();
+    let none = BASE64_URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
+    let hmac = |secret: &[u8]| {
+        let key = EncodingKey::from_secret(secret).unwrap();
+        provider.sign_with(Algorithm::HS256, &key, &valid)
+    };
+    let forged = provider.sign_with(Algorithm::ES256, &new_key(), &valid);
+    for (token, reason) in [
+        (forged, "InvalidSignature"),
+        (format!("{unsigned}."), "InvalidSignature"),
+        (format!("{none}.{payload}."), "needs a signature"),
+        // With a published key, and with the client secret.
+        (hmac(b"shared"), "needs a signature"),
+        (hmac(b"a:b c"), "needs a signature"),
+    ] {
+        assert_fails(&login.finish(&hub, &token, &ann()), 403, reason);
+    }
+
+    assert_eq!(world.sql("SELECT key FROM account_name"), ["root"]);
+    login.finish(&hub, &signed, &ann()).ok();
+}
+
+fn code_works_only_in_the_login_that_requested_it(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let hub = provider.hub(world, "alpha", &[]);
+    add_admin(&hub);
+    let victim = Login::start(&hub);
+    let attacker = Login::start(&hub);
+    let token = provider.sign(&provider.claims(&victim, "1"));
+
+    let foreign = Login {
+        query: victim.query.clone(),
+        verifier: attacker.verifier.clone(),
+    };
+    assert_fails(&foreign.finish(&hub, &token, &ann()), 403, "elsewhere");
+    assert!(Receiver.take("token").is_empty());
+
+    // This provider ignores PKCE, and accepts a code more than once.
+    victim.finish(&hub, &token, &ann()).ok();
+    assert_fails(&attacker.finish(&hub, &token, &ann()), 403, "nonce");
+
+    // Further failures stop reaching the provider.
+    let statuses: Vec<_> = (0..40)
+        .map(|_| attacker.finish(&hub, &token, &ann()).status)
+        .collect();
+    assert_eq!(statuses.last(), Some(&429));
+    assert!(Receiver.take("token").len() < 25);
+    world.fast_forward(2 * MINUTE);
+    provider.log_in(&hub, ann()).ok();
+}
+
+fn rotated_key_applies_at_once(world: &World) {
+    let old = Provider::publish(ISSUER, "a");
+    let hub = old.hub(world, "alpha", &[]);
+    add_admin(&hub);
+    old.log_in(&hub, ann()).ok();
+
+    let new = Provider::publish(ISSUER, "b");
+    new.log_in(&hub, ann()).ok();
+    assert_fails(
+        &old.log_in(&hub, ann()),
+        403,
+        "not in the provider's key set",
+    );
+}
+
+fn role_follows_the_groups_at_each_login(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let groups = [
+        "--oidc-admin-group=ops",
+        "--oidc-member-group=staff",
+        "--oidc-groups-claim=roles",
+    ];
+    let mut f = Fixture::new(provider.hub(world, "alpha", &groups));
+    let log_in = |hub: &Hub, roles: Value| {
+        let user_info = json!({"sub": "1", "name": "Ann", "roles": roles, "groups": ["ops"]});
+        provider.log_in(hub, user_info)
+    };
+    let role = || world.sql("SELECT role FROM account WHERE key = 'ann'");
+    for roles in [Value::Null, json!(["staffers", "OPS"]), json!("devops")] {
+        assert_fails(&log_in(&f.hub, roles), 403, "staff");
+    }
+    assert!(role().is_empty());
+
+    let mut admin = f.login(&text(&log_in(&f.hub, json!("ops")).ok()["token"]));
+    admin.call("account add ci").ok();
+    let issued = text(&admin.call("token create ci").json()["token"]);
+    f.login(&issued);
+
+    // The demotion applies to her other logins, and revokes what she has issued as an admin.
+    log_in(&f.hub, json!(["staff"])).ok();
+    assert_eq!(role(), ["member"]);
+    assert_eq!(admin.call("account add eve").code(), "not-allowed");
+    let revoked = f
+        .hub
+        .client(Encoding::Json)
+        .call(&format!("login {issued}"));
+    assert_eq!(revoked.code(), "not-allowed");
+
+    f.run("account add root role=admin");
+    f.run("account change ann role=user");
+    log_in(&f.hub, json!(["staff"])).ok();
+    assert_eq!(role(), ["user"]);
+    log_in(&f.hub, json!(["staff", "ops"])).ok();
+    assert_eq!(role(), ["admin"]);
+}
+
+fn people_are_matched_by_issuer_and_subject(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let mut f = Fixture::new(provider.hub(world, "alpha", &[]));
+    f.run("account add ann role=admin");
+    let account = |provider: &Provider, hub: &Hub, subject: &str, name: &str| {
+        let user_info = json!({"sub": subject, "email": name, "name": "Ann"});
+        text(&provider.log_in(hub, user_info).ok()["account"])
+    };
+    for (subject, name, expected) in [
+        ("1", "ann@example.org", "ann2"),
+        ("2", "ANN", "ann3"),
+        ("1", "renamed", "ann2"),
+        ("3", "ann.lee@example.org", "annlee"),
+        ("4", "Zoë.Müller", "zoe.muller"),
+        ("5", "operator", "operator2"),
+        ("6", "everyone", "everyone2"),
+        ("7", "王", "ann4"),
+    ] {
+        assert_eq!(account(&provider, &f.hub, subject, name), expected);
+    }
+    let impostors = "SELECT key FROM account WHERE role = 'admin' OR display_name IS NOT NULL";
+    assert_eq!(world.sql(impostors), ["ann"]);
+
+    f.run("ban ann2");
+    assert_fails(&provider.log_in(&f.hub, ann()), 403, "ann2 is banned");
+    f.run("account delete ann3");
+    assert_eq!(account(&provider, &f.hub, "2", "ann"), "ann5");
+
+    f.hub.kill();
+    let other = Provider::publish("https://other.example.org", "a");
+    let hub = other.hub(world, "alpha", &[]);
+    assert_eq!(account(&other, &hub, "3", "annlee"), "annlee2");
+}
+
+fn credentials_expire_but_paging_needs_no_provider(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let mut f = Fixture::new(provider.hub(world, "alpha", &["--oidc-admin-group=ops"]));
+    f.run("provider set pushover http://app1@127.0.0.1:8080");
+    let user_info = json!({"sub": "1", "name": "Ann", "groups": ["ops"]});
+    let reply = provider.log_in(&f.hub, user_info).ok();
+    let mut client = f.login(&text(&reply["token"]));
+    for command in ["password correct-horse", "account change ann correct-horse"] {
+        assert_eq!(client.call(command).code(), "not-allowed");
+    }
+    let derived = client.call("token create ann expires=900d").json().clone();
+    assert_eq!(derived["expires_at"], reply["expires_at"]);
+    let push = device(&Receiver.url("push"));
+    client.call(&format!("contact add {push}")).ok();
+    f.run("contact add person=ann pushover:u123456789abcdefghijklmnopqrst");
+    f.run("policy set ops channels=ops 0s=person:ann");
+
+    for path in [DISCOVERY, "token", "keys", "userinfo"] {
+        Receiver.respond(path, Hold);
+    }
+    world.fast_forward_roughly(29 * DAY);
+    f.login(&text(&reply["token"]));
+    world.fast_forward_roughly(2 * DAY);
+    for token in [&reply["token"], &derived["token"]] {
+        let login = format!("login {}", text(token));
+        let (_, message) = f.hub.client(Encoding::Json).call(&login).error();
+        assert!(message.contains("expired"), "{message}");
+    }
+
+    Receiver.take("push");
+    Receiver.take("1/messages.json");
+    f.run("alert open ops key=disk full");
+    Receiver.next("push");
+    let page = parse_form(&Receiver.next("1/messages.json").body);
+    let link = format!("POST /v1/{}", page["url"].split_once("/v1/").unwrap().1);
+    assert_eq!(f.hub.http(&link, &[], "").status, 200);
+    assert_eq!(f.alert("ops", "disk")["state"], "acked");
+}
+
+fn unusable_provider_is_reported(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let hub = provider.hub(world, "alpha", &[]);
+    add_admin(&hub);
+    let start = || hub.http("POST /v1/sso/start", &[], "");
+    for (field, value, reason) in [
+        ("issuer", format!("{ISSUER}/"), "--oidc-issuer"),
+        ("authorization_endpoint", "javascript:1".into(), "HTTPS"),
+        ("jwks_uri", "http://id.example.org/keys".into(), "HTTPS"),
+        ("padding", "x".repeat(300_000), "limit"),
+    ] {
+        let mut metadata = provider.metadata();
+        metadata[field] = value.into();
+        Receiver.set_body(DISCOVERY, &metadata.to_string());
+        assert_fails(&start(), 503, reason);
+    }
+
+    let mut metadata = provider.metadata();
+    metadata["token_endpoint_auth_methods_supported"] = json!(["client_secret_post"]);
+    Receiver.set_body(DISCOVERY, &metadata.to_string());
+    // Without the user info, the groups would be unknown.
+    Receiver.respond("userinfo", Status(500));
+    assert_fails(&provider.log_in(&hub, ann()), 503, "user info: 500");
+    let form = parse_form(&Receiver.next("token").body);
+    assert_eq!(form["client_secret"], "a:b c");
+    Receiver.respond("userinfo", Status(200));
+
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    assert_eq!(provider.log_in(&hub, ann()).status, 507);
+    world.set_database_fault(None);
+    world.fast_forward(MINUTE);
+    assert_eq!(provider.log_in(&hub, ann()).ok()["account"], "ann");
+}
