@@ -18,6 +18,7 @@ import { SearchController } from "./controllers/search.js";
 import { SessionController } from "./controllers/session.js";
 import { SignupController } from "./controllers/signup.js";
 import { SlashCommandController } from "./controllers/slash-commands.js";
+import { SsoController } from "./controllers/sso.js";
 import { SubscriptionController } from "./controllers/subscriptions.js";
 import { SyncController } from "./controllers/sync.js";
 import { loadSnapshot } from "./storage.js";
@@ -27,7 +28,9 @@ import { Store } from "./store.js";
  * The controller methods that views may call.
  * @typedef {object} Actions
  * @property {Pick<SessionController,
- *   "logIn" | "logOut" | "promptLogin" | "rename" | "changePassword" | "setPreferences">} session
+ *   "logIn" | "logOut" | "promptLogin" | "rename" | "changePassword" | "setPreferences"
+ *   | "createOwnToken">} session
+ * @property {Pick<SsoController, "findProvider" | "start">} sso
  * @property {Pick<NavigationController,
  *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "openMessage" | "leave"
  *   | "toggleExpanded" | "markSeen" | "markAllRead">} navigation
@@ -105,6 +108,7 @@ export function createApp(isScrolledToEnd) {
     beforeLogOut: () => device.disable(),
     afterPasswordChange: () => device.renew({ mayRecreate: true }),
   });
+  const sso = new SsoController(store, session);
   const people = new PeopleController(store, connection);
   const channels = new ChannelController(store, connection, navigation);
   const signup = new SignupController(store, session, navigation);
@@ -121,6 +125,7 @@ export function createApp(isScrolledToEnd) {
   });
 
   function start() {
+    const ssoLogin = sso.finish();
     session.start();
     people.start();
     search.start();
@@ -148,11 +153,12 @@ export function createApp(isScrolledToEnd) {
     for (const message of snapshot.unsent) messages.resend(message);
     navigation.route();
     device.start();
-    connection.connect();
+    if (!ssoLogin) connection.connect();
   }
 
   const actions = {
     session,
+    sso,
     navigation,
     history,
     search,

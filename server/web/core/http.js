@@ -15,21 +15,28 @@ export class HttpError extends Error {
 }
 
 /**
- * Creates an account or, given only a token, checks the invitation. It does not use the WebSocket,
- * which is closed while a login is required. Throws an {@link HttpError} if the hub refuses.
- * @param {SignupArgs} args
+ * Sends an anonymous request, as a POST if there are `args`, and returns the reply. It does not use
+ * the WebSocket, which is closed while a login is required. Throws an {@link HttpError} if the hub
+ * refuses.
+ * @param {string} path
+ * @param {object} [args]
  */
-export async function signUp(args) {
+export async function requestJson(path, args) {
   // Without `omit`, a 401 response could open the browser's own password prompt.
   /** @type {RequestInit} */
-  const init = { method: "POST", credentials: "omit", body: JSON.stringify(args) };
-  const response = await fetch("/v1/signup", init).catch(() => null);
+  const init = { method: args ? "POST" : "GET", credentials: "omit", body: JSON.stringify(args) };
+  const response = await fetch(path, init).catch(() => null);
   if (!response) throw new Error("the hub is unreachable");
-  if (response.ok) return;
-  /** @type {{ error?: string }} */
   const reply = await response.json().catch(() => ({}));
+  if (response.ok) return reply;
   throw new HttpError(response.status, reply.error ?? `HTTP status ${response.status}`);
 }
+
+/**
+ * Creates an account or, given only a token, checks the invitation.
+ * @param {SignupArgs} args
+ */
+export const signUp = (args) => requestJson("/v1/signup", args);
 
 /**
  * Uploads a file and returns the value for its `attachment` header.

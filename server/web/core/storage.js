@@ -16,7 +16,7 @@
  * @typedef {object} SavedSession
  * @property {string} [name] The client name.
  * @property {string} [token] Present only if the user chose to stay logged in.
- * @property {number} [expiresAt] When the token of a password login expires, in Unix milliseconds.
+ * @property {number} [expiresAt] When the token of the login expires, in Unix milliseconds.
  * @property {string} [currentKey] The key of the open conversation.
  * @property {string} [owner] The identity that the saved conversations belong to.
  * @property {string} [author] The identity that was last online, and so wrote the queued messages.

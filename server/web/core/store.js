@@ -30,7 +30,8 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {User} user
  * @property {boolean} isAdmin
  * @property {boolean} hasToken Whether the session is authenticated with a token.
- * @property {number | null} loginExpiresAt When the token of a password login expires, in Unix
+ * @property {boolean} hasPassword False for an account of single sign-on or of a program.
+ * @property {number | null} loginExpiresAt When the token of the current login expires, in Unix
  *   milliseconds.
  * @property {string[] | null} serverAddresses `null` until the first handshake.
  * @property {Preferences} preferences
@@ -57,7 +58,7 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {DeliveryData} delivery
  * @property {DeviceState} device
  */
-/** @typedef {"general" | "shortcuts" | "password"} SettingsPanel */
+/** @typedef {"general" | "shortcuts" | "password" | "token"} SettingsPanel */
 /**
  * The store's events and their arguments. Listeners run synchronously.
  * @typedef {object} Events
@@ -124,6 +125,7 @@ export class Store {
       user,
       isAdmin: false,
       hasToken: false,
+      hasPassword: true,
       loginExpiresAt: session.expiresAt ?? null,
       serverAddresses: null,
       preferences,

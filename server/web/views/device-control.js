@@ -122,8 +122,8 @@ export class DeviceControl {
       "p",
       {},
       `Your login expires ${formatRelative(expiresAt)}. Notifications continue after that, but ` +
-        "opening one asks for your password. ",
-      linkButton("Log in for 90 days", logIn),
+        "opening one asks you to log in. ",
+      linkButton(`Log in for ${this.#state.hasPassword ? 90 : 30} days`, logIn),
     );
   }
 }

@@ -1,12 +1,14 @@
-// The login form, which accepts an account name and password, or a token.
+// The login form, which accepts an account name and password or a token, and offers single sign-on.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Composer } from "./composer/composer.js" */
 
 import { $, onSubmit, query } from "../lib/dom.js";
+import { errorMessage } from "../lib/format.js";
 
 export class LoginForm {
   #state;
+  #sso;
   #composer;
   #page = $(".login");
   #form = query(".login form", HTMLFormElement);
@@ -21,6 +23,7 @@ export class LoginForm {
    */
   constructor({ state, actions, on }, composer) {
     this.#state = state;
+    this.#sso = actions.sso;
     this.#composer = composer;
     $(".login h1").textContent = location.hostname;
     $("#login-method").onclick = () => this.#setMethod(!this.#usesToken);
@@ -30,9 +33,19 @@ export class LoginForm {
     on("sessionEnded", () => document.body.style.setProperty("display", "none"));
     on("hideLogin", () => this.#close());
 
-    onSubmit(this.#form, () => {
+    const savePreferences = () => {
       const stayLoggedIn = query("#stay-logged-in", HTMLInputElement).checked;
       actions.session.setPreferences({ stayLoggedIn });
+    };
+    $("#sso button").onclick = () => {
+      savePreferences();
+      $(".login .error").textContent = "";
+      this.#sso.start().catch((error) => {
+        $(".login .error").textContent = errorMessage(error);
+      });
+    };
+    onSubmit(this.#form, () => {
+      savePreferences();
       actions.session.logIn(
         this.#usesToken
           ? { token: this.#token.value.trim() }
@@ -55,6 +68,15 @@ export class LoginForm {
     this.#name.value ||= this.#state.preferences.lastAccount;
     query("#stay-logged-in", HTMLInputElement).checked ||= this.#state.preferences.stayLoggedIn;
     this.#setMethod(this.#usesToken);
+    // If the hub is unreachable, the form opens again once it is back.
+    this.#offerSso().catch(() => {});
+  }
+
+  async #offerSso() {
+    const provider = await this.#sso.findProvider();
+    $("#sso").hidden = !provider;
+    $("#sso button").textContent = `Log in with ${provider}`;
+    $("#login-submit").classList.toggle("primary", !provider);
   }
 
   #close() {

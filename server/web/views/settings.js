@@ -1,4 +1,4 @@
-// The settings dialog, with panels for general settings, the password and keyboard shortcuts.
+// The settings dialog, with panels for general settings, the password, a token and keyboard shortcuts.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { SettingsPanel } from "../core/store.js" */
@@ -8,6 +8,8 @@ import { isAnonymous } from "../core/names.js";
 import { findPerson } from "../core/people.js";
 import { closeOnBackdropClick, el, linkButton, onSubmit, query, setChildren } from "../lib/dom.js";
 import { errorMessage } from "../lib/format.js";
+import { renderTree } from "../lib/tree.js";
+import { copyable } from "./delivery/controls.js";
 import { DeviceControl } from "./device-control.js";
 import { renderShortcutHelp } from "./shortcuts.js";
 
@@ -45,6 +47,7 @@ export class SettingsDialog {
   open(panel = "general") {
     if (panel === "shortcuts") this.#show("Keyboard shortcuts", renderShortcutHelp());
     else if (panel === "password") this.#show("Password", this.#renderPasswordForm());
+    else if (panel === "token") this.#show("Command line", this.#renderTokenForm());
     else this.#show("Settings", this.#renderGeneralForm());
     if (!this.#dialog.open) this.#dialog.showModal();
     this.render();
@@ -103,6 +106,7 @@ export class SettingsDialog {
         { class: "row" },
         el("a", { href: "/?hub", onclick: () => this.#dialog.close() }, "Dashboard"),
         linkButton("Keyboard shortcuts", () => this.open("shortcuts")),
+        account && linkButton("Use the command line", () => this.open("token")),
       ),
     );
 
@@ -154,13 +158,13 @@ export class SettingsDialog {
   }
 
   #renderAccountRow() {
-    const { user, hasToken, connection } = this.#state;
+    const { user, hasToken, hasPassword, connection } = this.#state;
     const isLoggedIn = Boolean(user.account) || hasToken;
     return el(
       "div",
       { class: "row" },
       user.account ?? "None",
-      user.account && linkButton("Change password", () => this.open("password")),
+      user.account && hasPassword && linkButton("Change password", () => this.open("password")),
       linkButton(isLoggedIn ? "Log out" : "Log in", () => {
         this.#dialog.close();
         if (isLoggedIn) this.#session.logOut();
@@ -170,6 +174,41 @@ export class SettingsDialog {
         !connection.isOnline &&
         el("p", { class: "warning" }, "Logging out while offline does not revoke your token."),
     );
+  }
+
+  #renderTokenForm() {
+    const error = el("p", { class: "error", role: "alert" });
+    const result = el(
+      "div",
+      {},
+      el("button", { class: "button primary", autofocus: true }, "Create a token"),
+    );
+    const command = el("div");
+    renderTree(command, [copyable(`hubbub login ${location.origin} --with-token`)], () => {});
+    const form = el(
+      "form",
+      { class: "token-form" },
+      el(
+        "p",
+        {},
+        "Run this command, and paste a token. It is shown only once, and works until this login ends.",
+      ),
+      command,
+      result,
+      error,
+    );
+
+    onSubmit(form, async () => {
+      try {
+        const { token = "" } = await this.#session.createOwnToken();
+        error.textContent = "";
+        renderTree(result, [copyable(token)], () => {});
+        result.querySelector("button")?.focus();
+      } catch (cause) {
+        error.textContent = errorMessage(cause);
+      }
+    });
+    return form;
   }
 
   #renderPasswordForm() {

@@ -38,6 +38,7 @@ files! {
     "core/controllers/subscriptions.js" "core/controllers/oncall.js" "core/schedules.js"
     "core/channels.js" "core/destinations.js" "core/people.js" "core/controllers/channels.js"
     "core/controllers/people.js" "core/controllers/signup.js"
+    "core/controllers/sso.js"
     "icons/192.png" "icons/512.png" "icons/apple-touch.png" "icons/badge.png" "icons/maskable.png"
     "lib/dom.js" "lib/emoji.js" "lib/format.js" "lib/markdown.js" "lib/sanitize.js" "lib/text.js"
     "lib/ansi.js" "lib/tree.js" "lib/types.js"

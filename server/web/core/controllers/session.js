@@ -91,6 +91,7 @@ export class SessionController {
     if (account) {
       const access = await request("access", { who: account }).catch(() => null);
       state.isAdmin = access?.accounts?.[0]?.role === "admin";
+      state.hasPassword = access?.accounts?.[0]?.password ?? true;
     } else {
       // Only the operator token has no account.
       state.isAdmin = state.hasToken;
@@ -148,15 +149,31 @@ export class SessionController {
   /**
    * Reconnects with new credentials.
    * @param {Credentials} credentials
+   * @param {number} [expiresAt] When the token expires, in Unix milliseconds.
    */
-  logIn(credentials) {
+  logIn(credentials, expiresAt) {
     this.#isLoggingIn = true;
     this.#endReason = "";
     this.#store.credentials = credentials;
     this.#store.savedSession.name = undefined;
-    this.#setExpiry(undefined);
+    this.#setExpiry(expiresAt);
     if (credentials.token) this.#saveToken(credentials.token);
     this.#connection.connect();
+  }
+
+  /**
+   * Connects with the previous credentials, if any, and shows why a login has failed.
+   * @param {string} error
+   */
+  connectAfter(error) {
+    this.#endReason = error;
+    this.#connection.connect();
+  }
+
+  /** Creates a token for the command line, which ends with this login. */
+  createOwnToken() {
+    const of = this.#store.state.user.account;
+    return this.#connection.request("token", { action: "create", of, label: "command line" });
   }
 
   /** Keeps the current token after the tab closes. This does not extend the token's lifetime. */
