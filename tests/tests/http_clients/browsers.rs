@@ -6,10 +6,10 @@ use hubbub_tests::{Encoding, Hub, Program, hub, wait};
 use std::path::Path;
 use std::process::Command;
 
-const AXE: &str = "node/node_modules/axe-core/axe.min.js";
+pub(super) const AXE: &str = "node/node_modules/axe-core/axe.min.js";
 
 /// Returns a command that runs the Python script at `path`, which drives Chromium.
-fn browser_script(path: &Path) -> Command {
+pub(super) fn browser_script(path: &Path) -> Command {
     let chromium = program("chromium");
     let mut python = program("python/bin/python");
     python
@@ -21,7 +21,7 @@ fn browser_script(path: &Path) -> Command {
 
 /// Collects the output of a long-running program. The timeout applies to each line, not to the
 /// whole run.
-fn collect_lines(mut program: Program) -> Vec<String> {
+pub(super) fn collect_lines(mut program: Program) -> Vec<String> {
     let lines = std::iter::from_fn(|| program.line()).collect();
     program.finish().ok();
     lines

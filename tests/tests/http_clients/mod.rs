@@ -15,6 +15,8 @@ mod ntfy;
 mod prometheus;
 #[cfg(feature = "system")]
 mod python;
+#[cfg(feature = "system")]
+mod sso;
 
 use hubbub_tests::Hub;
 use hubbub_tests::process::third_party::*;
