@@ -782,6 +782,9 @@ pub struct AccountInfo {
     pub role: String,
     /// Whether the account has a password.
     pub password: bool,
+    /// Whether the account logs in with single sign-on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sso: bool,
 }
 
 /// An access token, without its secret.

@@ -200,6 +200,7 @@ fn login_finishes_on_another_server(world: &World) {
     let person = client.call("people ann").json()["people"][0].clone();
     assert_eq!(person["display_name"], "Ann Lee");
     assert!(person["bot"] != true && person["admin"] != true, "{person}");
+    assert_eq!(client.call("access").json()["accounts"][0]["sso"], true);
     let conversations = client.call("conversations").json().to_string();
     assert!(conversations.contains("\"general\""), "{conversations}");
     assert_eq!(provider.log_in(&f.hub, ann()).ok()["account"], "ann");

@@ -70,7 +70,13 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
             .iter()
             .filter(|r| r.who.eq_ignore_ascii_case(&account.name))
             .collect();
-        let note = if account.password { "" } else { "tokens only" };
+        let note = if account.sso {
+            "single sign-on"
+        } else if account.password {
+            ""
+        } else {
+            "tokens only"
+        };
         let row = |access: &str, subject: &str, note: &str| {
             [&account.name, access, subject, "", note].map(str::to_owned)
         };

@@ -638,6 +638,7 @@ fn build_list(
         name,
         role,
         password,
+        oidc_id,
         ..
     } in cache.accounts().filter(|entry| is_included(&entry.name))
     {
@@ -646,6 +647,7 @@ fn build_list(
             name: name.clone(),
             role,
             password: password.is_some(),
+            sso: oidc_id.is_some(),
         });
     }
     for (id, token) in cache
