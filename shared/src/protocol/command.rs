@@ -434,11 +434,11 @@ commands! {
         "add, change or delete an account"
         [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag),
          opt("can", Flag), opt("password", RestOfLine)] Admin -> Done;
-    Invite "invite" [] "create|delete [expires=TIME] [channels=A,B] [LABEL…|ID]"
-        "create a single-use invitation to sign up for an account, or delete one by its id"
-        [req("action", Choice(&["create", "delete"])), opt("expires", Flag), opt("channels", Flag),
-         opt("label", RestOfLine)] Admin -> Invite | Done;
-    Invites "invites" ["list invites"] "" "list the unused invitations" [] Admin
+    Invite "invite" [] "create|delete [uses=N] [expires=TIME] [channels=A,B] [LABEL…|ID]"
+        "create an invitation with which N people (default 1) sign up, or delete one by its id"
+        [req("action", Choice(&["create", "delete"])), opt("uses", Flag), opt("expires", Flag),
+         opt("channels", Flag), opt("label", RestOfLine)] Admin -> Invite | Done;
+    Invites "invites" ["list invites"] "" "list the open invitations" [] Admin
         -> Invites, ReadOnly;
     Signup "signup" [] "TOKEN [NAME PASSWORD]"
         "create an account with the token of an invitation; with the token alone, check it"

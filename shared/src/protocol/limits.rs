@@ -129,8 +129,10 @@ pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
 /// Maximum length of a chain of tokens in which each token was used to create the next. Bounds the
 /// cost of validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;
-/// Maximum number of unused invitations per hub (`too-many`).
+/// Maximum number of open invitations per hub (`too-many`).
 pub const MAX_INVITATIONS: usize = 500;
+/// Maximum number of accounts that one invitation creates (`bad-argument`).
+pub const MAX_INVITATION_USES: u32 = 1_000;
 /// How long an invitation is valid unless it specifies `expires`.
 pub const DEFAULT_INVITATION_TTL: Duration = Duration::from_secs(7 * 86_400);
 /// Maximum number of channels in an invitation and in `--default-channels` (`bad-argument`).

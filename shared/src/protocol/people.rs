@@ -36,16 +36,26 @@ pub struct PeopleReply {
     pub truncated: bool,
 }
 
-/// An unused invitation, without its secret.
+/// An invitation, and the reply to `invite create`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct InviteInfo {
     /// The invitation's id, for use with `invite delete`.
     pub id: String,
+    /// The secret to pass to `signup`.
+    pub token: String,
+    /// The link that opens the sign-up form: the hub's address, followed by `/?invite#TOKEN`.
+    /// Absent if the server has no `--base-url`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
     /// A note on whom the invitation is for.
     pub label: String,
-    /// The channels that the new account starts with.
+    /// The channels that the new accounts start with.
     pub channels: Vec<String>,
+    /// How many accounts it has created.
+    pub uses: u32,
+    /// How many accounts it can create in total.
+    pub max_uses: u32,
     /// The admin who created the invitation. Absent if the operator did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
@@ -53,25 +63,11 @@ pub struct InviteInfo {
     pub expires_at: String,
 }
 
-/// The reply to `invite create`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct InviteReply {
-    /// The new invitation.
-    pub invite: InviteInfo,
-    /// The secret to pass to `signup`. It is not stored, and cannot be retrieved again.
-    pub token: String,
-    /// The link that opens the sign-up form: the hub's address, followed by `/?invite#TOKEN`.
-    /// Absent if the server has no `--base-url`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub url: Option<String>,
-}
-
 /// The reply to `invites`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct InvitesReply {
-    /// The invitations that have neither been used nor expired, oldest first.
+    /// The invitations that are neither used up nor expired, oldest first.
     pub invites: Vec<InviteInfo>,
 }
 

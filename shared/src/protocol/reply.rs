@@ -18,7 +18,7 @@ use crate::protocol::oncall::{
     CalendarReply, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyReply,
     RotationReply, RotationsReply,
 };
-use crate::protocol::people::{InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply};
+use crate::protocol::people::{InviteInfo, InvitesReply, MembersReply, PeopleReply, QrReply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -73,7 +73,7 @@ replies! {
     Conversations(ConversationsReply),
     Search(SearchReply),
     People(PeopleReply),
-    Invite(Box<InviteReply>),
+    Invite(Box<InviteInfo>),
     Invites(InvitesReply),
     Qr(QrReply),
     Members(MembersReply),

@@ -92,10 +92,14 @@ fn invited_person_signs_up_and_converses() {
     let link = invitation.ok().trim_end();
     assert!(link.starts_with(&format!("http://{}/?invite#", hub.addr())));
     assert!(invitation.stderr.contains("only on this machine"));
-    assert!(ann(&["invite", "list"]).contains("Zoë"));
+    let list = ann(&["invite", "list"]);
+    assert!(["Zoë", "0 of 1", link].iter().all(|it| list.contains(it)));
     let signup = run(1, &["signup", link], &format!("zoe\n{PASSWORD}\n"));
     assert!(signup.ok().ends_with(" as zoe\n"), "{signup:?}");
     run(1, &["signup", link], "").failed(EXIT_REJECTED);
+
+    let for_team = run(0, &["invite", "--uses", "3"], "");
+    assert!(for_team.stderr.contains("works 3 times"), "{for_team:?}");
 
     // The login also applies to the link's address without `http://`, which `run` passes.
     zoe(&["profile", "Zoë", "Müller"]);

@@ -29,7 +29,7 @@ fn invitation_creates_one_member(storage: &Storage) {
     let created = team.run("invite create for Bob");
     let token = text(&created["token"]);
     assert_eq!(created["url"], format!("http://localhost/?invite#{token}"));
-    assert_eq!(team.run("invites")["invites"], json!([created["invite"]]));
+    assert_eq!(team.run("invites")["invites"], json!([created]));
 
     // Failed attempts do not use the invitation up.
     let mut guests = [0, 1].map(|n| team.servers[n].client(Encoding::Json));

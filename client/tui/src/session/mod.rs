@@ -20,7 +20,7 @@ use crate::upload::LocalFile;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use hubbub_client::direct::is_direct_channel;
-use hubbub_client::people::InviteReply;
+use hubbub_client::people::InviteInfo;
 use hubbub_client::reply::MsgReply;
 use hubbub_client::{
     Client, DenialReason, Error, Event, MessageId, Options, ProtocolError, Requests, Subscription,
@@ -502,7 +502,7 @@ impl ChatSession {
                     reply.map_err(|e| Error::BadReply(e.to_string()))?
                 }
                 Op::Invite if command.text("action").eq_ignore_ascii_case("create") => {
-                    let mut reply: InviteReply = client.command("invite", &command.args).await?;
+                    let mut reply: InviteInfo = client.command("invite", &command.args).await?;
                     reply
                         .url
                         .get_or_insert_with(|| link::invitation(&client.addr(), &reply.token));

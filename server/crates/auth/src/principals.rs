@@ -203,9 +203,9 @@ impl AccessControl {
     /// Returns the id and the contents of the invitation with this secret, unless it has expired or
     /// its issuer is banned.
     pub fn find_invitation(&self, secret: &str, now_ms: i64) -> Option<(String, Invitation)> {
-        let (id, hash) = secrets::token_id_and_hash(secret.trim());
+        let (id, _) = secrets::token_id_and_hash(secret.trim());
         let invitation = self.cache().invitation(&id)?.clone();
-        let is_usable = secrets::constant_time_eq(&invitation.hash, &hash)
+        let is_usable = secrets::constant_time_eq(&invitation.token, secret.trim())
             && invitation.expires_ms > now_ms
             && self
                 .check_not_revoked(&invitation.issued_by, now_ms)

@@ -159,11 +159,14 @@ pub struct Ban {
     pub reason: String,
 }
 
-/// An unused invitation to create an account.
+/// An invitation to create accounts.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Invitation {
-    /// The SHA-256 hash of the secret, in hexadecimal.
-    pub hash: String,
+    /// The secret. It is not hashed, so that admins can see the link again.
+    pub token: String,
+    /// How many accounts it has created. Always less than `max_uses`: the last use deletes it.
+    pub uses: u32,
+    pub max_uses: u32,
     /// A note on whom the invitation is for.
     pub label: String,
     /// The channels and patterns that the new account starts with.

@@ -362,7 +362,8 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
     ));
     changes.invitations.extend(rows!(
         "invitation",
-        "SELECT id, hash, label, channels, issued_by, created_ms, expires_ms FROM invitation",
+        "SELECT id, token, label, channels, issued_by, created_ms, expires_ms, uses, max_uses
+        FROM invitation",
         "id",
         |keys| list(&keys.invitations),
         |row| people::decode_invitation(row).map(Some)

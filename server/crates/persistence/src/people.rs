@@ -6,15 +6,18 @@ use hubbub_auth::records::{AclChanges, Invitation, PrivateChannel};
 use hubbub_store::repository::conversations;
 use hubbub_store::{Error, Row, Sql};
 
-/// Decodes the columns `id, hash, label, channels, issued_by, created_ms, expires_ms`.
+/// Decodes the columns `id, token, label, channels, issued_by, created_ms, expires_ms, uses,
+/// max_uses`.
 pub(super) fn decode_invitation(row: &Row) -> Result<Invitation, Error> {
     Ok(Invitation {
-        hash: row.get(1)?,
+        token: row.get(1)?,
         label: row.get(2)?,
         channels: from_json(row.get(3)?)?,
         issued_by: from_json(row.get(4)?)?,
         created_ms: row.get(5)?,
         expires_ms: row.get(6)?,
+        uses: row.get::<i64>(7)? as u32,
+        max_uses: row.get::<i64>(8)? as u32,
     })
 }
 
@@ -35,19 +38,21 @@ pub(super) fn write(sql: &mut dyn Sql, changes: &AclChanges) -> Result<(), Error
             continue;
         };
         let upsert = "INSERT INTO invitation
-                (id, hash, label, channels, issued_by, created_ms, expires_ms)
-            VALUES ($1, $2, $3, $4, $5, $6, $7)
-            ON CONFLICT (id) DO UPDATE SET channels = excluded.channels";
+                (id, token, label, channels, issued_by, created_ms, expires_ms, uses, max_uses)
+            VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+            ON CONFLICT (id) DO UPDATE SET channels = excluded.channels, uses = excluded.uses";
         sql.execute(
             upsert,
             &[
                 id,
-                &invitation.hash,
+                &invitation.token,
                 &invitation.label,
                 &to_json(&invitation.channels),
                 &to_json(&invitation.issued_by),
                 &invitation.created_ms,
                 &invitation.expires_ms,
+                &i64::from(invitation.uses),
+                &i64::from(invitation.max_uses),
             ],
         )?;
     }

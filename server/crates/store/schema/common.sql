@@ -174,12 +174,14 @@ CREATE TABLE acl_author (
 
 CREATE TABLE invitation (
     id TEXT PRIMARY KEY,
-    hash TEXT NOT NULL, -- the SHA-256 of the secret
+    token TEXT NOT NULL, -- a secret, which admins can see again
     label TEXT NOT NULL,
     channels TEXT NOT NULL, -- a JSON array of the channels that the new account starts with
     issued_by TEXT NOT NULL, -- a principal, as JSON
     created_ms BIGINT NOT NULL,
-    expires_ms BIGINT NOT NULL
+    expires_ms BIGINT NOT NULL,
+    uses BIGINT NOT NULL,
+    max_uses BIGINT NOT NULL -- the last use deletes the row
 );
 
 CREATE TABLE private_channel (

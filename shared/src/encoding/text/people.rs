@@ -1,7 +1,7 @@
 //! The text form of the replies about people, invitations and private channels.
 
 use super::rows::{RowWriter, list_summary, pluralize};
-use crate::protocol::people::{InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply};
+use crate::protocol::people::{InviteInfo, InvitesReply, MembersReply, PeopleReply, QrReply};
 
 pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
     for person in &list.people {
@@ -18,22 +18,26 @@ pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
     list_summary(&list.people, "account", list.truncated, &[])
 }
 
-pub(super) fn invite(reply: &InviteReply, rows: &mut RowWriter<'_>) -> String {
-    match &reply.url {
-        Some(url) => rows.row(url),
-        None => rows.row(&format!("signup {} NAME PASSWORD", reply.token)),
-    }
-    let invite = &reply.invite;
+pub(super) fn invite(invite: &InviteInfo, rows: &mut RowWriter<'_>) -> String {
+    rows.row(&invitation_link(invite));
     format!("invitation {} expires {}", invite.id, invite.expires_at)
+}
+
+/// Returns the link of an invitation or, if the hub's address is unknown, the command that uses it.
+fn invitation_link(invite: &InviteInfo) -> String {
+    match &invite.url {
+        Some(url) => url.clone(),
+        None => format!("signup {} NAME PASSWORD", invite.token),
+    }
 }
 
 pub(super) fn invites(list: &InvitesReply, rows: &mut RowWriter<'_>) -> String {
     for invite in &list.invites {
         let row = format!(
-            "{} expires {} {}",
-            invite.id, invite.expires_at, invite.label
+            "{} used {} of {}, expires {} {}",
+            invite.id, invite.uses, invite.max_uses, invite.expires_at, invite.label
         );
-        rows.row(row.trim_end());
+        rows.row(&format!("{}: {}", row.trim_end(), invitation_link(invite)));
     }
     pluralize(list.invites.len(), "invitation")
 }

@@ -191,16 +191,16 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
         log(format!("ban/{target}"), &change);
     }
     for (id, new) in &changes.invitations {
-        let change = match (cache.invitation(id), new) {
-            (None, Some(new)) => format!("created{}", expiry_suffix(Some(new.expires_ms))),
-            (Some(_), None) => match changes
-                .accounts
-                .keys()
-                .find(|key| cache.account(key).is_none())
-            {
-                Some(account) => format!("used by {account}"),
-                None => "deleted".to_owned(),
-            },
+        let mut accounts = changes.accounts.keys();
+        let new_account = accounts.find(|key| cache.account(key).is_none());
+        let change = match (cache.invitation(id), new, new_account) {
+            (None, Some(new), _) => format!(
+                "created, limit {}{}",
+                new.max_uses,
+                expiry_suffix(Some(new.expires_ms))
+            ),
+            (Some(_), _, Some(account)) => format!("used by {account}"),
+            (Some(_), None, None) => "deleted".to_owned(),
             _ => continue,
         };
         log(format!("invitation/{id}"), &change);

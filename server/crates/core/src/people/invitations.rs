@@ -1,13 +1,13 @@
 //! The `invite`, `invites`, `signup` and `qr` commands.
 //!
-//! An invitation is a row of the access control tables. `signup` deletes it in the transaction that
-//! creates the account, so it is used once, and only by an attempt that succeeds.
+//! An invitation is a row of the access control tables. `signup` counts a use in the transaction
+//! that creates the account, so the limit holds across servers, and a failed attempt is not counted.
 
 use super::display_name;
 use super::private::add_member;
 use crate::auth::commit::done;
 use crate::auth::{hash_new_password, new_account, parse_account_name, parse_expiry};
-use crate::context::{Call, Outcome, OwnedCall, Result, text_reply, validate_short_text};
+use crate::context::{Call, Outcome, OwnedCall, Result, Server, text_reply, validate_short_text};
 use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
 use hubbub_auth::{AccessControl, random_secret, token_id_and_hash};
 use hubbub_hub::Timestamp;
@@ -16,9 +16,10 @@ use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, Pattern, fold_case, is_system_channel, quote};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    DEFAULT_INVITATION_TTL, MAX_INVITATION_CHANNELS, MAX_INVITATIONS, MAX_QR_BYTES,
+    DEFAULT_INVITATION_TTL, MAX_INVITATION_CHANNELS, MAX_INVITATION_USES, MAX_INVITATIONS,
+    MAX_QR_BYTES,
 };
-use hubbub_shared::protocol::people::{InviteInfo, InviteReply, InvitesReply, QrReply};
+use hubbub_shared::protocol::people::{InviteInfo, InvitesReply, QrReply};
 use hubbub_shared::protocol::reply::Reply;
 use qrcode::{Color, QrCode};
 use std::sync::Arc;
@@ -56,6 +57,11 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let defaults = &call.server.invitation_defaults;
     let now_ms = clock::unix_ms();
+    let max_uses = command.number("uses")?.unwrap_or(1);
+    if !(1..=MAX_INVITATION_USES.into()).contains(&max_uses) {
+        let message = format!("uses must be from 1 to {MAX_INVITATION_USES}, not {max_uses}");
+        return Err(ProtocolError::bad_argument(message));
+    }
     let channels = match command.text("channels")? {
         Some(list) => parse_channels(&list).map_err(ProtocolError::bad_argument)?,
         None => defaults.channels.clone(),
@@ -73,9 +79,11 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 
     let token = format!("{SECRET_PREFIX}{}", random_secret()?);
-    let (id, hash) = token_id_and_hash(&token);
+    let (id, _) = token_id_and_hash(&token);
     let invitation = Invitation {
-        hash,
+        token,
+        uses: 0,
+        max_uses: max_uses as u32,
         label: validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?,
         channels,
         issued_by: call.caller.principal().clone(),
@@ -83,12 +91,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         expires_ms: parse_expiry(command, "expires", now_ms)?
             .unwrap_or(now_ms + DEFAULT_INVITATION_TTL.as_millis() as i64),
     };
-    let base_url = defaults.base_url.as_ref();
-    let reply = Reply::Invite(Box::new(InviteReply {
-        invite: describe(&id, &invitation),
-        url: base_url.map(|base_url| format!("{base_url}/?invite#{token}")),
-        token,
-    }));
+    let reply = Reply::Invite(Box::new(describe(&call.server, &id, &invitation)));
 
     let commit = call.change_acl(move |call, cache, changes| {
         require_admin_account(&call.server.access)?;
@@ -96,7 +99,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
             .invitations()
             .partition(|(_, other)| other.expires_ms > now_ms);
         if pending.len() >= MAX_INVITATIONS {
-            let message = format!("there are {MAX_INVITATIONS} unused invitations; delete some");
+            let message = format!("there are {MAX_INVITATIONS} open invitations; delete some");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
@@ -120,7 +123,7 @@ pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
 
     let invites = pending
         .into_iter()
-        .map(|(id, invitation)| describe(id, invitation))
+        .map(|(id, invitation)| describe(call.server, id, invitation))
         .collect();
     Ok(Outcome::Reply(Reply::Invites(InvitesReply { invites })))
 }
@@ -192,7 +195,7 @@ struct Signup {
 }
 
 impl Signup {
-    /// Records the changes that exchange the invitation for an account.
+    /// Records the changes that use the invitation and create the account.
     fn plan(
         &self,
         access: &AccessControl,
@@ -201,7 +204,7 @@ impl Signup {
     ) -> Result<()> {
         let name = self.name.as_str();
         let cache = access.cache();
-        let (id, invitation) = find(access, &self.token, self.now_ms)?;
+        let (id, mut invitation) = find(access, &self.token, self.now_ms)?;
         require_admin_account(access)?;
         // Unlike an admin, an invitee may not reuse or imitate the name of any account.
         if access.check_name(&self.name, None).is_err() {
@@ -220,16 +223,18 @@ impl Signup {
             ..new_account(&cache, name, self.now_ms)?
         };
         let key = String::from(fold_case(name));
-        for channel in invitation.channels {
-            if let Some(mut private) = cache.private_channel(&channel).cloned() {
-                add_member(&mut private, &channel, name)?;
+        for channel in &invitation.channels {
+            if let Some(mut private) = cache.private_channel(channel).cloned() {
+                add_member(&mut private, channel, name)?;
                 changes
                     .private_channels
                     .insert(channel.clone(), Some(private));
             }
-            changes.followed.insert((key.clone(), channel));
+            changes.followed.insert((key.clone(), channel.clone()));
         }
-        changes.invitations.insert(id, None);
+        invitation.uses += 1;
+        let remaining = (invitation.uses < invitation.max_uses).then_some(invitation);
+        changes.invitations.insert(id, remaining);
         changes.names.insert(key.clone(), None);
         changes.accounts.insert(key, Some(account));
         Ok(())
@@ -239,7 +244,7 @@ impl Signup {
 /// Returns the id and the contents of the usable invitation with this secret.
 fn find(access: &AccessControl, token: &str, now_ms: i64) -> Result<(String, Invitation)> {
     access.find_invitation(token, now_ms).ok_or_else(|| {
-        let message = "this invitation is unknown, was already used or has expired; ask an admin \
+        let message = "this invitation is unknown, is used up or has expired; ask an admin \
                        for a new one";
         ProtocolError::denied(DenialReason::InvalidToken, message)
     })
@@ -256,15 +261,25 @@ fn require_admin_account(access: &AccessControl) -> Result<()> {
     Err(ProtocolError::new(Code::NotAllowed, message))
 }
 
-fn describe(id: &str, invitation: &Invitation) -> InviteInfo {
+fn describe(server: &Server, id: &str, invitation: &Invitation) -> InviteInfo {
+    let base_url = server.invitation_defaults.base_url.as_deref();
     let issuer = invitation.issued_by.account();
     InviteInfo {
         id: id.to_owned(),
+        token: invitation.token.clone(),
+        url: base_url.map(|base_url| link(base_url, &invitation.token)),
+        uses: invitation.uses,
+        max_uses: invitation.max_uses,
         label: invitation.label.clone(),
         channels: invitation.channels.clone(),
         created_by: issuer.map(|issuer| issuer.name.to_string()),
         expires_at: Timestamp::from_unix_ms(invitation.expires_ms).to_string(),
     }
+}
+
+/// Returns the link that opens the sign-up form. Browsers do not send the fragment to any server.
+pub(super) fn link(hub_url: &str, token: &str) -> String {
+    format!("{hub_url}/?invite#{token}")
 }
 
 /// Parses the comma-separated channels and patterns that a new account starts with.
