@@ -122,6 +122,7 @@ async fn serve(
             &bound.ready_info,
             server.cluster.fingerprint(),
             server.access.has_accounts(),
+            server.setup_url(),
             &bound.data_dir,
         )?;
         systemd::notify(&[NotifyState::Ready]);
@@ -216,6 +217,7 @@ fn announce_ready(
     ready_info: &ReadyInfo,
     tls: Option<Fingerprint>,
     has_accounts: bool,
+    setup_url: Option<String>,
     data_dir: &Path,
 ) -> anyhow::Result<()> {
     if let Some(path) = &config.ready_file {
@@ -257,15 +259,18 @@ fn announce_ready(
 
     let has_proxy = config.web.base_url.is_some() || !config.proxy_protocol.is_empty();
     let is_exposed = !addr.ip().is_loopback() || (has_proxy && !config.insecure);
-    if is_exposed && !has_accounts {
-        if config.insecure {
-            log::warn!(
-                addr:% = addr;
-                "no accounts exist: anyone who can reach this address has full access"
-            );
-        } else {
-            log::warn!("no accounts exist yet; add an admin with: hubbub account add NAME --admin");
+    if is_exposed && config.insecure && !has_accounts {
+        log::warn!(
+            addr:% = addr;
+            "no accounts exist: anyone who can reach this address has full access"
+        );
+    }
+    match setup_url {
+        Some(url) if is_exposed && !config.insecure => {
+            log::warn!("no accounts exist yet; create the first admin at {url}");
         }
+        Some(url) => log::info!("to require logins, create the first admin at {url}"),
+        None => {}
     }
     Ok(())
 }

@@ -179,6 +179,9 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
                 stats.messages_out
             );
             text += &format!("paging    {}\n", escape_text(&stats.paging));
+            if let Some(url) = &stats.setup_url {
+                text += &format!("set-up    {}\n", escape_text(url));
+            }
         }
         Err(error) => text += &format!("problem   {error:#}\n"),
     }

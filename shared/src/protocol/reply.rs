@@ -249,6 +249,9 @@ pub struct HelloReply {
     /// grant more permissions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restricted: bool,
+    /// Whether the hub has no accounts, so that its set-up link creates the first admin.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_setup: bool,
     /// The server's name.
     pub server: String,
     /// The value of the `origin` field in the messages that this server accepts. It changes when
@@ -966,6 +969,10 @@ pub struct StatsReply {
     /// `ok` if the hub can page, or else the reason why it cannot.
     #[serde(default)]
     pub paging: String,
+    /// The link that creates the first admin. Present only for the operator of a hub without
+    /// accounts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setup_url: Option<String>,
     /// Whether all counters but those of clients and peers are withheld, and therefore 0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub redacted: bool,

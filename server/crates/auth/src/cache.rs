@@ -191,6 +191,11 @@ impl AclCache {
         *self.account_names.get(&*fold_case(name))?
     }
 
+    /// Returns when any account was last deleted, in milliseconds since the Unix epoch.
+    pub fn last_deleted_ms(&self) -> Option<i64> {
+        self.account_names.values().flatten().copied().max()
+    }
+
     /// Looks up a token by id.
     pub fn token(&self, id: &str) -> Option<&Token> {
         self.tokens.get(id)

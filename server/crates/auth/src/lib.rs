@@ -23,8 +23,8 @@ pub use personal::{account_key, changes_channel};
 pub use read_filter::{AUTHORIZATION_COST, ReadFilter};
 pub use reserved_names::{resembles_label, skeleton};
 pub use secrets::{
-    digest, hash_password, new_ping_key, new_token, random_secret, token_id_and_hash,
-    verify_password,
+    constant_time_eq, digest, hash_password, new_ping_key, new_token, random_secret,
+    token_id_and_hash, verify_password,
 };
 pub use visibility::Visibility;
 

@@ -68,8 +68,8 @@ pub fn token_id_and_hash(token: &str) -> (String, String) {
     (token_id(&hash).to_owned(), hash)
 }
 
-/// Compares hashes in constant time.
-pub(super) fn constant_time_eq(left: &str, right: &str) -> bool {
+/// Compares secrets or hashes in constant time.
+pub fn constant_time_eq(left: &str, right: &str) -> bool {
     let difference = left
         .bytes()
         .zip(right.bytes())

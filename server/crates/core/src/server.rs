@@ -1,6 +1,7 @@
 //! Commands that inspect or control the server itself.
 
 use super::context::{Call, Outcome, Result, Server, reply_done, run_incrementally};
+use hubbub_hub::Principal;
 use hubbub_hub::quota::memory;
 use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, Encodings, two_word_aliases};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -89,6 +90,7 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
     let counters = &hub.counters;
     let (gossip_bytes_in, gossip_bytes_out) = cluster.gossip_bytes();
     let (services, requests_open, requests_total) = services.counts();
+    let is_operator = *call.caller.principal() == Principal::Operator;
     Ok(Outcome::Reply(Reply::Stats(Box::new(StatsReply {
         server: hub.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -117,6 +119,7 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
         link_bytes_in: counters.link_bytes_in.get(),
         link_bytes_out: counters.link_bytes_out.get(),
         paging: call.server.paging_health().err().unwrap_or("ok").to_owned(),
+        setup_url: is_operator.then(|| call.server.setup_url()).flatten(),
         redacted: false,
     }))))
 }

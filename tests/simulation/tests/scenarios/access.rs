@@ -7,6 +7,7 @@ use serde_json::json;
 
 simulate!(deleted_rule_grants_nothing_on_a_peer_or_after_a_crash);
 simulate!(invitation_admits_its_limit_across_servers_and_restarts);
+simulate!(setup_link_creates_one_admin_once);
 
 fn deleted_rule_grants_nothing_on_a_peer_or_after_a_crash(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
@@ -58,4 +59,43 @@ fn invitation_admits_its_limit_across_servers_and_restarts(world: &World) {
     assert_eq!(race_to_sign_up([&hub, &peer], token, ["max", "zoe"]), 1);
     world.advance(std::time::Duration::from_secs(2));
     assert_eq!(open(), json!([]));
+}
+
+fn setup_link_creates_one_admin_once(world: &World) {
+    let setup_token = |hub: &Hub| {
+        let url = hub.operator().call("stats").json()["setup_url"].clone();
+        Some(url.as_str()?.split_once("/?invite#")?.1.to_owned())
+    };
+    let check =
+        |hub: &Hub, token: &str| hub.client(Encoding::Json).call(&format!("signup {token}"));
+    let needs_setup =
+        |hub: &Hub| hub.client(Encoding::Json).call("hello").json()["needs_setup"] == true;
+
+    let hub = world.hub().start();
+    let token = setup_token(&hub).unwrap();
+    assert!(needs_setup(&hub));
+    let anonymous = hub.client(Encoding::Json).call("stats");
+    assert!(anonymous.json()["setup_url"].is_null());
+    assert_eq!(check(&hub, &token[..token.len() - 1]).code(), "not-allowed");
+
+    hub.kill();
+    let hub = world.hub().start();
+    let peer = world.hub_named("beta").start();
+    for hub in [&hub, &peer] {
+        check(hub, &token).ok();
+    }
+    assert_eq!(race_to_sign_up([&hub, &peer], &token, ["ann", "eve"]), 1);
+    let people = hub.operator().call("people").json()["people"].clone();
+    assert_eq!(people.as_array().unwrap().len(), 1);
+    assert_eq!(people[0]["admin"], true);
+    assert!(setup_token(&peer).is_none() && !needs_setup(&peer));
+
+    // Without its last account, the hub has a new link. An old invitation does not become one.
+    let invitation = hub.operator().call("invite create").json()["token"].clone();
+    let admin = people[0]["name"].as_str().unwrap();
+    hub.operator().call(&format!("account delete {admin}")).ok();
+    for old in [&token, invitation.as_str().unwrap()] {
+        assert_eq!(race_to_sign_up([&hub, &peer], old, ["kim", "lee"]), 0);
+    }
+    check(&hub, &setup_token(&peer).unwrap()).ok();
 }

@@ -126,6 +126,7 @@ impl Server {
             name: client.name().to_string(),
             account: client.account().map(|account| account.to_string()),
             restricted: !self.access.is_open() && *caller.principal() == Principal::Anonymous,
+            needs_setup: self.needs_setup(),
             server: self.hub.name.clone(),
             origin: self.hub.origin.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

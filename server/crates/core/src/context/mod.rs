@@ -137,6 +137,8 @@ pub struct Server {
     pub(super) people_quota: WindowQuota,
     /// The address in invitation links, and the channels that new accounts start with.
     pub invitation_defaults: InvitationDefaults,
+    /// The secret behind [`Server::setup_url`]. `None` if the hub cannot store accounts.
+    pub(crate) setup_key: Option<String>,
     /// Commits ACL changes, and applies those made by peers.
     pub acl: Arc<AclSync>,
     /// Commits changes to channel metadata, and applies those made by peers.
@@ -215,9 +217,11 @@ impl Server {
             policy,
             vec![services.clone(), cluster.clone()],
         ));
+        let mut setup_key = None;
         if config.has_shared_database {
             hubbub_persistence::restore(&mut *database, &config.retention, &hub)?;
             hubbub_persistence::acl::restore(&mut *database.reader()?, &access)?;
+            setup_key = super::people::setup::load_key(&mut *database);
         }
 
         let writer = Writer::start(hub.clone());
@@ -276,6 +280,7 @@ impl Server {
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
             invitation_defaults: config.invitation_defaults,
+            setup_key,
             direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, Duration::from_secs(86_400)),
             snooze_quota: WindowQuota::new(
                 MAX_READER_SNOOZE_BYTES_PER_DAY,

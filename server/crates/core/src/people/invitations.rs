@@ -2,6 +2,7 @@
 //!
 //! An invitation is a row of the access control tables. `signup` counts a use in the transaction
 //! that creates the account, so the limit holds across servers, and a failed attempt is not counted.
+//! It also accepts the token of the [set-up link](super::setup).
 
 use super::display_name;
 use super::private::add_member;
@@ -9,7 +10,7 @@ use crate::auth::commit::done;
 use crate::auth::{hash_new_password, new_account, parse_account_name, parse_expiry};
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, text_reply, validate_short_text};
 use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
-use hubbub_auth::{AccessControl, random_secret, token_id_and_hash};
+use hubbub_auth::{constant_time_eq, random_secret, token_id_and_hash};
 use hubbub_hub::Timestamp;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -94,7 +95,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let reply = Reply::Invite(Box::new(describe(&call.server, &id, &invitation)));
 
     let commit = call.change_acl(move |call, cache, changes| {
-        require_admin_account(&call.server.access)?;
+        require_admin_account(&call.server)?;
         let (pending, expired): (Vec<_>, Vec<_>) = cache
             .invitations()
             .partition(|(_, other)| other.expires_ms > now_ms);
@@ -134,7 +135,7 @@ pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let now_ms = clock::unix_ms();
     let token = command.required("token")?.into_owned();
-    let found = find(&server.access, &token, now_ms).map(drop);
+    let found = find(server, &token, now_ms).map(drop);
     server
         .passwords
         .throttle_invitation(call.caller.client()?, &token, found)?;
@@ -158,12 +159,11 @@ pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
         server.check_not_system_name(display_name)?;
     }
     // Do not hash the password of an attempt that is bound to fail.
-    signup.plan(&server.access, "", &mut AclChanges::default())?;
+    signup.plan(server, "", &mut AclChanges::default())?;
     let hash = hash_new_password(&call, &password).await?;
 
     let summary = format!("created the account {}; log in next", signup.name);
-    let commit =
-        call.change_acl(move |call, _, changes| signup.plan(&call.server.access, &hash, changes));
+    let commit = call.change_acl(move |call, _, changes| signup.plan(&call.server, &hash, changes));
     done(summary, commit.await?)
 }
 
@@ -186,6 +186,14 @@ pub(crate) async fn qr(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Qr(QrReply { rows }))
 }
 
+/// What entitles somebody to an account.
+enum Grant {
+    /// The set-up link.
+    FirstAdmin,
+    /// The invitation with this id.
+    Member(String, Invitation),
+}
+
 /// A request for an account.
 struct Signup {
     token: String,
@@ -196,16 +204,21 @@ struct Signup {
 
 impl Signup {
     /// Records the changes that use the invitation and create the account.
-    fn plan(
-        &self,
-        access: &AccessControl,
-        password_hash: &str,
-        changes: &mut AclChanges,
-    ) -> Result<()> {
+    fn plan(&self, server: &Server, password_hash: &str, changes: &mut AclChanges) -> Result<()> {
         let name = self.name.as_str();
+        let access = &server.access;
         let cache = access.cache();
-        let (id, mut invitation) = find(access, &self.token, self.now_ms)?;
-        require_admin_account(access)?;
+        let (role, channels) = match find(server, &self.token, self.now_ms)? {
+            Grant::FirstAdmin => (Role::Admin, server.invitation_defaults.channels.clone()),
+            Grant::Member(id, mut invitation) => {
+                require_admin_account(server)?;
+                let channels = invitation.channels.clone();
+                invitation.uses += 1;
+                let remaining = (invitation.uses < invitation.max_uses).then_some(invitation);
+                changes.invitations.insert(id, remaining);
+                (Role::Member, channels)
+            }
+        };
         // Unlike an admin, an invitee may not reuse or imitate the name of any account.
         if access.check_name(&self.name, None).is_err() {
             let message = format!("{name} or a similar name is taken; choose another name");
@@ -217,13 +230,13 @@ impl Signup {
         }
 
         let account = Account {
-            role: Role::Member,
+            role,
             password: Some(password_hash.to_owned()),
             display_name: self.display_name.clone(),
             ..new_account(&cache, name, self.now_ms)?
         };
         let key = String::from(fold_case(name));
-        for channel in &invitation.channels {
+        for channel in &channels {
             if let Some(mut private) = cache.private_channel(channel).cloned() {
                 add_member(&mut private, channel, name)?;
                 changes
@@ -232,32 +245,35 @@ impl Signup {
             }
             changes.followed.insert((key.clone(), channel.clone()));
         }
-        invitation.uses += 1;
-        let remaining = (invitation.uses < invitation.max_uses).then_some(invitation);
-        changes.invitations.insert(id, remaining);
         changes.names.insert(key.clone(), None);
         changes.accounts.insert(key, Some(account));
         Ok(())
     }
 }
 
-/// Returns the id and the contents of the usable invitation with this secret.
-fn find(access: &AccessControl, token: &str, now_ms: i64) -> Result<(String, Invitation)> {
-    access.find_invitation(token, now_ms).ok_or_else(|| {
-        let message = "this invitation is unknown, is used up or has expired; ask an admin \
-                       for a new one";
-        ProtocolError::denied(DenialReason::InvalidToken, message)
-    })
+/// Returns what a token grants. Fails with `invalid-token` if that is nothing.
+fn find(server: &Server, token: &str, now_ms: i64) -> Result<Grant> {
+    if let Some((id, invitation)) = server.access.find_invitation(token, now_ms) {
+        return Ok(Grant::Member(id, invitation));
+    }
+    let message = match server.setup_token() {
+        Some(expected) if constant_time_eq(&expected, token.trim()) => {
+            return Ok(Grant::FirstAdmin);
+        }
+        Some(_) => "this is not the hub's set-up code; hubbubd status shows the link that has it",
+        None => "this invitation is unknown, is used up or has expired; ask an admin for a new one",
+    };
+    Err(ProtocolError::denied(DenialReason::InvalidToken, message))
 }
 
 /// Checks that the hub has an admin account, because the first account must be one.
-fn require_admin_account(access: &AccessControl) -> Result<()> {
-    let cache = access.cache();
+fn require_admin_account(server: &Server) -> Result<()> {
+    let cache = server.access.cache();
     if cache.accounts().any(|account| account.role == Role::Admin) {
         return Ok(());
     }
-    let message = "the first account must be an admin; create yours before you invite others: \
-                   hubbub account add NAME --admin";
+    let message = "the first account must be an admin; create yours with the set-up link, which \
+                   hubbubd status shows";
     Err(ProtocolError::new(Code::NotAllowed, message))
 }
 

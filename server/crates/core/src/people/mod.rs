@@ -4,6 +4,7 @@ pub(super) mod directory;
 mod display_name;
 pub(super) mod invitations;
 pub(super) mod private;
+pub(super) mod setup;
 pub(super) mod sso;
 
 use super::context::{OwnedCall, Result};
