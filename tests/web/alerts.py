@@ -15,31 +15,10 @@ import threading
 import time
 
 from playwright.sync_api import expect, sync_playwright
-from support import auditor, click, commander, go_to, log_in, pick
+from support import auditor, click, commander, fake_push_subscription, go_to, log_in, pick
 
 HUB, OPERATOR_TOKEN = sys.argv[1:3]
 command, audit = commander(HUB, OPERATOR_TOKEN), auditor(*sys.argv[3:])
-
-# Chromium can subscribe only through Google's service. The keys are those of RFC 8291, section 5.
-FAKE_PUSH_SERVICE = """
-  const subscription = () => localStorage.pushKey && {
-    endpoint: "https://push.invalid/1",
-    options: { applicationServerKey: new Uint8Array(JSON.parse(localStorage.pushKey)).buffer },
-    toJSON: () => ({
-      endpoint: "https://push.invalid/1",
-      keys: {
-        p256dh: "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4",
-        auth: "BTBZMqHH6r4Tts7J_aSIgg",
-      },
-    }),
-    unsubscribe: async () => delete localStorage.pushKey,
-  };
-  PushManager.prototype.getSubscription = async () => subscription() ?? null;
-  PushManager.prototype.subscribe = async ({ applicationServerKey }) => {
-    localStorage.pushKey = JSON.stringify([...applicationServerKey]);
-    return subscription();
-  };
-"""
 
 
 class Receiver(http.server.BaseHTTPRequestHandler):
@@ -225,7 +204,7 @@ expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:
     browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])
     context = browser.new_context(permissions=["notifications"])
-    context.add_init_script(f"if (window.PushManager) {{ {FAKE_PUSH_SERVICE} }}")
+    fake_push_subscription(context, "https://push.invalid/1")
     errors = []
     context.on("weberror", lambda error: errors.append(error.error))
     page = context.new_page()

@@ -14,7 +14,7 @@ import sys
 import urllib.parse
 
 from playwright.sync_api import expect, sync_playwright
-from support import DESKTOP, PHONE, auditor, commander
+from support import DESKTOP, PHONE, auditor, click, commander, log_in
 
 HUB, OPERATOR_TOKEN, AXE = sys.argv[1:4]
 SCREENSHOT_DIRECTORY = sys.argv[4] if len(sys.argv) > 4 else None
@@ -48,19 +48,26 @@ def switcher(page, text):
 
 
 def admin_creates_invitation(page):
-    page.goto(f"{HUB}/?hub#invitations")
-    page.locator("#name").fill("ann")
-    page.locator("#password").fill("correct-horse")
-    page.keyboard.press("Enter")
-    section = page.locator("#invitations")
-    section.get_by_role("button", name="New").click()
-    section.get_by_label("For").fill("Zoë")
-    page.keyboard.press("Enter")
+    log_in(page, f"{HUB}/?admin=people", "ann")
+    section = page.get_by_role("region", name="Invite people")
+    for label, uses in (("Everybody", "50"), ("Zoë", "1")):
+        click(section, "New link")
+        section.get_by_label("For", exact=True).fill(label)
+        section.get_by_label("Number of people").fill(uses)
+        audit(page, "new-invitation")
+        click(section, "Create link")
+        expect(section.locator(".line", has_text=label)).to_contain_text(f"Used 0 of {uses} times")
+    page.reload()
+    click(section.locator(".line", has_text="Everybody"), "Revoke")
+    click(section, "Revoke link")
+    expect(section.locator("code")).to_have_count(1)
+    click(section, "Show QR code")
     expect(section.get_by_role("img", name="QR code")).to_be_visible()
-    expect(section.locator("tbody")).to_contain_text("general")
+    expect(section).to_contain_text("in general")
     links.append(section.locator("code").inner_text())
     audit(page, "invitation")
 
+    page.goto(f"{HUB}/?hub")
     rules = page.locator("#rules")
     rules.get_by_role("button", name="New").click()
     rules.get_by_label("Access").select_option("none")
@@ -92,6 +99,7 @@ def colleague_signs_up(page):
     audit(page, "signup")
     form.get_by_label("Account name").fill("zoe")
     page.keyboard.press("Enter")
+    click(page, "Not now")
     composer = page.get_by_label("Message to general")
     expect(composer).to_be_visible()
     assert composer.evaluate("input => input.scrollHeight <= input.clientHeight"), "the placeholder is cut off"

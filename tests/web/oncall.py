@@ -6,45 +6,21 @@ The script stands in for a mail relay, Twilio and Pushover. It prints the option
 reads the hub's URL and operator token from one line of its input. The prerequisites are those of browser.py.
 """
 
-import base64
-import email
-import email.policy
 import http.server
 import json
 import os
 import queue
 import re
 import shutil
-import socketserver
 import sys
-import threading
 import urllib.parse
 import urllib.request
 
 from playwright.sync_api import expect, sync_playwright
-from support import DESKTOP, PHONE, auditor, click, commander, go_to, log_in, pick
+from support import DESKTOP, MAIL_PASSWORD, PHONE, MailRelay, auditor, click, commander, go_to, log_in, mails, pick, serve
 
 PUBLIC_URL = "http://hub.example.org"
-MAIL_PASSWORD = "p@ss: w/rd#"
-mails, calls, pushes, cancellations = (queue.Queue() for _ in range(4))
-
-
-class MailRelay(socketserver.StreamRequestHandler):
-    def handle(self):
-        self.wfile.write(b"220 relay\r\n")
-        for line in self.rfile:
-            if line.startswith(b"EHLO"):
-                self.wfile.write(b"250-relay\r\n250 AUTH PLAIN\r\n")
-                continue
-            if line.startswith(b"AUTH"):
-                is_valid = base64.b64decode(line.split()[2]) == f"\0hub@example.org\0{MAIL_PASSWORD}".encode()
-                self.wfile.write(b"235 welcome\r\n" if is_valid else b"535 wrong password\r\n")
-                continue
-            if line.upper().startswith(b"DATA"):
-                self.wfile.write(b"354 go on\r\n")
-                message = email.message_from_bytes(b"".join(iter(self.rfile.readline, b".\r\n")), policy=email.policy.default)
-                mails.put(message.get_body(("plain",)).get_content())
-            self.wfile.write(b"221 bye\r\n" if line.upper().startswith(b"QUIT") else b"250 ok\r\n")
+calls, pushes, cancellations = (queue.Queue() for _ in range(3))
 
 
 class PhoneServices(http.server.BaseHTTPRequestHandler):
@@ -67,13 +43,6 @@ class PhoneServices(http.server.BaseHTTPRequestHandler):
 
     def log_message(self, *_):
         pass
-
-
-def serve(handler):
-    server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler)
-    server.daemon_threads = True
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    return f"127.0.0.1:{server.server_address[1]}"
 
 
 def region(page, name):

@@ -1,7 +1,13 @@
 """What the browser tests have in common."""
 
+import base64
+import email
+import email.policy
 import json
 import os
+import queue
+import socketserver
+import threading
 import urllib.request
 
 DESKTOP, PHONE = {"width": 1200, "height": 750}, {"width": 390, "height": 780}
@@ -18,6 +24,61 @@ AUDIT = """async () => {
   delete document.documentElement.dataset.theme;
   return found;
 }"""
+
+# The keys of the user agent in RFC 8291, section 5.
+PUSH_KEYS = {
+    "p256dh": "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4",
+    "auth": "BTBZMqHH6r4Tts7J_aSIgg",
+}
+PUSH_PRIVATE_KEY = "q1dXpw3UpT5VOmu_cf_v6ih07Aems3njxI-JWgLcM94"
+
+FAKE_PUSH_MANAGER = """({ endpoint, keys }) => {
+  if (!window.PushManager) return;
+  const subscription = () => localStorage.pushKey && {
+    endpoint,
+    options: { applicationServerKey: new Uint8Array(JSON.parse(localStorage.pushKey)).buffer },
+    toJSON: () => ({ endpoint, keys }),
+    unsubscribe: async () => delete localStorage.pushKey,
+  };
+  PushManager.prototype.getSubscription = async () => subscription() ?? null;
+  PushManager.prototype.subscribe = async ({ applicationServerKey }) => {
+    localStorage.pushKey = JSON.stringify([...applicationServerKey]);
+    return subscription();
+  };
+}"""
+
+MAIL_PASSWORD = "p@ss: w/rd#"
+mails = queue.Queue()
+
+
+class MailRelay(socketserver.StreamRequestHandler):
+    def handle(self):
+        self.wfile.write(b"220 relay\r\n")
+        for line in self.rfile:
+            if line.startswith(b"EHLO"):
+                self.wfile.write(b"250-relay\r\n250 AUTH PLAIN\r\n")
+                continue
+            if line.startswith(b"AUTH"):
+                is_valid = base64.b64decode(line.split()[2]) == f"\0hub@example.org\0{MAIL_PASSWORD}".encode()
+                self.wfile.write(b"235 welcome\r\n" if is_valid else b"535 wrong password\r\n")
+                continue
+            if line.upper().startswith(b"DATA"):
+                self.wfile.write(b"354 go on\r\n")
+                message = email.message_from_bytes(b"".join(iter(self.rfile.readline, b".\r\n")), policy=email.policy.default)
+                mails.put(message.get_body(("plain",)).get_content())
+            self.wfile.write(b"221 bye\r\n" if line.upper().startswith(b"QUIT") else b"250 ok\r\n")
+
+
+def serve(handler):
+    server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler)
+    server.daemon_threads = True
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return f"127.0.0.1:{server.server_address[1]}"
+
+
+def fake_push_subscription(context, endpoint):
+    """Makes the pages of a context subscribe at `endpoint`. Chromium itself can subscribe only through Google's service."""
+    context.add_init_script(f"({FAKE_PUSH_MANAGER})({json.dumps({'endpoint': endpoint, 'keys': PUSH_KEYS})})")
 
 
 def commander(hub, operator_token):

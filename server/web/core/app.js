@@ -16,6 +16,7 @@ import { OncallController } from "./controllers/oncall.js";
 import { PeopleController } from "./controllers/people.js";
 import { SearchController } from "./controllers/search.js";
 import { SessionController } from "./controllers/session.js";
+import { SetupController } from "./controllers/setup.js";
 import { SignupController } from "./controllers/signup.js";
 import { SlashCommandController } from "./controllers/slash-commands.js";
 import { SsoController } from "./controllers/sso.js";
@@ -46,6 +47,7 @@ import { Store } from "./store.js";
  * @property {Omit<ChannelController, "start" | "handleReady">} channels
  * @property {Pick<PeopleController, "refresh" | "setDisplayName">} people
  * @property {Pick<SignupController, "check" | "accept">} signup
+ * @property {Omit<SetupController, "start">} setup
  * @property {Omit<DashboardController, "refresh">} dashboard
  * @property {Omit<DeliveryController, "refresh" | `handle${string}`>} delivery
  * @property {OncallController} oncall
@@ -81,6 +83,7 @@ export function createApp(isScrolledToEnd) {
       people.refresh();
       channels.handleReady();
       signup.handleReady();
+      setup.refresh();
       delivery.handleReady();
       device.renew();
     },
@@ -112,6 +115,7 @@ export function createApp(isScrolledToEnd) {
   const people = new PeopleController(store, connection);
   const channels = new ChannelController(store, connection, navigation);
   const signup = new SignupController(store, session, navigation);
+  const setup = new SetupController(store, connection, people);
   const delivery = new DeliveryController(store, connection);
   const oncall = new OncallController(connection, delivery);
   const device = new DeviceController(store, connection, { session, navigation, oncall });
@@ -131,6 +135,7 @@ export function createApp(isScrolledToEnd) {
     search.start();
     channels.start();
     signup.start();
+    setup.start();
     store.on("route", () => {
       if (store.state.page === "dashboard") dashboard.refresh();
       delivery.handleRoute();
@@ -169,6 +174,7 @@ export function createApp(isScrolledToEnd) {
     channels,
     people,
     signup,
+    setup,
     dashboard,
     delivery,
     oncall,

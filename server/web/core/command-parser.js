@@ -48,7 +48,7 @@ const OPTIONS_BY_COMMAND = new Map([
   ["alert", ["key", "for", "title", "priority"]],
   ["alerts", ["state", "alert_id"]],
   ["monitor", ["every", "cron", "tz", "grace", "priority", "kind"]],
-  ["invite", ["expires", "channels"]],
+  ["invite", ["uses", "expires", "channels"]],
   ["profile", ["account"]],
   ["route", ["priority", "hours", "tz"]],
   ["contact", ["person", "after", "label", "priority", "hours", "tz", "dry_run"]],

@@ -132,6 +132,7 @@ export const PAGE_TITLES = Object.freeze({
   rotation: "Rotation",
   monitors: "Monitors",
   contacts: "How I am reached",
+  setup: "Set-up",
   admin: "Admin",
 });
 /** @typedef {"conversation" | "sidebar" | keyof typeof PAGE_TITLES} PageName */
@@ -144,6 +145,7 @@ const DELIVERY_PAGES = /** @type {const} */ ([
   "rotation",
   "monitors",
   "contacts",
+  "setup",
   "admin",
 ]);
 /** @type {[parameter: string, page: PageName][]} */
@@ -187,7 +189,7 @@ export const contactsUrl = (person = "") =>
   `/?contacts${person && `&person=${encodeURIComponent(person)}`}`;
 
 /**
- * Returns the link of a new invitation. The hub provides it only if it knows its own address.
+ * Returns the link of an invitation. The hub provides it only if it knows its own address.
  * @param {{ token?: string, url?: string }} reply
  */
 export const invitationUrl = ({ token, url }) => url ?? `${location.origin}/?invite#${token}`;

@@ -130,7 +130,8 @@
 /** @typedef {{ private: boolean, owner?: string, members: string[] }} MembersReply */
 /**
  * @typedef {{
- *   id: string, label: string, channels: string[], created_by?: string, expires_at: string
+ *   id: string, token: string, url?: string, label: string, channels: string[], uses: number,
+ *   max_uses: number, created_by?: string, expires_at: string
  * }} InviteInfo
  */
 /**
@@ -348,7 +349,7 @@
 /** @typedef {{ name?: string, password?: string, role?: string, can?: string }} AccountArgs */
 /** @typedef {{ token?: string, expires_at?: string }} NewToken */
 /** @typedef {{ of?: string, label?: string, expires?: string, can?: string }} TokenArgs */
-/** @typedef {{ label?: string, expires?: string, channels?: string }} InviteArgs */
+/** @typedef {{ label?: string, uses?: string, expires?: string, channels?: string }} InviteArgs */
 /**
  * @typedef {{ token: string, name?: string, password?: string, display_name?: string }} SignupArgs
  */
@@ -382,7 +383,11 @@
  *   steps?: string[], dry_run?: boolean, preview?: { channel: string, priority: number, at?: string }
  * }} PolicyArgs
  */
-/** @typedef {{ name: string, server: string, account?: string, servers: string[] }} HelloResult */
+/**
+ * @typedef {{
+ *   name: string, server: string, account?: string, servers: string[], needs_setup?: boolean
+ * }} HelloResult
+ */
 /** @typedef {Record<string, never>} NoArgs */
 
 /**
@@ -395,7 +400,10 @@
  * @typedef {object} Commands
  * @property {Command<AccessArgs, Partial<AccessInfo & AccessDecision>>} access
  * @property {Command<AccountArgs & { action: "add" | "change" | "delete" }>} account
- * @property {Command<AlertArgs & { for?: string }>} alert
+ * @property {Command<
+ *   | AlertArgs & { for?: string }
+ *   | { action: "open", channel: string, key: string, text: string, priority: string }
+ * >} alert
  * @property {Command<
  *   { state?: "resolved", alert_id?: number }, { alerts: AlertInfo[], truncated?: boolean }
  * >} alerts
@@ -424,8 +432,7 @@
  * @property {Command<
  *   { channel: string, limit: number, before?: string, after?: string }, HistoryReply
  * >} history
- * @property {Command<InviteArgs & { action: "create" | "delete" }, { invite: InviteInfo, token: string, url?: string }>
- * } invite
+ * @property {Command<InviteArgs & { action: "create" | "delete" }, InviteInfo>} invite
  * @property {Command<NoArgs, { invites: InviteInfo[] }>} invites
  * @property {Command<{ name: string }>} kick
  * @property {Command<Credentials>} login

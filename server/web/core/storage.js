@@ -10,6 +10,8 @@
  * @property {boolean} showMembers
  * @property {boolean} stayLoggedIn
  * @property {string} lastAccount Prefills the login form.
+ * @property {boolean} hidesSetup Whether the sidebar omits the unfinished checklist.
+ * @property {boolean} skipsMail Whether the checklist does without mail.
  */
 /**
  * The values that the next page load needs to resume the session.
@@ -50,6 +52,8 @@ export function loadSnapshot() {
       showMembers: true,
       stayLoggedIn: false,
       lastAccount: "",
+      hidesSetup: false,
+      skipsMail: false,
       ...stored.preferences,
     },
     session: stored.session ?? {},

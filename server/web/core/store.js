@@ -17,6 +17,7 @@
 /** @import { ContactInfo, Credentials, PageEvent, WireMessage } from "./protocol.js" */
 /** @import { Preferences, Snapshot } from "./storage.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
+/** @import { SetupData } from "./setup.js" */
 
 import { createChannelData } from "./controllers/channels.js";
 import { createDeliveryData } from "./controllers/delivery.js";
@@ -53,6 +54,8 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {ChannelInfo[] | null} availableChannels The hub's channels.
  * @property {ChannelData} channels
  * @property {People} people
+ * @property {boolean} needsSetup Whether the hub has no accounts yet.
+ * @property {SetupData | null} setup `null` until it is loaded, which it is only for admins.
  * @property {Invitation | null} invitation Present while the sign-up page is open.
  * @property {DashboardData | null} dashboard
  * @property {DeliveryData} delivery
@@ -145,6 +148,8 @@ export class Store {
       availableChannels: null,
       channels: createChannelData(),
       people: new Map(),
+      needsSetup: false,
+      setup: null,
       invitation: null,
       dashboard: null,
       delivery: createDeliveryData(),

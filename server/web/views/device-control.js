@@ -8,7 +8,7 @@ import { $$, el, linkButton, toNodes } from "../lib/dom.js";
 import { formatRelative } from "../lib/format.js";
 
 /** @type {Record<Obstacle, string>} */
-const OBSTACLES = {
+export const OBSTACLES = {
   insecure:
     "Browsers allow push notifications only over HTTPS. Open the hub at an https:// address.",
   homeScreen:

@@ -7,6 +7,7 @@
 import { createConversation, sortConversations } from "../core/conversations.js";
 import { kindOf, nameOf, PAGE_TITLES, showsConversation, urlOf } from "../core/names.js";
 import { colleagues, displayName, foldName, fullName } from "../core/people.js";
+import { offersSetup, setupProgress } from "../core/setup.js";
 import { latestMessage } from "../core/timeline.js";
 import { $, classNames, el, icon, linkButton, morph } from "../lib/dom.js";
 import { formatNumber, formatRounded } from "../lib/format.js";
@@ -19,6 +20,7 @@ const MAX_PREVIEW_LENGTH = 200;
 /** In a larger team, only the people with whom the user has a conversation are listed. */
 const MAX_LISTED_PEOPLE = 20;
 const PAGE_LINKS = /** @type {const} */ ([
+  { page: "setup", iconName: "check" },
   { page: "channels", iconName: "tree" },
   { page: "alerts", iconName: "bell" },
   { page: "oncall", iconName: "calendar" },
@@ -131,6 +133,8 @@ export class Sidebar {
     const links = PAGE_LINKS.filter(
       ({ page }) => (page !== "admin" || isAdmin) && (page !== "contacts" || user.account),
     );
+    if (!offersSetup(this.#state)) links.shift();
+    const { done, total } = setupProgress(this.#state);
     const isEditing = this.#state.page === "policy" || this.#state.page === "rotation";
     const current = isEditing ? "oncall" : this.#state.page;
     return links.map(({ page, iconName }) => {
@@ -140,6 +144,9 @@ export class Sidebar {
         icon(iconName),
         el("span", {}, PAGE_TITLES[page]),
         page === "alerts" && openCount > 0 && count,
+        page === "setup" &&
+          this.#state.setup &&
+          el("span", { class: "progress" }, `${done} of ${total}`),
         renderTrouble(this.#state, page),
       );
       return el("li", {}, link);

@@ -1,4 +1,4 @@
-// The page on which an invited person creates an account.
+// The page on which an invited person, or the first admin, creates an account.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Child, Props } from "../lib/dom.js" */
@@ -84,13 +84,16 @@ export class SignupForm {
     );
     this.#page.replaceChildren(...toNodes([this.#renderStep(step), logo]));
     $(".frame").append(this.#page);
-    this.#page.querySelector("input")?.focus();
+    [...this.#page.querySelectorAll("input")].find(({ value }) => !value)?.focus();
   }
 
   #step() {
     const { invitation, hasToken, connection } = this.#state;
     // The form stays in place until the new account has logged in.
     if (invitation?.status === "accepted") return "valid";
+    if (invitation?.setupCode !== undefined) {
+      return invitation.status === "invalid" ? "invalid code" : invitation.status;
+    }
     if (invitation?.status === "valid" && hasToken && connection.isOnline) return "logged in";
     return invitation?.status;
   }
@@ -107,8 +110,15 @@ export class SignupForm {
       case "invalid":
         return renderNotice(
           "This invitation is no longer valid",
-          "The link has been used, has expired or is incomplete. Ask the person who invited you " +
+          "The link is used up, has expired or is incomplete. Ask the person who invited you " +
             "for a new one. If you have already signed up, log in instead.",
+          homeLink("Log in"),
+        );
+      case "invalid code":
+        return renderNotice(
+          "This set-up link is not valid",
+          "It works only until the hub has an account. If there is none yet, run hubbubd status " +
+            "on the server to see the current link.",
           homeLink("Log in"),
         );
       case "unchecked":
@@ -120,8 +130,7 @@ export class SignupForm {
       case "logged in":
         return renderNotice(
           "You are already logged in",
-          "The invitation is still unused. To create a new account with it, log out and open the " +
-            "link again.",
+          "To create another account with this invitation, log out and open the " + "link again.",
           homeLink(`Continue as ${user.account ?? user.name}`),
         );
       default:
@@ -130,6 +139,29 @@ export class SignupForm {
   }
 
   #renderForm() {
+    const { invitation, connection } = this.#state;
+    const setupCode = invitation?.setupCode;
+    const isSetup = setupCode !== undefined;
+    const code = input("signup-code", {
+      value: setupCode,
+      autocomplete: "off",
+      autocapitalize: "none",
+      spellcheck: "false",
+      required: true,
+    });
+    const codeHint = setupCode
+      ? "Filled in from the link in the server’s log."
+      : "Open or paste the link in the server’s log. hubbubd status shows it too.";
+    const intro = isSetup
+      ? `${location.hostname} has no accounts yet.`
+      : `Create your account on ${location.hostname}.`;
+    const submit = el(
+      "button",
+      { class: "button primary" },
+      `Create ${isSetup ? "admin" : "account"}`,
+    );
+    const leave = el("a", { href: "/" }, connection.isOnline ? "Not now" : "Log in instead");
+
     const displayName = input("signup-display-name", { autocomplete: "name", maxlength: 64 });
     const name = input("signup-name", {
       autocomplete: "username",
@@ -146,19 +178,20 @@ export class SignupForm {
       required: true,
       minlength: 8,
     });
-    const stay = el("input", { type: "checkbox" });
+    const stay = el("input", { type: "checkbox", checked: isSetup });
     const error = el("p", { class: "error", role: "alert" });
     const form = el(
       "form",
       {},
-      el("h1", {}, "Welcome"),
-      el("p", { class: "intro" }, `Create your account on ${location.hostname}.`),
+      el("h1", {}, isSetup ? "Create the first admin" : "Welcome"),
+      el("p", { class: "intro" }, intro),
+      ...(isSetup ? renderField("Set-up code", code, codeHint) : []),
       ...renderField("Display name", displayName, "How others see you, in any script. Optional."),
       ...renderField("Account name", name, "For logging in and mentions, such as zoe."),
       ...renderField("Password", password, "At least 8 characters."),
       el("label", { class: "row" }, stay, "Stay logged in on this device"),
       error,
-      el("div", { class: "row" }, el("button", { class: "button primary" }, "Create account")),
+      el("div", { class: "row" }, submit, setupCode === "" && leave),
     );
 
     let suggestion = "";
@@ -177,6 +210,7 @@ export class SignupForm {
           name: name.value,
           displayName: displayName.value.trim(),
           password: password.value,
+          code: isSetup ? code.value.trim() : undefined,
         });
       } catch (cause) {
         error.textContent = errorMessage(cause);

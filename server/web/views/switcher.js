@@ -23,6 +23,7 @@ const PAGES = [
   { label: "On call", hint: "rotations, escalation policies", url: "/?oncall" },
   { label: "Monitors", hint: "monitors of jobs", url: "/?monitors" },
   { label: "How I am reached", hint: "devices, e-mail, phone", url: "/?contacts" },
+  { label: "Set-up", hint: "first steps", url: "/?setup" },
 ];
 
 /**

@@ -49,6 +49,7 @@ files! {
     "views/admin/page.js" "views/admin/routes.js"
     "views/admin/providers.js"
     "views/labels.js" "views/signup-form.js"
+    "core/setup.js" "core/controllers/setup.js" "views/admin/invitation.js" "views/setup.js"
     "views/channels/browser.js" "views/channels/dialog.js" "views/channels/people-picker.js"
     "views/channels/retained-value.js"
     "views/composer/file-previews.js" "views/dashboard/invitations.js"

@@ -307,7 +307,7 @@ export class DeliveryController {
     } else if (query.admin === "routes" && isAdmin) {
       requests.push(load(delivery.routes, "routes", request("routes")));
     }
-    if (isDue || page === "monitors") {
+    if (isDue || page === "monitors" || page === "setup") {
       requests.push(load(delivery.monitors, "monitors", request("monitors")));
     }
     const needsRetry = isDue && delivery.problems.error;
@@ -319,7 +319,9 @@ export class DeliveryController {
         load(delivery.problems, "problems", reply),
       );
     }
-    if (user.account && (isDue || showsDuty)) requests.push(this.#fetchContacts(user.account));
+    if (user.account && (isDue || showsDuty || page === "setup")) {
+      requests.push(this.#fetchContacts(user.account));
+    }
     if (showsDuty) requests.push(load(delivery.rotations, "rotations", request("rotations")));
     if (isAdmin && (page === "policy" || page === "rotation" || query.person)) {
       const reply = request("contacts", { person: query.person });

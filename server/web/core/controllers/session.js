@@ -80,10 +80,11 @@ export class SessionController {
   async handshake(request) {
     const { state } = this.#store;
     state.error = this.#endReason || null;
-    const { name, account, server, servers } = await this.#hello(request);
+    const { name, account, server, servers, needs_setup } = await this.#hello(request);
     this.#isLoggingIn = false;
     Object.assign(state.user, { account, server });
     state.serverAddresses = servers;
+    state.needsSetup = needs_setup ?? false;
     // Save even a generated name, so that the user's earlier messages are recognized after a
     // reconnect.
     this.setName(name);

@@ -1,4 +1,5 @@
-// Creates an account from an invitation link, `/?invite#TOKEN`, and logs in to it.
+// Creates an account from an invitation link, `/?invite#TOKEN`, and logs in to it. The set-up link,
+// which creates the first admin, has the same form.
 
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
@@ -12,6 +13,7 @@ import { HttpError, signUp } from "../http.js";
  * @property {"checking" | "valid" | "invalid" | "unchecked" | "accepted"} status An invitation is
  *   "unchecked" if the hub could not be asked, and "accepted" until the login completes.
  * @property {string} [error] Why it is unchecked.
+ * @property {string} [setupCode] Present if the account is the first admin. Empty without a link.
  */
 
 /**
@@ -21,11 +23,16 @@ import { HttpError, signUp } from "../http.js";
 const isRejection = (error) =>
   error instanceof HttpError && error.status < 500 && error.status !== 429;
 
+const SETUP_PREFIX = "setup_";
+const SETUP_URL = "/?setup";
+
 export class SignupController {
   #store;
   #session;
   #navigation;
   #token = "";
+  /** Whether an account was created, and has yet to log in. */
+  #isNewAccount = false;
 
   /**
    * @param {Store} store
@@ -41,29 +48,39 @@ export class SignupController {
   start() {
     const { state, on } = this.#store;
     on("route", () => this.#readLink());
-    // The account exists, so the login form is the place to retry a failed login.
-    on("showLogin", () => {
+    on("showLogin", (error) => {
+      // The account exists, so the login form is the place to retry a failed login.
       if (state.invitation?.status === "accepted") this.#setInvitation(null);
+      // No password can exist yet.
+      if (state.needsSetup && !state.invitation && !state.connection.isOnline && !error) {
+        history.replaceState(null, "", SETUP_URL);
+        this.#navigation.route();
+      }
     });
   }
 
-  /** Opens the first of the invitation's channels once the new account has logged in. */
+  /** Leads a new account to its first steps, once it has logged in. */
   handleReady() {
-    if (this.#store.state.invitation?.status !== "accepted") return;
-    this.#setInvitation(null);
-    this.#navigation.openAt(0);
+    if (this.#isNewAccount && this.#store.state.user.account) {
+      this.#isNewAccount = false;
+      history.replaceState(null, "", SETUP_URL);
+      this.#navigation.route();
+    }
+    this.#offerSetup();
   }
 
   /** Asks the hub whether the invitation can still be used. */
   async check() {
     const token = this.#token;
+    const setupCode = token.startsWith(SETUP_PREFIX) ? token : undefined;
     this.#setInvitation({ status: "checking" });
     /** @type {Invitation} */
     const result = await signUp({ token }).then(
-      () => ({ status: "valid" }),
+      () => ({ status: "valid", setupCode }),
       (error) => ({
         status: isRejection(error) ? "invalid" : "unchecked",
         error: errorMessage(error),
+        setupCode,
       }),
     );
     if (token === this.#token && this.#store.state.invitation) this.#setInvitation(result);
@@ -71,11 +88,14 @@ export class SignupController {
 
   /**
    * Creates the account and starts to log in. Throws if the hub rejects the values.
-   * @param {{ name: string, displayName: string, password: string }} account
+   * @param {{ name: string, displayName: string, password: string, code?: string }} account `code`
+   *   is the set-up code, or the link that contains it.
    */
-  async accept({ name, displayName, password }) {
-    await signUp({ token: this.#token, name, password, display_name: displayName || undefined });
+  async accept({ name, displayName, password, code }) {
+    const token = code?.split("#").at(-1) ?? this.#token;
+    await signUp({ token, name, password, display_name: displayName || undefined });
     this.#token = "";
+    this.#isNewAccount = true;
     history.replaceState(null, "", "/");
     this.#setInvitation({ status: "accepted" });
     this.#session.logIn({ name, password });
@@ -85,11 +105,20 @@ export class SignupController {
   #readLink() {
     if (!new URLSearchParams(location.search).has("invite")) {
       this.#store.state.invitation = null;
+      this.#offerSetup();
       return;
     }
     this.#token = location.hash.slice(1) || (history.state?.invitation ?? "");
     history.replaceState({ invitation: this.#token }, "", "/?invite");
     this.check();
+  }
+
+  /** Shows the form of the first admin in place of the checklist, while there is no account. */
+  #offerSetup() {
+    const { needsSetup, page, invitation } = this.#store.state;
+    if (needsSetup && page === "setup" && !invitation) {
+      this.#setInvitation({ status: "valid", setupCode: "" });
+    }
   }
 
   /** @param {Invitation | null} invitation */

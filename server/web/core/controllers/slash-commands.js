@@ -63,7 +63,7 @@ function forDisplay(op, result) {
     }
     case "invite": {
       const reply = /** @type {Commands["invite"]["result"]} */ (result);
-      return reply.token ? { link: invitationUrl(reply), ...reply.invite } : result;
+      return reply.token ? { ...reply, url: invitationUrl(reply) } : result;
     }
     default:
       return result;

@@ -7,6 +7,7 @@
 import { adminUrl } from "../../core/names.js";
 import { h } from "../../lib/tree.js";
 import { line } from "../delivery/controls.js";
+import { invitationSection } from "./invitation.js";
 import { providersSection } from "./providers.js";
 import { routesSection } from "./routes.js";
 
@@ -29,7 +30,7 @@ const TABS = [
     id: "people",
     title: "People",
     hint: "invitations, roles, passwords",
-    sections: [],
+    sections: [invitationSection],
   },
   {
     id: "routes",

@@ -8,6 +8,7 @@ import { $ } from "../../lib/dom.js";
 import { formatTime } from "../../lib/format.js";
 import { h, renderTree } from "../../lib/tree.js";
 import { adminPage } from "../admin/page.js";
+import { setupPage } from "../setup.js";
 import { alertListPage, alertPage } from "./alerts.js";
 import { contactsPage } from "./contacts.js";
 import { monitorsPage } from "./monitors.js";
@@ -30,6 +31,7 @@ const PAGES = {
   oncall: oncallPage,
   policy: policyPage,
   rotation: rotationPage,
+  setup: setupPage,
 };
 
 export class DeliveryPane {

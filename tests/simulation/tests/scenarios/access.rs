@@ -5,9 +5,11 @@ use hubbub_simulation::{Hub, World, simulate};
 use hubbub_tests::Encoding;
 use serde_json::json;
 
-simulate!(deleted_rule_grants_nothing_on_a_peer_or_after_a_crash);
-simulate!(invitation_admits_its_limit_across_servers_and_restarts);
-simulate!(setup_link_creates_one_admin_once);
+simulate!(
+    deleted_rule_grants_nothing_on_a_peer_or_after_a_crash,
+    invitation_admits_its_limit_across_servers_and_restarts,
+    setup_link_creates_one_admin_once,
+);
 
 fn deleted_rule_grants_nothing_on_a_peer_or_after_a_crash(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());

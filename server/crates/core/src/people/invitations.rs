@@ -15,6 +15,7 @@ use hubbub_hub::Timestamp;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, Pattern, fold_case, is_system_channel, quote};
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
     DEFAULT_INVITATION_TTL, MAX_INVITATION_CHANNELS, MAX_INVITATION_USES, MAX_INVITATIONS,
@@ -58,11 +59,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let defaults = &call.server.invitation_defaults;
     let now_ms = clock::unix_ms();
-    let max_uses = command.number("uses")?.unwrap_or(1);
-    if !(1..=MAX_INVITATION_USES.into()).contains(&max_uses) {
-        let message = format!("uses must be from 1 to {MAX_INVITATION_USES}, not {max_uses}");
-        return Err(ProtocolError::bad_argument(message));
-    }
+    let max_uses = parse_uses(command)?;
     let channels = match command.text("channels")? {
         Some(list) => parse_channels(&list).map_err(ProtocolError::bad_argument)?,
         None => defaults.channels.clone(),
@@ -84,7 +81,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let invitation = Invitation {
         token,
         uses: 0,
-        max_uses: max_uses as u32,
+        max_uses,
         label: validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?,
         channels,
         issued_by: call.caller.principal().clone(),
@@ -112,6 +109,22 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         Ok(())
     });
     commit.await.map(|_| reply)
+}
+
+/// Parses `uses`, which JSON may give as a number or as a string.
+fn parse_uses(command: &Command<'_>) -> Result<u32> {
+    let text = match command.number("uses") {
+        Ok(number) => number.unwrap_or(1).to_string(),
+        Err(_) => command.required("uses")?.into_owned(),
+    };
+    let valid = 1..=MAX_INVITATION_USES;
+    let uses = text.parse().ok().filter(|uses| valid.contains(uses));
+    uses.ok_or_else(|| {
+        ProtocolError::bad_argument(format!(
+            "uses must be from 1 to {MAX_INVITATION_USES}, not {}",
+            quote(&text)
+        ))
+    })
 }
 
 pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {

@@ -1,0 +1,52 @@
+// Derives the progress of the set-up checklist from what the hub has observed. Performs no I/O.
+
+/** @import { ReadonlyState } from "./app.js" */
+/** @import { ProviderInfo, StoredMessage } from "./protocol.js" */
+
+/**
+ * What the checklist needs and no other page loads.
+ * @typedef {object} SetupData
+ * @property {ProviderInfo} [mail]
+ * @property {StoredMessage} [message] The latest one in {@link FIRST_CHANNEL}.
+ */
+
+/** The channel of the first message. By default, all new accounts follow it. */
+export const FIRST_CHANNEL = "general";
+
+/**
+ * Returns the evidence that each step has succeeded, or `undefined` for a step without any.
+ * @param {ReadonlyState} state
+ */
+export function findEvidence({ delivery, device, people, setup, user }) {
+  const devices = delivery.contacts.items.filter(
+    ({ kind, state }) => kind === "webpush" && state === "ok",
+  );
+  return {
+    device: devices.find(({ id }) => id === device.contactId) ?? devices[0],
+    mail: setup?.mail?.state === "ok" ? setup.mail : undefined,
+    colleague: [...people.values()].find(({ name, bot }) => !bot && name !== user.account),
+    monitor: delivery.monitors.items.find((monitor) => monitor.last_success_at),
+    message: setup?.message,
+  };
+}
+
+/**
+ * Counts the steps that have succeeded. A skipped step counts only if it has.
+ * @param {ReadonlyState} state
+ */
+export function setupProgress(state) {
+  const evidence = findEvidence(state);
+  const steps = Object.values(evidence);
+  const skipped = state.preferences.skipsMail && !evidence.mail ? 1 : 0;
+  return { done: steps.filter(Boolean).length, total: steps.length - skipped };
+}
+
+/**
+ * Whether the sidebar offers the first admin's form, or an admin's unfinished checklist.
+ * @param {ReadonlyState} state
+ */
+export function offersSetup(state) {
+  if (state.needsSetup) return true;
+  const { done, total } = setupProgress(state);
+  return state.setup !== null && !state.preferences.hidesSetup && done < total;
+}

@@ -1,0 +1,262 @@
+// The first steps of a new account: a checklist for an admin, and only the device for all others.
+
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Page, PageView } from "./delivery/pane.js" */
+
+import { adminUrl } from "../core/names.js";
+import { displayName } from "../core/people.js";
+import { FIRST_CHANNEL, findEvidence, setupProgress } from "../core/setup.js";
+import { icon } from "../lib/dom.js";
+import { formatMoment } from "../lib/format.js";
+import { singleLine } from "../lib/text.js";
+import { h } from "../lib/tree.js";
+import { Invitations, TEAM_INVITATION } from "./admin/invitation.js";
+import { ProviderForm } from "./admin/providers.js";
+import { button, buttonLink, copyable, hint, inline, line, status } from "./delivery/controls.js";
+import { Task } from "./delivery/requests.js";
+import { OBSTACLES } from "./device-control.js";
+
+/**
+ * @typedef {object} Step
+ * @property {string} title
+ * @property {string} text What the step is for or, once it is done, the evidence.
+ * @property {"Done" | "Skipped" | undefined} outcome
+ * @property {Child} [control]
+ * @property {Child[]} [details]
+ */
+
+const MAX_QUOTE_LENGTH = 80;
+
+/** @param {string} text */
+const waiting = (text) => hint(h("span", { class: "state" }, icon("clock"), text));
+
+/**
+ * @param {string} title
+ * @param {string} text
+ */
+const renderLead = (title, text) =>
+  line(null, h("h2", { class: "lead" }, title), h("p", { class: "soft" }, text));
+
+/** @param {Step[]} steps */
+function renderSteps(steps) {
+  const next = steps.find(({ outcome }) => !outcome);
+  const items = steps.map((step, index) => {
+    const { title, text, outcome, control, details = [] } = step;
+    const isDone = outcome === "Done";
+    return h(
+      "li",
+      { class: isDone ? "line done" : "line", "aria-current": step === next && "step" },
+      h("span", { class: "key" }, step === next ? "Next" : outcome),
+      h("span", { class: "sign rung" }, isDone ? icon("check", "Done") : String(index + 1)),
+      h(
+        "div",
+        { class: "val" },
+        h("div", {}, h("h3", {}, title), h("p", { class: "soft" }, text)),
+        h("div", {}, control),
+        ...details,
+      ),
+    );
+  });
+  return h("ol", { class: "rows thread checklist" }, ...items);
+}
+
+/**
+ * @param {ViewContext} context
+ * @returns {Step}
+ */
+function deviceStep({ state, actions }) {
+  const { contactId, obstacle, isBusy, status: outcome } = state.device;
+  const { device } = findEvidence(state);
+  const test = async () => {
+    if (isBusy) return;
+    if (!contactId) await actions.device.enable();
+    if (state.device.contactId) await actions.device.sendTest();
+  };
+  const label = contactId ? "Send a test" : "Notify this device";
+  const name = singleLine(device?.label ?? "your device");
+  const failure = obstacle ? OBSTACLES[obstacle] : outcome?.isError && outcome.text;
+  return {
+    title: "Notify this device",
+    text: device?.last_success_at
+      ? `The push service accepted a notification for ${name}, ${formatMoment(device.last_success_at)}.`
+      : "Receive pages, direct messages and mentions, even while Hubbub is closed.",
+    outcome: device && "Done",
+    control: !obstacle && button(label, test, device ? "" : "primary"),
+    details: [
+      h(
+        "div",
+        { class: "task", role: "status" },
+        isBusy ? "Working…" : failure && status("warn", failure),
+      ),
+    ],
+  };
+}
+
+/** The steps that only an admin can take. */
+class Checklist {
+  #context;
+  #mailForm;
+  #invitations;
+  #invitationTask = new Task();
+  #messageTask = new Task();
+  #command = "";
+
+  /**
+   * @param {ViewContext} context
+   * @param {() => void} redraw
+   */
+  constructor(context, redraw) {
+    this.#context = context;
+    this.#mailForm = new ProviderForm(context, "mail", () => context.actions.setup.refresh());
+    this.#invitations = new Invitations(context, redraw);
+  }
+
+  /** @returns {PageView} */
+  render() {
+    const { state, actions } = this.#context;
+    const { done, total } = setupProgress(state);
+    const hide = () => {
+      actions.session.setPreferences({ hidesSetup: true });
+      actions.navigation.openAt(0);
+    };
+    const steps = [
+      deviceStep(this.#context),
+      this.#mailStep(),
+      this.#invitationStep(),
+      this.#monitorStep(),
+      this.#messageStep(),
+    ];
+    const lead = renderLead(
+      `Your hub is running, ${displayName(state, state.user.name)}`,
+      "An alert pages the admins, unless a policy under On call names somebody else.",
+    );
+    return {
+      topic: `${done} of ${total} done`,
+      controls: [button("Hide this list", hide, "bare")],
+      content: [h("div", { class: "sheet setup" }, lead, renderSteps(steps))],
+    };
+  }
+
+  /** @returns {Step} */
+  #mailStep() {
+    const { state, actions } = this.#context;
+    const title = "Set up mail";
+    if (findEvidence(state).mail) {
+      const control = buttonLink("Mail and phone", adminUrl("providers"));
+      return { title, text: "The SMTP server accepted a mail.", outcome: "Done", control };
+    }
+    const { skipsMail } = state.preferences;
+    const toggle = () => actions.session.setPreferences({ skipsMail: !skipsMail });
+    return {
+      title,
+      text: "Lets everybody add their own address and be paged by e-mail.",
+      outcome: skipsMail ? "Skipped" : undefined,
+      control: button(skipsMail ? "Set up" : "Skip", toggle, "bare"),
+      details: [!skipsMail && state.setup && this.#mailForm.render(state.setup.mail)],
+    };
+  }
+
+  /** @returns {Step} */
+  #invitationStep() {
+    const { state } = this.#context;
+    const { colleague } = findEvidence(state);
+    const { value, error } = this.#invitations.load();
+    const latest = value?.at(-1);
+    const create = () => this.#invitationTask.run(() => this.#invitations.create(TEAM_INVITATION));
+    return {
+      title: "Invite the team",
+      text: colleague
+        ? `${displayName(state, colleague.name)} has joined.`
+        : "One link for up to 10 people, valid for 7 days. They join as members.",
+      outcome: colleague && "Done",
+      control: latest ? buttonLink("People", adminUrl("people")) : button("Create link", create),
+      details: [
+        latest && this.#invitations.render(latest),
+        latest && !colleague && waiting("Waiting for somebody to sign up."),
+        error && status("bad", `Not available: ${error}`),
+        this.#invitationTask.render(),
+      ],
+    };
+  }
+
+  /** @returns {Step} */
+  #monitorStep() {
+    const { state } = this.#context;
+    const { monitor } = findEvidence(state);
+    const [first] = state.delivery.monitors.items;
+    return {
+      title: "Add a first monitor",
+      text: monitor?.last_success_at
+        ? `${monitor.channel} reported ${formatMoment(monitor.last_success_at)}.`
+        : "Be paged when a cron job fails or a sensor falls silent.",
+      outcome: monitor && "Done",
+      control: buttonLink(first ? "Monitors" : "New monitor", "/?monitors"),
+      details: [first && !monitor && waiting(`Waiting for the first ping of ${first.channel}.`)],
+    };
+  }
+
+  /** @returns {Step} */
+  #messageStep() {
+    const { state, actions } = this.#context;
+    const { message } = findEvidence(state);
+    const showCommand = () =>
+      this.#messageTask.run(async () => {
+        const header = `Authorization: Bearer ${await actions.setup.createFirstToken()}`;
+        this.#command = `curl -H "${header}" -d "Hello" ${location.origin}/${FIRST_CHANNEL}`;
+      });
+    const page = () =>
+      this.#messageTask.run(async () => {
+        await actions.setup.sendTestPage();
+        const link = h("a", { href: "/?alerts" }, "Alerts");
+        return h("p", {}, "The alert is open. See whom it pages under ", link, ".");
+      });
+    const terms = `Run this in any terminal. Its token can only write to ${FIRST_CHANNEL}, and expires in 24 hours.`;
+    return {
+      title: "Send a first message",
+      text: message
+        ? `${FIRST_CHANNEL} received “${singleLine(message.data, MAX_QUOTE_LENGTH)}”.`
+        : `Publish to ${FIRST_CHANNEL} from a terminal, or page whoever is on call for it.`,
+      outcome: message && "Done",
+      control: inline(
+        !this.#command && button("Show a command", showCommand),
+        button("Send a test page", page),
+      ),
+      details: [
+        this.#command && h("div", {}, copyable(this.#command), hint(terms)),
+        this.#command && !message && waiting("Waiting for the message. It will appear here."),
+        this.#messageTask.render(),
+      ],
+    };
+  }
+}
+
+/**
+ * @param {ViewContext} context
+ * @returns {PageView}
+ */
+function renderWelcome(context) {
+  const { state, actions } = context;
+  const step = deviceStep(context);
+  const lead = renderLead(
+    `Welcome, ${displayName(state, state.user.name)}`,
+    "Turn on notifications, so that an alert can reach you.",
+  );
+  const proceed = () => actions.navigation.openAt(0);
+  const leave = step.outcome
+    ? button("Continue", proceed, "primary")
+    : button("Not now", proceed, "bare");
+  const content = h("div", { class: "sheet setup" }, lead, renderSteps([step]), line(null, leave));
+  return { content: [content] };
+}
+
+/** @type {Page} */
+export function setupPage(context, redraw) {
+  const { state } = context;
+  const checklist = new Checklist(context, redraw);
+  return () => {
+    if (state.user.account) return state.isAdmin ? checklist.render() : renderWelcome(context);
+    const text = state.serverAddresses ? "Log in with an account to set it up." : "Loading…";
+    return { content: [h("div", { class: "sheet" }, line(null, text))] };
+  };
+}
