@@ -109,6 +109,7 @@ fn confirmation(command: &HubCommand) -> String {
         Op::Contact | Op::Provider | Op::Rotation | Op::Policy if is_dry_run => {
             "preview, nothing was deleted".into()
         }
+        Op::Account | Op::Ban if is_dry_run => "preview, nothing was changed".into(),
         Op::Contact => "deleted the contact method".into(),
         Op::Rotation | Op::Policy => {
             format!("deleted {} {}", command.name, arg("name"))

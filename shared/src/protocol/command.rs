@@ -431,9 +431,9 @@ commands! {
         [opt("who", Word), opt("permission", Word), opt("subject", Word)] Public
         -> Access | Decision, ReadOnly;
     Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]"
-        "add, change or delete an account"
+        "add, change or delete an account; dry_run=on only previews"
         [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag),
-         opt("can", Flag), opt("password", RestOfLine)] Admin -> Done;
+         opt("can", Flag), opt("dry_run", Flag), opt("password", RestOfLine)] Admin -> Done;
     Invite "invite" [] "create|delete [uses=N] [expires=TIME] [channels=A,B] [LABEL…|ID]"
         "create an invitation with which N people (default 1) sign up, or delete one by its id"
         [req("action", Choice(&["create", "delete"])), opt("uses", Flag), opt("expires", Flag),
@@ -461,8 +461,10 @@ commands! {
         [req("who", Word), req("subject", Word)] Admin -> Done;
     Kick "kick" [] "NAME [REASON…]" "disconnect a client on all servers, or with NAME@SERVER on one"
         [req("name", Word), opt("reason", RestOfLine)] Admin -> Done;
-    Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "ban an account or an IP address"
-        [req("target", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin -> Done;
+    Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]"
+        "ban an account or an IP address; dry_run=on only previews"
+        [req("target", Word), opt("for", Flag), opt("dry_run", Flag), opt("reason", RestOfLine)]
+        Admin -> Done;
     Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("target", Word)] Admin -> Done;
     Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages"
         [opt("match", Word)] AnyPermission -> Retained, ReadOnly;

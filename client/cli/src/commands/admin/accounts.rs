@@ -51,6 +51,9 @@ The account's connections are closed immediately.")]
         /// Account name
         #[arg(value_name = "NAME")]
         account: String,
+        /// Only show what would stop working, such as paging
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Change your own password
     #[command(after_help = "\
@@ -90,6 +93,9 @@ pub(crate) struct ChangeArgs {
     /// Grant a permission, such as read=ops.>, keeping other rules (repeatable)
     #[arg(long, value_name = "ACCESS=SUBJECT")]
     can: Vec<String>,
+    /// Only show what would stop working, such as paging
+    #[arg(long)]
+    dry_run: bool,
 }
 
 #[derive(Debug, Args)]
@@ -118,11 +124,10 @@ pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Resul
         AccountCommand::List => access::list_accounts(globals).await,
         AccountCommand::Add(args) => add(globals, args).await,
         AccountCommand::Change(args) => change(globals, args).await,
-        AccountCommand::Delete { account } => {
+        AccountCommand::Delete { account, dry_run } => {
             let params = json!({ "action": "delete", "name": account });
             let message = format!("deleted {account}");
-            let hub = Runner::connect(globals, TokenUse::Admin).await?;
-            hub.confirm(Op::Account, params, &message).await
+            change_or_preview(globals, Op::Account, params, message, dry_run).await
         }
         AccountCommand::Password => change_password(globals).await,
     }
@@ -189,8 +194,23 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
         "password": password,
     });
     let message = format!("updated the account {}", args.account);
+    change_or_preview(globals, Op::Account, params, message, args.dry_run).await
+}
+
+/// Runs an admin's command and prints `message`, or previews that.
+async fn change_or_preview(
+    globals: &Globals,
+    op: Op,
+    mut params: serde_json::Value,
+    mut message: String,
+    is_dry_run: bool,
+) -> Result<(), Failure> {
+    if is_dry_run {
+        params["dry_run"] = true.into();
+        message.insert_str(0, "preview, not saved: ");
+    }
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
-    hub.confirm(Op::Account, params, &message).await
+    hub.confirm(op, params, &message).await
 }
 
 fn read_password_if(is_wanted: bool, account: &str) -> Result<Option<String>, Failure> {
@@ -443,6 +463,9 @@ pub(crate) struct BanArgs {
     /// End time of the ban, or a duration such as 1h [default: permanent]
     #[arg(long = "for", value_name = "TIME")]
     until: Option<String>,
+    /// Only show what would stop working, such as paging
+    #[arg(long)]
+    dry_run: bool,
     /// Reason to send to the client
     reason: Vec<String>,
 }
@@ -459,8 +482,7 @@ pub(crate) async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure>
         "for": args.until,
         "reason": joined(&args.reason, " "),
     });
-    let hub = Runner::connect(globals, TokenUse::Admin).await?;
-    hub.confirm(Op::Ban, params, &message).await
+    change_or_preview(globals, Op::Ban, params, message, args.dry_run).await
 }
 
 /// Remove a ban

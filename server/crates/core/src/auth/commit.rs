@@ -71,6 +71,37 @@ impl OwnedCall {
         }
         Ok(consequences.warning)
     }
+
+    /// Runs [`OwnedCall::change_acl`], and replies with `summary`. If the command has `dry_run=on`,
+    /// this writes nothing, and only warns of what would stop working.
+    pub(super) async fn change_or_preview_acl(
+        self: &Arc<Self>,
+        summary: String,
+        plan: impl Fn(&OwnedCall, &AclCache, &mut AclChanges) -> Result<()> + Send + 'static,
+    ) -> Result<Reply> {
+        if self.command().flag("dry_run")? != Some(true) {
+            return done(summary, self.change_acl(plan).await?);
+        }
+
+        self.server.require_shared_database()?;
+        self.server.acl.refresh().await?;
+        let preview = self.query(move |sql, call| {
+            let access = &call.server.access;
+            let mut changes = AclChanges::default();
+            if let Err(error) = plan(call, &access.cache(), &mut changes) {
+                return Ok(Err(error));
+            }
+            access.cache().revoke_orphans(&mut changes);
+            revocation::preview(
+                sql,
+                &call.server.delivery,
+                &changes,
+                call.caller.principal(),
+            )
+            .map(Ok)
+        });
+        done(format!("preview, not saved: {summary}"), preview.await??)
+    }
 }
 
 /// Returns the reply to a committed change.

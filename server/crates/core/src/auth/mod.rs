@@ -160,7 +160,7 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
     let action = command.choice("action", &["add", "change", "delete"])?;
     if action == Some("delete") {
         let summary = format!("deleted {name}");
-        let commit = call.change_acl(move |call, cache, changes| {
+        let commit = call.change_or_preview_acl(summary, move |call, cache, changes| {
             find_account(cache, &name)?;
             if !call.server.access.has_other_admin(&name) && cache.accounts().nth(1).is_some() {
                 let message =
@@ -170,7 +170,7 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
             cache.delete_account(&name, now_ms, changes);
             Ok(())
         });
-        return done(summary, commit.await?);
+        return commit.await;
     }
 
     let is_new = action == Some("add");
@@ -182,7 +182,7 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
         None => None,
     };
     let summary = format!("{} {name}", if is_new { "added" } else { "changed" });
-    let commit = call.change_acl(move |call, cache, changes| {
+    let commit = call.change_or_preview_acl(summary, move |call, cache, changes| {
         let key = String::from(fold_case(&name));
         let mut account = if is_new {
             // Remove any rules or ban that a corrupt database has left under this name.
@@ -219,7 +219,7 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
         changes.accounts.insert(key, Some(account));
         Ok(())
     });
-    done(summary, commit.await?)
+    commit.await
 }
 
 pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
@@ -737,7 +737,7 @@ pub(super) async fn ban(call: Arc<OwnedCall>) -> Result<Reply> {
         |at_ms| format!("until {}", Timestamp::from_unix_ms(at_ms)),
     );
     let summary = format!("banned {target} {until}");
-    let commit = call.change_acl(move |_, cache, changes| {
+    let commit = call.change_or_preview_acl(summary, move |_, cache, changes| {
         // Only addresses and accounts can be banned, because an anonymous client could
         // reconnect under another name.
         if target.parse::<IpAddr>().is_err() {
@@ -752,7 +752,7 @@ pub(super) async fn ban(call: Arc<OwnedCall>) -> Result<Reply> {
         );
         Ok(())
     });
-    done(summary, commit.await?)
+    commit.await
 }
 
 pub(super) async fn unban(call: Arc<OwnedCall>) -> Result<Reply> {

@@ -17,6 +17,7 @@ use hubbub_persistence::acl;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::limits::MAX_MEMBER_SILENCE;
+use hubbub_store::repository::destinations::Definition;
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::repository::{self, alerts, calendars, channels, monitors};
 use hubbub_store::{Error, Sql, Transaction};
@@ -62,7 +63,7 @@ pub(super) fn write(
 
     let old_table = delivery.current_table(sql)?;
     let mut report = describe_departures(sql, &cache, &old_table, changes)?;
-    report.extend(describe_revoked_tokens(&cache, changes));
+    report.extend(describe_revoked_tokens(&cache, changes, "were"));
     let version = acl::write(sql, &cache, changes)?;
     acl::write_authors(sql, changes, author)?;
     let table = delivery.current_table(sql)?;
@@ -120,6 +121,43 @@ pub(super) fn write(
     Ok((version, consequences))
 }
 
+/// Returns a warning about the coverage, tokens and monitors that an admin's `changes` would cost.
+pub(super) fn preview(
+    sql: &mut dyn Sql,
+    delivery: &DeliveryService,
+    changes: &AclChanges,
+    author: &Principal,
+) -> Result<Option<String>, Error> {
+    let access = &delivery.access;
+    let comparison = Comparison {
+        before: access,
+        after: OnceCell::new(),
+        changes,
+        author,
+        now_ms: repository::now_ms(sql)?,
+    };
+    let old_table = delivery.current_table(sql)?;
+    let mut table = DeliveryTable::clone(&old_table);
+    for destination in old_table.destinations() {
+        if comparison.deletes(&destination.definition) {
+            table.remove(destination.id);
+        }
+    }
+
+    let [before, after] = comparison.forecasts(sql, &old_table, &table)?;
+    let login = Arc::new(access.login(author.clone()));
+    let mut warnings = Vec::from_iter(reduction_warning(access, Some(login), &before, &after));
+    warnings.extend(describe_revoked_tokens(
+        &access.cache(),
+        changes,
+        "would be",
+    ));
+    let impaired = comparison.impaired_monitors(sql)?.into_iter();
+    let impaired = impaired.map(|(object, _)| format!("{object} would reject pings"));
+    warnings.extend(abbreviate(impaired.collect()));
+    Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
+}
+
 /// Deletes the calendar feeds of the accounts that `changes` ban, or whose password they revoke.
 fn revoke_calendars(
     sql: &mut dyn Sql,
@@ -160,6 +198,24 @@ impl Comparison<'_> {
     fn is_by_admin(&self) -> bool {
         let login = self.before.login(self.author.clone());
         self.before.is_admin(Some(&login))
+    }
+
+    /// Returns `true` if [`acl::write`] deletes a contact method, with its account or with the login
+    /// of its device.
+    fn deletes(&self, contact: &Definition) -> bool {
+        let Some(person) = &contact.person else {
+            return false;
+        };
+        let after = self.after().cache();
+        let before = self.before.cache();
+        let (Some(old), Some(new)) = (before.account(person), after.account(person)) else {
+            return true;
+        };
+        let token = contact.token.as_deref();
+        let has_token = |cache: &AclCache| token.is_some_and(|id| cache.token(id).is_some());
+        contact.is_device
+            && !has_token(&after)
+            && (has_token(&before) || old.password_version != new.password_version)
     }
 
     /// Returns `true` if a principal had all `permissions` on a channel, and no longer has.
@@ -377,7 +433,7 @@ fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
 }
 
 /// Describes the tokens that are revoked by a change to the account that issued them to another.
-fn describe_revoked_tokens(cache: &AclCache, changes: &AclChanges) -> Option<String> {
+fn describe_revoked_tokens(cache: &AclCache, changes: &AclChanges, verb: &str) -> Option<String> {
     let mut revoked = Vec::new();
     for name in changes.accounts.keys() {
         for (id, token) in cache.related_tokens(name) {
@@ -389,7 +445,7 @@ fn describe_revoked_tokens(cache: &AclCache, changes: &AclChanges) -> Option<Str
         }
     }
     let revoked = abbreviate(revoked).join(", ");
-    (!revoked.is_empty()).then(|| format!("tokens issued to others were revoked: {revoked}"))
+    (!revoked.is_empty()).then(|| format!("tokens issued to others {verb} revoked: {revoked}"))
 }
 
 /// Replaces the entries beyond [`MAX_LISTED`] with their number.

@@ -1,13 +1,14 @@
 //! The commands that say who is paged: their warnings, errors, previews and permissions, and the
 //! hub's alert about gaps.
 
-use crate::fixture::{Fixture, NOTHING, text};
+use crate::fixture::{Fixture, NOTHING, device, text};
 use hubbub_simulation::{DAY, Receiver, SECOND, World, simulate};
 use serde_json::json;
 
 simulate!(
     change_that_reduces_coverage_says_so,
     change_that_keeps_coverage_has_no_warning,
+    dry_run_of_an_account_change_warns_like_the_change,
     policy_that_leaves_alerts_to_an_unreachable_default_says_so,
     admins_hear_of_a_gap_two_weeks_ahead,
     repeated_commands_and_dry_runs_write_nothing,
@@ -92,6 +93,42 @@ fn change_that_reduces_coverage_says_so(world: &World) {
             "{undo}: {reply}"
         );
         assert_eq!(f.run("oncall")["problems"], json!([]), "{undo}");
+    }
+}
+
+fn dry_run_of_an_account_change_warns_like_the_change(world: &World) {
+    let mut f = team(world);
+    f.run("account add other role=admin");
+    f.run("account add cat role=member correct-horse");
+    let phone = device("https://push.example.org/cat");
+    let mut cat = f.login("cat correct-horse");
+    cat.call(&format!("contact add {phone}")).ok();
+    f.run("policy set db channels=db person:cat");
+    let refused = f.hub.operator().call("account delete nobody dry_run=on");
+    assert!(refused.error().1.contains("does not exist"));
+    assert!(f.run("account delete absent dry_run=on")["warning"].is_null());
+
+    for (change, expected) in [
+        (
+            "account change cat DRY battery-staple",
+            "cat has no contact",
+        ),
+        ("account change root role=member DRY", "pages nobody"),
+        ("ban bob DRY", "bob is banned"),
+        ("account delete ann DRY", "ann was deleted"),
+    ] {
+        let state = |f: &mut Fixture| {
+            let accounts = f.run("access")["accounts"].take();
+            let contacts = f.run("contacts")["contacts"].as_array().map(Vec::len);
+            (accounts, contacts, f.run("oncall")["problems"].take())
+        };
+        let before = state(&mut f);
+        let preview = text(&f.run(&change.replace("DRY", "dry_run=on"))["warning"]);
+        assert!(preview.contains(expected), "{change}: {preview}");
+        assert_eq!(state(&mut f), before, "{change}");
+
+        let warning = text(&f.run(&change.replace(" DRY", ""))["warning"]);
+        assert!(warning.contains(&preview), "{warning}, not {preview}");
     }
 }
 
