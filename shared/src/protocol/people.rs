@@ -92,6 +92,12 @@ pub struct MembersReply {
     pub owner: Option<String>,
     /// The members of a private channel, or the accounts that follow a public one, sorted by name.
     pub members: Vec<String>,
+    /// Whether the caller may publish and set the topic. Only `members` reports it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_write: bool,
+    /// Whether the caller may change the retention. Only `members` reports it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_set_retention: bool,
     /// How the change affects paging, such as by locking out somebody who is on call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,

@@ -29,6 +29,7 @@ pub use auth::login::PendingLogin;
 pub use auth::oidc::{AuthorizationRequest, AuthorizationResponse, OidcConfig, check_oidc_url};
 pub use broker_compat::PublishBatch;
 pub use channels::metadata::ChannelUpdate;
+pub use channels::team::UpdateCause;
 pub use context::RetainedChannels;
 pub use context::check_channel_count;
 pub use context::suspended::CommandSlot;

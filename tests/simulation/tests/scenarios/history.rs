@@ -2,15 +2,17 @@
 
 use crate::fixture::{Fixture, NOTHING, history_texts, text};
 use hubbub_shared::clock;
-use hubbub_shared::protocol::limits::MAX_BULK_READS;
+use hubbub_shared::protocol::limits::{MAX_BULK_READS, MAX_NEW_CHANNEL_MESSAGES};
 use hubbub_simulation::{DAY, DatabaseFault, HOUR, MINUTE, SECOND, World, simulate, wait};
-use hubbub_tests::Encoding;
+use hubbub_tests::{Client, Encoding};
 use serde_json::{Value, json};
 
 simulate!(
     channel_that_is_queued_twice_is_saved_once,
     durable_channels_of_non_admins_count_toward_disk_limit,
     flood_of_public_channels_spares_private_channel_of_their_owner,
+    channels_that_people_start_keep_their_history,
+    flood_spares_chat_and_counts_toward_disk_limit,
     retry_after_a_failed_commit_stores_the_message_once,
     messages_expire_with_time_but_not_with_a_wrong_clock,
     queue_group_receives_a_message_whose_commit_was_not_confirmed,
@@ -77,6 +79,97 @@ fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
         Some(world.sql(select)).filter(|channels| channels.len() <= 6)
     });
     assert_eq!(remaining[..3], ["lifted", "modest", "ruled"]);
+}
+
+/// Adds an account with a password, and logs in to it as the terminal's chat does.
+fn chatting_person(f: &mut Fixture, name: &str, role: &str) -> Client {
+    f.run(&format!("account add {name} role={role} correct-horse"));
+    let mut client = f.hub.client(Encoding::Json);
+    let hello = json!({
+        "op": "hello", "name": name, "password": "correct-horse", "client": "hubbub chat 1",
+        "ids": true,
+    });
+    client.call_json(hello).ok();
+    client
+}
+
+fn channels_that_people_start_keep_their_history(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub().args(["--keep=ruled=60d"]));
+    let mut ann = chatting_person(&mut f, "ann", "member");
+    let mut script = f.login("ann correct-horse");
+    let mut program = f.account("deploy", "role=member");
+    for _ in 0..=MAX_NEW_CHANNEL_MESSAGES {
+        program.call("publish sensor 21").ok();
+        program.call("publish general built").ok();
+    }
+    program.call("publish greeted built").ok();
+    program.call("create provisioned").ok();
+    f.run("create operated");
+    script.call("create created").ok();
+    script.call("publish scripted done").ok();
+    for command in [
+        "subscribe watched described",
+        "topic described Plans",
+        "create declined keep=none",
+        "create ruled",
+    ] {
+        ann.call(command).ok();
+    }
+    for channel in ["chat", "general", "greeted", "sensor", "declined"] {
+        ann.call(&format!("publish {channel} hello")).ok();
+    }
+    world.advance(MINUTE);
+    world.set_database_fault(Some(DatabaseFault::Down));
+    ann.call("publish retried hello").ok();
+    world.advance(MINUTE);
+    world.set_database_fault(None);
+    world.advance(MINUTE);
+    ann.call("publish retried again").ok();
+    world.advance(MINUTE);
+
+    let channels = f.run("channels")["channels"].take();
+    let mut kept: Vec<_> = (channels.as_array().unwrap().iter())
+        .filter(|row| row["retention"] == "forever/256.0MiB")
+        .map(|row| text(&row["name"]))
+        .collect();
+    kept.sort();
+    assert_eq!(
+        kept.join(" "),
+        "chat created described general greeted operated retried"
+    );
+    // Only `create` confers ownership.
+    for (channel, is_owner) in [("created", json!(true)), ("chat", Value::Null)] {
+        let reply = ann.call(&format!("members {channel}"));
+        assert_eq!(reply.json()["may_set_retention"], is_owner, "{channel}");
+    }
+
+    f.hub.stop();
+    let hub = world.hub().start();
+    world.fast_forward_roughly(40 * DAY);
+    let mut reader = hub.operator();
+    assert_eq!(history_texts(&mut reader, "chat"), ["hello"]);
+    assert_eq!(history_texts(&mut reader, "scripted"), NOTHING);
+}
+
+fn flood_spares_chat_and_counts_toward_disk_limit(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub().args(["--history-disk-bytes=100000"]));
+    let mut ann = chatting_person(&mut f, "ann", "admin");
+    let minutes = "x".repeat(20_000);
+    ann.call(&format!("publish chat {minutes}")).ok();
+    ann.call("create camera").ok();
+    world.advance(MINUTE);
+
+    f.publish("camera", &"x".repeat(110_000), json!({}));
+    // Each of these is smaller than the chat.
+    for n in 0..20 {
+        f.publish(&format!("sensor.{n}"), &"x".repeat(10_000), json!({}));
+    }
+    world.advance(MINUTE);
+    wait::until("the eviction", || {
+        let large = world.sql("SELECT channel FROM history WHERE length(message) >= 10000");
+        (large.len() <= 9 && !large.contains(&"camera".to_owned())).then_some(())
+    });
+    assert_eq!(history_texts(&mut ann, "chat"), [minutes]);
 }
 
 fn flood_of_public_channels_spares_private_channel_of_their_owner(world: &World) {

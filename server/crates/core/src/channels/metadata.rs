@@ -3,6 +3,7 @@
 //! Each command is one transaction. Ownership and usage are checked inside the transaction, because
 //! the cache may be stale.
 
+use super::team::{TEAM_RETENTION, UpdateCause};
 use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
 use crate::context::{
     Caller, OwnedCall, Result, Server, SqlResult, no_such_channel, validate_short_text,
@@ -33,6 +34,9 @@ use std::sync::Arc;
 const DISK_LIMIT_WARNING: &str = "old messages may be deleted early when the hub reaches its disk \
                                   limit, unless an admin sets the retention";
 
+/// The share of the disk budget for the channels that admins have started.
+const ADMIN_DISK_SHARE: &str = "admins";
+
 /// A request to change a channel's settings. It also makes the channel permanent, so that it is not
 /// evicted when idle.
 #[derive(Default)]
@@ -47,6 +51,7 @@ pub struct ChannelUpdate {
     pub is_unused: bool,
     /// Whether to fail with `no-such-channel` instead of creating the channel.
     pub must_exist: bool,
+    pub cause: UpdateCause,
 }
 
 pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -73,6 +78,7 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         retention,
         is_unused: is_unused(&call, &name).await?,
         must_exist: false,
+        cause: call.server.update_cause(&call.caller),
     };
     let is_in_memory = call.server.hub.channels.find(&name).is_some();
     let is_admin = call.is_admin();
@@ -118,6 +124,7 @@ pub(crate) async fn topic(call: Arc<OwnedCall>) -> Result<Reply> {
     let update = ChannelUpdate {
         topic,
         must_exist: true,
+        cause: server.update_cause(&call.caller),
         ..ChannelUpdate::default()
     };
     let committed = server.update_channel(Some(&call.caller), &name, update, Now::read())?;
@@ -282,7 +289,8 @@ impl Server {
             tenant,
             reservation: self.reserve_channel(tenant, name, now),
             permanent_count: channels.metadata.permanent_count(),
-            is_in_memory: channels.find(name).is_some(),
+            cached_messages: channels.find(name).map(|channel| channel.message_count()),
+            new_channel_limit: self.new_channel_limit(name),
             rule_retention: channels.history.configured_retention(name),
             min_bytes: self.hub.limits.history_bytes as u64,
         };
@@ -305,7 +313,12 @@ impl Server {
 
     /// Reserves memory and quota for one more permanent channel. Dropping the returned guard
     /// releases the quota.
-    fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<QuotaLease> {
+    pub(super) fn reserve_channel(
+        &self,
+        tenant: Tenant,
+        name: &str,
+        now: Now,
+    ) -> Result<QuotaLease> {
         if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
             let message = format!(
                 "the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels"
@@ -333,7 +346,10 @@ struct UpdatePlan {
     /// channel is already permanent.
     reservation: Result<QuotaLease>,
     permanent_count: usize,
-    is_in_memory: bool,
+    /// The number of messages that this server knows of, if the channel is in its memory.
+    cached_messages: Option<u64>,
+    /// See [`Server::new_channel_limit`].
+    new_channel_limit: u64,
     /// The retention from the configured rule that matches the channel, if any.
     rule_retention: Option<Retention>,
     /// The smallest retention size that a non-admin may set, in bytes.
@@ -342,7 +358,11 @@ struct UpdatePlan {
 
 impl UpdatePlan {
     fn run(&self, sql: &mut dyn Sql, stored: &StoredChannel) -> SqlResult<Result<ChannelChange>> {
-        let metadata = self.updated_metadata(stored);
+        let is_started = self.is_started_by_person(sql, stored)?;
+        if self.update.cause == UpdateCause::Chat && !is_started {
+            return Ok(Ok(ChannelChange::Put(stored.metadata.clone())));
+        }
+        let metadata = self.updated_metadata(stored, is_started);
         if metadata.as_ref().is_ok_and(|new| new.retention.is_none())
             && stored.metadata.retention.is_some()
             && monitors::get(sql, &stored.name)?.is_some()
@@ -375,12 +395,23 @@ impl UpdatePlan {
             .map(ChannelChange::Put))
     }
 
+    /// Returns `true` if a person starts the channel, and nobody has chosen its retention.
+    fn is_started_by_person(&self, sql: &mut dyn Sql, stored: &StoredChannel) -> SqlResult<bool> {
+        Ok(self.update.cause != UpdateCause::Program
+            && self.update.retention.is_none()
+            && self.rule_retention.is_none()
+            && !stored.metadata.is_permanent
+            && stored.metadata.retention.is_none()
+            && self.cached_messages.unwrap_or(0) <= self.new_channel_limit
+            && channels::message_count(sql, &stored.name)? <= self.new_channel_limit)
+    }
+
     /// Authorizes the update and returns the channel's new metadata.
-    fn updated_metadata(&self, stored: &StoredChannel) -> Result<StoredMetadata> {
+    fn updated_metadata(&self, stored: &StoredChannel, is_started: bool) -> Result<StoredMetadata> {
         let UpdatePlan {
             update, privileges, ..
         } = self;
-        if update.must_exist && !self.is_in_memory && !stored.is_used() {
+        if update.must_exist && self.cached_messages.is_none() && !stored.is_used() {
             return Err(no_such_channel(&stored.name));
         }
         if let Some(owner) = non_admin_owner(&stored.metadata)
@@ -418,6 +449,12 @@ impl UpdatePlan {
 
         let rule = self.rule_retention.map(to_stored_retention);
         metadata.retention = metadata.retention.or(rule);
+        if is_started {
+            metadata.retention = Some(to_stored_retention(TEAM_RETENTION));
+            // Only a retention that an admin has chosen is exempt from the disk budget.
+            let share = self.tenant.disk_share();
+            metadata.disk_share = Some(share.unwrap_or_else(|| ADMIN_DISK_SHARE.to_owned()));
+        }
         // Setting the current retention again is a no-op, so that `create` is idempotent.
         let is_change = |requested: &Option<Retention>| {
             requested.is_none() || requested.map(to_stored_retention) != metadata.retention

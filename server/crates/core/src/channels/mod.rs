@@ -3,6 +3,7 @@
 pub(crate) mod import;
 pub(crate) mod list;
 pub(crate) mod metadata;
+pub(crate) mod team;
 
 use super::groups::{self, parse_consumer_config};
 use super::replay::{ReplayMode, ReplayStart, replay};

@@ -4,6 +4,7 @@
 //! A ping is an ordinary message. The monitor changes when that message is committed.
 
 use super::monitors::check_reuse;
+use crate::channels::team::CHAT_AGENTS;
 use crate::context::{Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_auth::records::Role;
 use hubbub_hub::{AccountId, Login, Principal};
@@ -13,9 +14,6 @@ use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::monitors::{self, Monitor};
 use sha2::{Digest, Sha256};
-
-/// How the user agents of the web client and of the terminal's chat begin.
-const CHAT_AGENTS: [&str; 2] = ["hubbub web", "hubbub chat"];
 
 impl Server {
     /// Returns the owner of a channel's monitor, if it has one. The query counts against the quota

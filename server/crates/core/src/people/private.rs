@@ -3,10 +3,11 @@
 use super::admit_change;
 use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
 use crate::channels::metadata::ChannelUpdate;
+use crate::channels::team::TEAM_RETENTION;
 use crate::context::{OwnedCall, Result, Server, SqlResult};
 use hubbub_auth::AclCache;
 use hubbub_auth::records::{Account, AclChanges, Invitation, PrivateChannel, Role};
-use hubbub_hub::{Now, Retention, SubscriberSet};
+use hubbub_hub::{Now, SubscriberSet};
 use hubbub_shared::names::{
     fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
 };
@@ -14,8 +15,7 @@ use hubbub_shared::protocol::access::{Access, Permission, Rule, SubjectKind};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_LIST_ROWS, MAX_PRIVATE_CHANNELS, MAX_PRIVATE_CHANNELS_PER_ACCOUNT,
-    MAX_PRIVATE_HISTORY_BYTES, MAX_PRIVATE_MEMBERS,
+    MAX_LIST_ROWS, MAX_PRIVATE_CHANNELS, MAX_PRIVATE_CHANNELS_PER_ACCOUNT, MAX_PRIVATE_MEMBERS,
 };
 use hubbub_shared::protocol::people::MembersReply;
 use hubbub_shared::protocol::reply::Reply;
@@ -84,7 +84,8 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
     let commit = call.change_acl(move |call, _, changes| plan(&planned, call, changes));
     let warning = commit.await?;
     announce(&call, &request.channel, &request.names, is_removal);
-    list_members(&call, request.channel, warning).await
+    let reply = list_members(&call, request.channel, warning).await;
+    reply.map(Reply::Members)
 }
 
 pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -93,7 +94,18 @@ pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
         let message = "system channels have no members; use a name such as general";
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
-    list_members(&call, channel, None).await
+
+    let name = channel.clone();
+    let stored = call.query(move |sql, _| channels::get(sql, &name)).await;
+    let privileges = ChannelPrivileges::of(&call.server, &call.caller, &channel);
+    // The members of a private channel are known even while the database is down.
+    let is_owner = stored.is_ok_and(|stored| privileges.check_owner(&stored.metadata, "").is_ok());
+    let may_write = call.may(Permission::Write, &channel);
+    Ok(Reply::Members(MembersReply {
+        may_write,
+        may_set_retention: may_write && (privileges.is_trusted || is_owner),
+        ..list_members(&call, channel, None).await?
+    }))
 }
 
 /// Adds an account to a private channel, and returns whether it is new there. Fails with `too-many`
@@ -143,10 +155,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
     let retention = match server.hub.channels.retention(channel) {
         Some(_) if !is_admin => None,
         Some(current) if !stored.has_user_retention => Some(current),
-        _ => Some(Retention {
-            seconds: None,
-            bytes: Some(MAX_PRIVATE_HISTORY_BYTES),
-        }),
+        _ => Some(TEAM_RETENTION),
     };
     let update = ChannelUpdate {
         retention: retention.map(Some),
@@ -169,7 +178,8 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
         let message = format!("{channel} is now private, but could not be made durable: {message}");
         return Err(ProtocolError::new(code, message));
     }
-    list_members(call, request.channel, warning).await
+    let reply = list_members(call, request.channel, warning).await;
+    reply.map(Reply::Members)
 }
 
 impl PrivacyChange {
@@ -464,7 +474,7 @@ async fn list_members(
     call: &Arc<OwnedCall>,
     channel: String,
     warning: Option<String>,
-) -> Result<Reply> {
+) -> Result<MembersReply> {
     let access = &call.server.access;
     let stored = access.cache().private_channel(&channel).cloned();
     let private = stored.is_some();
@@ -489,9 +499,11 @@ async fn list_members(
 
     let cache = access.cache();
     let spelling = |key: String| Some(cache.account(&key)?.name.clone());
-    Ok(Reply::Members(MembersReply {
+    Ok(MembersReply {
         channel,
         private,
+        may_write: false,
+        may_set_retention: false,
         warning,
         owner: owner.filter(|key| keys.contains(key)).and_then(spelling),
         members: keys
@@ -500,7 +512,7 @@ async fn list_members(
             .filter_map(spelling)
             .take(MAX_LIST_ROWS)
             .collect(),
-    }))
+    })
 }
 
 fn too_many_members(channel: &str) -> ProtocolError {

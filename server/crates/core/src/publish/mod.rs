@@ -690,6 +690,10 @@ impl Server {
         };
 
         let published = publish_authorized(&self.hub, channel, &publisher, items, turn)?;
+        // Chat clients log in and ask for ids. Checking that first spares most others a lock.
+        if caller.login.is_some() && client.is_some_and(|client| client.format().has_ids) {
+            self.keep_chat(caller, channel, turn.now);
+        }
         if turn.matched_queues == 0 {
             return Ok(PublishState::Delivered(published));
         }

@@ -171,6 +171,12 @@ pub fn count_owned(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<usize
     sql.query_one(select, &[&tenant, &owner])?.get(0)
 }
 
+/// Returns the number of a channel's stored messages, excluding any in SQLite's staging table.
+pub fn message_count(sql: &mut dyn Sql, name: &str) -> Result<u64, Error> {
+    sql.query_opt("SELECT messages FROM channel WHERE name = $1", &[&name])?
+        .map_or(Ok(0), |row| row.get(0))
+}
+
 /// Returns the names of an owner's channels, in alphabetical order.
 pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
     // Every channel with an owner also has a tenant, and only `tenant` is indexed.

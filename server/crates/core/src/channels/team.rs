@@ -1,0 +1,96 @@
+//! Decides which channels are a team's, and therefore keep their history without being told to.
+//!
+//! Subscribing does not count, because a person may only be watching a device. Neither does a channel
+//! that programs have filled: making it durable would let their publishes wait for the disk.
+
+use super::metadata::ChannelUpdate;
+use crate::context::{Caller, Server};
+use hubbub_auth::records::Account;
+use hubbub_hub::{Channel, Now, Principal, Retention};
+use hubbub_runtime::rt;
+use hubbub_shared::names::{is_inbox, is_system_channel};
+use hubbub_shared::protocol::limits::{MAX_NEW_CHANNEL_MESSAGES, TEAM_HISTORY_BYTES};
+
+/// How the user agents of the web client and of the terminal's chat begin.
+pub(crate) const CHAT_AGENTS: [&str; 2] = ["hubbub web", "hubbub chat"];
+
+/// The retention of a private channel, and of one that a person has started.
+pub(crate) const TEAM_RETENTION: Retention = Retention {
+    seconds: None,
+    bytes: Some(TEAM_HISTORY_BYTES),
+};
+
+/// What causes a [`ChannelUpdate`].
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum UpdateCause {
+    #[default]
+    Program,
+    /// A person's command. A new channel gets the retention of a team's, unless the command sets one.
+    Person,
+    /// A person's message. Like `Person`, but any other channel stays as it is.
+    Chat,
+}
+
+impl Server {
+    /// Returns the cause of a caller's commands. The operator is a person once the hub has accounts.
+    pub(super) fn update_cause(&self, caller: &Caller) -> UpdateCause {
+        let is_person = match self.access.personal_account(caller.login.as_deref()) {
+            Some(id) => {
+                let cache = self.access.cache();
+                cache.account(&id.name).is_some_and(Account::is_person)
+            }
+            None => *caller.principal() == Principal::Operator && self.access.has_accounts(),
+        };
+        if is_person {
+            UpdateCause::Person
+        } else {
+            UpdateCause::Program
+        }
+    }
+
+    /// Returns how many messages a channel may have and still count as new. The channels that new
+    /// accounts start with are a team's, unless their history has overflowed.
+    pub(super) fn new_channel_limit(&self, name: &str) -> u64 {
+        let defaults = &self.invitation_defaults.channels;
+        if defaults.iter().any(|channel| channel == name) {
+            self.hub.limits.history_messages as u64
+        } else {
+            MAX_NEW_CHANNEL_MESSAGES
+        }
+    }
+
+    /// Makes a new channel durable in the background, if `caller` is a person who has just written in
+    /// it. After a failure, the next message tries again.
+    #[cold]
+    pub(crate) fn keep_chat(&self, caller: &Caller, channel: &Channel, now: Now) {
+        let name = &channel.name;
+        if !is_chatting(caller)
+            || self.update_cause(caller) != UpdateCause::Person
+            || is_inbox(name)
+            || is_system_channel(name)
+            || self.hub.channels.metadata.is_permanent(name)
+            || channel.message_count() > self.new_channel_limit(name)
+            // With the previous limit, this quota bounds the number of tasks.
+            || self.reserve_channel(self.tenant_of(caller), name, now).is_err()
+        {
+            return;
+        }
+
+        let update = ChannelUpdate {
+            cause: UpdateCause::Chat,
+            ..ChannelUpdate::default()
+        };
+        let commit = self.update_channel(Some(caller), name, update, now);
+        let name = name.clone();
+        rt::spawn(async move {
+            if let Err(error) = async { commit?.await }.await {
+                log::debug!(channel = &*name; "cannot make the channel durable: {}", error.message);
+            }
+        });
+    }
+}
+
+fn is_chatting(caller: &Caller) -> bool {
+    let client = caller.client.as_ref();
+    client.is_some_and(|client| client.has_agent(&CHAT_AGENTS))
+}
