@@ -34,7 +34,7 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 def route_is_added_and_tested(page):
     log_in(page, f"{HUB}/?admin=routes", "ann")
     expect(page.get_by_text("No routes yet")).to_be_visible()
-    click(page, "New")
+    click(page, "New route")
     pick(page, "Channel", "ops")
     page.get_by_role("radio", name="Webhook").check()
     page.get_by_label("URL").fill("nowhere")

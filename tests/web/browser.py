@@ -326,11 +326,11 @@ def new_user_picks_channel(ann, bob):
 
 
 @step
-def dashboard_lists_clients_and_channels(ann, bob):
-    ann.switch_to("Dashboard")
-    clients = ann.page.locator("#clients")
+def servers_tab_lists_clients_and_channels(ann, bob):
+    ann.switch_to("Servers")
+    clients = ann.page.get_by_role("region", name="Clients", exact=True)
     expect(clients).to_contain_text("bob")
-    expect(ann.page.locator("#channels")).to_contain_text(CHANNEL)
+    expect(ann.page.get_by_role("region", name="Channels", exact=True)).to_contain_text(CHANNEL)
     ann.screenshot("hub")
 
 

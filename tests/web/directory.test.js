@@ -2,7 +2,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { partitionChannels, treeLevel } from "../../server/web/core/channels.js";
+import {
+  describeRetention,
+  isShorter,
+  partitionChannels,
+  treeLevel,
+} from "../../server/web/core/channels.js";
 import { containsSecret } from "../../server/web/core/command-parser.js";
 import { createConversation } from "../../server/web/core/conversations.js";
 import { findDestinations } from "../../server/web/core/destinations.js";
@@ -87,4 +92,17 @@ test("commands with secrets are recognized", () => {
   const secret = ["/route add ops https://a/key", "/LOGIN ann x", "hi\n/auth tk_1", "/signup t"];
   assert.ok([...secret, "/invite delete TOKEN"].every(containsSecret));
   assert.ok(!["/routes", "//route", "see /login"].some(containsSecret));
+});
+
+test("a retention is described in words, and compared by each limit", () => {
+  for (const [retention, expected] of [
+    ["forever/256.0MiB", "forever, up to 256 MiB"],
+    ["30days/4.0MiB/10000msgs", "for 30 days, up to 4 MiB or 10,000 messages"],
+    ["2months29days2h52m48s", "for 90 days"],
+    ["6months/1.5GiB", "for 6 months, up to 1.5 GiB"],
+  ]) {
+    assert.equal(describeRetention(retention), expected);
+  }
+  assert.ok(isShorter("6months", "1year") && isShorter("forever/1.0GiB", "7days"));
+  assert.ok(!isShorter("forever/256.0MiB", "30days/4.0MiB/10000msgs") && !isShorter("1day", "90s"));
 });

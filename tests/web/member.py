@@ -45,17 +45,20 @@ def changes_password(page):
         expect(page.locator("#settings")).to_contain_text(expected)
 
 
-def dashboard_lists_accounts(page):
-    page.goto(f"{HUB}/?hub#accounts")
-    expect(page.locator("#accounts")).to_contain_text(NAME)
-    expect(page.locator("#accounts")).to_be_in_viewport()
-    expect(page.locator(".navigation [aria-current]")).to_contain_text("Accounts")
+def sees_only_own_settings(page):
+    page.goto(f"{HUB}/?admin=tokens")
+    expect(page.get_by_role("region", name="Tokens")).to_contain_text(NAME)
+    expect(page.get_by_role("navigation", name="Sections").get_by_role("link")).to_have_text(["Tokens and access", "Servers"])
+    expect(page.get_by_role("button", name="New rule")).to_have_count(0)
+    page.goto(f"{HUB}/?channel=ops")
+    expect(page.get_by_text("Messages are kept")).to_be_visible()
+    expect(page.get_by_label("Period")).to_have_count(0)
 
 
 expect.set_options(timeout=15_000)
 with sync_playwright() as playwright:
     chromium = os.environ.get("CHROMIUM") or shutil.which("chromium") or shutil.which("google-chrome")
     page = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"]).new_page()
-    for step in (picks_channel, changes_password, dashboard_lists_accounts):
+    for step in (picks_channel, changes_password, sees_only_own_settings):
         step(page)
         print("ok", step.__name__.replace("_", " "))

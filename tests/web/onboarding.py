@@ -14,7 +14,7 @@ import sys
 import urllib.parse
 
 from playwright.sync_api import expect, sync_playwright
-from support import DESKTOP, PHONE, auditor, click, commander, log_in
+from support import DESKTOP, PHONE, auditor, click, commander, log_in, pick
 
 HUB, OPERATOR_TOKEN, AXE = sys.argv[1:4]
 SCREENSHOT_DIRECTORY = sys.argv[4] if len(sys.argv) > 4 else None
@@ -67,17 +67,6 @@ def admin_creates_invitation(page):
     links.append(section.locator("code").inner_text())
     audit(page, "invitation")
 
-    page.goto(f"{HUB}/?hub")
-    rules = page.locator("#rules")
-    rules.get_by_role("button", name="New").click()
-    rules.get_by_label("Access").select_option("none")
-    rules.get_by_label("Account").first.fill("ann")
-    rules.get_by_label("Subject").fill("payroll")
-    page.keyboard.press("Enter")
-    expect(page.locator("#warning")).to_contain_text("ann is an admin")
-    page.get_by_role("button", name="Dismiss").click()
-    expect(page.locator("#warning")).to_be_hidden()
-
     page.goto(links[0])
     expect(page.get_by_role("heading", name="You are already logged in")).to_be_visible()
     page.get_by_role("link", name="Continue as ann").click()
@@ -125,11 +114,15 @@ def private_channel_is_made_by_picking_members(page):
     expect(page.locator(".members li")).to_contain_text(["Иван Петров", "Zoë Müller"])
     assert "launch" not in [row["name"] for row in command("channels", tokens["bob"], match="launch")["channels"]]
 
-    page.get_by_role("button", name="Add or remove people").click()
-    dialog.get_by_label("bob").check()
-    dialog.get_by_label("Иван Петров").uncheck()
-    dialog.get_by_role("button", name="Save").click()
-    expect(dialog).to_be_hidden()
+    page.get_by_role("link", name="Channel settings").click()
+    pick(page, "Add people", "bob")
+    click(page, "Add")
+    members = page.get_by_role("region", name="3 members")
+    click(members.get_by_role("row", name="Иван Петров"), "Remove")
+    audit(page, "channel-settings")
+    click(members.locator(".problem"), "Remove")
+    expect(page.get_by_role("heading", name="2 members")).to_be_visible()
+    page.go_back()
     assert command("members", channel="launch")["members"] == ["bob", "zoe"]
 
 
@@ -225,7 +218,7 @@ def sensor_topics_stay_collapsed(page):
 
 def member_leaves_and_link_is_spent(page):
     page.locator(".navigation a", has_text="launch").click()
-    expect(page.get_by_role("button", name="Add or remove people")).to_be_visible()
+    expect(page.get_by_role("link", name="Channel settings")).to_be_visible()
     page.get_by_role("button", name="Leave launch").click()
     page.get_by_role("button", name="Leave", exact=True).click()
     expect(page.locator(".navigation a", has_text="launch")).to_have_count(0)
@@ -234,7 +227,7 @@ def member_leaves_and_link_is_spent(page):
 
     command("private", tokens["bob"], action="add", channel="launch", members=["zoe"])
     page.locator(".navigation a", has_text="launch").click()
-    expect(page.get_by_role("button", name="Add or remove people")).to_be_visible()
+    expect(page.get_by_role("link", name="Channel settings")).to_be_visible()
     command("private", action="remove", channel="launch", members=["zoe"])
     expect(page.locator(".banner")).to_have_text("You were removed from the private channel launch.")
     page.set_viewport_size(PHONE)

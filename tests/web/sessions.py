@@ -84,11 +84,10 @@ def anonymous_access_works_without_accounts(page, other):
 
 def first_account_forces_anonymous_users_to_log_in(page, other):
     submit(page.locator("textarea"), f"/login {OPERATOR_TOKEN}")
-    page.goto(f"{HUB}/?hub")
-    accounts = page.locator("#accounts")
-    accounts.get_by_role("button", name="New").click()
-    accounts.get_by_label("Name").fill("ann")
-    accounts.get_by_label("Role").select_option("admin")
+    page.goto(f"{HUB}/?admin")
+    accounts = page.locator("#delivery")
+    accounts.get_by_role("button", name="Add a person").click()
+    accounts.get_by_label("User name").fill("ann")
     submit(accounts.get_by_label("Password"), "correct-horse")
     expect(other.locator(".login")).to_be_visible()
     expect(other.locator(".login .error")).to_be_empty()
@@ -126,15 +125,13 @@ def password_change_revokes_only_other_sessions(page, other):
 
 
 def token_created_with_password_survives_logout(page, other):
-    page.goto(f"{HUB}/?hub")
-    tokens = page.locator("#tokens")
-    tokens.get_by_role("button", name="New").click()
-    tokens.get_by_label("Account").fill("ann")
-    tokens.get_by_role("button", name="Create").click()
-    expect(tokens.locator("form output")).to_contain_text("It expires in")
-    submit(tokens.get_by_label("Your password"), "battery-stäple")
-    expect(tokens.locator("form output")).to_contain_text("It does not expire")
-    token = tokens.locator("output code").inner_text()
+    page.goto(f"{HUB}/?admin=tokens")
+    tokens = page.get_by_role("region", name="Tokens")
+    for password, expiry in (("", "It expires in"), ("battery-stäple", "It does not expire")):
+        tokens.get_by_role("button", name="New token").click()
+        submit(tokens.get_by_label("Your password"), password)
+        expect(tokens.get_by_role("status")).to_contain_text(expiry)
+    token = tokens.locator(".copy code").inner_text()
     log_out(page)
     assert "tk_" not in page.evaluate("JSON.stringify([localStorage, sessionStorage])")
     command("channels", token)

@@ -5,8 +5,8 @@
 /** @import { On, State } from "./store.js" */
 
 import { Connection } from "./connection.js";
+import { AdminController } from "./controllers/admin.js";
 import { ChannelController } from "./controllers/channels.js";
-import { DashboardController } from "./controllers/dashboard.js";
 import { DeliveryController } from "./controllers/delivery.js";
 import { DeviceController } from "./controllers/device.js";
 import { HistoryController } from "./controllers/history.js";
@@ -48,7 +48,7 @@ import { Store } from "./store.js";
  * @property {Pick<PeopleController, "refresh" | "setDisplayName">} people
  * @property {Pick<SignupController, "check" | "accept">} signup
  * @property {Omit<SetupController, "start">} setup
- * @property {Omit<DashboardController, "refresh">} dashboard
+ * @property {Omit<AdminController, "refresh">} admin
  * @property {Omit<DeliveryController, "refresh" | `handle${string}`>} delivery
  * @property {OncallController} oncall
  * @property {Pick<DeviceController, "enable" | "disable" | "sendTest">} device
@@ -77,7 +77,7 @@ export function createApp(isScrolledToEnd) {
       sync.handleReady();
       history.handleReady(isScrolledToEnd());
       search.handleReady();
-      if (store.state.page === "dashboard") dashboard.refresh();
+      admin.refresh();
       subscriptions.refreshDetails();
       subscriptions.refreshNames();
       people.refresh();
@@ -99,7 +99,6 @@ export function createApp(isScrolledToEnd) {
 
   const snapshot = loadSnapshot();
   const store = new Store(snapshot, connection);
-  const dashboard = new DashboardController(store, connection);
   const subscriptions = new SubscriptionController(store, connection);
   const sync = new SyncController(store, connection, subscriptions);
   const history = new HistoryController(store, connection, sync);
@@ -117,6 +116,7 @@ export function createApp(isScrolledToEnd) {
   const signup = new SignupController(store, session, navigation);
   const setup = new SetupController(store, connection, people);
   const delivery = new DeliveryController(store, connection);
+  const admin = new AdminController(store, connection, { delivery, people });
   const oncall = new OncallController(connection, delivery);
   const device = new DeviceController(store, connection, { session, navigation, oncall });
   const messages = new MessageController(store, connection, { ...loaders, navigation });
@@ -136,10 +136,7 @@ export function createApp(isScrolledToEnd) {
     channels.start();
     signup.start();
     setup.start();
-    store.on("route", () => {
-      if (store.state.page === "dashboard") dashboard.refresh();
-      delivery.handleRoute();
-    });
+    store.on("route", () => delivery.handleRoute());
     addEventListener("popstate", () => navigation.route());
     addEventListener("focus", () => navigation.resume());
     addEventListener("pagehide", () => {
@@ -175,7 +172,7 @@ export function createApp(isScrolledToEnd) {
     people,
     signup,
     setup,
-    dashboard,
+    admin,
     delivery,
     oncall,
     device,

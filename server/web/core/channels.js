@@ -4,6 +4,7 @@
 /** @import { ReadonlyState } from "./app.js" */
 /** @import { ChannelInfo } from "./protocol.js" */
 
+import { pluralize } from "../lib/format.js";
 import { hasJoined } from "./conversations.js";
 import { channelKey } from "./names.js";
 
@@ -76,4 +77,70 @@ export function treeLevel(names, parent) {
       return { path, label: path.slice(start), descendants };
     })
     .sort((a, b) => compareNames(a.label, b.label));
+}
+
+/** The retention that the hub gives to a channel that a person creates. */
+export const TEAM_RETENTION = "forever/256.0MiB";
+
+/** In seconds and bytes. A month and a year are as long as the hub takes them to be. */
+const RETENTION_UNITS = new Map(
+  Object.entries({
+    s: 1,
+    m: 60,
+    h: 3600,
+    day: 86_400,
+    month: 2_630_016,
+    year: 31_557_600,
+    B: 1,
+    KiB: 2 ** 10,
+    MiB: 2 ** 20,
+    GiB: 2 ** 30,
+    TiB: 2 ** 40,
+  }),
+);
+
+/**
+ * Splits a retention as the hub prints it, such as `30days/4.0MiB/10000msgs`.
+ * @param {string} retention
+ */
+export function parseRetention(retention) {
+  const [period = "", size = "", count = ""] = retention.split("/");
+  return { period, size, count };
+}
+
+/**
+ * Returns a period in seconds, or a size in bytes. `Infinity` stands for no limit.
+ * @param {string} text
+ */
+const measure = (text) =>
+  [...text.matchAll(/([\d.]+)([a-z]+?)s?(?![a-z])/gi)].reduce(
+    (sum, [, count, unit = ""]) => sum + Number(count) * (RETENTION_UNITS.get(unit) ?? 0),
+    0,
+  ) || Number.POSITIVE_INFINITY;
+
+/**
+ * Whether a retention can delete messages that another one keeps.
+ * @param {string} retention
+ * @param {string} other
+ */
+export function isShorter(retention, other) {
+  const [a, b] = [parseRetention(retention), parseRetention(other)];
+  return measure(a.period) < measure(b.period) || measure(a.size) < measure(b.size);
+}
+
+/**
+ * Describes a retention: "for 30 days, up to 4 MiB or 10,000 messages".
+ * @param {string} retention
+ */
+export function describeRetention(retention) {
+  const { period, size, count } = parseRetention(retention);
+  const days = measure(period) / 86_400;
+  const isInDays = Number.isInteger(days) && days > 1;
+  const length = isInDays ? `${days} days` : period.replace(/\d+/g, " $& ").trim();
+  const time = period === "forever" ? period : period && `for ${length}`;
+  const limits = [
+    size.replace(/(\.0)?(?=[A-Z])/, " "),
+    count && pluralize(Number.parseInt(count, 10), "message"),
+  ].filter(Boolean);
+  return [time, limits.length && `up to ${limits.join(" or ")}`].filter(Boolean).join(", ");
 }

@@ -125,7 +125,7 @@ export function keyFromUrl({ hash, pathname }) {
 /** The titles of the pages that replace the conversation. */
 export const PAGE_TITLES = Object.freeze({
   channels: "All channels",
-  dashboard: "Dashboard",
+  channel: "Channel",
   alerts: "Alerts",
   oncall: "On call",
   policy: "Policy",
@@ -147,11 +147,11 @@ const DELIVERY_PAGES = /** @type {const} */ ([
   "contacts",
   "setup",
   "admin",
+  "channel",
 ]);
 /** @type {[parameter: string, page: PageName][]} */
 const PAGE_BY_PARAMETER = [
   ["channels", "channels"],
-  ["hub", "dashboard"],
   ["list", "sidebar"],
   ...DELIVERY_PAGES.map((page) => /** @type {[string, PageName]} */ ([page, page])),
 ];
@@ -177,6 +177,12 @@ export const alertUrl = (id) => `/?alerts=${id}`;
 
 /** @param {string} tab */
 export const adminUrl = (tab) => `/?admin=${tab}`;
+
+/** @param {Readonly<Record<string, string>>} query */
+export const adminTabOf = (query) => query.admin || "people";
+
+/** @param {string} channel */
+export const channelSettingsUrl = (channel) => `/?channel=${encodeURIComponent(channel)}`;
 
 /** Returns the URL of the editor of a policy, by default of a new one. */
 export const policyUrl = (name = "") => `/?policy${name && `=${name}`}`;

@@ -115,6 +115,8 @@
  * @property {string} topic
  * @property {number} subscribers
  * @property {number} messages
+ * @property {boolean} durable
+ * @property {string} retention Such as `30days/4.0MiB/10000msgs`.
  * @property {boolean} [private]
  * @property {number} [followers] The accounts that have the channel among their conversations.
  */
@@ -127,7 +129,12 @@
  * @property {boolean} online
  * @property {string} [channel] The channel of the user's direct conversation with the account.
  */
-/** @typedef {{ private: boolean, owner?: string, members: string[] }} MembersReply */
+/**
+ * @typedef {{
+ *   private: boolean, owner?: string, members: string[], may_write?: boolean,
+ *   may_set_retention?: boolean
+ * }} MembersReply
+ */
 /**
  * @typedef {{
  *   id: string, token: string, url?: string, label: string, channels: string[], uses: number,
@@ -151,7 +158,7 @@
  * @property {number} uptime_s
  * @property {boolean} [self] Whether the client is connected to this server.
  */
-/** @typedef {{ name: string, role: string, password: boolean }} AccountInfo */
+/** @typedef {{ name: string, role: string, password: boolean, sso?: boolean }} AccountInfo */
 /**
  * @typedef {object} TokenInfo
  * @property {string} id
@@ -346,7 +353,11 @@
  */
 /** @typedef {GroupOptions & { channels?: string[], since?: string }} SubscribeArgs */
 /** @typedef {{ data: string, headers?: Record<string, string> }} Content */
-/** @typedef {{ name?: string, password?: string, role?: string, can?: string }} AccountArgs */
+/**
+ * @typedef {{ name: string, password?: string, role?: string, can?: string, dry_run?: boolean }
+ * } AccountArgs
+ */
+/** @typedef {{ target: string, for?: string, reason?: string, dry_run?: boolean }} BanArgs */
 /** @typedef {{ token?: string, expires_at?: string }} NewToken */
 /** @typedef {{ of?: string, label?: string, expires?: string, can?: string }} TokenArgs */
 /** @typedef {{ label?: string, uses?: string, expires?: string, channels?: string }} InviteArgs */
@@ -399,7 +410,8 @@
  * The arguments and result of each command. The result is `unknown` where the client ignores it.
  * @typedef {object} Commands
  * @property {Command<AccessArgs, Partial<AccessInfo & AccessDecision>>} access
- * @property {Command<AccountArgs & { action: "add" | "change" | "delete" }>} account
+ * @property {Command<AccountArgs & { action: "add" | "change" | "delete" }, { warning?: string }>
+ * } account
  * @property {Command<
  *   | AlertArgs & { for?: string }
  *   | { action: "open", channel: string, key: string, text: string, priority: string }
@@ -408,9 +420,10 @@
  *   { state?: "resolved", alert_id?: number }, { alerts: AlertInfo[], truncated?: boolean }
  * >} alerts
  * @property {Command<Partial<Rule>>} allow
+ * @property {Command<BanArgs, { warning?: string }>} ban
  * @property {Command<{ action: "create" | "delete" }, { url: string }>} calendar
  * @property {Command<{ schedule_id: string }>} cancel
- * @property {Command<NoArgs, { channels: ChannelInfo[], truncated?: boolean }>} channels
+ * @property {Command<{ match?: string }, { channels: ChannelInfo[], truncated?: boolean }>} channels
  * @property {Command<{ state?: "closed", limit?: number }, { clients: ClientInfo[] }>} clients
  * @property {Command<ContactArgs, ContactReply & { results: TestResult[] }>} contact
  * @property {Command<
@@ -422,6 +435,7 @@
  * >} conversation
  * @property {Command<{ channel?: string, markers?: Record<string, string> }, ConversationsReply>
  * } conversations
+ * @property {Command<{ channel: string, keep?: string }>} create
  * @property {Command<NoArgs>} drain
  * @property {Command<{ channel: string, message_id: string, data: string }>} edit
  * @property {Command<MonitorArgs & { action: "add" | "delete" }, MonitorReply>} monitor
@@ -448,7 +462,7 @@
  * @property {Command<PolicyArgs, PolicyReply & { results: TestResult[] }>} policy
  * @property {Command<{ action: "create" | "add" | "remove", channel: string, members: string[] }>
  * } private
- * @property {Command<{ display_name: string }>} profile
+ * @property {Command<{ account?: string, display_name: string }>} profile
  * @property {Command<Content & { channel: string }, { id?: string }>} publish
  * @property {Command<NoArgs, { key: string }>} pushkey
  * @property {Command<{ text: string }, { rows: string[] }>} qr
@@ -479,7 +493,7 @@
  * @property {Command<NoArgs, { messages_out: number, paging: string, redacted?: boolean }>} stats
  * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe
  * @property {Command<TokenArgs & { action: "create" | "delete" }, NewToken>} token
- * @property {Command<{ channel: string }, { topic: string }>} topic
+ * @property {Command<{ channel: string, topic?: string }, { topic: string }>} topic
  * @property {Command<{ target: string }>} unban
  * @property {Command<{ channels: string[] }>} unsubscribe
  * @property {Command<{ channel: string }, { clients: ClientInfo[] }>} who

@@ -3,8 +3,8 @@
 // Only controllers have access to the store. Views receive a read-only `State` and call actions.
 
 /** @import { Connection, ConnectionStatus } from "./connection.js" */
+/** @import { AdminData } from "./controllers/admin.js" */
 /** @import { ChannelData } from "./controllers/channels.js" */
-/** @import { DashboardData } from "./controllers/dashboard.js" */
 /** @import { DeliveryData } from "./controllers/delivery.js" */
 /** @import { DeviceState } from "./controllers/device.js" */
 /** @import { ScrollTarget } from "./controllers/history.js" */
@@ -19,6 +19,7 @@
 /** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { SetupData } from "./setup.js" */
 
+import { createAdminData } from "./controllers/admin.js";
 import { createChannelData } from "./controllers/channels.js";
 import { createDeliveryData } from "./controllers/delivery.js";
 import { Conversations, createConversation } from "./conversations.js";
@@ -57,7 +58,7 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {boolean} needsSetup Whether the hub has no accounts yet.
  * @property {SetupData | null} setup `null` until it is loaded, which it is only for admins.
  * @property {Invitation | null} invitation Present while the sign-up page is open.
- * @property {DashboardData | null} dashboard
+ * @property {AdminData} admin
  * @property {DeliveryData} delivery
  * @property {DeviceState} device
  */
@@ -78,7 +79,6 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  *   `previous` is its former payload, if that was in memory.
  * @property {[target: ScrollTarget]} scroll The message list must scroll.
  * @property {[]} draftRestored Unsent text was returned to the current draft.
- * @property {[]} dashboardUpdated
  * @property {[contacts: ContactInfo[]]} contactsLoaded The hub listed the user's contact methods.
  * @property {[page: PageEvent]} paged An escalation policy has paged the user.
  * @property {[]} silencesChanged
@@ -151,7 +151,7 @@ export class Store {
       needsSetup: false,
       setup: null,
       invitation: null,
-      dashboard: null,
+      admin: createAdminData(),
       delivery: createDeliveryData(),
       device: { contactId: null, obstacle: null, isBusy: false, status: null },
     };

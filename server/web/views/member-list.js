@@ -3,7 +3,7 @@
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { ChannelDialog } from "./channels/dialog.js" */
 
-import { isBot, kindOf, nameOf, urlOf } from "../core/names.js";
+import { channelSettingsUrl, isBot, kindOf, nameOf, urlOf } from "../core/names.js";
 import { displayName, findPerson, foldName, fullName } from "../core/people.js";
 import { $, el, morph } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
@@ -38,7 +38,6 @@ export class MemberList {
     this.#state = state;
     this.#actions = actions;
     $("#toggle-members").onclick = () => this.toggle();
-    $("#edit-members").onclick = () => channelDialog.openMembers();
     $("#leave").onclick = () => {
       if (this.#isPrivateMember) channelDialog.openLeave();
       else actions.navigation.leave(state.current.key);
@@ -66,7 +65,8 @@ export class MemberList {
     $("#leave").textContent =
       kindOf(key) === "direct" ? "Close conversation" : `Leave ${nameOf(key)}`;
 
-    $("#edit-members").hidden = !channels.membership?.private;
+    $("#channel-settings").hidden = !channels.membership;
+    $("#channel-settings").setAttribute("href", channelSettingsUrl(nameOf(key)));
 
     const inputs = [key, members, channels.membership, people];
     if (inputs.every((input, index) => input === this.#inputs[index])) return;

@@ -104,7 +104,7 @@ export class SettingsDialog {
       el(
         "div",
         { class: "row" },
-        el("a", { href: "/?hub", onclick: () => this.#dialog.close() }, "Dashboard"),
+        el("a", { href: "/?admin=tokens", onclick: () => this.#dialog.close() }, "Tokens"),
         linkButton("Keyboard shortcuts", () => this.open("shortcuts")),
         account && linkButton("Use the command line", () => this.open("token")),
       ),

@@ -2,7 +2,7 @@
 
 /** @import { ViewContext } from "../core/app.js" */
 
-import { kindOf, nameOf, PAGE_TITLES, PREVIEW_QUERY, showsConversation } from "../core/names.js";
+import { kindOf, nameOf, PAGE_TITLES, showsConversation } from "../core/names.js";
 import { $, el, morph, query, toNodes } from "../lib/dom.js";
 import { formatNumber, formatTime, localizeTimes } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
@@ -10,7 +10,6 @@ import { ChannelBrowser } from "./channels/browser.js";
 import { ChannelDialog } from "./channels/dialog.js";
 import { RetainedValue } from "./channels/retained-value.js";
 import { Composer } from "./composer/composer.js";
-import { DashboardPage } from "./dashboard/page.js";
 import { PagingBanners } from "./delivery/banners.js";
 import { DeliveryPane } from "./delivery/pane.js";
 import { conversationIcon, conversationName } from "./labels.js";
@@ -64,7 +63,6 @@ export class Shell {
     this.switcher = new Switcher(context, this);
     this.loginForm = new LoginForm(context, this.composer);
     this.memberList = new MemberList(context, this.channelDialog);
-    this.dashboard = new DashboardPage(context, () => this.#scheduleRender());
     this.#deliveryPane = new DeliveryPane(context);
     this.#pagingBanners = new PagingBanners(context);
     this.#notificationLevel = new NotificationLevel(context);
@@ -96,9 +94,7 @@ export class Shell {
       const hasModifier = event.ctrlKey || event.metaKey || event.shiftKey;
       if (!(link instanceof HTMLAnchorElement) || hasModifier) return;
       event.preventDefault();
-      const isSection = link.hash && link.search && link.search !== PREVIEW_QUERY;
-      if (isSection) this.dashboard.scrollToSection(link.hash);
-      else actions.navigation.navigate(link.href);
+      actions.navigation.navigate(link.href);
     });
   }
 
@@ -106,7 +102,6 @@ export class Shell {
     const { page } = this.#state;
     $(".app").classList.toggle("show-sidebar", page === "sidebar");
     $("#conversation").hidden = !showsConversation(page);
-    $("#dashboard").hidden = page !== "dashboard";
   }
 
   /** @param {string} text The hub's warning, or "" to hide the bar. */

@@ -1,5 +1,4 @@
-// The sidebar: the conversation list, or the dashboard's sections, the links to other pages, and
-// the connection status.
+// The sidebar: the conversation list, the links to other pages, and the connection status.
 
 /** @import { ReadonlyState, ViewContext } from "../core/app.js" */
 /** @import { Shell } from "./shell.js" */
@@ -91,7 +90,7 @@ export class Sidebar {
 
   /**
    * @param {ViewContext} context
-   * @param {Pick<Shell, "channelDialog" | "dashboard" | "settings" | "switcher">} views
+   * @param {Pick<Shell, "channelDialog" | "settings" | "switcher">} views
    */
   constructor({ state }, views) {
     this.#state = state;
@@ -102,13 +101,11 @@ export class Sidebar {
 
   render() {
     const { page, user, connection } = this.#state;
-    const navigation =
-      page === "dashboard" ? this.#views.dashboard.renderNavigation() : this.#renderConversations();
     // On a narrow screen, the sidebar is a page of its own.
     const isPage = page === "sidebar" && !$("#conversation").checkVisibility();
     $(".sidebar").role = isPage ? "main" : "navigation";
     $(".sidebar h1").hidden = !isPage;
-    morph($(".navigation"), navigation);
+    morph($(".navigation"), this.#renderConversations());
     morph($(".page-links"), this.#renderPageLinks());
 
     const { isOnline, lostAt, latencyMs } = connection;

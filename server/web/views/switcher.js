@@ -6,7 +6,7 @@
 /** @import { Shell } from "./shell.js" */
 
 import { findDestinations } from "../core/destinations.js";
-import { adminUrl, kindOf, nameOf } from "../core/names.js";
+import { adminUrl, channelSettingsUrl, kindOf, nameOf } from "../core/names.js";
 import { findPerson } from "../core/people.js";
 import { $, closeOnBackdropClick, el, icon, query } from "../lib/dom.js";
 import { formatNumber } from "../lib/format.js";
@@ -18,7 +18,6 @@ import { Listbox } from "./listbox.js";
 
 const PAGES = [
   { label: "All channels", hint: "browse, with retained values", url: "/?channels" },
-  { label: "Dashboard", hint: "servers, clients, accounts", url: "/?hub" },
   { label: "Alerts", hint: "acknowledge, resolve, silence", url: "/?alerts" },
   { label: "On call", hint: "rotations, escalation policies", url: "/?oncall" },
   { label: "Monitors", hint: "monitors of jobs", url: "/?monitors" },
@@ -89,8 +88,11 @@ export class Switcher {
       hint,
       url: adminUrl(id),
     }));
+    const { channels, current } = this.#state;
+    const url = channelSettingsUrl(nameOf(current.key));
+    const channel = { label: "Channel settings", hint: "topic, history, members", url };
     return [
-      ...[...PAGES, ...tabs].map((page) => ({
+      ...[...PAGES, ...tabs, ...(channels.membership ? [channel] : [])].map((page) => ({
         ...page,
         open: () => this.#actions.navigation.navigate(page.url),
       })),

@@ -124,6 +124,17 @@ fn web_client_manages_alerts_monitors_routes_and_devices() {
 }
 
 #[test]
+fn admin_manages_people_tokens_and_channels() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&script("../web/admin.py"));
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 4);
+}
+
+#[test]
 fn team_sets_up_on_call_and_is_paged() {
     wait::allow_long_operations();
     let mut chromium = browser_script(&script("../web/oncall.py"));

@@ -235,7 +235,7 @@ impl OutboundMessage {
         match (&self.kind, &self.channel) {
             (OutboundKind::Alert(_), _) if self.more > 0 => format!("{hub_url}/?alerts"),
             (OutboundKind::Alert(alert), _) => format!("{hub_url}/?alerts={}", alert.id),
-            (OutboundKind::Test, Some(_)) => format!("{hub_url}/?routes"),
+            (OutboundKind::Test, Some(_)) => format!("{hub_url}/?admin=routes"),
             (OutboundKind::Test, None) => format!("{hub_url}/?contacts"),
             (OutboundKind::Verification { contact, code }, _) => {
                 format!("{hub_url}/?contacts={contact}-{code}")

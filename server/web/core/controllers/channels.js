@@ -1,4 +1,4 @@
-// The hub's channel list, retained values, and the members of private channels.
+// The hub's channel list, retained values, and the settings and members of channels.
 
 /** @import { MessageHeaders } from "../../lib/sanitize.js" */
 /** @import { Connection } from "../connection.js" */
@@ -10,6 +10,7 @@
 import { errorMessage, formatBytes } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
+import { TEAM_RETENTION } from "../channels.js";
 import { hasCode } from "../connection.js";
 import { channelArgument, channelKey, kindOf, nameOf, showsConversation } from "../names.js";
 import { foldName } from "../people.js";
@@ -125,6 +126,51 @@ export class ChannelController {
   }
 
   /**
+   * Opens a public channel, and first creates it unless it is listed.
+   * @param {string} name
+   */
+  async createPublic(name) {
+    const { user, isAdmin } = this.#store.state;
+    if (!(await this.#fetchInfo(name))) {
+      // Without an account, the hub cannot tell a person from a program.
+      const keep = user.account || isAdmin ? undefined : TEAM_RETENTION;
+      await this.#connection.request("create", { channel: `#${name}`, keep });
+    }
+    this.#navigation.open(channelKey(name));
+  }
+
+  /** @param {string} name */
+  async fetchSettings(name) {
+    const [info, membership] = await Promise.all([
+      this.#fetchInfo(name),
+      this.#connection.request("members", { channel: `#${name}` }),
+    ]);
+    return { info, membership };
+  }
+
+  /**
+   * @param {string} name
+   * @param {string} topic
+   */
+  async setTopic(name, topic) {
+    await this.#connection.request("topic", { channel: `#${name}`, topic });
+  }
+
+  /**
+   * @param {string} name
+   * @param {string} keep Such as `30days/1.0GiB`.
+   */
+  async setRetention(name, keep) {
+    await this.#connection.request("create", { channel: `#${name}`, keep });
+  }
+
+  /** @param {string} name */
+  async #fetchInfo(name) {
+    const { channels } = await this.#connection.request("channels", { match: `#${name}` });
+    return channels.find((channel) => channel.name === name);
+  }
+
+  /**
    * Creates and opens a private channel.
    * @param {string} name
    * @param {string[]} members The hub adds the user.
@@ -135,13 +181,13 @@ export class ChannelController {
   }
 
   /**
-   * Adds accounts to the current private channel, or removes them.
+   * Adds accounts to a private channel, or removes them.
+   * @param {string} name
    * @param {"add" | "remove"} action
    * @param {string[]} members
    */
-  async changeMembers(action, members) {
-    const channel = channelArgument(this.#store.state.current.key);
-    await this.#connection.request("private", { action, channel, members });
+  async changeMembers(name, action, members) {
+    await this.#connection.request("private", { action, channel: `#${name}`, members });
     await this.#loadMembership();
   }
 

@@ -9,7 +9,7 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
-import { isDeliveryPage } from "../names.js";
+import { adminTabOf, isDeliveryPage } from "../names.js";
 
 /**
  * The last reply to a list command.
@@ -48,7 +48,7 @@ const BACKGROUND_POLL_INTERVAL_MS = 30_000;
 const COVERAGE_POLL_INTERVAL_MS = 600_000;
 /** Alert messages that arrive within this time cause one refresh. */
 const MESSAGE_REFRESH_DELAY_MS = 1000;
-/** The poll interval is at least this multiple of the last poll's duration, as on the dashboard. */
+/** The poll interval is at least this multiple of the last poll's duration. */
 const POLL_DURATION_MULTIPLIER = 20;
 
 const MAX_PAGES = 20;
@@ -56,6 +56,9 @@ const MAX_PAGES = 20;
 const MAX_PAGE_LOOKUPS = 100;
 
 const DUTY_PAGES = ["oncall", "policy", "rotation", "contacts"];
+
+/** @param {Store["state"]} state */
+const showsPeople = ({ page, query }) => page === "admin" && adminTabOf(query) === "people";
 
 const emptyListing = () => ({ items: [], isLoaded: false, isTruncated: false });
 
@@ -120,7 +123,7 @@ export class DeliveryController {
     // An editor must not start from an outdated record.
     if (state.page === "policy") state.delivery.policies = emptyListing();
     if (state.page === "rotation") state.delivery.rotations = emptyListing();
-    if (DUTY_PAGES.includes(state.page)) this.#coverageDueAt = 0;
+    if (DUTY_PAGES.includes(state.page) || showsPeople(state)) this.#coverageDueAt = 0;
     if (isDeliveryPage(state.page)) this.refresh();
   }
 
@@ -293,7 +296,8 @@ export class DeliveryController {
     const { request } = this.#connection;
     const isDue = Date.now() >= this.#backgroundDueAt;
     if (isDue) this.#backgroundDueAt = Date.now() + BACKGROUND_POLL_INTERVAL_MS;
-    const showsDuty = DUTY_PAGES.includes(page);
+    const listsPeople = showsPeople(this.#store.state);
+    const showsDuty = DUTY_PAGES.includes(page) || listsPeople;
 
     const requests = [
       this.#fetchAlerts(),
@@ -323,7 +327,7 @@ export class DeliveryController {
       requests.push(this.#fetchContacts(user.account));
     }
     if (showsDuty) requests.push(load(delivery.rotations, "rotations", request("rotations")));
-    if (isAdmin && (page === "policy" || page === "rotation" || query.person)) {
+    if (isAdmin && (page === "policy" || page === "rotation" || listsPeople || query.person)) {
       const reply = request("contacts", { person: query.person });
       requests.push(load(delivery.othersContacts, "contacts", reply));
     }

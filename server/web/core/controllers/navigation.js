@@ -71,8 +71,8 @@ export class NavigationController {
 
   /**
    * Displays the page for the current URL: a channel (`/ops`), its preview (`/?preview#ops`), a
-   * direct conversation (`/#@bob`), the sidebar (`/?list`), or a page such as the dashboard
-   * (`/?hub`).
+   * direct conversation (`/#@bob`), the sidebar (`/?list`), or a page such as the alerts
+   * (`/?alerts`).
    */
   route() {
     const { conversations, state } = this.#store;

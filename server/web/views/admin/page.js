@@ -4,12 +4,16 @@
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Page } from "../delivery/pane.js" */
 
-import { adminUrl } from "../../core/names.js";
+import { adminTabOf, adminUrl } from "../../core/names.js";
 import { h } from "../../lib/tree.js";
 import { line } from "../delivery/controls.js";
 import { invitationSection } from "./invitation.js";
+import { peopleSection } from "./people.js";
 import { providersSection } from "./providers.js";
 import { routesSection } from "./routes.js";
+import { bansSection, rulesSection } from "./rules.js";
+import { serversSection } from "./servers.js";
+import { tokensSection } from "./tokens.js";
 
 /**
  * Creates a section's state when its tab opens, and returns the function that renders it.
@@ -30,7 +34,14 @@ const TABS = [
     id: "people",
     title: "People",
     hint: "invitations, roles, passwords",
-    sections: [invitationSection],
+    sections: [invitationSection, peopleSection],
+  },
+  {
+    id: "tokens",
+    title: "Tokens and access",
+    hint: "programs, devices, rules",
+    sections: [tokensSection, rulesSection, bansSection],
+    isForEverybody: true,
   },
   {
     id: "routes",
@@ -44,6 +55,13 @@ const TABS = [
     hint: "SMTP, SMS, calls, Pushover, Telegram",
     sections: [providersSection],
   },
+  {
+    id: "servers",
+    title: "Servers",
+    hint: "load, clients, traffic",
+    sections: [serversSection],
+    isForEverybody: true,
+  },
 ];
 
 /**
@@ -55,7 +73,7 @@ export const adminTabs = ({ isAdmin }) => TABS.filter((tab) => isAdmin || tab.is
 /** @type {Page} */
 export function adminPage(context, redraw) {
   const { state } = context;
-  const current = TABS.find(({ id }) => id === (state.query.admin || "people"));
+  const current = TABS.find(({ id }) => id === adminTabOf(state.query));
   const sections = current?.sections.map((create) => create(context, redraw)) ?? [];
 
   return () => {

@@ -122,7 +122,7 @@ export function routesSection({ state, actions: { delivery } }, redraw) {
       return !created && status("good", "The conditions of the existing route were replaced.");
     };
     return form(
-      { submit: () => task.run(add) },
+      { submit: () => task.run(add), className: "form opened" },
       channelLine(picker, state, draft),
       ...draft.target.render([...OUTSIDE_KINDS, "ntfy-ios"], { mayUseOwnBot: true }),
       priorityLine(draft),

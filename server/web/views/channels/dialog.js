@@ -1,10 +1,10 @@
-// The dialog that creates a channel, or manages the members of a private one.
+// The dialog that creates a channel, or asks before the user leaves a private one.
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Child } from "../../lib/dom.js" */
 
+import { describeRetention, TEAM_RETENTION } from "../../core/channels.js";
 import { channelKey, kindOf, nameOf } from "../../core/names.js";
-import { foldName } from "../../core/people.js";
 import { el, linkButton, onSubmit, query } from "../../lib/dom.js";
 import { errorMessage } from "../../lib/format.js";
 import { hasOnlyNameCharacters } from "../../lib/text.js";
@@ -64,7 +64,7 @@ export class ChannelDialog {
     const radio = { type: "radio", name: "visibility" };
     const publicRadio = el("input", { ...radio, checked: !isPrivate });
     const privateRadio = el("input", { ...radio, checked: isPrivate, disabled: !hasAccount });
-    const picker = new PeoplePicker(this.#state, [], () => false);
+    const picker = new PeoplePicker(this.#state);
     const submitButton = el("button", { class: "button primary" });
     const update = () => {
       picker.element.hidden = !privateRadio.checked;
@@ -86,31 +86,15 @@ export class ChannelDialog {
           hasAccount ? "Only its members and the admins can read it." : "Requires an account.",
         ),
       ),
+      el("p", { class: "note" }, `Its messages are kept ${describeRetention(TEAM_RETENTION)}.`),
     ];
     this.#show("New channel", fields, picker, submitButton, async () => {
       const channel = nameInput.value.trim().replace(/^#/, "").normalize();
       const isValid = hasOnlyNameCharacters(channel) && !channel.split(".").includes("");
       if (!isValid || kindOf(channelKey(channel)) !== "channel") throw new Error(INVALID_NAME);
-      if (privateRadio.checked) await this.#actions.channels.createPrivate(channel, picker.added);
-      else this.#actions.navigation.open(channelKey(channel));
-    });
-  }
-
-  /** Opens the member list of the current private channel for editing. */
-  openMembers() {
-    const { channels, current, isAdmin, user } = this.#state;
-    const { members = [], owner = "" } = channels.membership ?? {};
-    const mayRemove = isAdmin || foldName(owner) === foldName(user.account ?? user.name);
-    const picker = new PeoplePicker(this.#state, members, (name) => mayRemove && name !== owner);
-    const hint = "New members can read all earlier messages.";
-    const limit = mayRemove ? "" : ` Only ${owner || "an admin"} can remove members.`;
-    const fields = [el("p", { class: "note" }, hint + limit)];
-    const submitButton = el("button", { class: "button primary" }, "Save");
-
-    this.#show(`Members of ${nameOf(current.key)}`, fields, picker, submitButton, async () => {
-      const { added, removed } = picker;
-      if (added.length) await this.#actions.channels.changeMembers("add", added);
-      if (removed.length) await this.#actions.channels.changeMembers("remove", removed);
+      if (privateRadio.checked)
+        await this.#actions.channels.createPrivate(channel, picker.selected);
+      else await this.#actions.channels.createPublic(channel);
     });
   }
 

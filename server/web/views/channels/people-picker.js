@@ -11,9 +11,8 @@ const MAX_ROWS = 200;
 
 export class PeoplePicker {
   #state;
-  #initial;
-  #selected;
-  #mayRemove;
+  /** @type {Set<string>} */
+  #selected = new Set();
   #filter = el("input", {
     class: "field",
     id: "people-filter",
@@ -33,16 +32,9 @@ export class PeoplePicker {
     this.#list,
   );
 
-  /**
-   * @param {ReadonlyState} state
-   * @param {readonly string[]} members The accounts that are selected at first.
-   * @param {(name: string) => boolean} mayRemove Whether one of `members` can be deselected.
-   */
-  constructor(state, members, mayRemove) {
+  /** @param {ReadonlyState} state */
+  constructor(state) {
     this.#state = state;
-    this.#initial = members;
-    this.#selected = new Set(members);
-    this.#mayRemove = mayRemove;
     this.#filter.oninput = () => this.render();
     this.#filter.onkeydown = (event) => {
       // Enter picks the first match instead of submitting the form.
@@ -53,19 +45,16 @@ export class PeoplePicker {
     };
   }
 
-  get added() {
-    return [...this.#selected].filter((name) => !this.#initial.includes(name));
-  }
-
-  get removed() {
-    return this.#initial.filter((name) => !this.#selected.has(name));
+  get selected() {
+    return [...this.#selected];
   }
 
   render() {
     const { people, user } = this.#state;
     const filter = searchForm(this.#filter.value.trim());
     const accounts = [...people.values()].sort((a, b) => Number(!!a.bot) - Number(!!b.bot));
-    const names = [...new Set([...this.#initial, ...accounts.map(({ name }) => name)])]
+    const names = accounts
+      .map(({ name }) => name)
       .filter((name) => foldName(name) !== foldName(user.account ?? ""))
       .filter((name) => searchForm(fullName(this.#state, name)).includes(filter))
       .slice(0, MAX_ROWS);
@@ -82,7 +71,6 @@ export class PeoplePicker {
     const checkbox = el("input", {
       type: "checkbox",
       checked: this.#selected.has(name),
-      disabled: this.#initial.includes(name) && !this.#mayRemove(name),
     });
     checkbox.onchange = () => {
       if (checkbox.checked) this.#selected.add(name);

@@ -40,7 +40,7 @@ export const small = (...content) => h("small", {}, ...content);
 export const soft = (...content) => h("span", { class: "soft" }, ...content);
 
 /**
- * @param {{ title: string, note?: string, controls?: Child[] }} heading
+ * @param {{ title: string, note?: Child, controls?: Child[] }} heading
  * @param {...Child} content
  */
 export const section = ({ title, note, controls }, ...content) =>

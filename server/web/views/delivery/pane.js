@@ -1,4 +1,5 @@
-// The pane that displays the pages for alerts, on-call duty, monitors, contact methods and admins.
+// The pane that displays the pages for alerts, on-call duty, monitors, contact methods, channels
+// and admins.
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Child } from "../../lib/dom.js" */
@@ -8,6 +9,7 @@ import { $ } from "../../lib/dom.js";
 import { formatTime } from "../../lib/format.js";
 import { h, renderTree } from "../../lib/tree.js";
 import { adminPage } from "../admin/page.js";
+import { channelSettingsPage } from "../channels/settings.js";
 import { setupPage } from "../setup.js";
 import { alertListPage, alertPage } from "./alerts.js";
 import { contactsPage } from "./contacts.js";
@@ -26,6 +28,7 @@ import { rotationPage } from "./rotation.js";
 const PAGES = {
   admin: adminPage,
   alerts: alertListPage,
+  channel: channelSettingsPage,
   contacts: contactsPage,
   monitors: monitorsPage,
   oncall: oncallPage,
@@ -63,14 +66,24 @@ export class DeliveryPane {
     const hadFocus = this.#pane.contains(document.activeElement);
     const offline = h("span", { class: "warn", role: "status" }, warning || "");
     renderTree($("#delivery h1"), [title], this.#redraw);
-    $("#delivery > header > nav").hidden = !tabs.length;
-    renderTree($("#delivery > header > nav"), tabs, this.#redraw);
+    this.#renderTabs(tabs);
     renderTree($("#delivery .topic"), [offline, !warning && topic], this.#redraw);
     renderTree($("#delivery > header > .inline"), controls, this.#redraw);
     renderTree(this.#container, content, this.#redraw);
     if (hadFocus && document.activeElement === document.body) {
       this.#container.focus({ preventScroll: true });
     }
+  }
+
+  /** @param {Child[]} tabs */
+  #renderTabs(tabs) {
+    const nav = $("#delivery > header > nav");
+    const previous = nav.querySelector("[aria-current]");
+    nav.hidden = !tabs.length;
+    renderTree(nav, tabs, this.#redraw);
+    const current = nav.querySelector("[aria-current]");
+    // On a phone, not all tabs fit.
+    if (current !== previous) current?.scrollIntoView({ block: "nearest", inline: "center" });
   }
 
   /** Renders before the next event, so that its listener is never one with outdated values. */

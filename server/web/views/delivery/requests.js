@@ -10,6 +10,7 @@ import { button, problem, status } from "./controls.js";
 import { rephrase } from "./descriptions.js";
 
 /** @typedef {() => Promise<Child | void>} Work Resolves to the result to display. */
+/** @typedef {{ question: string, consequence: string, answer: string, refusal?: string }} Prompt */
 
 /** The least time between two requests of a query, so that typing does not cause one per key. */
 const QUERY_INTERVAL_MS = 150;
@@ -44,11 +45,22 @@ export function renderTestResults(results) {
 /** Runs the commands of one form or row, one at a time, and displays the latest outcome. */
 export class Task {
   #isRunning = false;
+  #isAsking = false;
   /** @type {Child} */
   #outcome = null;
   /** The field that the outcome is about, if any. */
   #field = "";
   #id = `task-${taskCount++}`;
+
+  /** Whether a command is running, or waits for the user's answer. */
+  get isPending() {
+    return this.#isRunning || this.#isAsking;
+  }
+
+  /** Whether there is nothing to display. */
+  get isIdle() {
+    return !this.#isRunning && !this.#outcome;
+  }
 
   /** @param {Work} work */
   async run(work) {
@@ -69,11 +81,12 @@ export class Task {
 
   /**
    * Asks before it runs `work`.
-   * @param {{ question: string, consequence: string, answer: string, refusal?: string }} prompt
+   * @param {Prompt} prompt
    * @param {Work} work
    */
   ask({ question, consequence, answer, refusal = "Keep it" }, work) {
     const onclick = () => this.clear();
+    this.#isAsking = true;
     this.#outcome = problem(
       question,
       consequence,
@@ -106,6 +119,7 @@ export class Task {
   }
 
   clear() {
+    this.#isAsking = false;
     this.#outcome = null;
     this.#field = "";
   }

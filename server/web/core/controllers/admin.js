@@ -1,30 +1,49 @@
-// Polls the hub while the dashboard is open, derives rates from its counters, and runs admin
-// commands.
+// Polls the hub while the admin area is open, derives rates from its counters, and runs the commands
+// for accounts, tokens, rules, bans and servers.
 
 /** @import { Connection } from "../connection.js" */
-/** @import { AccessArgs, AccessInfo, AccountArgs, ChannelInfo } from "../protocol.js" */
+/** @import { AccessArgs, AccessInfo, AccountArgs, BanArgs, ChannelInfo } from "../protocol.js" */
 /** @import { ClientInfo, Request, Rule, ServerInfo, TokenArgs } from "../protocol.js" */
-/** @import { InviteArgs, InviteInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
+/** @import { DeliveryController } from "./delivery.js" */
+/** @import { PeopleController } from "./people.js" */
 
+import { errorMessage } from "../../lib/format.js";
+import { DISCONNECTED, hasCode } from "../connection.js";
 import { createTokenWithPassword } from "../http.js";
-import { invitationUrl } from "../names.js";
+import { adminTabOf } from "../names.js";
+import { isOwnAccount } from "../people.js";
 
 /**
  * Rates are in messages per second. Each history has one sample per poll.
- * @typedef {object} DashboardData
+ * @typedef {object} Load
  * @property {(ServerInfo & { loadHistory: number[] })[]} servers
  * @property {(ChannelInfo & { rate: number, rateHistory: number[] })[]} channels
  * @property {ClientInfo[]} clients
  * @property {ClientInfo[]} closedClients
- * @property {Partial<AccessInfo> | null} access `null` if the user is not permitted to list it.
- * @property {InviteInfo[] | null} invites `null` if the user cannot invite.
  * @property {number | null} outboundRate The delivery rate of the connected server, not of the
  *   cluster. Null if the hub withholds it.
  * @property {string} paging `ok`, or the reason why the hub cannot page.
  */
+/** @typedef {{ isLoaded: boolean, error?: string }} Progress `error` is that of the last poll. */
+/** @typedef {{ access: Required<AccessInfo> & Progress, load: Load & Progress }} AdminData */
 
-const MIN_POLL_INTERVAL_MS = 2000;
+/** @returns {AdminData} */
+export const createAdminData = () => ({
+  access: { accounts: [], tokens: [], rules: [], bans: [], isLoaded: false },
+  load: {
+    servers: [],
+    channels: [],
+    clients: [],
+    closedClients: [],
+    outboundRate: null,
+    paging: "ok",
+    isLoaded: false,
+  },
+});
+
+const LOAD_POLL_INTERVAL_MS = 2000;
+const ACCESS_POLL_INTERVAL_MS = 10_000;
 /**
  * The poll interval is at least this multiple of the last poll's duration, which limits the load on
  * a busy hub.
@@ -61,9 +80,10 @@ class Series {
   }
 }
 
-export class DashboardController {
+export class AdminController {
   #store;
   #connection;
+  #controllers;
   #pollTimer = 0;
   /** @type {Map<string, Series>} */
   #series = new Map();
@@ -73,52 +93,80 @@ export class DashboardController {
   /**
    * @param {Store} store
    * @param {Connection} connection
+   * @param {{ delivery: DeliveryController, people: PeopleController }} controllers
    */
-  constructor(store, connection) {
+  constructor(store, connection, controllers) {
     this.#store = store;
     this.#connection = connection;
+    this.#controllers = controllers;
+    store.on("route", () => {
+      // The charts start anew with each visit.
+      store.state.admin.load = createAdminData().load;
+      this.#series.clear();
+      this.refresh();
+    });
+    store.on("accountChanged", () => {
+      store.state.admin = createAdminData();
+    });
   }
 
-  /** Polls now, and then periodically for as long as the dashboard is open. */
+  /** Polls now, and then periodically for as long as a tab that needs it is open. */
   async refresh() {
     const { state } = this.#store;
-    const { request } = this.#connection;
+    const tab = state.page === "admin" && adminTabOf(state.query);
+    const showsLoad = tab === "servers";
+    if (!state.connection.isOnline || !(showsLoad || tab === "people" || tab === "tokens")) return;
+
     const start = performance.now();
-    const [servers, stats, clients, closed, channels, access, invites] = await Promise.all([
-      request("servers").catch(() => null),
-      request("stats").catch(() => null),
-      request("clients", { limit: MAX_CLIENTS }).catch(() => null),
-      request("clients", { state: "closed", limit: MAX_CLIENTS }).catch(() => null),
-      request("channels").catch(() => null),
-      request("access").catch(() => null),
-      state.isAdmin ? request("invites").catch(() => null) : null,
-    ]);
-
-    if (servers && stats) {
-      const now = performance.now();
-      state.dashboard = {
-        servers: this.#sampleServers(servers.servers),
-        channels: this.#sampleChannels(channels?.channels ?? [], now),
-        clients: clients?.clients ?? [],
-        closedClients: closed?.clients ?? [],
-        access,
-        invites: invites?.invites ?? null,
-        paging: stats.paging,
-        outboundRate: stats.redacted
-          ? null
-          : this.#seriesFor("outbound").addRate(stats.messages_out, now),
-      };
-      this.#store.emit("dashboardUpdated");
-      this.#store.notify();
+    const data = showsLoad ? state.admin.load : state.admin.access;
+    try {
+      const fresh = await (showsLoad ? this.#fetchLoad() : this.#fetchAccess());
+      Object.assign(data, fresh, { isLoaded: true, error: undefined });
+    } catch (error) {
+      if (!hasCode(error, DISCONNECTED)) data.error = errorMessage(error);
     }
+    this.#store.emit("change");
 
-    clearTimeout(this.#pollTimer);
-    if (state.page !== "dashboard") return;
     const interval = Math.max(
-      MIN_POLL_INTERVAL_MS,
+      showsLoad ? LOAD_POLL_INTERVAL_MS : ACCESS_POLL_INTERVAL_MS,
       (performance.now() - start) * POLL_DURATION_MULTIPLIER,
     );
+    clearTimeout(this.#pollTimer);
     this.#pollTimer = setTimeout(() => this.refresh(), interval);
+  }
+
+  async #fetchAccess() {
+    const { state } = this.#store;
+    const [access] = await Promise.all([
+      this.#connection.request("access"),
+      this.#controllers.people.refresh(),
+    ]);
+    const own = access.accounts?.find(({ name }) => isOwnAccount(state, name));
+    if (own) state.isAdmin = own.role === "admin";
+    return { accounts: [], tokens: [], rules: [], bans: [], ...access };
+  }
+
+  /** @returns {Promise<Load>} */
+  async #fetchLoad() {
+    const { request } = this.#connection;
+    const [{ servers }, stats, { clients }, closed, { channels }] = await Promise.all([
+      request("servers"),
+      request("stats"),
+      request("clients", { limit: MAX_CLIENTS }),
+      request("clients", { state: "closed", limit: MAX_CLIENTS }).catch(() => null),
+      request("channels"),
+    ]);
+    const now = performance.now();
+    return {
+      servers: this.#sampleServers(servers),
+      channels: this.#sampleChannels(channels, now),
+      clients,
+      closedClients: closed?.clients ?? [],
+      paging: stats.paging,
+      outboundRate: stats.redacted
+        ? null
+        : this.#seriesFor("outbound").addRate(stats.messages_out, now),
+    };
   }
 
   /** Drains the server that the client is connected to. */
@@ -129,6 +177,11 @@ export class DashboardController {
   /** @param {string} name */
   async kick(name) {
     await this.#execute("kick", { name });
+  }
+
+  /** @param {BanArgs} args */
+  ban(args) {
+    return this.#execute("ban", args);
   }
 
   /** @param {string} nameOrAddress */
@@ -142,13 +195,21 @@ export class DashboardController {
   }
 
   /** @param {AccountArgs} account */
-  async updateAccount(account) {
-    await this.#execute("account", { ...account, action: "change" });
+  changeAccount(account) {
+    return this.#execute("account", { ...account, action: "change" });
   }
 
-  /** @param {string} name */
-  async deleteAccount(name) {
-    await this.#execute("account", { name, action: "delete" });
+  /** @param {AccountArgs} account */
+  deleteAccount(account) {
+    return this.#execute("account", { ...account, action: "delete" });
+  }
+
+  /**
+   * @param {string} account
+   * @param {string} name
+   */
+  async setDisplayName(account, name) {
+    await this.#execute("profile", { account, display_name: name });
   }
 
   /**
@@ -172,48 +233,28 @@ export class DashboardController {
     await this.#execute("token", { of: id, action: "delete" });
   }
 
-  /**
-   * Creates an invitation. Returns its link and, unless that fails, the rows of the link's QR code.
-   * @param {InviteArgs} args
-   */
-  async createInvite(args) {
-    const invite = await this.#execute("invite", { ...args, action: "create" });
-    const url = invitationUrl(invite);
-    const code = await this.#connection.request("qr", { text: url }).catch(() => null);
-    return { url, qrRows: code?.rows };
-  }
-
-  /** @param {string} id */
-  async deleteInvite(id) {
-    await this.#execute("invite", { label: id, action: "delete" });
-  }
-
   /** @param {Partial<Rule>} rule */
   async setRule(rule) {
     await this.#execute("allow", rule);
-  }
-
-  /** @param {Readonly<Rule>} rule */
-  async deleteRule({ who, subject }) {
-    await this.#execute("allow", { who, subject, access: "default" });
   }
 
   /**
    * Evaluates the ACL for an account, permission and channel.
    * @param {Required<AccessArgs>} args
    */
-  async checkAccess(args) {
-    const { allowed = false, reason = "" } = await this.#connection.request("access", args);
-    return { isAllowed: allowed, reason };
+  checkAccess(args) {
+    return this.#connection.request("access", args);
   }
 
   /**
-   * Runs a command and refreshes the dashboard.
+   * Runs a command. Unless it is a dry run, waits until the lists show its effect.
    * @type {Request}
    */
   #execute = async (op, args) => {
     const result = await this.#connection.request(op, args);
-    this.refresh();
+    if (args && "dry_run" in args) return result;
+    this.#controllers.delivery.refresh({ isComplete: true });
+    await this.refresh();
     return result;
   };
 

@@ -1,0 +1,218 @@
+// The page of a channel's settings: its topic, its retention and its members.
+
+/** @import { ChannelInfo, MembersReply } from "../../core/protocol.js" */
+/** @import { Options } from "../delivery/controls.js" */
+/** @import { Page } from "../delivery/pane.js" */
+
+import { describeRetention, isShorter, parseRetention } from "../../core/channels.js";
+import { channelKey, previewUrl } from "../../core/names.js";
+import { displayName, isOwnAccount } from "../../core/people.js";
+import { pluralize } from "../../lib/format.js";
+import { singleLine } from "../../lib/text.js";
+import { h } from "../../lib/tree.js";
+import { Table } from "../admin/table.js";
+import {
+  button,
+  form,
+  hint,
+  inline,
+  input,
+  line,
+  section,
+  select,
+  soft,
+  status,
+  submitButton,
+} from "../delivery/controls.js";
+import { noticeView } from "../delivery/editor.js";
+import { offerPeople, Picker, personItem } from "../delivery/pickers.js";
+import { freshness, Query, Task } from "../delivery/requests.js";
+
+/** Spelled as the hub prints them. */
+const PERIODS = ["forever", "1year", "6months", "30days", "7days"];
+const SIZES = ["4.0MiB", "256.0MiB", "1.0GiB", ""];
+
+/** @type {Page} */
+export function channelSettingsPage({ state, actions: { channels } }, redraw) {
+  const name = state.query.channel ?? "";
+  /** @type {Query<{ info?: ChannelInfo, membership: MembersReply }>} */
+  const settings = new Query(redraw);
+  const topicTask = new Task();
+  const retentionTask = new Task();
+  const memberTask = new Task();
+  const table = new Table("channel-members", ["User name"]);
+  const picker = new Picker(redraw);
+  /** The fields that the user has changed. @type {{ topic?: string, period?: string, size?: string }} */
+  const edits = {};
+  /** @type {string[]} */
+  let newMembers = [];
+  let changeCount = 0;
+
+  /** @param {Promise<unknown>} request */
+  async function save(request) {
+    await request;
+    changeCount++;
+    return status("good", "Saved");
+  }
+
+  /**
+   * Returns the props that record the input of a field.
+   * @param {keyof typeof edits} field
+   * @param {Task} task
+   */
+  const recording = (field, task) => ({
+    /** @param {Event} event */
+    oninput({ target }) {
+      edits[field] = /** @type {HTMLInputElement} */ (target).value;
+      task.clear();
+    },
+  });
+
+  /**
+   * @param {ChannelInfo} info
+   * @param {MembersReply} membership
+   */
+  function renderTopic(info, { may_write }) {
+    if (!may_write) return line("Topic", singleLine(info.topic) || soft("None"));
+    const topic = edits.topic ?? info.topic;
+    const props = { ...recording("topic", topicTask), size: 56, autocapitalize: "sentences" };
+    return form(
+      { submit: () => topicTask.run(() => save(channels.setTopic(name, topic))) },
+      line(
+        "Topic",
+        inline(
+          input({ topic }, "topic", "Topic", props),
+          topic !== info.topic && submitButton("Save topic"),
+        ),
+        topicTask.render(),
+      ),
+    );
+  }
+
+  /**
+   * @param {ChannelInfo} info
+   * @param {MembersReply} membership
+   */
+  function renderRetention({ retention, durable }, { may_set_retention }) {
+    const summary = h("p", {}, `Messages are kept ${describeRetention(retention)}.`);
+    if (!may_set_retention) return line("History", summary);
+
+    const current = parseRetention(retention);
+    const draft = { period: edits.period ?? current.period, size: edits.size ?? current.size };
+    const keep = draft.size ? `${draft.period}/${draft.size}` : draft.period;
+    /** @type {Options} */
+    const periods = [...new Set([...PERIODS, current.period])].map((it) => [
+      it,
+      describeRetention(it),
+    ]);
+    /** @type {Options} */
+    const sizes = [...new Set([...SIZES, current.size])].map((it) => [
+      it,
+      it ? describeRetention(`/${it}`) : "of any size",
+    ]);
+    const work = () => save(channels.setRetention(name, keep));
+    const prompt = {
+      question: "Shorten the history?",
+      consequence: "Older messages are deleted for good.",
+      answer: "Shorten",
+    };
+    const isChanged = draft.period !== current.period || draft.size !== current.size;
+    const submit = () =>
+      isShorter(keep, retention) ? retentionTask.ask(prompt, work) : retentionTask.run(work);
+    return form(
+      { submit },
+      line(
+        "History",
+        inline(
+          "Keep messages",
+          select(draft, "period", "Period", periods, recording("period", retentionTask)),
+          select(draft, "size", "Size limit", sizes, recording("size", retentionTask)),
+          isChanged && submitButton("Save history"),
+        ),
+        hint(
+          durable
+            ? "Beyond a limit, the oldest messages are deleted."
+            : `For now, they are kept ${describeRetention(retention)}. After a change, each is stored before it is delivered.`,
+        ),
+        retentionTask.render(),
+      ),
+    );
+  }
+
+  /** @param {MembersReply} membership */
+  function renderMembers({ private: isPrivate, owner, members, may_write }) {
+    const mayRemove = isPrivate && (state.isAdmin || (owner && isOwnAccount(state, owner)));
+    /** @param {string} member */
+    const describe = (member) => {
+      const shown = displayName(state, member);
+      const prompt = {
+        question: `Remove ${shown}?`,
+        consequence: `${shown} can then no longer read ${name}, or be paged for it.`,
+        answer: "Remove",
+        refusal: "Keep as member",
+      };
+      const remove = () => save(channels.changeMembers(name, "remove", [member]));
+      const isRemovable = mayRemove && !isOwnAccount(state, member);
+      return {
+        key: member,
+        name: h("bdi", {}, shown),
+        cells: [soft(member === owner ? `${member} (owner)` : member)],
+        actions: [isRemovable && table.askingButton(member, prompt, remove)],
+      };
+    };
+    const add = async () => {
+      await save(channels.changeMembers(name, "add", newMembers));
+      newMembers = [];
+    };
+    const adding = picker.render({
+      label: "Add people",
+      chosen: newMembers.map((member) => personItem(state, member)),
+      offer: () => offerPeople(state).filter(({ value }) => !members.includes(value)),
+      onChange(values) {
+        newMembers = values;
+      },
+    });
+    return section(
+      {
+        title: pluralize(members.length, "member"),
+        note: isPrivate
+          ? "Only they and the admins can read this channel, with all earlier messages."
+          : "This channel is public. People join and leave it themselves.",
+      },
+      isPrivate &&
+        may_write &&
+        h(
+          "div",
+          { class: "form opened" },
+          line(
+            "Add people",
+            adding,
+            newMembers.length > 0 && inline(button("Add", () => memberTask.run(add), "primary")),
+            memberTask.render(),
+          ),
+        ),
+      table.render(members, describe, "Nobody has joined."),
+    );
+  }
+
+  return () => {
+    if (!state.serverAddresses) return noticeView(soft("Loading…"));
+    const { value, error } = settings.follow([changeCount, freshness(state)], () =>
+      channels.fetchSettings(name),
+    );
+    const topic = h(
+      "span",
+      {},
+      h("a", { href: previewUrl(channelKey(name)) }, name),
+      " / Settings",
+    );
+    if (!value) return { topic, ...noticeView(error ? status("bad", error) : soft("Loading…")) };
+    const { info, membership } = value;
+    if (!info) return { topic, ...noticeView("This channel does not exist yet.") };
+    const general = section(
+      { title: name },
+      h("div", { class: "form" }, renderTopic(info, membership), renderRetention(info, membership)),
+    );
+    return { topic, content: [h("div", { class: "sheet" }, general, renderMembers(membership))] };
+  };
+}
