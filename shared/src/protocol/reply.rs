@@ -249,7 +249,7 @@ pub struct HelloReply {
     /// grant more permissions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restricted: bool,
-    /// Whether the hub has no accounts, so that its set-up link creates the first admin.
+    /// Whether the hub has neither accounts nor single sign-on, so that it needs its set-up link.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_setup: bool,
     /// The server's name.

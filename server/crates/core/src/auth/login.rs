@@ -126,7 +126,8 @@ impl Server {
             name: client.name().to_string(),
             account: client.account().map(|account| account.to_string()),
             restricted: !self.access.is_open() && *caller.principal() == Principal::Anonymous,
-            needs_setup: self.needs_setup(),
+            // With single sign-on, the first admin may need the login page instead.
+            needs_setup: self.needs_setup() && self.sso_issuer().is_none(),
             server: self.hub.name.clone(),
             origin: self.hub.origin.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
