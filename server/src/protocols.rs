@@ -113,9 +113,12 @@ impl Protocols {
     pub fn port(&self, name: &str) -> Option<Port> {
         let http_context = self.http_context.clone();
         let (format, factory): (&'static Format, ProtocolFactory) = match name {
+            "https" => return Some(self.client_port()),
             "http" => (
                 &hubbub_http::BEFORE_HANDSHAKE,
-                Box::new(move |client, _| Box::new(HttpConnection::new(&http_context, client))),
+                Box::new(move |client, _| {
+                    Box::new(HttpConnection::on_http_port(&http_context, client))
+                }),
             ),
             "mqtt" => (
                 &hubbub_mqtt::BEFORE_HANDSHAKE,

@@ -29,6 +29,7 @@ pub use cluster::{Cluster, settle};
 pub use environment::clock::Clock;
 pub use environment::closed_port::ClosedPort;
 pub use environment::network::Network;
+pub use environment::pebble::{self, Pebble};
 pub use environment::storage::{Backend, Storage};
 pub use hub::Hub;
 pub use hubbub_shared::Encoding;

@@ -117,6 +117,10 @@ async fn serve(
                 .await
                 .context("cannot start the database watcher")?;
         }
+        if let (Some(acme), Some(tls)) = (config.acme(), &server.cluster.tls) {
+            let store = server.store.clone();
+            hubbub_acme::start(acme.clone(), store, tls.clone(), &bound.data_dir).await;
+        }
         announce_ready(
             &config,
             &bound.ready_info,
@@ -228,6 +232,10 @@ fn announce_ready(
     let addr = ready_info.client_addr;
     let peer_addr = ready_info.peer_addr.map(|addr| addr.to_string());
     let scheme = if tls.is_some() { "https" } else { "http" };
+    let url = match (config.acme(), &config.web.base_url) {
+        (Some(_), Some(url)) => url.clone(),
+        _ => format!("{scheme}://{}", on_loopback(addr)),
+    };
     log::info!(
         name = ready_info.name.as_str(),
         addr:% = addr,
@@ -239,9 +247,9 @@ fn announce_ready(
         max_clients = config.limits.max_clients,
         data_dir:% = data_dir.display(),
         database = ready_info.database.as_deref();
-        "ready; open {scheme}://{} in a browser", on_loopback(addr)
+        "ready; open {url} in a browser"
     );
-    if let Some(fingerprint) = tls {
+    if let (Some(fingerprint), None) = (tls, config.acme()) {
         log::info!(
             fingerprint:% = fingerprint;
             "TLS on the same port; connect with: hubbub --server tls://{}", on_loopback(addr)

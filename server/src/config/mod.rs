@@ -5,6 +5,7 @@
 //! about the machine are passed in as [`HostInfo`].
 
 mod cluster;
+mod domain;
 mod legacy;
 mod oidc;
 mod options;
@@ -23,6 +24,7 @@ pub use sources::OptionSource;
 pub use store::StoreConfig;
 pub use tls::TlsConfig;
 
+use hubbub_acme::AcmeConfig;
 use hubbub_cluster::config::{ClusterConfig, DEFAULT_PEER_TIMEOUT};
 use hubbub_http::WebConfig;
 use hubbub_runtime::logging::LogFormat;
@@ -127,6 +129,13 @@ pub struct Config {
     pub explicit: Vec<&'static str>,
 }
 
+impl Config {
+    /// Returns the settings of the automatic certificate, if `--domain` is set.
+    pub fn acme(&self) -> Option<&AcmeConfig> {
+        self.tls.as_ref()?.acme.as_ref()
+    }
+}
+
 /// Properties of the machine and the process, from which defaults are derived.
 #[derive(Debug, Clone)]
 pub struct HostInfo {
@@ -182,6 +191,7 @@ pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, Confi
     let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
     let mut resolver = Resolver::new(raw);
     let config = resolver.resolve_all(host);
+    resolver.check_domain(&config);
     if !resolver.errors.is_empty() {
         return Err(ConfigErrors(resolver.errors));
     }
@@ -298,9 +308,13 @@ impl Resolver {
             SocketAddr::to_string,
         );
         let insecure = self.resolve("insecure", false, values::boolean, bool::to_string);
-        let tls = self.tls();
-        let ports = self.ports(insecure || tls.is_some());
-        let web = self.web();
+        let acme = self.acme();
+        let tls = self.tls(acme.clone());
+        let mut ports = self.ports(insecure || tls.is_some(), acme.is_some());
+        if acme.is_some() {
+            ports.extend(domain::https_listener(listen.value).map(|addr| ("https", addr)));
+        }
+        let web = self.web(acme.map(|acme| domain::base_url(&acme.domain, listen.value)));
         let proxy_protocol = self.networks("proxy-protocol", Vec::new());
         let watchdog = self.watchdog();
         let legacy = self.legacy(insecure);
@@ -376,9 +390,8 @@ impl Resolver {
                 "listen",
                 format!(
                     "{} is reachable from other machines, which requires TLS and authentication. \
-                     Run `hubbubd --listen {0} --tls self-signed,required` and create an account \
-                     with `hubbub account add NAME --admin`, or add --insecure if the whole \
-                     network is trusted",
+                     Add --domain NAME for a public certificate, --tls self-signed,required for a \
+                     private one, or --insecure if the whole network is trusted",
                     listen.value
                 ),
             );

@@ -67,9 +67,16 @@ macro_rules! options {
 }
 
 options! {
+    "domain" "NAME" ["none"]
+        "Public DNS name of the hub, such as hub.example.org. The server also listens on ports 443 \
+         and 80, requires TLS, and gets and renews a certificate. This accepts the terms of the \
+         certificate authority";
+    "acme-directory" "URL" ["https://acme-v02.api.letsencrypt.org/directory"]
+        "ACME directory of the certificate authority for --domain";
     "listen" "ADDR" ["127.0.0.1:7411"]
         "IP address and port to listen on for clients; port 0 picks a free port. If the default \
-         port is in use, the server tries 7413, 7415 and so on";
+         port is in use, the server tries 7413, 7415 and so on. With --domain, any port but 7411 \
+         replaces port 443";
     "peer-listen" "ADDR" ["127.0.0.1:7412"]
         "Address to listen on for other servers, over TCP and UDP. If the default port is in use, \
          the server tries 7414, 7416 and so on. With --lan or a remote --join, the default is to \
@@ -99,7 +106,8 @@ options! {
     "insecure" "BOOL" ["false"]
         "Accept clients from other machines without authentication. For trusted networks only";
     "http" "ADDR" ["none"] (many)
-        "Additional HTTP listener, such as 0.0.0.0:80. The client port also accepts HTTP";
+        "Additional HTTP listener, such as 0.0.0.0:80. The client port also accepts HTTP. With \
+         --domain, it replaces port 80, and only redirects and answers ACME challenges";
     "mqtt" "ADDR" ["none"] (many)
         "Additional MQTT listener, such as 127.0.0.1:1883. The client port also accepts MQTT";
     "nats" "ADDR" ["none"] (many)

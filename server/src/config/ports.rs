@@ -1,5 +1,6 @@
 //! Options for additional listeners that each serve only HTTP, MQTT or NATS.
 
+use super::domain::PUBLIC_HTTP;
 use super::web::{format_list, split_list};
 use super::{Resolver, is_external, values};
 use std::net::SocketAddr;
@@ -10,7 +11,11 @@ const PROTOCOLS: &[(&str, u16)] = &[("http", 80), ("mqtt", 1883), ("nats", 4222)
 impl Resolver {
     /// Resolves the dedicated listeners. Non-loopback addresses are rejected unless
     /// `allow_external` is set.
-    pub(super) fn ports(&mut self, allow_external: bool) -> Vec<(&'static str, SocketAddr)> {
+    pub(super) fn ports(
+        &mut self,
+        allow_external: bool,
+        has_domain: bool,
+    ) -> Vec<(&'static str, SocketAddr)> {
         let mut ports = Vec::new();
         for &(protocol, well_known_port) in PROTOCOLS {
             let parse = |text: &str| {
@@ -18,8 +23,13 @@ impl Resolver {
                     .map(values::listen(well_known_port))
                     .collect()
             };
+            let default = if has_domain && protocol == "http" {
+                vec![PUBLIC_HTTP]
+            } else {
+                Vec::new()
+            };
             let addrs: Vec<SocketAddr> =
-                self.resolve(protocol, Vec::new(), parse, |addrs| format_list(addrs));
+                self.resolve(protocol, default, parse, |addrs| format_list(addrs));
             if let Some(addr) = addrs
                 .iter()
                 .find(|addr| is_external(**addr) && !allow_external)

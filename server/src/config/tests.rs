@@ -210,6 +210,8 @@ fn flags_override_environment_which_overrides_file() {
 #[test]
 fn invalid_value_error_names_its_source() {
     let invalid = [
+        ("domain", "https://hub.example.org"),
+        ("acme-directory", "http://ca.example"),
         ("listen", "nowhere"),
         ("peer-listen", "7412"),
         ("name", "two words"),
@@ -677,6 +679,57 @@ fn max_clients_is_derived_from_fd_limit() {
         ),
         (MAX_CLIENTS, MAX_CLIENTS)
     );
+}
+
+#[test]
+fn domain_is_a_complete_public_set_up() {
+    let load = |flags: &[&str]| {
+        let flags = [&["--domain", "Hub.example.org"], flags].concat();
+        load_with(&flags, &[("HOME", "/h")]).map(|loaded| loaded.config)
+    };
+    let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
+
+    // The second case is the container's environment.
+    for flags in [
+        &[][..],
+        &["--listen=0.0.0.0:7411", "--tls=self-signed,required"],
+    ] {
+        let config = load(flags).unwrap();
+        assert_eq!(config.listen.value.port(), 7411);
+        assert_eq!(
+            config.ports,
+            [("http", addr("[::]:80")), ("https", addr("[::]:443"))]
+        );
+        assert_eq!(config.web.base_url.unwrap(), "https://hub.example.org");
+        let tls = config.tls.unwrap();
+        assert!(tls.is_required && tls.acme.is_some());
+    }
+
+    let moved = load(&["--listen=[::]:8443", "--http=[::]:8080"]).unwrap();
+    assert_eq!(moved.ports, [("http", addr("[::]:8080"))]);
+    assert_eq!(moved.web.base_url.unwrap(), "https://hub.example.org:8443");
+    load(&["--listen=[::]:8443", "--base-url=https://hub.example.org"]).unwrap();
+
+    for (flag, expected) in [
+        ("--store=memory", "--domain: needs a database"),
+        ("--tls-cert=a.pem", "--domain: conflicts with --tls-cert"),
+        ("--base-url=http://hub.example.org", "--base-url: with"),
+        ("--base-url=https://example.org", "--base-url: with"),
+    ] {
+        let errors = load(&[flag]).unwrap_err();
+        assert!(errors[0].starts_with(expected), "{errors:?}");
+    }
+    for name in [
+        "hub",
+        "192.0.2.1",
+        "*.a.org",
+        "a..org",
+        "../a.org",
+        "a.org:443",
+    ] {
+        let errors = load_errors(&["--domain", name], &[("HOME", "/h")]);
+        assert!(errors[0].contains("expected a DNS name"), "{errors:?}");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::Resolver;
 use super::values::ParseResult;
+use hubbub_acme::AcmeConfig;
 use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_shared::names::quote;
 use std::path::PathBuf;
@@ -14,8 +15,10 @@ const NATS_FIRST: &str = "nats-first";
 /// TLS settings for client connections.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TlsConfig {
-    /// The certificate files, or `None` to use a self-signed certificate.
+    /// The certificate files, or `None` to use an automatic or self-signed certificate.
     pub files: Option<TlsFiles>,
+    /// Set if the certificate is obtained by ACME.
+    pub acme: Option<AcmeConfig>,
     /// The CAs trusted to issue client certificates.
     pub client_ca: Option<PathBuf>,
     /// Whether clients on other machines must use TLS.
@@ -27,7 +30,7 @@ pub struct TlsConfig {
 
 impl Resolver {
     /// Resolves the TLS options. Returns `None` if TLS is disabled.
-    pub(super) fn tls(&mut self) -> Option<TlsConfig> {
+    pub(super) fn tls(&mut self, acme: Option<AcmeConfig>) -> Option<TlsConfig> {
         let keywords = self.resolve("tls", Vec::new(), parse_keywords, |keywords| match keywords
             .as_slice()
         {
@@ -38,7 +41,7 @@ impl Resolver {
         let key = self.resolve_path("tls-key");
         let client_ca = self.resolve_path("tls-client-ca");
         let is_self_signed = keywords.contains(&SELF_SIGNED);
-        let is_required = keywords.contains(&REQUIRED);
+        let is_required = keywords.contains(&REQUIRED) || acme.is_some();
         let is_nats_first = keywords.contains(&NATS_FIRST);
 
         if is_self_signed && certificate.is_some() {
@@ -47,13 +50,16 @@ impl Resolver {
                 "self-signed conflicts with --tls-cert; choose one".into(),
             );
         }
+        if acme.is_some() && certificate.is_some() {
+            self.reject("domain", "conflicts with --tls-cert; choose one".into());
+        }
         if key.is_some() && certificate.is_none() {
             self.reject(
                 "tls-key",
                 "requires a certificate; add --tls-cert FILE".into(),
             );
         }
-        if certificate.is_none() && !is_self_signed {
+        if certificate.is_none() && !is_self_signed && acme.is_none() {
             for (name, is_set) in [
                 ("tls-client-ca", client_ca.is_some()),
                 ("tls", is_required || is_nats_first),
@@ -76,6 +82,7 @@ impl Resolver {
         });
         Some(TlsConfig {
             files,
+            acme,
             client_ca,
             is_required,
             is_nats_first,

@@ -33,10 +33,12 @@ impl Resolver {
         )
     }
 
-    pub(super) fn web(&mut self) -> WebConfig {
+    /// Resolves the HTTP options. `domain_url` is the URL that `--domain` implies.
+    pub(super) fn web(&mut self, domain_url: Option<String>) -> WebConfig {
+        let redirects_http = domain_url.is_some();
         let base_url = self.resolve(
             "base-url",
-            None,
+            domain_url,
             |text| parse_origin(text).map(Some),
             |url: &Option<String>| url.clone().unwrap_or_else(|| "none".into()),
         );
@@ -77,6 +79,7 @@ impl Resolver {
         );
         WebConfig {
             base_url,
+            redirects_http,
             default_channels,
             allow_origin,
             trusted_proxies,

@@ -40,6 +40,9 @@ struct StatusReport {
     serving: Option<ReadyInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     stats: Option<StatsReply>,
+    /// Why the latest order of a certificate for `--domain` has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acme_error: Option<String>,
     /// Why the statistics could not be fetched.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
@@ -147,6 +150,11 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         }
     };
 
+    let acme_error = server
+        .ready_info
+        .as_ref()
+        .and_then(|info| std::fs::read_to_string(hubbub_acme::error_file(info.tls.as_ref()?)).ok());
+
     let mut text = format!("pid       {}\n", server.pid);
     if let Some(info) = &server.ready_info {
         text += &format!(
@@ -165,6 +173,9 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         if let Some(Ok(fingerprint)) = info.tls.as_deref().map(certificates::fingerprint) {
             text += &format!("tls       {fingerprint}\n");
         }
+    }
+    if let Some(error) = &acme_error {
+        text += &format!("acme      {}\n", escape_text(error));
     }
     match &response {
         Ok(None) => text += "counters  hidden; TLS and a login are required\n",
@@ -201,6 +212,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         pid: Some(server.pid),
         serving: server.ready_info,
         stats,
+        acme_error,
         problem,
     };
     Ok(ServerStatus { report, text, code })

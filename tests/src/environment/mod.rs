@@ -1,8 +1,9 @@
-//! Test environments: clocks, networks, file systems and PostgreSQL servers.
+//! Test environments: clocks, networks, file systems, a certificate authority and PostgreSQL servers.
 
 pub(crate) mod clock;
 pub(crate) mod closed_port;
 pub mod network;
+pub mod pebble;
 pub mod postgres;
 pub mod receiver;
 pub mod storage;

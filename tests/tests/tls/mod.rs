@@ -1,5 +1,7 @@
 //! TLS on the client port of a real `hubbubd`: protocols, certificates, trust and hostile clients.
 
+#[cfg(feature = "system")]
+mod acme;
 mod authority;
 mod certificates;
 mod cli;

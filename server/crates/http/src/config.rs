@@ -8,6 +8,8 @@ use std::net::IpAddr;
 pub struct WebConfig {
     /// The hub's public URL, without a trailing slash.
     pub base_url: Option<String>,
+    /// Whether the dedicated HTTP listeners only redirect to `base_url` and answer ACME challenges.
+    pub redirects_http: bool,
     /// The channels and patterns that an invited account starts with.
     pub default_channels: Vec<String>,
     /// The origins allowed to make cross-origin requests. `*` allows all.

@@ -36,6 +36,7 @@ pub struct HttpConnection {
     /// The in-memory pipe that receives the client's output. `None` once hyper has taken over the
     /// connection.
     pipe: Option<Arc<Pipe>>,
+    is_redirecting: bool,
 }
 
 impl HttpConnection {
@@ -48,6 +49,15 @@ impl HttpConnection {
             shared: shared.clone(),
             client: client.clone(),
             pipe: Some(pipe),
+            is_redirecting: false,
+        }
+    }
+
+    /// Like [`HttpConnection::new`], for a client of a dedicated HTTP listener.
+    pub fn on_http_port(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
+        HttpConnection {
+            is_redirecting: shared.web.redirects_http,
+            ..HttpConnection::new(shared, client)
         }
     }
 }
@@ -83,6 +93,7 @@ impl Protocol for HttpConnection {
             session: Arc::new(futures::lock::Mutex::new(session)),
             activity: activity.clone(),
             completion: next_completion.clone(),
+            is_redirecting: self.is_redirecting,
         };
 
         let http = http1::Builder::new()
@@ -124,6 +135,8 @@ struct HttpService {
     activity: Arc<Mutex<HttpActivity>>,
     /// Passes a response's completion to the [`HttpDriver`].
     completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
+    /// Whether the connection serves only redirects and ACME challenges.
+    is_redirecting: bool,
 }
 
 impl hyper::service::Service<hyper::Request<Incoming>> for HttpService {
@@ -140,6 +153,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for HttpService {
 
         let session = self.session.clone();
         let completion_slot = self.completion.clone();
+        let is_redirecting = self.is_redirecting;
         Box::pin(async move {
             let is_batched = !pipeline_index.is_multiple_of(PIPELINE_BATCH);
             if pipeline_index > 0 {
@@ -148,6 +162,10 @@ impl hyper::service::Service<hyper::Request<Incoming>> for HttpService {
                 rt::acquire_time_slice().await;
             }
             let mut session = session.lock_owned().await;
+            if is_redirecting {
+                let uri = request.uri().clone();
+                return Ok(Box::pin(session.redirect_or_answer_challenge(&uri)).await);
+            }
             session.is_batched = is_batched;
             let response = session.handle(request).await;
             if let Some(completion) = session.completion.take() {

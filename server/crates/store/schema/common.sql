@@ -26,6 +26,17 @@ CREATE TABLE cluster_secret (
     active_ms BIGINT NOT NULL
 );
 
+-- The TLS certificates that are obtained by ACME. See certificates.rs.
+CREATE TABLE certificate (
+    name TEXT NOT NULL PRIMARY KEY, -- the domain and the URL of the ACME directory
+    account_key TEXT NOT NULL,
+    pem TEXT, -- the private key and the chain
+    token TEXT, -- of the pending HTTP-01 challenge
+    key_authorization TEXT, -- the response to that challenge
+    error TEXT, -- why the latest order has failed
+    retry_ms BIGINT -- when that order is repeated
+);
+
 -- The retention options of earlier starts. See retention_policy.rs in the persistence crate.
 CREATE TABLE access (
     key TEXT NOT NULL PRIMARY KEY,

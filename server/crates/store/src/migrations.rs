@@ -32,6 +32,7 @@ pub(crate) const MIGRATIONS: &[Migration] = &[Migration {
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the
 /// tables that refer to it.
 pub(crate) const TABLES: &[&str] = &[
+    "certificate",
     "access",
     "queue",
     "job",

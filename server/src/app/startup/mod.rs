@@ -25,6 +25,7 @@ use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::run_file::RunFile;
+use rustix::io::Errno;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
@@ -100,7 +101,7 @@ pub(crate) fn start(
     let listen = |addr| -> io::Result<Listener> {
         let mut listener = match take_inherited(&mut inherited.borrow_mut(), addr) {
             Some(socket) => Listener::from_std(socket)?,
-            None => Listener::bind(addr)?,
+            None => bind(addr)?,
         };
         listener.proxy_protocol = proxy_protocol.clone();
         Ok(listener)
@@ -128,7 +129,9 @@ pub(crate) fn start(
     for &(protocol, addr) in &config.ports {
         let mut extra = listen(addr)
             .with_context(|| format!("cannot listen for {} on {addr}", protocol.to_uppercase()))?;
-        extra.tls.clone_from(&listener.tls);
+        if !(protocol == "http" && config.web.redirects_http) {
+            extra.tls.clone_from(&listener.tls);
+        }
         ports.entry(protocol.to_owned()).or_insert(
             extra
                 .local_addr()
@@ -241,6 +244,33 @@ pub(crate) fn start(
     Ok((resources, bound))
 }
 
+/// Binds a client listener. If that needs a privilege, or the port is in use, the error says what
+/// to do.
+fn bind(addr: SocketAddr) -> io::Result<Listener> {
+    let error = match Listener::bind(addr) {
+        Ok(listener) => return Ok(listener),
+        Err(error) => error,
+    };
+
+    let lacks_ipv6 = Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT);
+    if lacks_ipv6 && addr.ip() == Ipv6Addr::UNSPECIFIED {
+        return bind((Ipv4Addr::UNSPECIFIED, addr.port()).into());
+    }
+    let advice = match error.kind() {
+        io::ErrorKind::PermissionDenied => format!(
+            "ports below 1024 need a capability: run `sudo setcap cap_net_bind_service=+ep {}`, or \
+             start the container with `--sysctl net.ipv4.ip_unprivileged_port_start=0`",
+            std::env::current_exe()?.display()
+        ),
+        io::ErrorKind::AddrInUse if [80, 443].contains(&addr.port()) => format!(
+            "stop {}, or make it a reverse proxy for the hub and use --base-url instead of --domain",
+            describe_port_owner(addr).unwrap_or_else(|| "the other web server".to_owned())
+        ),
+        _ => return Err(error),
+    };
+    Err(io::Error::new(error.kind(), format!("{error}; {advice}")))
+}
+
 /// Enables TLS on `listener` and returns the path of the certificate file.
 fn enable_tls(
     tls: &TlsConfig,
@@ -249,9 +279,18 @@ fn enable_tls(
     public_host: Option<&str>,
     data_dir: &Path,
 ) -> anyhow::Result<PathBuf> {
-    let files = match &tls.files {
-        Some(files) => files.clone(),
-        None => {
+    let files = match (&tls.files, &tls.acme) {
+        (Some(files), _) => files.clone(),
+        (None, Some(acme)) => {
+            let file = acme.file(data_dir);
+            certificates::ensure_placeholder(&file, &acme.domain)?;
+            TlsFiles {
+                certificate: file.clone(),
+                key: file,
+                client_ca: tls.client_ca.clone(),
+            }
+        }
+        (None, None) => {
             let addr = listener
                 .local_addr()
                 .context("cannot get the listener's address")?;

@@ -21,7 +21,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::{Impact, Obstacle};
 use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::{destinations, liveness, peers, usage};
+use hubbub_store::repository::{certificates, destinations, liveness, peers, usage};
 use hubbub_store::{DiskSpace, Sql};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -94,6 +94,7 @@ impl Inspection<'_> {
             self.failing_watchdog(sql)?,
             self.low_disk(unresolved),
             self.expiring_certificate(),
+            failing_renewal(sql)?,
         ];
         Ok(problems.into_iter().flatten().collect())
     }
@@ -231,7 +232,8 @@ impl Inspection<'_> {
             key: format!("certificate@{name}"),
             title: format!("The TLS certificate of {name} {state}"),
             text: format!(
-                "Clients reject the certificate from {}. Renew it; the server reloads its files.",
+                "Clients reject the certificate from {}. With --domain, `hubbubd status` shows why \
+                 it is not renewed. Otherwise renew it; the server reloads its files.",
                 Timestamp::from_unix_ms(end_ms)
             ),
             priority,
@@ -258,6 +260,17 @@ impl Inspection<'_> {
             _ => Ok(false),
         }
     }
+}
+
+fn failing_renewal(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+    Ok(certificates::current_error(sql)?.map(|error| Problem {
+        key: "certificate-renewal".to_owned(),
+        title: "The hub cannot get a new TLS certificate".to_owned(),
+        text: format!("The hub {error}.\n\n`hubbubd status` shows the latest error."),
+        // If the old certificate runs out, a more urgent alert opens.
+        priority: 3,
+        members: Vec::new(),
+    }))
 }
 
 fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {

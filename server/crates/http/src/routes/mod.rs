@@ -11,6 +11,7 @@ mod inbound;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
 mod ping;
+mod redirect;
 mod sso;
 pub(crate) mod websocket;
 

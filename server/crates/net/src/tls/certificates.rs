@@ -13,6 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{
     NoServerSessionStorage, ParsedCertificate, ServerConfig, WebPkiClientVerifier,
 };
+use rustls::sign::CertifiedKey;
 use std::fs;
 use std::io::Read;
 use std::net::IpAddr;
@@ -204,6 +205,27 @@ pub fn self_signed(
         );
     }
     Ok(files)
+}
+
+/// Writes a key and a self-signed certificate for `domain` to `path`, unless that file exists. It
+/// stands in until a certificate authority has issued one.
+pub fn ensure_placeholder(path: &Path, domain: &str) -> anyhow::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let certificate = certificate_params(domain, vec![domain.to_owned()])?.self_signed(&key)?;
+    let pem = key.serialize_pem() + &certificate.pem();
+    write_atomic(path, pem.as_bytes(), 0o600)
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Returns when the first certificate in `pem` is valid. Fails unless `pem` also has its key.
+pub fn pem_validity(pem: &str) -> anyhow::Result<Range<SystemTime>> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
+    let certified = CertifiedKey::from_der(chain?, key, &default_provider())?;
+    validity(certified.end_entity_cert()?).context("cannot parse the certificate")
 }
 
 fn certificate_params(server: &str, mut names: Vec<String>) -> anyhow::Result<CertificateParams> {

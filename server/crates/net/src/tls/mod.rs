@@ -50,7 +50,8 @@ pub struct TlsAcceptor {
     /// connections are unaffected by a reload.
     current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
     validity: Mutex<Option<Range<SystemTime>>>,
-    initial_version: FileVersions,
+    /// The version of the files at the latest attempt to load them. Locked during a reload.
+    loaded_version: Mutex<FileVersions>,
 }
 
 impl TlsAcceptor {
@@ -77,7 +78,7 @@ impl TlsAcceptor {
             nats_handshake_first,
             current,
             validity: Mutex::new(validity),
-            initial_version: version,
+            loaded_version: Mutex::new(version),
         })
     }
 
@@ -91,42 +92,44 @@ impl TlsAcceptor {
         self.validity.lock().clone()
     }
 
-    /// Reloads the certificate whenever its files change. Keeps the previous certificate if the new
-    /// files are invalid. Never returns.
+    /// Loads the files, and uses them for new connections. Blocks on the disk. Fails if the files
+    /// are invalid, and then keeps the previous certificate.
+    pub fn reload(&self) -> anyhow::Result<()> {
+        let mut loaded_version = self.loaded_version.lock();
+        *loaded_version = self.files.version();
+        let loaded = self.files.load()?;
+
+        *self.validity.lock() = loaded.validity;
+        *self.current.lock() = (Arc::new(loaded.config), loaded.fingerprint);
+        if let Some(warning) = loaded.warning {
+            log::warn!("{warning}");
+        }
+        Ok(())
+    }
+
+    /// Reloads the certificate whenever its files change. Never returns.
     pub async fn reload_on_change(self: Arc<Self>) {
-        let mut loaded = self.initial_version.clone();
-        let mut last_seen = self.initial_version.clone();
+        let mut last_seen = FileVersions::new();
         loop {
             rt::sleep(RELOAD_POLL_INTERVAL).await;
-            let files = self.files.clone();
-            let version = rt::unblock(move || files.version()).await;
-            // The certificate and key are replaced in two steps, so wait until both have stopped
-            // changing.
-            let is_stable = std::mem::replace(&mut last_seen, version.clone()) == version;
-            if !is_stable || version == loaded {
-                continue;
-            }
-
-            loaded = version;
-            let files = self.files.clone();
-            match rt::unblock(move || files.load()).await {
-                Ok(LoadedTls {
-                    config,
-                    fingerprint,
-                    validity,
-                    warning,
-                }) => {
-                    *self.validity.lock() = validity;
-                    *self.current.lock() = (Arc::new(config), fingerprint);
-                    log::info!(fingerprint:% = fingerprint; "reloaded the TLS certificate");
-                    if let Some(warning) = warning {
-                        log::warn!("{warning}");
+            let this = self.clone();
+            last_seen = rt::unblock(move || {
+                let version = this.files.version();
+                // The certificate and key are replaced in two steps, so wait until both have
+                // stopped changing.
+                if version == last_seen && version != *this.loaded_version.lock() {
+                    match this.reload() {
+                        Ok(()) => log::info!(
+                            fingerprint:% = this.fingerprint(); "reloaded the TLS certificate"
+                        ),
+                        Err(error) => log::error!(
+                            "cannot reload the TLS certificate; keeping the previous one: {error:#}"
+                        ),
                     }
                 }
-                Err(error) => log::error!(
-                    "cannot reload the TLS certificate; keeping the previous one: {error:#}"
-                ),
-            }
+                version
+            })
+            .await;
         }
     }
 

@@ -5,6 +5,7 @@ pub mod alerts;
 pub mod amendments;
 pub mod attachment;
 pub mod calendars;
+pub mod certificates;
 pub mod channels;
 pub mod conversations;
 pub mod destinations;

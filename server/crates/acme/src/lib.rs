@@ -1,0 +1,135 @@
+//! Obtains and renews a TLS certificate by ACME (RFC 8555), with the HTTP-01 challenge.
+//!
+//! The account key, the pending challenge and the certificate are in the database. The server that
+//! claims the renewal timer orders, and any server answers the challenge. Each server copies the
+//! certificate to a file, from which it serves it like any other.
+
+mod client;
+mod order;
+mod renewal;
+
+use anyhow::Context;
+use hubbub_hub::quota::Tenant;
+use hubbub_net::tls::TlsAcceptor;
+use hubbub_persistence::Store;
+use hubbub_runtime::files::{with_suffix, write_atomic};
+use hubbub_runtime::rt;
+use hubbub_store::repository::certificates::{self, CertificateState};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The directory URL of Let's Encrypt.
+pub const DEFAULT_DIRECTORY: &str = instant_acme::LetsEncrypt::Production.url();
+
+/// How often a server reads the certificate and its timer from the database.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Which certificate to obtain, and from which certificate authority.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AcmeConfig {
+    /// The DNS name, in lowercase.
+    pub domain: String,
+    /// The URL of the authority's ACME directory.
+    pub directory: String,
+}
+
+impl AcmeConfig {
+    /// Returns the path of the PEM file with a server's copy of the key and the certificate chain.
+    pub fn file(&self, data_dir: &Path) -> PathBuf {
+        data_dir.join(format!("acme-{}.pem", self.domain))
+    }
+
+    /// Returns the certificate's name in the database. It includes the authority, so that a
+    /// certificate from a staging environment is replaced after the switch to production.
+    fn name(&self) -> String {
+        format!("{} {}", self.domain, self.directory)
+    }
+}
+
+/// Returns the path of the file that, while orders fail, says why. `certificate` is
+/// [`AcmeConfig::file`].
+pub fn error_file(certificate: &Path) -> PathBuf {
+    with_suffix(certificate, ".error")
+}
+
+/// Installs the database's certificate in `tls`, which must serve [`AcmeConfig::file`], and spawns
+/// the tasks that keep it current. Failures are logged and retried.
+pub async fn start(config: AcmeConfig, store: Arc<Store>, tls: Arc<TlsAcceptor>, data_dir: &Path) {
+    let mut installer = Installer {
+        name: config.name(),
+        file: config.file(data_dir),
+        store: store.clone(),
+        tls,
+        installed: None,
+        is_failing: false,
+    };
+    installer.poll().await;
+
+    rt::spawn(renewal::run(config, store));
+    rt::spawn(async move {
+        loop {
+            rt::sleep(POLL_INTERVAL).await;
+            installer.poll().await;
+        }
+    });
+}
+
+/// Copies the certificate and the latest error from the database to this server.
+struct Installer {
+    name: String,
+    file: PathBuf,
+    store: Arc<Store>,
+    tls: Arc<TlsAcceptor>,
+    /// What the files contain, once this run has written them.
+    installed: Option<CertificateState>,
+    is_failing: bool,
+}
+
+impl Installer {
+    async fn poll(&mut self) {
+        let name = self.name.clone();
+        let read = self.store.query(Tenant::default().id, move |sql| {
+            certificates::state(sql, &name)
+        });
+        // The store reports its own failures.
+        let Ok(state) = read.await else {
+            return;
+        };
+        if self.installed.as_ref() == Some(&state) {
+            return;
+        }
+
+        let file = self.file.clone();
+        let tls = self.tls.clone();
+        let result = rt::unblock(move || install(&state, &file, &tls).map(|()| state)).await;
+        if let Err(error) = &result
+            && !self.is_failing
+        {
+            log::error!("cannot install the certificate; keeping the previous one: {error:#}");
+        }
+        self.is_failing = result.is_err();
+        self.installed = result.ok();
+    }
+}
+
+/// Makes the files and `tls` match `state`. Blocks on the disk.
+fn install(state: &CertificateState, file: &Path, tls: &TlsAcceptor) -> anyhow::Result<()> {
+    let write = |path: &Path, text: &str| {
+        write_atomic(path, text.as_bytes(), 0o600)
+            .with_context(|| format!("cannot write {}", path.display()))
+    };
+
+    match &state.error {
+        Some(error) => write(&error_file(file), error)?,
+        None => drop(std::fs::remove_file(error_file(file))),
+    }
+    if let Some(pem) = &state.pem
+        && std::fs::read_to_string(file).ok().as_ref() != Some(pem)
+    {
+        write(file, pem)?;
+        tls.reload()?;
+        log::info!(fingerprint:% = tls.fingerprint(); "installed the certificate");
+    }
+    Ok(())
+}

@@ -1,0 +1,165 @@
+//! The task that orders a certificate whenever the renewal timer is due.
+//!
+//! The timer counts the attempts in the database, so neither restarts nor further servers make
+//! orders more frequent.
+
+use crate::client::AuthorityClient;
+use crate::{AcmeConfig, POLL_INTERVAL, order};
+use anyhow::Context;
+use hubbub_hub::Timestamp;
+use hubbub_hub::quota::Tenant;
+use hubbub_net::tls::certificates::pem_validity;
+use hubbub_persistence::Store;
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
+use hubbub_store::repository::certificates::{self, Renewal};
+use hubbub_store::{Error, Sql, Urgency};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
+/// Leaves time to store the outcome of an order that takes [`ORDER_TIMEOUT`].
+const MIN_LEASE: Duration = Duration::from_secs(120);
+/// The delays after consecutive failures, in seconds. The last one repeats. Let's Encrypt allows
+/// five failed validations, and then one every 12 minutes.
+const BACKOFF_S: [u64; 9] = [10, 60, 180, 360, 900, 900, 900, 1800, 3600];
+/// Limits the authority's `Retry-After`, so that a wrong one cannot stop the renewals.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
+
+/// Renews the certificate whenever that is due. Never returns.
+pub(crate) async fn run(config: AcmeConfig, store: Arc<Store>) {
+    let name = config.name();
+    let account_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+        .expect("P-256 keys can be generated")
+        .serialize_pem();
+    commit(&store, move |sql| {
+        certificates::register(sql, &name, &account_key)
+    })
+    .await;
+
+    loop {
+        if let Some(renewal) = try_claim(&store, config.name()).await {
+            renew(&config, &store, renewal).await;
+        }
+        rt::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Leases the renewal timer, unless it is not due or the database fails.
+async fn try_claim(store: &Store, name: String) -> Option<Renewal> {
+    let queried = name.clone();
+    let due = store.query(Tenant::default().id, move |sql| {
+        certificates::attempts_if_due(sql, &queried)
+    });
+    let attempts = due.await.ok()??;
+
+    // If this server crashes, the lease takes the place of the backoff.
+    let lease = backoff(attempts + 1).max(MIN_LEASE);
+    let claim = store.transact(move |sql| {
+        sql.set_urgency(Urgency::Critical)?;
+        certificates::claim(sql, &name, lease)
+    });
+    claim.await.ok()?
+}
+
+/// Places one order, and stores its outcome together with the time of the next one.
+async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
+    log::info!(
+        domain = config.domain.as_str(), directory = config.directory.as_str();
+        "ordering a certificate"
+    );
+    let client = rt::unblock(AuthorityClient::new).await;
+    let ordered = async {
+        let order = order::place(config, store, client.clone(), &renewal.account_key);
+        let pem = rt::timeout_at(clock::now() + ORDER_TIMEOUT, order)
+            .await
+            .context("the order has timed out")??;
+        let validity = pem_validity(&pem).context("the authority has sent a bad certificate")?;
+        anyhow::Ok((pem, validity))
+    };
+
+    let name = config.name();
+    match ordered.await {
+        Ok((pem, validity)) => {
+            let delay = renewal_delay(&validity, clock::wall());
+            commit(store, move |sql| {
+                certificates::record_success(sql, &name, &pem, delay)
+            })
+            .await;
+        }
+        Err(error) => {
+            let delay = backoff(renewal.attempts).max(client.retry_after().min(MAX_RETRY_AFTER));
+            let error = format!(
+                "{}. The next attempt is at {}",
+                order::explain(&error, config),
+                Timestamp::from_unix_ms(clock::unix_ms() + delay.as_millis() as i64)
+            );
+            log::error!("{error}");
+            commit(store, move |sql| {
+                certificates::record_failure(sql, &name, renewal.lease, &error, delay)
+            })
+            .await;
+        }
+    }
+}
+
+/// Retries `work` until it is committed. A certificate must not be dropped, because authorities
+/// issue only a few per week.
+async fn commit(
+    store: &Store,
+    work: impl Fn(&mut dyn Sql) -> Result<(), Error> + Clone + Send + 'static,
+) {
+    loop {
+        let work = work.clone();
+        let transaction = store.transact(move |sql| {
+            sql.set_urgency(Urgency::Critical)?;
+            work(sql)
+        });
+        if transaction.await.is_ok() {
+            return;
+        }
+        rt::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the delay after this many consecutive failures.
+fn backoff(failures: u32) -> Duration {
+    let index = (failures as usize).clamp(1, BACKOFF_S.len()) - 1;
+    Duration::from_secs(BACKOFF_S[index])
+}
+
+/// Returns the time until a third of a new certificate's lifetime is left. The bounds keep a wrong
+/// clock from renewing constantly or never.
+fn renewal_delay(validity: &Range<SystemTime>, now: SystemTime) -> Duration {
+    let lifetime = validity.end.duration_since(validity.start);
+    let third = lifetime.unwrap_or_default() / 3;
+    let delay = (validity.end - third).duration_since(now);
+    delay.unwrap_or_default().clamp(third, 2 * third)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_stays_within_the_rate_limit_of_lets_encrypt() {
+        let mut elapsed = Duration::ZERO;
+        for attempt in 1..100 {
+            let allowed = 5 + elapsed.as_secs() / (12 * 60);
+            assert!(u64::from(attempt) <= allowed, "attempt {attempt}");
+            elapsed += backoff(attempt);
+        }
+    }
+
+    #[test]
+    fn renewal_is_due_after_two_thirds_unless_the_clock_is_wrong() {
+        let days = |count: u64| Duration::from_secs(count * 86_400);
+        let day = |number| SystemTime::UNIX_EPOCH + days(number);
+        let validity = day(1000)..day(1045);
+        assert_eq!(renewal_delay(&validity, day(1001)), days(29));
+        assert_eq!(renewal_delay(&validity, day(2000)), days(15));
+        assert_eq!(renewal_delay(&validity, day(0)), days(30));
+    }
+}

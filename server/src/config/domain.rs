@@ -1,0 +1,105 @@
+//! The `--domain` option, and the defaults that it changes.
+
+use super::values::ParseResult;
+use super::{Config, Resolver, StoreConfig};
+use hubbub_acme::{AcmeConfig, DEFAULT_DIRECTORY};
+use hubbub_shared::names::quote;
+use std::net::{Ipv6Addr, SocketAddr};
+
+/// The default of `--http` with `--domain`.
+pub(super) const PUBLIC_HTTP: SocketAddr = all_interfaces(80);
+const PUBLIC_HTTPS: SocketAddr = all_interfaces(443);
+const DEFAULT_CLIENT_PORT: u16 = 7411;
+
+impl Resolver {
+    /// Resolves the options of the automatic certificate. Returns `None` without `--domain`.
+    pub(super) fn acme(&mut self) -> Option<AcmeConfig> {
+        let domain = self.resolve("domain", None, parse_domain, |domain| {
+            domain.clone().unwrap_or_else(|| "none".into())
+        });
+        let directory = self.resolve(
+            "acme-directory",
+            DEFAULT_DIRECTORY.to_owned(),
+            parse_directory,
+            String::clone,
+        );
+        Some(AcmeConfig {
+            domain: domain?,
+            directory,
+        })
+    }
+
+    /// Rejects the options that contradict `--domain`.
+    pub(super) fn check_domain(&mut self, config: &Config) {
+        let Some(AcmeConfig { domain, .. }) = config.acme() else {
+            return;
+        };
+
+        if matches!(
+            config.store,
+            StoreConfig::Memory | StoreConfig::MemoryCluster
+        ) {
+            let message = "needs a database to keep the certificate; remove --store memory";
+            self.reject("domain", message.into());
+        }
+        let url = config.web.base_url.as_deref().unwrap_or_default();
+        let host = config.web.host().unwrap_or_default();
+        if !url.starts_with("https://") || !host.eq_ignore_ascii_case(domain) {
+            let message = format!("with --domain, expected https://{domain}, with any port");
+            self.reject("base-url", message);
+        }
+    }
+}
+
+/// Returns the listener that `--domain` adds for HTTPS. The usual client port stays, because
+/// `hubbub` looks for it, but a `listen` address with any other port replaces port 443.
+pub(super) fn https_listener(listen: SocketAddr) -> Option<SocketAddr> {
+    (listen.port() == DEFAULT_CLIENT_PORT).then_some(PUBLIC_HTTPS)
+}
+
+/// Returns the default of `--base-url`.
+pub(super) fn base_url(domain: &str, listen: SocketAddr) -> String {
+    match https_listener(listen).unwrap_or(listen).port() {
+        443 => format!("https://{domain}"),
+        port => format!("https://{domain}:{port}"),
+    }
+}
+
+const fn all_interfaces(port: u16) -> SocketAddr {
+    SocketAddr::new(std::net::IpAddr::V6(Ipv6Addr::UNSPECIFIED), port)
+}
+
+/// Parses a host name (RFC 1123) that has at least two labels and is not an IP address.
+fn parse_domain(text: &str) -> ParseResult<Option<String>> {
+    let domain = text.trim().to_ascii_lowercase();
+    if domain == "none" {
+        return Ok(None);
+    }
+
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    let has_top_level_domain = domain
+        .rsplit_once('.')
+        .is_some_and(|(_, last)| last.starts_with(|c: char| c.is_ascii_alphabetic()));
+    if !has_top_level_domain || !domain.split('.').all(is_label) {
+        return Err(format!(
+            "{}: expected a DNS name in ASCII, without a scheme or port, such as hub.example.org",
+            quote(text)
+        ));
+    }
+    Ok(Some(domain))
+}
+
+fn parse_directory(text: &str) -> ParseResult<String> {
+    let url = text.trim();
+    if !url.starts_with("https://") || !url.chars().all(|c| c.is_ascii_graphic()) {
+        return Err(format!(
+            "{}: expected an HTTPS URL, such as {DEFAULT_DIRECTORY}",
+            quote(text)
+        ));
+    }
+    Ok(url.to_owned())
+}

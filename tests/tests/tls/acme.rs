@@ -1,0 +1,163 @@
+//! `--domain` against a real ACME server: issuance, renewal in a cluster, and failures.
+
+use futures::executor::block_on;
+use hubbub_client::{Error, Options};
+use hubbub_tests::client::http::request_on;
+use hubbub_tests::pebble::DOMAIN;
+use hubbub_tests::prerequisite::{self, program};
+use hubbub_tests::process::binaries;
+use hubbub_tests::{Backend, Hub, Pebble, Program, Socket, Storage, hub, port, wait};
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+const INSTALLED: &str = "installed the certificate";
+const ORDERING: &str = "ordering a certificate";
+const ALERT: &str = "certificate-renewal";
+/// A lifetime that makes a renewal due after four seconds.
+const SHORT_LIFETIME: Duration = Duration::from_secs(6);
+
+hubbub_tests::on_every_store!(two_servers_share_the_certificate_and_its_renewal);
+
+/// Returns the fingerprint of the certificate that a new connection gets.
+fn served(hub: &Hub) -> String {
+    match block_on(Options::new(format!("tls://{}", hub.addr())).connect()) {
+        Err(Error::UntrustedCertificate { fingerprint, .. }) => fingerprint.to_string(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns the fingerprints of the certificates that the hub has installed, oldest first.
+fn installed(hub: &Hub) -> Vec<String> {
+    let log = hub.wait_for_log(INSTALLED);
+    let lines = log.lines().filter(|line| line.contains(INSTALLED));
+    lines
+        .filter_map(|line| Some(line[line.find("SHA256:")?..].get(..71)?.to_owned()))
+        .collect()
+}
+
+fn status(hub: &Hub) -> String {
+    let mut command = Command::new(binaries::hubbubd());
+    command.args(["status", "--data-dir"]).arg(hub.data_dir());
+    Program::start(command).finish().ok().to_owned()
+}
+
+fn has_alert(hub: &Hub) -> bool {
+    let alerts = hub.operator().call("alerts");
+    alerts.json().to_string().contains(ALERT)
+}
+
+#[test]
+fn domain_gets_a_trusted_certificate_and_redirects_http() {
+    let pebble = Pebble::start();
+    let port = port::reserve().port();
+    let hub = pebble
+        .hub(hub::builder().listen(format!("0.0.0.0:{port}")))
+        .start();
+    let base_url = format!("https://{DOMAIN}:{port}");
+    hub.wait_for_log(&base_url);
+    hub.wait_for_log(INSTALLED);
+
+    // curl follows the redirect, and verifies the chain and the name.
+    let http = hub.protocol_addr("http");
+    let mut curl = program("curl");
+    curl.args(["-fsSL", "--resolve", &format!("{DOMAIN}:{port}:127.0.0.1")])
+        .arg("--cacert")
+        .arg(pebble.root())
+        .arg(format!("http://{http}/v1/health"));
+    assert_eq!(Program::start(curl).finish().json()[0]["healthy"], true);
+
+    let request = |line, headers| request_on(&mut Socket::connect(http), line, headers, "");
+    let authorization = format!("Authorization: Bearer {}", hub.token());
+    let headers = ["Host: evil.example", &authorization];
+    let publish = request("POST /ops?message=hi", &headers);
+    assert_eq!(publish.status, 308);
+    let location = format!("Location: {base_url}/ops?message=hi");
+    assert!(publish.head.contains(&location), "{publish:?}");
+    let challenge = request("GET /.well-known/acme-challenge/unknown", &[]);
+    assert_eq!(challenge.status, 404);
+
+    let mut remote = Socket::connect(SocketAddr::new(prerequisite::external_ip(), port));
+    remote.send("ping\n");
+    assert!(remote.expect_line().contains("requires TLS"));
+    assert!(status(&hub).contains(&installed(&hub)[0]));
+}
+
+fn two_servers_share_the_certificate_and_its_renewal(storage: &Storage) {
+    let pebble = Pebble::with_lifetime(SHORT_LIFETIME);
+    let server = |name| {
+        let hub = hub::builder().name(name).default_data_dir(storage.path());
+        storage.with_store(hub.run_dir(&storage.path().join("run")))
+    };
+    // The first server holds the lease, but the challenge reaches only the second.
+    pebble.process().pause();
+    let one = pebble.unreachable_hub(server("one")).start();
+    one.wait_for_log(ORDERING);
+    let two = pebble.hub(server("two")).start();
+    pebble.process().resume();
+
+    let first = installed(&one).swap_remove(0);
+    wait::until("both servers to serve a renewed certificate", || {
+        let current = served(&one);
+        (current != first && current == served(&two)).then_some(())
+    });
+
+    assert_eq!(installed(&two)[0], first);
+    // Simultaneous orders would overwrite each other's challenge.
+    let logs = one.log() + &two.log();
+    assert!(!logs.contains("cannot get a certificate"), "{logs}");
+}
+
+#[test]
+fn old_certificate_is_served_while_the_authority_is_down() {
+    let storage = Backend::Sqlite.storage();
+    let mut pebble = Pebble::with_lifetime(SHORT_LIFETIME);
+    let hub = pebble.hub(storage.hub()).start();
+    hub.wait_for_log(INSTALLED);
+    pebble.stop();
+
+    let advice = "is up, and that this machine can reach it";
+    hub.wait_for_log(advice);
+    wait::until("the status", || status(&hub).contains(advice).then_some(()));
+    wait::until("the alert", || has_alert(&hub).then_some(()));
+    let old = served(&hub);
+    assert_eq!(installed(&hub).last(), Some(&old));
+
+    // A crash loses neither the certificate nor the backoff.
+    hub.kill();
+    let timer = "key = 'renewal'";
+    storage.sql(&format!(
+        "UPDATE job SET due_ms = due_ms + 3600000 WHERE {timer}"
+    ));
+    let schedule = || storage.sql(&format!("SELECT attempts, due_ms FROM job WHERE {timer}"));
+    let before = schedule();
+    let hub = pebble.hub(storage.hub()).start();
+    assert_eq!(served(&hub), old);
+    pebble.restart();
+    assert_eq!(schedule(), before);
+
+    storage.sql(&format!("UPDATE job SET due_ms = 0 WHERE {timer}"));
+    hub.wait_for_log(INSTALLED);
+    assert_ne!(served(&hub), old);
+    assert!(!status(&hub).contains(advice));
+    wait::until("the resolution", || (!has_alert(&hub)).then_some(()));
+}
+
+#[test]
+fn closed_http_port_is_named_as_the_cause() {
+    let pebble = Pebble::start();
+    let hub = pebble.unreachable_hub(hub::builder()).start();
+    hub.wait_for_log("Check that port 80 is open");
+}
+
+#[test]
+fn privileged_port_says_how_to_get_the_capability() {
+    // A new network namespace has the kernel's default range of privileged ports.
+    let unprivileged = "unshare --net setpriv --bounding-set=-net_bind_service";
+    let hub = hub::builder()
+        .wrapper(unprivileged.split(' '))
+        .listen("0.0.0.0:7411")
+        .args(["--domain", DOMAIN]);
+    let error = hub.try_start().err().expect("port 80 is privileged");
+    assert!(error.contains("setcap cap_net_bind_service"), "{error}");
+}
