@@ -56,11 +56,20 @@ fn option_tables_are_up_to_date() {
 }
 
 fn option_table(is_legacy: bool) -> String {
-    let mut table = "| Option | Default | Description |\n|---|---|---|\n".to_owned();
+    let mut table = String::new();
+    let mut heading = "";
     for option in OPTIONS
         .iter()
-        .filter(|option| option.is_legacy == is_legacy)
+        .filter(|option| option.is_legacy() == is_legacy)
     {
+        if heading != option.heading {
+            heading = option.heading;
+            if !is_legacy {
+                table += &format!("\n### {heading}\n\n");
+            }
+            table += "| Option | Default | Description |\n|---|---|---|\n";
+        }
+
         let value = escape_cell(option.placeholder);
         let default = escape_cell(option.default);
         let about = escape_cell(option.about);

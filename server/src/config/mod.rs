@@ -466,18 +466,12 @@ impl Resolver {
             bytes(128..=128 * MIB),
             format_bytes,
         );
-        // A custom `max-frame` also applies to MQTT, unless `max-packet` is set.
-        let default_packet = if max_frame == defaults.max_frame {
+        // A custom `max-frame` also applies to MQTT.
+        let max_packet = if max_frame == defaults.max_frame {
             defaults.max_packet
         } else {
             max_frame
         };
-        let max_packet = self.resolve(
-            "max-packet",
-            default_packet,
-            bytes(128..=128 * MIB),
-            format_bytes,
-        );
         let max_queue = self.resolve(
             "max-queue",
             defaults.max_queue,

@@ -21,15 +21,19 @@ pub struct OptionSpec {
     /// Whether the flag may be repeated, and the configuration file may give an array. The values
     /// are joined with commas, as in the environment variable.
     pub is_repeatable: bool,
-    /// Whether the option exists for the legacy protocols. Legacy options come last in [`OPTIONS`],
-    /// have their own heading, and are omitted from the short help.
-    pub is_legacy: bool,
+    /// The heading under which the option is listed. The options of a heading are consecutive.
+    pub heading: &'static str,
 }
 
 impl OptionSpec {
     /// Returns the name of the option's environment variable.
     pub fn env_var(&self) -> String {
         env_var(self.name)
+    }
+
+    /// Returns `true` if the option exists for the legacy protocols.
+    pub fn is_legacy(&self) -> bool {
+        self.heading == LEGACY
     }
 }
 
@@ -41,79 +45,63 @@ pub(super) fn env_var(name: &str) -> String {
 /// The option that names the configuration file. It cannot be set in the file itself.
 pub(super) const CONFIG: &str = "config";
 
-/// The heading of the legacy options in `--help` and in the example configuration.
-const LEGACY_HEADING: &str = "Legacy options";
+/// The heading of the only options that `-h` shows.
+const COMMON: &str = "Common options";
+const LEGACY: &str = "Legacy protocols";
+/// The heading of the options that tests and other programs need. Only the reference lists them.
+const INTERNAL: &str = "Internal options";
 
-/// Defines [`OPTIONS`] from rows of the form `name placeholder [default] (tags) help;`. The tags
-/// are `selector`, `many` (repeatable) and `legacy`.
+/// Defines [`OPTIONS`] from lines of the form `# heading;`, each followed by rows of the form
+/// `name placeholder [default] (tags) help;`. The tags are `selector` and `many` (repeatable).
 macro_rules! options {
     (@has $tag:ident) => { false };
     (@has selector selector $($rest:ident)*) => { true };
     (@has many many $($rest:ident)*) => { true };
-    (@has legacy legacy $($rest:ident)*) => { true };
     (@has $tag:ident $other:ident $($rest:ident)*) => { options!(@has $tag $($rest)*) };
-    ($($name:literal $value:literal [$default:literal] $(($($tag:ident)+))? $about:literal;)*) => {
+    ($(
+        # $heading:expr;
+        $($name:literal $value:literal [$default:literal] $(($($tag:ident)+))? $about:literal;)*
+    )*) => {
         /// All options, in the order of `--help`.
-        pub const OPTIONS: &[OptionSpec] = &[$(OptionSpec {
+        pub const OPTIONS: &[OptionSpec] = &[$($(OptionSpec {
             name: $name,
             placeholder: $value,
             about: $about,
             default: $default,
             is_selector: options!(@has selector $($($tag)+)?),
             is_repeatable: options!(@has many $($($tag)+)?),
-            is_legacy: options!(@has legacy $($($tag)+)?),
-        }),*];
+            heading: $heading,
+        },)*)*];
     };
 }
 
 options! {
+    # COMMON;
     "domain" "NAME" ["none"]
-        "Public DNS name of the hub, such as hub.example.org. The server also listens on ports 443 \
-         and 80, requires TLS, and gets and renews a certificate. This accepts the terms of the \
-         certificate authority";
-    "acme-directory" "URL" ["https://acme-v02.api.letsencrypt.org/directory"]
-        "ACME directory of the certificate authority for --domain";
+        "Serve HTTPS at this public DNS name, with a certificate from Let's Encrypt. The server \
+         listens on ports 443 and 80, requires TLS from other machines, and sets --base-url. This \
+         accepts the terms of the certificate authority";
     "listen" "ADDR" ["127.0.0.1:7411"]
         "IP address and port to listen on for clients; port 0 picks a free port. If the default \
          port is in use, the server tries 7413, 7415 and so on. With --domain, any port but 7411 \
          replaces port 443";
-    "peer-listen" "ADDR" ["127.0.0.1:7412"]
-        "Address to listen on for other servers, over TCP and UDP. If the default port is in use, \
-         the server tries 7414, 7416 and so on. With --lan or a remote --join, the default is to \
-         listen on all interfaces";
-    "name" "NAME" ["the host name"] (selector)
-        "Server name: 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ |. If the default name \
-         is in use, a number is appended";
-    "cluster" "NAME" ["hubbub"] (selector)
-        "Name of the cluster to join. Servers of other clusters are ignored";
-    "join" "ADDR" ["none"] (many)
-        "Address of a cluster member on another machine, as HOST or HOST:PORT. Repeat the option \
-         or separate addresses with commas. Only needed with --store memory";
-    "cluster-secret-file" "PATH" ["none"]
-        "File of cluster secrets for --store memory, one per line and readable only by its owner. \
-         The first secret encrypts traffic between servers; all are accepted for decryption";
-    "cluster-secret" "TEXT" ["none"]
-        "Cluster secret. Prefer --cluster-secret-file, because flags are visible to all local \
-         users";
-    "lan" "BOOL" ["false"]
-        "Discover cluster members on the local network by multicast";
-    "run-dir" "PATH"
-        ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
-        "Runtime directory through which a user's servers on this machine discover each other";
-    "until-stdin-ends" "BOOL" ["false"]
-        "Stop when standard input is closed, so that a server started by another program does not \
-         outlive it";
+    "base-url" "URL" ["none"]
+        "Public URL behind a reverse proxy, such as https://hub.example.org";
+    "data-dir" "PATH" ["$XDG_DATA_HOME/hubbub, or ~/.local/share/hubbub"] (selector)
+        "Directory for this server's data, such as the operator token. Each server needs its own \
+         directory. If --name is set or another server is running, the default is a subdirectory \
+         named after the server";
+    "store" "URL" ["hubbub.db"]
+        "Database: hubbub.db (SQLite), a postgres:// URL, or memory. The servers on one machine \
+         share hubbub.db, several machines need PostgreSQL, and memory is lost on restart. The URL \
+         has the form postgres://hubbub@db.example.org/hubbub. Flags are visible to all \
+         local users, so put a URL with a password in the configuration file or the environment";
+    "log-level" "LEVEL" ["info"]
+        "Log level: off, error, warn, info, debug or trace";
+
+    # "Access";
     "insecure" "BOOL" ["false"]
         "Accept clients from other machines without authentication. For trusted networks only";
-    "http" "ADDR" ["none"] (many)
-        "Additional HTTP listener, such as 0.0.0.0:80. The client port also accepts HTTP. With \
-         --domain, it replaces port 80, and only redirects and answers ACME challenges";
-    "mqtt" "ADDR" ["none"] (many)
-        "Additional MQTT listener, such as 127.0.0.1:1883. The client port also accepts MQTT";
-    "nats" "ADDR" ["none"] (many)
-        "NATS listener, such as 127.0.0.1:4222";
-    "base-url" "URL" ["none"]
-        "Public URL of this server, such as https://hub.example.org";
     "default-channels" "CHANNEL" ["general"] (many)
         "Channels that an invited person starts with, unless the invitation names others";
     "allow-origin" "URL" ["none"] (many)
@@ -125,23 +113,8 @@ options! {
     "proxy-protocol" "NETWORK" ["none"] (many)
         "TCP proxies that start each connection with a PROXY protocol header, version 1 or 2: an \
          IP address, or a network such as 10.0.0.0/24. Their connections are rejected without it";
-    "watchdog" "URL" ["none"]
-        "Ping URL of an outside monitor, such as Healthchecks or another hub. It gets a request \
-         every minute while this hub can page. Set it in the configuration file, because flags \
-         are visible to all local users";
-    "files" "BYTES" ["1GiB"]
-        "Total size of attachments in the database. A user's oldest attachments are evicted \
-         first; 0 disables attachments";
-    "tls" "SETTINGS" ["none"] (many)
-        "Comma-separated TLS settings: 'self-signed' generates a certificate in the data \
-         directory; 'required' rejects unencrypted clients from other machines; 'nats-first' \
-         expects NATS clients to begin with the TLS handshake";
-    "tls-cert" "FILE" ["none"]
-        "TLS certificate chain in PEM format. Reloaded when the file changes";
-    "tls-key" "FILE" ["none"]
-        "TLS private key in PEM format, if it is not in the certificate file";
-    "tls-client-ca" "FILE" ["none"]
-        "CA certificates for authenticating clients by certificate, in PEM format";
+
+    # "Single sign-on";
     "oidc-issuer" "URL" ["none"]
         "OpenID Connect provider for single sign-on, such as https://login.example.org. Register \
          BASE_URL/v1/sso/callback there as the redirect URI";
@@ -156,49 +129,100 @@ options! {
         "Group that others need in order to log in. Without it, everybody at the provider can";
     "oidc-groups-claim" "CLAIM" ["groups"]
         "Claim that lists a person's groups";
-    "threads" "N" ["1"]
-        "Number of threads that serve clients. One is fastest for most workloads; more only help \
-         if cores are idle";
-    "workers" "N" ["the number of cores minus one, at least 1"]
-        "Number of additional low-priority threads for CPU-intensive requests. Using more threads \
-         than cores has no benefit";
-    "data-dir" "PATH" ["$XDG_DATA_HOME/hubbub, or ~/.local/share/hubbub"] (selector)
-        "Directory for this server's data, such as the operator token. Each server needs its own \
-         directory. If --name is set or another server is running, the default is a subdirectory \
-         named after the server";
+
+    # "TLS";
+    "tls" "SETTINGS" ["none"] (many)
+        "Comma-separated TLS settings: 'self-signed' generates a certificate in the data \
+         directory; 'required' rejects unencrypted clients from other machines; 'nats-first' \
+         expects NATS clients to begin with the TLS handshake";
+    "tls-cert" "FILE" ["none"]
+        "TLS certificate chain in PEM format. Reloaded when the file changes";
+    "tls-key" "FILE" ["none"]
+        "TLS private key in PEM format, if it is not in the certificate file";
+    "tls-client-ca" "FILE" ["none"]
+        "CA certificates for authenticating clients by certificate, in PEM format";
+    "acme-directory" "URL" ["https://acme-v02.api.letsencrypt.org/directory"]
+        "ACME directory of the certificate authority for --domain";
+
+    # "More listeners";
+    "http" "ADDR" ["none"] (many)
+        "Additional HTTP listener, such as 0.0.0.0:80. The client port also accepts HTTP. With \
+         --domain, it replaces port 80, and only redirects and answers ACME challenges";
+    "mqtt" "ADDR" ["none"] (many)
+        "Additional MQTT listener, such as 127.0.0.1:1883. The client port also accepts MQTT";
+    "nats" "ADDR" ["none"] (many)
+        "NATS listener, such as 127.0.0.1:4222";
+
+    # "Retention";
+    "keep" "CHANNEL=TIME" ["none"] (many)
+        "Durable channels and their retention, such as alerts.>=30d or audit=forever/1GiB. Their \
+         messages are committed to disk before they are acknowledged";
+    "history-age" "TIME" ["30days"]
+        "Maximum age of messages in the history of non-durable channels";
+    "history-messages" "N" ["10000"]
+        "Maximum number of messages in the history of each non-durable channel; 0 disables history";
+    "history-bytes" "BYTES" ["4MiB"]
+        "Maximum size of the history of each non-durable channel; 0 disables history";
+    "history-disk-bytes" "BYTES" ["1GiB"]
+        "Total disk space for channels, except those that an admin or --keep has made durable. \
+         Above the limit, the oldest messages of the largest channels are deleted";
+    "files" "BYTES" ["1GiB"]
+        "Total size of attachments in the database. A user's oldest attachments are evicted \
+         first; 0 disables attachments";
+    "max-job-bytes" "BYTES" ["1GiB"]
+        "Maximum size of an account's queued jobs, divided equally among its consumer groups. \
+         Above the limit, the oldest jobs become dead letters. Admins are exempt";
+
+    # "Running as a service";
+    "watchdog" "URL" ["none"]
+        "Ping URL of an outside monitor, such as Healthchecks or another hub. It gets a request \
+         every minute while this hub can page. Set it in the configuration file, because flags \
+         are visible to all local users";
+    "log-format" "FORMAT" ["text for a terminal or the systemd journal, otherwise json"]
+        "Format of the log on standard output: text or json";
     "pid-file" "PATH" ["hubbubd.pid in the data directory"] (selector)
         "File to write the process ID to. It is locked while the server runs";
     "ready-file" "PATH" ["none"]
         "File to create when the server is ready. It contains the server's addresses as JSON";
-    "log-level" "LEVEL" ["info"]
-        "Log level: off, error, warn, info, debug or trace";
-    "log-format" "FORMAT" ["text for a terminal or the systemd journal, otherwise json"]
-        "Format of the log on standard output: text or json";
+    "run-dir" "PATH"
+        ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
+        "Runtime directory through which a user's servers on this machine discover each other";
+
+    # "Cluster";
+    "name" "NAME" ["the host name"] (selector)
+        "Server name: 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ |. If the default name \
+         is in use, a number is appended";
+    "cluster" "NAME" ["hubbub"] (selector)
+        "Name of the cluster to join. Servers of other clusters are ignored";
+    "peer-listen" "ADDR" ["127.0.0.1:7412"]
+        "Address to listen on for other servers, over TCP and UDP. If the default port is in use, \
+         the server tries 7414, 7416 and so on. With --lan or a remote --join, the default is to \
+         listen on all interfaces";
+    "peer-timeout" "DURATION" ["1s"]
+        "How long a command waits for responses from other servers; a new subscription waits a \
+         quarter of this time. Increase it if a round trip between servers can exceed 250 ms";
+    "join" "ADDR" ["none"] (many)
+        "Address of a cluster member on another machine, as HOST or HOST:PORT. Repeat the option \
+         or separate addresses with commas. Only needed with --store memory";
+    "lan" "BOOL" ["false"]
+        "Discover cluster members on the local network by multicast";
+    "cluster-secret-file" "PATH" ["none"]
+        "File of cluster secrets for --store memory, one per line and readable only by its owner. \
+         The first secret encrypts traffic between servers; all are accepted for decryption";
+
+    # "Limits";
     "max-memory" "BYTES" ["a quarter of the system's memory"]
         "Memory limit. Near the limit, the server evicts unused channels and cached history, and \
          denies more memory to the clients that use the most";
     "max-clients" "N" ["the open file limit minus 64"]
         "Maximum number of connected clients. Further clients receive an error and are \
          disconnected";
-    "max-line" "BYTES" ["64KiB"]
-        "Maximum length of a text line. Clients that exceed it are disconnected. A higher limit \
-         lets each client use more memory";
     "max-frame" "BYTES" ["1MiB"]
-        "Maximum size of a JSON line or frame. Clients that exceed it are disconnected";
-    "max-packet" "BYTES" ["4MiB"]
-        "Maximum size of an MQTT packet. Clients that exceed it are disconnected. If you set \
-         --max-frame but not this option, both take the same value";
+        "Maximum size of a JSON line or frame. Clients that exceed it are disconnected. Any value \
+         but the default also replaces the limit of 4 MiB for MQTT packets";
     "max-queue" "BYTES" ["8MiB"]
         "Maximum output queued for one client before it is disconnected as a slow consumer. The \
          limit shrinks when memory is low";
-    "stall-timeout" "DURATION" ["10s"]
-        "How long a client may leave queued output unread before it is disconnected as a slow \
-         consumer";
-    "idle-timeout" "DURATION" ["60s"]
-        "How long the server waits before it disconnects a client that has sent no command or has \
-         no permissions";
-    "max-subscriptions" "N" ["10000"]
-        "Maximum number of subscriptions per client";
     "user-connections" "N" ["0"]
         "Maximum number of connections per user (an account or an anonymous IP address); 0 means a \
          fair share of --max-clients";
@@ -208,50 +232,53 @@ options! {
     "user-bytes" "BYTES" ["0"]
         "Maximum bytes per second per user, including headers and attachments, with bursts of five \
          seconds' worth; 0 means unlimited";
+    "threads" "N" ["1"]
+        "Number of threads that serve clients. One is fastest for most workloads; more only help \
+         if cores are idle";
+    "workers" "N" ["the number of cores minus one, at least 1"]
+        "Number of additional low-priority threads for CPU-intensive requests. Using more threads \
+         than cores has no benefit";
+
+    # LEGACY;
+    "legacy" "NAME[=ADDR]" ["none"] (many)
+        "Listen for a legacy protocol (blob, fleet, points or all), at its default address or at \
+         ADDR. Repeat the option or separate protocols with commas";
+    "allow-shutdown" "BOOL" ["false"]
+        "Allow any local client to shut down the server through the persistent protocol";
+    "persistent-timeout" "DURATION" ["60s"]
+        "Idle timeout for clients of the persistent protocol. Must be longer than their ping \
+         interval";
+    "max-factor-bits" "N" ["64"]
+        "Maximum size, in bits, of a number that the factor service accepts";
+    "max-fibonacci" "N" ["1000000"]
+        "Maximum index that the fibonacci service accepts. Large indexes produce long replies, and \
+         ten million occupies a worker for several seconds";
+
+    # INTERNAL;
+    "cluster-secret" "TEXT" ["none"]
+        "Cluster secret. Prefer --cluster-secret-file, because flags are visible to all local \
+         users";
+    "until-stdin-ends" "BOOL" ["false"]
+        "Stop when standard input is closed, so that a server started by another program does not \
+         outlive it";
+    "max-line" "BYTES" ["64KiB"]
+        "Maximum length of a text line. Clients that exceed it are disconnected. A higher limit \
+         lets each client use more memory";
+    "max-subscriptions" "N" ["10000"]
+        "Maximum number of subscriptions per client";
     "max-channels" "N" ["1048576"]
         "Maximum number of channels. At the limit, unused channels are evicted, longest idle first";
-    "max-job-bytes" "BYTES" ["1GiB"]
-        "Maximum size of an account's queued jobs, divided equally among its consumer groups. \
-         Above the limit, the oldest jobs become dead letters. Admins are exempt";
-    "store" "URL" ["hubbub.db"]
-        "Database: hubbub.db for an SQLite file in --data-dir, shared by the servers on one \
-         machine; a URL such as postgres://hubbub@db.example.org/hubbub for several machines; or \
-         'memory' for a database whose contents are lost on restart. Flags are visible to all \
-         local users, so put a URL with a password in the configuration file or the environment";
-    "keep" "CHANNEL=TIME" ["none"] (many)
-        "Durable channels and their retention, such as alerts.>=30d or audit=forever/1GiB. Their \
-         messages are committed to disk before they are acknowledged";
-    "history-messages" "N" ["10000"]
-        "Maximum number of messages in the history of each non-durable channel; 0 disables history";
-    "history-bytes" "BYTES" ["4MiB"]
-        "Maximum size of the history of each non-durable channel; 0 disables history";
-    "history-age" "TIME" ["30days"]
-        "Maximum age of messages in the history of non-durable channels";
-    "history-disk-bytes" "BYTES" ["1GiB"]
-        "Total disk space for channels, except those that an admin or --keep has made durable. \
-         Above the limit, the oldest messages of the largest channels are deleted";
     "history-total-bytes" "BYTES" ["256MiB, at most an eighth of --max-memory"]
         "Total memory for the history cache. Above the limit, busy channels lose messages that \
          have not been saved yet";
+    "stall-timeout" "DURATION" ["10s"]
+        "How long a client may leave queued output unread before it is disconnected as a slow \
+         consumer";
+    "idle-timeout" "DURATION" ["60s"]
+        "How long the server waits before it disconnects a client that has sent no command or has \
+         no permissions";
     "drain-deadline" "DURATION" ["5s"]
         "How long a stopping server waits for clients to receive their queued output";
-    "peer-timeout" "DURATION" ["1s"]
-        "How long a command waits for responses from other servers; a new subscription waits a \
-         quarter of this time. Increase it if a round trip between servers can exceed 250 ms";
-
-    "legacy" "NAME[=ADDR]" ["none"] (many legacy)
-        "Listen for a legacy protocol (blob, fleet, points or all), at its default address or at \
-         ADDR. Repeat the option or separate protocols with commas";
-    "allow-shutdown" "BOOL" ["false"] (legacy)
-        "Allow any local client to shut down the server through the persistent protocol";
-    "persistent-timeout" "DURATION" ["60s"] (legacy)
-        "Idle timeout for clients of the persistent protocol. Must be longer than their ping \
-         interval";
-    "max-factor-bits" "N" ["64"] (legacy)
-        "Maximum size, in bits, of a number that the factor service accepts";
-    "max-fibonacci" "N" ["1000000"] (legacy)
-        "Maximum index that the fibonacci service accepts. Large indexes produce long replies, and \
-         ten million occupies a worker for several seconds";
 }
 
 const ABOUT: &str = "The Hubbub publish/subscribe server. Without a command, runs the server until \
@@ -266,6 +293,7 @@ Examples of BYTES: 65536, 64KiB (65,536), 64kB (64,000). Examples of DURATION: 1
 
 Examples:
   hubbubd                                        listen on 127.0.0.1:7411
+  hubbubd --domain hub.example.org               serve the public, with an automatic certificate
   hubbubd --listen 127.0.0.1:0 --ready-file up   pick a free port and write it to the file `up`
   hubbubd --name beta                            start another server on this machine
   hubbubd --config /etc/hubbub.toml check        print every setting and its source
@@ -436,27 +464,30 @@ fn option_args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
         .long(CONFIG)
         .value_name("PATH")
         .help("TOML configuration file")
+        .help_heading(COMMON)
         .long_help(format!(
             "TOML configuration file, which can set any of these options\n[env: {}]",
             env_var(CONFIG)
         ));
+    let takes_all = OPTIONS.iter().all(&include);
     let options = OPTIONS
         .iter()
         .filter(|option| include(option))
         .map(|option| {
-            let mut arg = Arg::new(option.name)
+            let first_sentence = option.about.split(". ").next().unwrap_or_default();
+            let arg = Arg::new(option.name)
                 .long(option.name)
                 .value_name(option.placeholder)
-                .help(format!("{} [default: {}]", option.about, option.default))
+                .help_heading(option.heading)
+                .hide(option.heading == INTERNAL)
+                .hide_short_help(takes_all && option.heading != COMMON)
+                .help(format!("{first_sentence} [default: {}]", option.default))
                 .long_help(format!(
                     "{}\n[default: {}] [env: {}]",
                     option.about,
                     option.default,
                     option.env_var()
                 ));
-            if option.is_legacy {
-                arg = arg.help_heading(LEGACY_HEADING).hide_short_help(true);
-            }
 
             if option.placeholder == "BOOL" {
                 arg.num_args(0..=1)
@@ -473,13 +504,14 @@ fn option_args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
     std::iter::once(file).chain(options).collect()
 }
 
-/// Returns a configuration file that lists every option with its default, commented out.
+/// Returns a configuration file that lists the options with their defaults, commented out.
 pub fn example() -> String {
     let mut file = String::from("# hubbubd configuration. Uncomment an option to set it.\n");
-    let first_legacy = OPTIONS.iter().position(|option| option.is_legacy);
-    for (index, option) in OPTIONS.iter().enumerate() {
-        if Some(index) == first_legacy {
-            file += &format!("\n# --- {LEGACY_HEADING} ---\n");
+    let mut heading = "";
+    for option in OPTIONS.iter().filter(|option| option.heading != INTERNAL) {
+        if heading != option.heading {
+            heading = option.heading;
+            file += &format!("\n# --- {heading} ---\n");
         }
 
         let about = wrap_words(option.about, 98).join("\n# ");
@@ -513,6 +545,10 @@ fn flag(name: &'static str, about: &'static str) -> Arg {
 mod tests {
     use super::*;
 
+    fn listed_options() -> impl Iterator<Item = &'static OptionSpec> {
+        OPTIONS.iter().filter(|option| option.heading != INTERNAL)
+    }
+
     #[test]
     fn command_line_is_well_formed() {
         command().debug_assert();
@@ -521,7 +557,7 @@ mod tests {
     #[test]
     fn example_lists_every_option_as_valid_toml() {
         let file = example();
-        for option in OPTIONS {
+        for option in listed_options() {
             let prefix = format!("\n#{} = ", option.name);
             let start = file.find(&prefix).expect(option.name) + prefix.len();
             let line = file[start..].lines().next().unwrap_or_default();
@@ -539,7 +575,7 @@ mod tests {
     #[test]
     fn help_lists_every_flag_variable_and_default() {
         let help = command().render_long_help().to_string();
-        for option in OPTIONS {
+        for option in listed_options() {
             for part in [
                 format!("--{}", option.name),
                 option.env_var(),
@@ -551,31 +587,17 @@ mod tests {
     }
 
     #[test]
-    fn legacy_options_come_last_and_are_hidden_from_short_help() {
-        assert!(OPTIONS.is_sorted_by_key(|option| option.is_legacy));
-
+    fn short_help_has_the_common_options_and_no_help_has_the_internal_ones() {
         let short = command().render_help().to_string();
         let long = command().render_long_help().to_string();
-        let file = example();
-        let (_, legacy_help) = long.split_once(LEGACY_HEADING).expect("heading in --help");
-        let (_, legacy_keys) = file
-            .split_once(LEGACY_HEADING)
-            .expect("heading in the example");
-        assert!(!short.contains(LEGACY_HEADING), "{short}");
-
         for option in OPTIONS {
-            let name = option.name;
-            let env = format!("{}]", option.env_var());
-            assert_eq!(legacy_help.contains(&env), option.is_legacy, "{name}");
+            let flag = format!("  --{} <", option.name);
+            let variable = format!("{}]", option.env_var());
+            assert_eq!(short.contains(&flag), option.heading == COMMON, "{flag}");
             assert_eq!(
-                legacy_keys.contains(&format!("\n#{name} = ")),
-                option.is_legacy,
-                "{name}"
-            );
-            assert_eq!(
-                short.contains(&format!("--{name}")),
-                !option.is_legacy,
-                "{name}"
+                long.contains(&variable),
+                option.heading != INTERNAL,
+                "{flag}"
             );
         }
     }

@@ -256,7 +256,6 @@ fn invalid_value_error_names_its_source() {
         ("max-clients", "-1"),
         ("max-line", "1"),
         ("max-frame", "1GiB"),
-        ("max-packet", "1GiB"),
         ("max-queue", "8 parsecs"),
         ("stall-timeout", "10"),
         ("idle-timeout", "0s"),

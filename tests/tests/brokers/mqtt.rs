@@ -313,13 +313,11 @@ fn default_limits_allow_multi_megabyte_payloads() {
 }
 
 #[test]
-fn packet_size_is_limited_by_max_frame_or_max_packet() {
-    for option in ["--max-frame", "--max-packet"] {
-        let hub = Hub::with([option, "1KiB"]);
-        let mut client = Connect::default().connect(&hub);
-        client.start_publish("a", &"x".repeat(1_024), NO_RETAIN);
-        assert_eq!(client.expect(DISCONNECT)[0], PACKET_TOO_LARGE, "{option}");
-    }
+fn packet_size_is_limited_by_max_frame() {
+    let hub = Hub::with(["--max-frame", "1KiB"]);
+    let mut client = Connect::default().connect(&hub);
+    client.start_publish("a", &"x".repeat(1_024), NO_RETAIN);
+    assert_eq!(client.expect(DISCONNECT)[0], PACKET_TOO_LARGE);
 }
 
 #[test]
@@ -435,14 +433,15 @@ fn websocket_frames_may_split_packets_anywhere() {
 
 #[test]
 fn websocket_carries_packets_up_to_packet_limit() {
-    let hub = Hub::with(["--max-frame", "1KiB", "--max-packet", "8KiB"]);
+    // A frame of the native protocol may have 1 MiB, and an MQTT packet 4 MiB.
+    let hub = Hub::start();
     let mut socket = hub.stream("/mqtt", &UPGRADE);
-    // The header of a binary WebSocket frame with a 16-bit length and an all-zero mask.
+    // The header of a binary WebSocket frame with a 64-bit length and an all-zero mask.
     let frame_header =
-        |length: usize| [&[0x82, 0xfe][..], &(length as u16).to_be_bytes(), &[0; 4]].concat();
+        |length: usize| [&[0x82, 0xff][..], &(length as u64).to_be_bytes(), &[0; 4]].concat();
     let packets = [
         packet(CONNECT, &[ANONYMOUS_V3_CONNECT]),
-        packet(PUBLISH_QOS_1, &[&text("a"), &[0, 1], &[b'x'; 8_000]]),
+        packet(PUBLISH_QOS_1, &[&text("a"), &[0, 1], &vec![b'x'; 2 << 20]]),
     ]
     .concat();
     socket.send([frame_header(packets.len()), packets].concat());
@@ -451,7 +450,7 @@ fn websocket_carries_packets_up_to_packet_limit() {
         socket.bytes(12),
         b"\x82\x04\x20\x02\0\0\x82\x04\x40\x02\0\x01"
     );
-    socket.send(frame_header(9_000));
+    socket.send(frame_header(5 << 20));
     // A close frame with the status Message Too Big.
     assert_eq!(socket.bytes(4)[2..], 1009_u16.to_be_bytes());
 }
