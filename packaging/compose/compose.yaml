@@ -38,7 +38,8 @@ x-server: &server
   stop_grace_period: 30s
   read_only: true
   cap_drop: [ALL]
-  # Lets the server read a private key that belongs to a user of the host.
+  # Lets the server read a private key that belongs to a user of the host. Only root can use the capability.
+  user: "0:0"
   cap_add: [DAC_OVERRIDE]
 
 services:

@@ -8,7 +8,7 @@ from sandbox import HOST_IP, Container, Network, host, run, wait_until
 
 IMAGES = {"hubbub": sandbox.hubbub_image, "haproxy:3.0": sandbox.haproxy_image, "postgres:17": sandbox.postgres_image}
 # Any other key of a service is an error, so that no setting goes untested by accident.
-APPLIED_KEYS = set("cap_add cap_drop depends_on environment healthcheck hostname image networks ports read_only ulimits volumes".split())
+APPLIED_KEYS = set("cap_add cap_drop depends_on environment healthcheck hostname image networks ports read_only ulimits user volumes".split())
 # Only an engine can apply these. Bubblewrap always sets no-new-privileges.
 IGNORED_KEYS = set("logging pull_policy restart security_opt shm_size stop_grace_period stop_signal".split())
 
@@ -48,6 +48,7 @@ class Project:
             mounts=mounts,
             read_only=service.get("read_only", False),
             capabilities=capabilities,
+            user=service.get("user"),
             max_descriptors=service["ulimits"]["nofile"],
         )
 

@@ -201,6 +201,7 @@ class Image:
     command: list
     environment: dict
     stop_signal: int = signal.SIGTERM
+    user: str = "0:0"
 
 
 @dataclass
@@ -218,6 +219,8 @@ class Container:
     read_only: bool = False
     # Options for bubblewrap that drop and add capabilities.
     capabilities: list = field(default_factory=list)
+    # UID:GID, instead of the image's.
+    user: str | None = None
     max_descriptors: int = 1 << 20
 
     def __post_init__(self):
@@ -237,6 +240,10 @@ class Container:
             # Bubblewrap would create the parent directories with mode 0700.
             (self.root / target.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
             command += ["--ro-bind" if read_only else "--bind", source, target]
+        uid, gid = (self.user or self.image.user).split(":")
+        if uid != "0":
+            # The process has no capabilities, but owns the files of the host's root.
+            command += ["--unshare-user", "--uid", uid, "--gid", gid, "--cap-drop", "ALL"]
         if self.read_only:
             command += ["--remount-ro", "/"]
         command += [*self.capabilities, "--clearenv"]
@@ -254,7 +261,7 @@ class Container:
         """Runs a command in the container, like `docker exec`."""
         if self.process.poll() is not None:
             raise RuntimeError(f"{self.name} exited with {self.process.returncode}:\n{self.log.read_text()}")
-        enter = [shutil.which("nsenter"), "--target", self.pid, "--all", "--root", "--wd"]
+        enter = [shutil.which("nsenter"), "--target", self.pid, "--all", "--root", "--wd", "--preserve-credentials"]
         return run(*enter, *command, input=input, env=self.environment)
 
     def stop(self, kill=False):
@@ -280,12 +287,17 @@ def hubbub_image():
                 run("tar", "-xf", context / archive, "-C", image.root)
             case "ENV", variables:
                 image.environment |= dict(variable.split("=", 1) for variable in variables)
+            case "USER", [user]:
+                image.user = user
             case "ENTRYPOINT", _:
                 image.command = json.loads(arguments)
             case ("FROM", ["scratch"]) | ("#" | "VOLUME" | "EXPOSE", _):
                 pass
             case _:
                 raise NotImplementedError(line)
+
+    volume = (image.root / "data").stat()
+    assert f"{volume.st_uid}:{volume.st_gid}" == image.user, "the image's user cannot write to its volume"
 
     # Append instead of replacing, so that a missing or misplaced bundle fails the tests.
     bundle = image.root / CA_BUNDLE
