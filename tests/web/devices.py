@@ -58,6 +58,7 @@ class Device:
           while (![...log.querySelectorAll(".content")].some((row) => row.textContent === text)) {
             if (Date.now() > deadline) throw new Error(`scrolling did not reach "${text}"`);
             log.scrollBy(0, direction * log.scrollHeight);
+            log.dispatchEvent(new WheelEvent("wheel"));
             await new Promise(requestAnimationFrame);
           }
         }"""

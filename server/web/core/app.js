@@ -4,6 +4,7 @@
 /** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { On, State } from "./store.js" */
 
+import { Attention } from "./attention.js";
 import { Connection } from "./connection.js";
 import { AdminController } from "./controllers/admin.js";
 import { ChannelController } from "./controllers/channels.js";
@@ -75,7 +76,7 @@ export function createApp(isScrolledToEnd) {
     },
     onReady() {
       sync.handleReady();
-      history.handleReady(isScrolledToEnd());
+      history.handleReady(isWatchingEnd());
       search.handleReady();
       admin.refresh();
       subscriptions.refreshDetails();
@@ -104,7 +105,13 @@ export function createApp(isScrolledToEnd) {
   const history = new HistoryController(store, connection, sync);
   const search = new SearchController(store, connection);
   const loaders = { subscriptions, sync, history };
-  const navigation = new NavigationController(store, connection, loaders, isScrolledToEnd);
+  const attention = new Attention(() => navigation.resume());
+  const isWatchingEnd = () => attention.isPresent && isScrolledToEnd();
+  /** @type {NavigationController} */
+  const navigation = new NavigationController(store, connection, loaders, {
+    attention,
+    isScrolledToEnd,
+  });
   /** @type {SessionController} */
   const session = new SessionController(store, connection, sync, navigation, {
     beforeLogOut: () => device.disable(),
@@ -138,14 +145,13 @@ export function createApp(isScrolledToEnd) {
     setup.start();
     store.on("route", () => delivery.handleRoute());
     addEventListener("popstate", () => navigation.route());
-    addEventListener("focus", () => navigation.resume());
+    attention.start();
     addEventListener("pagehide", () => {
       sync.sendMarkers();
       store.save();
     });
     document.addEventListener("visibilitychange", () => {
       sync.sendMarkers();
-      navigation.resume();
       delivery.refresh();
     });
     setInterval(() => {

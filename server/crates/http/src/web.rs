@@ -29,7 +29,7 @@ files! {
     "pages.css" "service-worker.js"
     "core/app.js" "core/command-parser.js" "core/connection.js" "core/conversations.js"
     "core/http.js" "core/names.js" "core/notifications.js" "core/protocol.js" "core/push.js"
-    "core/storage.js" "core/store.js"
+    "core/attention.js" "core/storage.js" "core/store.js"
     "core/ids.js" "core/saved-conversations.js" "core/timeline.js" "core/unread.js"
     "core/controllers/history.js" "core/controllers/search.js" "core/controllers/sync.js"
     "core/controllers/admin.js" "core/controllers/delivery.js" "core/controllers/device.js"

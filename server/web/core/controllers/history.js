@@ -64,13 +64,14 @@ export class HistoryController {
   }
 
   /**
-   * Loads what a new connection needs. The list moves only if it was at its end or is out of date.
-   * @param {boolean} isScrolledToEnd
+   * Loads what a new connection needs. The list moves only if it is out of date, or if somebody is
+   * watching its end.
+   * @param {boolean} isWatchingEnd
    */
-  handleReady(isScrolledToEnd) {
+  handleReady(isWatchingEnd) {
     const { current, conversations, isPositioning } = this.#store.state;
     const isStale = isPageable(current) && !current.hasHistory;
-    if (isPositioning || isStale || (isScrolledToEnd && current.unreadCount)) {
+    if (isPositioning || isStale || (isWatchingEnd && current.unreadCount)) {
       this.open(this.#requested);
     }
     const others = [...conversations.values()].filter((other) => other !== current);

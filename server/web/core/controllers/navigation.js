@@ -1,5 +1,6 @@
 // Routing, and the view state of the current conversation.
 
+/** @import { Attention } from "../attention.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
 /** @import { Store } from "../store.js" */
@@ -44,6 +45,7 @@ export class NavigationController {
   #subscriptions;
   #sync;
   #history;
+  #attention;
   #isScrolledToEnd;
   #startPage = createConversation("");
 
@@ -51,15 +53,16 @@ export class NavigationController {
    * @param {Store} store
    * @param {Connection} connection
    * @param {Loaders} loaders
-   * @param {() => boolean} isScrolledToEnd
+   * @param {{ attention: Attention, isScrolledToEnd: () => boolean }} viewer
    */
-  constructor(store, connection, loaders, isScrolledToEnd) {
+  constructor(store, connection, loaders, viewer) {
     this.#store = store;
     this.#connection = connection;
     this.#subscriptions = loaders.subscriptions;
     this.#sync = loaders.sync;
     this.#history = loaders.history;
-    this.#isScrolledToEnd = isScrolledToEnd;
+    this.#attention = viewer.attention;
+    this.#isScrolledToEnd = viewer.isScrolledToEnd;
     store.on("conversationRemoved", (conversation) => {
       if (conversation !== store.state.current) return;
       const key = this.#sortedConversations()[0]?.key ?? "";
@@ -189,7 +192,7 @@ export class NavigationController {
     this.#sync.markRead(this.#store.state.current);
   }
 
-  /** Scrolls to the first message that arrived while the user was in another window. */
+  /** Scrolls to the first message that arrived while the user was away. */
   resume() {
     const { current } = this.#store.state;
     if (current.unreadCount && this.isViewing(current)) this.#history.open();
@@ -227,7 +230,7 @@ export class NavigationController {
   #isReading() {
     const { page, search, isPositioning, connection } = this.#store.state;
     const isSettled = connection.isOnline && !isPositioning;
-    return isSettled && showsConversation(page) && !search && document.hasFocus();
+    return isSettled && showsConversation(page) && !search && this.#attention.isPresent;
   }
 
   /**
