@@ -136,7 +136,7 @@ impl App {
         };
 
         let is_visible = self.is_visible(index);
-        if self.opening && index == self.active_index && self.focused {
+        if self.opening && index == self.active_index && self.is_present() {
             self.seen_while_opening += 1;
         }
         let conversation = &mut self.conversations[index];

@@ -85,12 +85,13 @@ impl App {
 
     /// Records user activity. Also marks the terminal as focused and clears the away status.
     fn record_activity(&mut self) {
+        let was_present = self.is_present();
         self.last_input_at = self.now;
-        if !self.focused {
-            self.set_focused(true);
-        }
+        self.focused = true;
         if self.away.is_some() {
             self.clear_away();
+        }
+        if !was_present {
             self.resume_reading();
         }
     }

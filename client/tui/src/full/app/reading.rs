@@ -7,6 +7,10 @@ use crate::full::model::paging::{PageBounds, PageSpec};
 use crate::full::model::scroll_position::ScrollPosition;
 use hubbub_client::{Message, MessageId};
 
+/// How long after the last input messages still become read. If it is too long, the hub cancels a
+/// notification that was needed. Matches `server/web/core/attention.js`.
+const IDLE_AFTER_MS: u64 = 30_000;
+
 /// The number of messages in a page that is loaded by scrolling: several screens.
 const PAGE_MESSAGES: usize = 200;
 
@@ -263,7 +267,13 @@ impl App {
     pub(super) fn is_watching(&self) -> bool {
         let is_positioned = !self.opening
             && !matches!(self.active().paging.loading, Some((PageSpec::Around(_), _)));
-        self.focused && self.away.is_none() && is_positioned
+        self.is_present() && is_positioned
+    }
+
+    /// Returns `true` if the terminal has focus and has had input recently, unless the user is away.
+    pub(super) fn is_present(&self) -> bool {
+        let is_idle = self.now.abs_diff(self.last_input_at) >= IDLE_AFTER_MS;
+        self.focused && self.away.is_none() && !is_idle
     }
 
     /// Marks the messages up to the bottom of the last frame as read. Returns `true` if the unread

@@ -448,6 +448,22 @@ fn disconnect_and_missed_messages_are_reported() {
 }
 
 #[test]
+fn idle_terminal_leaves_messages_unread_until_input() {
+    let mut app = app_in_ops();
+    advance_clock(&mut app, 29_000);
+    receive(&mut app, "ops", "eve", json!("bob: seen"));
+    assert_eq!(unread_counts(&app, "ops"), (0, 0));
+
+    advance_clock(&mut app, 1_000);
+    receive(&mut app, "ops", "eve", json!("bob: the shop is down"));
+    app.mark_frame_read();
+    assert_eq!(unread_counts(&app, "ops"), (1, 1));
+
+    type_text(&mut app, "x");
+    assert_eq!(unread_counts(&app, "ops"), (0, 0));
+}
+
+#[test]
 fn away_status_is_set_when_idle_and_cleared_on_input() {
     let mut app = new_app("away-after = \"10m\"");
     advance_clock(&mut app, 599_000);
