@@ -118,6 +118,21 @@ export function recount(conversation, counts) {
 }
 
 /**
+ * Adds up the counts of the conversations that call for attention. Patterns would count a channel's
+ * messages again.
+ * @param {Iterable<DeepReadonly<Conversation>>} conversations
+ */
+export function totalCounts(conversations) {
+  const total = { unread: 0, mentions: 0 };
+  for (const { key, isMuted, isPreview, mentionCount, unreadCount } of conversations) {
+    if (isMuted || isPreview || kindOf(key) === "pattern") continue;
+    total.unread += unreadCount;
+    total.mentions += mentionCount;
+  }
+  return total;
+}
+
+/**
  * Whether the hub can list the messages of a conversation.
  * @param {DeepReadonly<Conversation>} conversation
  */

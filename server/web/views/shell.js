@@ -3,6 +3,7 @@
 /** @import { ViewContext } from "../core/app.js" */
 
 import { kindOf, nameOf, PAGE_TITLES, showsConversation } from "../core/names.js";
+import { totalCounts } from "../core/unread.js";
 import { $, el, morph, query, toNodes } from "../lib/dom.js";
 import { formatNumber, formatTime, localizeTimes } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
@@ -164,13 +165,7 @@ export class Shell {
   /** Shows a page in the tab's title, or else the number of mentions or of unread messages. */
   #renderTitle() {
     const { conversations, current, page } = this.#state;
-    let mentions = 0;
-    let unread = 0;
-    for (const { key, isMuted, isPreview, mentionCount, unreadCount } of conversations.values()) {
-      if (isMuted || isPreview || kindOf(key) === "pattern") continue;
-      mentions += mentionCount;
-      unread += unreadCount;
-    }
+    const { mentions, unread } = totalCounts(conversations.values());
     const badge = mentions || unread ? `(${formatNumber(mentions || unread)}) ` : "";
     const name = showsConversation(page) ? nameOf(current.key) : PAGE_TITLES[page];
     const [paged] = this.#state.delivery.pages;

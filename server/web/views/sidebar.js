@@ -8,7 +8,8 @@ import { kindOf, nameOf, PAGE_TITLES, showsConversation, urlOf } from "../core/n
 import { colleagues, displayName, foldName, fullName } from "../core/people.js";
 import { offersSetup, setupProgress } from "../core/setup.js";
 import { latestMessage } from "../core/timeline.js";
-import { $, classNames, el, icon, linkButton, morph } from "../lib/dom.js";
+import { totalCounts } from "../core/unread.js";
+import { $, $$, classNames, el, icon, linkButton, morph, toNodes } from "../lib/dom.js";
 import { formatNumber, formatRounded } from "../lib/format.js";
 import { singleLine, splitLastToken } from "../lib/text.js";
 import { canBePaged, groupProblems } from "./delivery/descriptions.js";
@@ -42,6 +43,22 @@ function renderCount(count, kind) {
     isMention && el("span", { "aria-hidden": "true" }, "@"),
     formatNumber(count),
     el("span", { class: "visually-hidden" }, label),
+  );
+}
+
+/**
+ * Renders the number of unacknowledged alerts, if there are any.
+ * @param {ReadonlyState} state
+ */
+function renderOpenAlerts({ delivery }) {
+  const { items, isTruncated } = delivery.unresolved;
+  const count = items.filter(({ state }) => state === "open").length;
+  if (!count) return null;
+  return el(
+    "span",
+    { class: "count" },
+    `${formatNumber(count)}${isTruncated ? "+" : ""}`,
+    el("span", { class: "visually-hidden" }, " unacknowledged"),
   );
 }
 
@@ -107,6 +124,7 @@ export class Sidebar {
     $(".sidebar h1").hidden = !isPage;
     morph($(".navigation"), this.#renderConversations());
     morph($(".page-links"), this.#renderPageLinks());
+    for (const link of $$(".back")) morph(link, toNodes(this.#renderBackLink()));
 
     const { isOnline, lostAt, latencyMs } = connection;
     const latency = latencyMs === null ? "" : `, ${formatRounded(latencyMs)} ms`;
@@ -117,15 +135,23 @@ export class Sidebar {
     $(".session b").textContent = fullName(this.#state, user.name);
   }
 
-  #renderPageLinks() {
-    const { items, isTruncated } = this.#state.delivery.unresolved;
-    const openCount = items.filter(({ state }) => state === "open").length;
-    const count = el(
-      "span",
-      { class: "count" },
-      `${formatNumber(openCount)}${isTruncated ? "+" : ""}`,
-      el("span", { class: "visually-hidden" }, " unacknowledged"),
+  /** Renders the content of the link to the sidebar, which sums up what a narrow screen hides. */
+  #renderBackLink() {
+    const { conversations, current, page } = this.#state;
+    const hidden = [...conversations.values()].filter(
+      (conversation) => conversation !== current || !showsConversation(page),
     );
+    const { unread, mentions } = totalCounts(hidden);
+    const alerts = page !== "alerts" && renderOpenAlerts(this.#state);
+    return [
+      icon("back"),
+      el("span", { class: "visually-hidden" }, "Conversations "),
+      unread > 0 && renderCount(mentions || unread, mentions ? "direct" : "unread"),
+      alerts && el("span", { class: "trouble" }, icon("max", "Alerts", "max"), alerts),
+    ];
+  }
+
+  #renderPageLinks() {
     const { isAdmin, user } = this.#state;
     const links = PAGE_LINKS.filter(
       ({ page }) => (page !== "admin" || isAdmin) && (page !== "contacts" || user.account),
@@ -140,7 +166,7 @@ export class Sidebar {
         { href: `/?${page}`, "aria-current": page === current && "page" },
         icon(iconName),
         el("span", {}, PAGE_TITLES[page]),
-        page === "alerts" && openCount > 0 && count,
+        page === "alerts" && renderOpenAlerts(this.#state),
         page === "setup" &&
           this.#state.setup &&
           el("span", { class: "progress" }, `${done} of ${total}`),
