@@ -175,8 +175,8 @@ def member_adds_and_verifies_mail_address(ann, bob):
     click(row, "Save")
     expect(row).to_contain_text(re.compile("After 5 min.*Mon to Fri 08:00 to 20:00"))
 
-    # The link opens in a tab that has no login.
-    bob.evaluate("sessionStorage.clear()")
+    # The link opens in a browser that has been closed since the login.
+    bob.context.clear_cookies()
     log_in(bob, local_url(mails.get(timeout=30), r"/\?contacts=\d+-\d+"), "bob")
     expect(bob.get_by_text("The address is verified.")).to_be_visible()
     expect(row).not_to_contain_text("Not verified")

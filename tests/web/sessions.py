@@ -112,11 +112,16 @@ def kick_keeps_the_login_and_drafts(page, other):
 
 
 def password_change_revokes_only_other_sessions(page, other):
+    tab = page.context.new_page()
+    tab.goto(f"{HUB}/ops")
+    expect_delivery(tab)
     submit(page.locator("textarea"), "/password")
     page.get_by_label("Current password").fill("correct-horse")
     submit(page.locator("#new-password"), "battery-stäple")
     expect(page.locator("#settings")).to_contain_text("password has been changed")
     expect_delivery(page)
+    expect(tab.locator(".session .online")).to_be_attached()
+    tab.close()
     page.reload()
     expect_delivery(page)
     expect(other.locator(".login")).to_be_visible()
@@ -143,7 +148,7 @@ def queue_is_sent_only_by_its_author(_, page):
         page.evaluate("goOffline()")
         expect(page.locator(".banner")).to_contain_text("Offline since")
         submit(page.locator("textarea"), text)
-        page.evaluate("token => token ? sessionStorage.token = token : sessionStorage.clear()", token)
+        page.evaluate("async token => (await import('/static/core/storage.js')).saveLogin({ token })", token)
         page.reload()
 
     queue_and_reload("queued until ann logs in again", None)
@@ -156,7 +161,7 @@ def queue_is_sent_only_by_its_author(_, page):
 
     submit(page.locator("textarea"), "/login ann battery-stäple")
     # Playwright compiles a bare expression again for each poll, which the page's Content Security Policy forbids.
-    page.wait_for_function("() => sessionStorage.token")
+    page.wait_for_function("() => localStorage['hubbub-login']")
     expect_delivery(page)
     queue_and_reload("queued before the operator", OPERATOR_TOKEN)
     page.get_by_role("link", name="ops").click()
@@ -165,37 +170,63 @@ def queue_is_sent_only_by_its_author(_, page):
 
     sent = [(row["from"], row["data"]) for row in command("history", channel="ops")["messages"] if "queued" in row["data"]]
     assert sent == [("ann", "queued until ann logs in again")], sent
+    command("allow", who="everyone", subject="ops", access="default")
+
+
+def tabs_share_a_login_until_the_browser_closes(page, _):
+    context = page.context.browser.new_context()
+    first, waiting = context.new_page(), context.new_page()
+    for tab in (first, waiting):
+        tab.goto(f"{HUB}/?alerts" if tab is waiting else f"{HUB}/ops")
+        expect(tab.locator(".login")).to_be_visible()
+    log_in(first, "battery-stäple")
+    expect(waiting.get_by_role("heading", name="Alerts", exact=True)).to_be_visible()
+    assert "tk_" not in first.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie])")
+
+    # A mistake in one tab does not end the login of the others.
+    submit(first.locator("textarea"), "/login tk_wrong")
+    expect(first.locator(".login .error")).not_to_be_empty()
+    for tab in (first, waiting):
+        tab.close()
+
+    mail = context.new_page()
+    mail.set_content(f'<a href="{HUB}/ops" target="_blank" rel="noreferrer">Open</a>')
+    with context.expect_page() as opened:
+        mail.get_by_role("link").click()
+    expect_delivery(opened.value)
+
+    assert [cookie["expires"] for cookie in context.cookies()] == [-1]
+    context.clear_cookies()
+    opened.value.reload()
+    expect(opened.value.locator(".login")).to_be_visible()
+    context.close()
 
 
 def every_end_of_a_login_clears_all_tabs(page, _):
     def revoke(_):
-        command("token", action="delete", of=second.evaluate("JSON.parse(localStorage.hubbub).session.token"))
+        command("token", action="delete", of=second.evaluate("JSON.parse(localStorage['hubbub-login']).token"))
 
     def revoke_while_offline(tab):
         second.evaluate("goOffline()")
         revoke(tab)
-        expect(tab.locator(".login .error")).to_contain_text("revoked")
-        second.reload()
+        for each in (tab, second):
+            expect(each.locator(".login .error")).to_contain_text("revoked")
 
     def expire_while_offline(_):
         for tab in (first, second):
             tab.evaluate("goOffline()")
         context.clock.fast_forward("25:00:00")
 
-    command("allow", who="everyone", subject="ops", access="default")
     command("publish", channel="layoffs", data="about carol")
-    for end, shares_token in ((log_out, False), (revoke, True), (revoke_while_offline, True), (expire_while_offline, False)):
+    for end, stays in ((log_out, False), (revoke, True), (revoke_while_offline, True), (expire_while_offline, False)):
         context = page.context.browser.new_context()
         context.add_init_script(NETWORK_CONTROL)
         context.clock.install()
         first, second = context.new_page(), context.new_page()
         first.goto(f"{HUB}/ops")
-        first.locator("#stay-logged-in").set_checked(shares_token)
+        first.locator("#stay-logged-in").set_checked(stays)
         log_in(first, "battery-stäple")
         first.wait_for_function("() => JSON.parse(localStorage.hubbub).session.author")
-        second.goto(f"{HUB}/ops")
-        if not shares_token:
-            log_in(second, "battery-stäple")
         second.goto(f"{HUB}/layoffs")
         expect(second.locator(".log")).to_contain_text("about carol")
         second.locator("textarea").fill("a draft about carol")
@@ -207,7 +238,8 @@ def every_end_of_a_login_clears_all_tabs(page, _):
         # Leaving the page saves its state.
         second.reload()
         stored = second.evaluate("JSON.stringify([localStorage, sessionStorage])")
-        assert not any(word in stored for word in ("carol", "layoffs", "tk_")), (end, stored)
+        assert not any(word in stored for word in ("carol", "layoffs", "tk_", "masked")), (end, stored)
+        assert not context.cookies(), end
         context.close()
         print("ok", end.__name__)
 
@@ -215,7 +247,7 @@ def every_end_of_a_login_clears_all_tabs(page, _):
 expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:
     browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])
-    pages = browser.new_page(), browser.new_page()
+    pages = browser.new_context().new_page(), browser.new_page()
     pages[1].add_init_script(NETWORK_CONTROL)
     for step in (
         page_recovers_from_a_failed_request,
@@ -226,6 +258,7 @@ with sync_playwright() as playwright:
         password_change_revokes_only_other_sessions,
         token_created_with_password_survives_logout,
         queue_is_sent_only_by_its_author,
+        tabs_share_a_login_until_the_browser_closes,
         every_end_of_a_login_clears_all_tabs,
     ):
         step(*pages)

@@ -24,7 +24,7 @@ const STORED = {
     stayLoggedIn: true,
     lastAccount: "ann",
   },
-  session: { name: "ann", token: "tk_1", currentKey: "ops" },
+  session: { name: "ann", currentKey: "ops" },
   conversations: [
     { key: "ops", read: "Ve5p00000001", muted: true, draft: "later", items: [] },
     { key: "@bob", read: "", draft: "", isUnopened: true, items: [DIRECT_MESSAGE] },

@@ -17,8 +17,6 @@
  * The values that the next page load needs to resume the session.
  * @typedef {object} SavedSession
  * @property {string} [name] The client name.
- * @property {string} [token] Present only if the user chose to stay logged in.
- * @property {number} [expiresAt] When the token of the login expires, in Unix milliseconds.
  * @property {string} [currentKey] The key of the open conversation.
  * @property {string} [owner] The identity that the saved conversations belong to.
  * @property {string} [author] The identity that was last online, and so wrote the queued messages.
@@ -31,6 +29,14 @@
  * @property {UnsentMessage[]} unsent
  */
 /**
+ * The login that all tabs share. It is stored apart from the snapshot, which every tab overwrites.
+ * @typedef {object} Login
+ * @property {string} [token]
+ * @property {number} [expiresAt] When the token expires, in Unix milliseconds.
+ * @property {boolean} [isPersistent] Whether the login outlasts the browser's session.
+ */
+/** @typedef {{ token?: string, expiresAt?: number, cookie?: string, masked?: number[] }} StoredLogin */
+/**
  * This browser's registration for push notifications. It is stored apart from the snapshot, which
  * every tab overwrites with its own.
  * @typedef {{ account: string, contactId: number, endpoint: string }} SavedDevice
@@ -38,6 +44,7 @@
 
 const DEVICE_KEY = "hubbub-device";
 const END_REASON_KEY = "end-reason";
+const LOGIN_KEY = "hubbub-login";
 const SNAPSHOT_KEY = "hubbub";
 const TAB_TOKEN_KEY = "token";
 
@@ -67,13 +74,61 @@ export function saveSnapshot(snapshot) {
   localStorage.setItem(SNAPSHOT_KEY, JSON.stringify(snapshot));
 }
 
-/** Returns the token of a login that lasts only as long as this tab. */
-export const loadTabToken = () => sessionStorage.getItem(TAB_TOKEN_KEY) ?? undefined;
+/**
+ * Returns the browser's login. It has no token if the browser has closed since, unless it is
+ * persistent.
+ * @returns {Login}
+ */
+export function loadLogin() {
+  /** @type {StoredLogin | null} */
+  const stored = JSON.parse(localStorage.getItem(LOGIN_KEY) ?? "null");
+  // A tab that has been open since an earlier version has its own token.
+  if (!stored) return { token: sessionStorage.getItem(TAB_TOKEN_KEY) ?? undefined };
+  const { token, expiresAt, cookie, masked } = stored;
+  if (!masked) return { token, expiresAt, isPersistent: true };
 
-/** @param {string | undefined} token */
-export function saveTabToken(token) {
-  if (token) sessionStorage.setItem(TAB_TOKEN_KEY, token);
-  else sessionStorage.removeItem(TAB_TOKEN_KEY);
+  const pad = readCookie(cookie)?.split(".").map(Number);
+  return { token: pad && new TextDecoder().decode(Uint8Array.from(xor(masked, pad))), expiresAt };
+}
+
+/**
+ * Replaces the browser's login. Without a token, it only deletes the previous one.
+ *
+ * Only a session cookie is shared by all tabs and also ends with the browser. But cookies are sent
+ * to every port of the host, so this one holds a one-time pad, and local storage the masked token.
+ * Neither reveals the token alone.
+ * @param {Login} login
+ */
+export function saveLogin({ token, expiresAt, isPersistent }) {
+  /** @type {StoredLogin} */
+  const previous = JSON.parse(localStorage.getItem(LOGIN_KEY) ?? "{}");
+  if (previous.cookie) writeCookie(`${previous.cookie}=; Max-Age=0`);
+  sessionStorage.removeItem(TAB_TOKEN_KEY);
+
+  if (!token) {
+    localStorage.removeItem(LOGIN_KEY);
+  } else if (isPersistent) {
+    localStorage.setItem(LOGIN_KEY, JSON.stringify({ token, expiresAt }));
+  } else {
+    const bytes = [...new TextEncoder().encode(token)];
+    const pad = [...crypto.getRandomValues(new Uint8Array(bytes.length))];
+    // With a name of its own, a pad is never applied to another login, such as another hub's.
+    const cookie = `hubbub-${crypto.getRandomValues(new Uint32Array(1))[0]}`;
+    writeCookie(`${cookie}=${pad.join(".")}`);
+    // Reading waits for the write, which other tabs must see before they hear of the login.
+    readCookie(cookie);
+    localStorage.setItem(LOGIN_KEY, JSON.stringify({ cookie, masked: xor(bytes, pad), expiresAt }));
+  }
+}
+
+/**
+ * Calls `listener` when another tab changes the login.
+ * @param {() => void} listener
+ */
+export function onLoginSaved(listener) {
+  addEventListener("storage", ({ key }) => {
+    if (key === LOGIN_KEY) listener();
+  });
 }
 
 /** @returns {SavedDevice | null} */
@@ -96,11 +151,12 @@ export function onDeviceSaved(listener) {
 }
 
 /**
- * Deletes the snapshot and this tab's token.
+ * Deletes the snapshot and the login.
  * @param {Preferences} [preferences] The preferences to keep.
  */
 export function clearStorage(preferences) {
   localStorage.removeItem(SNAPSHOT_KEY);
+  saveLogin({});
   sessionStorage.clear();
   if (preferences) saveSnapshot({ preferences, session: {}, conversations: [], unsent: [] });
 }
@@ -117,3 +173,23 @@ export function takeEndReason() {
   sessionStorage.removeItem(END_REASON_KEY);
   return reason;
 }
+
+/** @param {string | undefined} name */
+function readCookie(name) {
+  const cookies = document.cookie.split("; ").map((cookie) => cookie.split("="));
+  return cookies.find(([key]) => key === name)?.[1];
+}
+
+/** @param {string} cookie */
+function writeCookie(cookie) {
+  const secure = location.protocol === "https:" ? "; Secure" : "";
+  // With `Strict`, some browsers hide it from a page that was opened from a webmail site.
+  // biome-ignore lint/suspicious/noDocumentCookie: The Cookie Store API needs HTTPS.
+  document.cookie = `${cookie}; Path=/; SameSite=Lax${secure}`;
+}
+
+/**
+ * @param {number[]} bytes
+ * @param {number[]} pad
+ */
+const xor = (bytes, pad) => bytes.map((byte, index) => byte ^ (pad[index] ?? 0));

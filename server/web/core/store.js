@@ -24,7 +24,7 @@ import { createChannelData } from "./controllers/channels.js";
 import { createDeliveryData } from "./controllers/delivery.js";
 import { Conversations, createConversation } from "./conversations.js";
 import { restoreConversations, serializeConversations } from "./saved-conversations.js";
-import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
+import { clearStorage, loadLogin, saveSnapshot } from "./storage.js";
 
 /**
  * @typedef {object} State
@@ -116,6 +116,7 @@ export class Store {
   constructor({ preferences, session, conversations }, connection) {
     this.#connection = connection;
     this.savedSession = session;
+    const { token, expiresAt } = loadLogin();
 
     /** @type {User} */
     const user = { name: session.name ?? "" };
@@ -129,7 +130,7 @@ export class Store {
       isAdmin: false,
       hasToken: false,
       hasPassword: true,
-      loginExpiresAt: session.expiresAt ?? null,
+      loginExpiresAt: expiresAt ?? null,
       serverAddresses: null,
       preferences,
       page: "conversation",
@@ -155,7 +156,7 @@ export class Store {
       delivery: createDeliveryData(),
       device: { contactId: null, obstacle: null, isBusy: false, status: null },
     };
-    this.credentials = { token: session.token ?? loadTabToken() };
+    this.credentials = { token };
   }
 
   /** The credentials for the next handshake. They are not part of `state`, which views can read. */

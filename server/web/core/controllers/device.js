@@ -52,11 +52,7 @@ export class DeviceController {
     this.#updateState();
     // The user may have changed the permission in the browser's settings.
     addEventListener("focus", () => this.#updateState());
-    onDeviceSaved(() => {
-      // Otherwise, this tab's next save would discard the login that the other tab has stored.
-      if (this.#saved) this.#controllers.session.stayLoggedIn();
-      this.#updateState();
-    });
+    onDeviceSaved(() => this.#updateState());
     this.#store.on("contactsLoaded", (contacts) => {
       const { contactId } = this.#store.state.device;
       if (contactId && !contacts.some(({ id }) => id === contactId)) this.renew();
@@ -80,7 +76,7 @@ export class DeviceController {
       // A subscription that another account has left behind must not serve both accounts.
       if (loadDevice() && !this.#saved) await this.#forget();
       await this.#register();
-      // A notification opens a new tab, which cannot read this tab's token.
+      // A notification may be opened after the browser has closed.
       this.#controllers.session.stayLoggedIn();
     });
   }

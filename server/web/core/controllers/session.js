@@ -1,7 +1,7 @@
 // The handshake, login and logout, and the user's own settings.
 //
-// Passwords are never stored. They are exchanged for a token, which the browser discards with the
-// tab unless the user chooses to stay logged in.
+// Passwords are never stored. They are exchanged for a token, which all tabs share. The browser
+// discards it when it closes, unless the user chooses to stay logged in.
 //
 // However a login ends, each tab deletes the saved data and reloads, which clears its memory.
 
@@ -16,7 +16,7 @@ import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { CLIENT_NAME } from "../names.js";
 import { pushedNotifications } from "../push.js";
-import { saveEndReason, saveTabToken, takeEndReason } from "../storage.js";
+import { loadLogin, onLoginSaved, saveEndReason, saveLogin, takeEndReason } from "../storage.js";
 
 /**
  * @typedef {object} SessionHooks
@@ -39,6 +39,8 @@ export class SessionController {
   #endReason = takeEndReason();
   /** Whether the hub has yet to accept the credentials that the user has entered. */
   #isLoggingIn = false;
+  /** Whether a password change has revoked the token, and the new one is on its way. */
+  #isReplacingToken = false;
   #wasOnline = false;
   #isEnding = false;
 
@@ -57,16 +59,19 @@ export class SessionController {
     this.#hooks = hooks;
   }
 
-  /** Watches for the ends of a login that the hub cannot report to this tab. */
+  /** Watches for the changes of the login that the hub cannot report to this tab. */
   start() {
     const { state, savedSession } = this.#store;
+    onLoginSaved(() => this.#adoptLogin());
     this.#tabs.onmessage = ({ data }) => {
+      const isAffected = state.hasToken
+        ? data.token === this.#store.credentials.token
+        : savedSession.owner;
       if (data.isLogout) this.#logOutTab();
-      // A tab with a token learns from the hub whether that token is affected.
-      else if (!state.hasToken && savedSession.owner) this.#end(data.reason);
+      else if (isAffected && !this.#isReplacingToken) this.#end(data.reason);
     };
     const checkExpiry = () => {
-      if ((savedSession.expiresAt ?? Infinity) <= Date.now()) this.#end("your login has expired");
+      if ((state.loginExpiresAt ?? Infinity) <= Date.now()) this.#end("your login has expired");
     };
     checkExpiry();
     setInterval(checkExpiry, EXPIRY_CHECK_INTERVAL_MS);
@@ -81,6 +86,7 @@ export class SessionController {
     const { state } = this.#store;
     state.error = this.#endReason || null;
     const { name, account, server, servers, needs_setup } = await this.#hello(request);
+    if (this.#isLoggingIn && state.hasToken) this.#saveLogin();
     this.#isLoggingIn = false;
     Object.assign(state.user, { account, server });
     state.serverAddresses = servers;
@@ -154,12 +160,7 @@ export class SessionController {
    */
   logIn(credentials, expiresAt) {
     this.#isLoggingIn = true;
-    this.#endReason = "";
-    this.#store.credentials = credentials;
-    this.#store.savedSession.name = undefined;
-    this.#setExpiry(expiresAt);
-    if (credentials.token) this.#saveToken(credentials.token);
-    this.#connection.connect();
+    this.#reconnect(credentials, expiresAt ?? null);
   }
 
   /**
@@ -177,10 +178,10 @@ export class SessionController {
     return this.#connection.request("token", { action: "create", of, label: "command line" });
   }
 
-  /** Keeps the current token after the tab closes. This does not extend the token's lifetime. */
+  /** Keeps the current token after the browser closes. This does not extend the token's lifetime. */
   stayLoggedIn() {
     this.#store.state.preferences.stayLoggedIn = true;
-    this.#saveToken(this.#store.credentials.token);
+    this.#saveLogin();
     this.#store.save();
   }
 
@@ -226,7 +227,10 @@ export class SessionController {
       throw error;
     });
     // Changing the password has revoked this session's token, so create a new one.
-    await this.#exchangePassword(request);
+    this.#isReplacingToken = true;
+    await this.#exchangePassword(request).finally(() => {
+      this.#isReplacingToken = false;
+    });
     this.#hooks.afterPasswordChange();
   }
 
@@ -241,6 +245,29 @@ export class SessionController {
   get #hasLogin() {
     const { state, savedSession } = this.#store;
     return state.hasToken && Boolean(savedSession.owner) && !this.#isLoggingIn;
+  }
+
+  /**
+   * @param {Credentials} credentials
+   * @param {number | null} expiresAt In Unix milliseconds.
+   */
+  #reconnect(credentials, expiresAt) {
+    this.#endReason = "";
+    this.#store.credentials = credentials;
+    this.#store.savedSession.name = undefined;
+    this.#store.state.loginExpiresAt = expiresAt;
+    this.#connection.connect();
+  }
+
+  /** Switches to the login that another tab has saved. Returns whether there is a new one. */
+  #adoptLogin() {
+    const { token, expiresAt = null, isPersistent = false } = loadLogin();
+    if (!token || this.#isEnding) return false;
+    this.#store.state.preferences.stayLoggedIn = isPersistent;
+    if (token === this.#store.credentials.token) return false;
+    this.#isLoggingIn = false;
+    this.#reconnect({ token }, expiresAt);
+    return true;
   }
 
   /** Deletes all saved data, revokes this tab's token and reloads the page. */
@@ -261,11 +288,12 @@ export class SessionController {
    * @param {string} reason
    */
   async #end(reason) {
-    if (this.#isEnding) return;
+    // Another tab may have replaced the token, as it does when it changes the password.
+    if (this.#isEnding || this.#adoptLogin()) return;
     this.#clear(this.#store.state.preferences);
     this.#connection.disconnect();
     saveEndReason(reason);
-    this.#tabs.postMessage({ reason });
+    this.#tabs.postMessage({ reason, token: this.#store.credentials.token });
     for (const notification of await pushedNotifications()) {
       if (!notification.data?.ackUrl) notification.close();
     }
@@ -308,8 +336,10 @@ export class SessionController {
         return hello();
       });
     } catch (error) {
-      if (hasCode(error, "not-allowed") && this.#hasLogin) this.#end(errorMessage(error));
-      if (hasCode(error, "not-allowed") && store.state.hasToken) this.#saveToken(undefined);
+      if (hasCode(error, "not-allowed") && store.state.hasToken && !this.#isLoggingIn) {
+        if (this.#hasLogin) this.#end(errorMessage(error));
+        else if (!this.#adoptLogin()) saveLogin({});
+      }
       if (!hasCode(error, DISCONNECTED)) this.promptLogin(errorMessage(error));
       throw error;
     }
@@ -351,22 +381,18 @@ export class SessionController {
       expires: `${days}d`,
     });
     this.#store.credentials = { token };
-    this.#setExpiry(Date.now() + days * DAY_MS);
-    this.#saveToken(token);
+    this.#store.state.loginExpiresAt = Date.now() + days * DAY_MS;
+    this.#saveLogin();
     // Otherwise this connection would outlive the revocation of the token.
     await request("login", { token });
   }
 
-  /** @param {number | undefined} expiresAt In Unix milliseconds. */
-  #setExpiry(expiresAt) {
-    this.#store.savedSession.expiresAt = expiresAt;
-    this.#store.state.loginExpiresAt = expiresAt ?? null;
-  }
-
-  /** @param {string | undefined} token */
-  #saveToken(token) {
-    const { stayLoggedIn } = this.#store.state.preferences;
-    this.#store.savedSession.token = stayLoggedIn ? token : undefined;
-    saveTabToken(stayLoggedIn ? undefined : token);
+  #saveLogin() {
+    const { credentials, state } = this.#store;
+    saveLogin({
+      token: credentials.token,
+      expiresAt: state.loginExpiresAt ?? undefined,
+      isPersistent: state.preferences.stayLoggedIn,
+    });
   }
 }
