@@ -13,6 +13,7 @@ const ACK_TIMEOUT_MS = 15_000;
 /** Matches the paths of the web client: the root, or one channel name. */
 const CLIENT_PATH = /^\/[^/]*$/;
 
+/** This page also hides the browser's warning about a certificate. Its link is not intercepted. */
 const OFFLINE_PAGE = `<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -23,6 +24,7 @@ const OFFLINE_PAGE = `<!doctype html>
 <body style="max-width: 26rem; margin: 25vh auto 0; padding: 0 1.5rem; font: 1rem/1.5 system-ui">
 <h1>The hub is unreachable</h1>
 <p>Check your connection. This page tries again every 10 seconds.</p>
+<p><a href="/v1/health">Test the address</a> to see the cause, such as an expired certificate.</p>
 </html>`;
 
 /** @param {unknown} value */

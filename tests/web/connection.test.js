@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { Connection } from "../../server/web/core/connection.js";
 
 test("a request reports the warning in its reply", async (t) => {
@@ -20,4 +21,55 @@ test("a request reports the warning in its reply", async (t) => {
     assert.equal(await connection.request("account", { action: "delete", name: "bob" }), reply);
   }
   assert.deepEqual(warnings, ["a route has stopped"]);
+});
+
+test("a cause is named once two attempts have failed alike, until a socket opens", async (t) => {
+  t.mock.timers.enable({ apis: ["setInterval", "setTimeout"] });
+  let socket;
+  Object.assign(globalThis, {
+    addEventListener() {},
+    document: new EventTarget(),
+    location: new URL("https://hub.example.org"),
+    WebSocket: class {
+      constructor() {
+        socket = this;
+      }
+      close() {}
+    },
+  });
+  const navigator = { onLine: true };
+  Object.defineProperty(globalThis, "navigator", { value: navigator });
+  const connection = new Connection("", {
+    async handshake() {},
+    onReady() {},
+    onStatusChange() {},
+  });
+  const fetch = t.mock.method(globalThis, "fetch");
+  const failAttempt = async () => {
+    connection.connect();
+    socket.onclose();
+    await setImmediate();
+    return connection.status.failure;
+  };
+
+  const answer = (status, body) => async () => ({ status, json: async () => JSON.parse(body) });
+  const refuse = (http, error) => answer(http, JSON.stringify({ http, error }));
+  const noAnswer = () => Promise.reject(new TypeError());
+  for (const [respond, expected, onLine = true] of [
+    [answer(200, '{"pong":true}'), /proxy .* does not forward WebSockets.*Upgrade/],
+    [answer(502, "<html>"), /hub is down, or its proxy/],
+    [refuse(421, "unrecognized host"), /--base-url https:\/\/hub.example.org$/],
+    [refuse(403, "you are banned"), /refuses the connection: you are banned/],
+    [answer(200, "<html>"), /in place of the hub/],
+    [noAnswer, /down or unreachable.*certificate/],
+    [noAnswer, /not connected to a network/, false],
+  ]) {
+    navigator.onLine = onLine;
+    fetch.mock.mockImplementation(respond);
+    assert.equal(await failAttempt(), null);
+    assert.match(await failAttempt(), expected);
+  }
+  connection.connect();
+  socket.onopen();
+  assert.equal(connection.status.failure, null);
 });

@@ -5,11 +5,14 @@
 
 /** @import { Commands, ErrorBody, HubEvent, Op, Reply, Request } from "./protocol.js" */
 
+import { diagnoseConnection } from "./http.js";
+
 /**
  * @typedef {object} ConnectionStatus
  * @property {boolean} isOnline Whether the handshake has completed.
  * @property {number | null} lostAt When the connection was lost, in Unix milliseconds.
  * @property {number | null} retryAt When the next connection attempt is due, in Unix milliseconds.
+ * @property {string | null} failure Why connection attempts fail, once two have failed alike.
  * @property {number | null} latencyMs The round-trip time of the last ping.
  */
 /**
@@ -77,7 +80,7 @@ export const hasCode = (error, code) => error instanceof ProtocolError && error.
 
 export class Connection {
   /** @type {ConnectionStatus} */
-  status = { isOnline: false, lostAt: null, retryAt: null, latencyMs: null };
+  status = { isOnline: false, lostAt: null, retryAt: null, failure: null, latencyMs: null };
 
   #url;
   #handlers;
@@ -85,6 +88,11 @@ export class Connection {
   #socket = null;
   #lastReceivedAt = 0;
   #failedAttempts = 0;
+  /** Whether the latest socket has opened. */
+  #hasOpened = false;
+  #isDiagnosing = false;
+  /** @type {string | null} */
+  #lastDiagnosis = null;
   #reconnectTimer = 0;
   #nextId = 1;
   /** @type {Map<number, PendingCommand>} By command ID, in submission order. */
@@ -117,6 +125,7 @@ export class Connection {
 
     const socket = new WebSocket(this.#url);
     this.#socket = socket;
+    this.#hasOpened = false;
     socket.onopen = () => this.#onOpen(socket);
     socket.onmessage = ({ data }) => {
       if (socket === this.#socket) this.#onMessage(data);
@@ -257,6 +266,10 @@ export class Connection {
 
   /** @param {WebSocket} socket */
   async #onOpen(socket) {
+    this.#hasOpened = true;
+    this.#lastDiagnosis = null;
+    this.status.failure = null;
+    this.#handlers.onStatusChange();
     try {
       await this.#handlers.handshake((op, args) =>
         this.#castResult(op, this.#submit({ op, args: args ?? {} })),
@@ -301,6 +314,18 @@ export class Connection {
     this.status.lostAt ??= Date.now();
     this.status.retryAt = Date.now() + delay;
     this.#reconnectTimer = setTimeout(() => this.connect(), delay);
+    this.#handlers.onStatusChange();
+    if (!this.#hasOpened && !this.#isDiagnosing) this.#diagnose();
+  }
+
+  async #diagnose() {
+    this.#isDiagnosing = true;
+    const diagnosis = await diagnoseConnection();
+    this.#isDiagnosing = false;
+    if (this.#hasOpened) return;
+    // One result proves little: the hub may have started between the attempt and the diagnosis.
+    this.status.failure = diagnosis === this.#lastDiagnosis ? diagnosis : null;
+    this.#lastDiagnosis = diagnosis;
     this.#handlers.onStatusChange();
   }
 

@@ -2,6 +2,8 @@
 
 /** @import { NewToken, SignupArgs, TokenArgs } from "./protocol.js" */
 
+const DIAGNOSIS_TIMEOUT_MS = 10_000;
+
 /** An error response from the hub. */
 export class HttpError extends Error {
   /**
@@ -30,6 +32,44 @@ export async function requestJson(path, args) {
   const reply = await response.json().catch(() => ({}));
   if (response.ok) return reply;
   throw new HttpError(response.status, reply.error ?? `HTTP status ${response.status}`);
+}
+
+/** Returns why a WebSocket has failed to open. Browsers do not say, so this asks over HTTP. */
+export async function diagnoseConnection() {
+  // Like a WebSocket and unlike a GET, a POST has an `Origin`, which the hub checks.
+  const response = await fetch("/v1/ping", {
+    method: "POST",
+    redirect: "manual",
+    signal: AbortSignal.timeout(DIAGNOSIS_TIMEOUT_MS),
+  }).catch(() => null);
+  const isHttps = location.protocol === "https:";
+  if (!response) {
+    if (!navigator.onLine) return "This device is not connected to a network.";
+    // Browsers hide certificate errors from scripts.
+    const certificate = isHttps ? ", or the browser does not accept its certificate" : "";
+    return `The hub is down or unreachable${certificate}.`;
+  }
+
+  const { status } = response;
+  /** @type {{ pong?: boolean, http?: number, error?: string } | null} */
+  const reply = await response.json().catch(() => null);
+  if (reply?.pong) {
+    // Safari does not apply an exception for a certificate to WebSockets.
+    const isSafari = isHttps && navigator.vendor?.startsWith("Apple");
+    return (
+      "The hub is running, but a proxy in front of it does not forward WebSockets. For nginx, add: " +
+      "proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; " +
+      "proxy_set_header Connection upgrade;" +
+      (isSafari ? " If there is no proxy, Safari does not trust the hub's certificate." : "")
+    );
+  }
+  if (reply?.http === status) {
+    const isWrongAddress = status === 421 || reply.error?.includes("--allow-origin");
+    if (!isWrongAddress) return `The hub refuses the connection: ${reply.error}.`;
+    return `The hub does not know this address. Start it with --base-url ${location.origin}`;
+  }
+  if (status >= 500) return `The hub is down, or its proxy cannot reach it (status ${status}).`;
+  return "A proxy or the network answers in place of the hub. It may want you to log in.";
 }
 
 /**

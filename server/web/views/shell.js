@@ -138,6 +138,7 @@ export class Shell {
     this.#renderHeader();
     this.#renderTitle();
     this.#renderBanner();
+    this.#renderConnectionFailure();
     if (showsConversation(this.#state.page)) this.messageList.render();
   }
 
@@ -186,6 +187,13 @@ export class Shell {
     const label = $(".banner span");
     $(".banner").hidden = !text;
     if (text && label.textContent !== text) label.textContent = text;
+  }
+
+  /** Its link opens a plain page of the hub, where the browser reveals errors that scripts cannot see. */
+  #renderConnectionFailure() {
+    const { failure } = this.#state.connection;
+    $("#connection-failure").hidden = !failure;
+    morph($("#connection-failure p"), toNodes([failure]));
   }
 
   #offlineText() {

@@ -246,3 +246,14 @@ fn server_closes_websocket_with_close_frame() {
             .ends_with(b"\x88\x0a\x03\xe9draining")
     );
 }
+
+#[test]
+fn handshake_without_upgrade_header_blames_the_proxy() {
+    let hub = Hub::start();
+    for request_line in ["GET /v1/connect", "GET /ops/ws"] {
+        let response = hub.http(request_line, &HANDSHAKE[2..], "");
+        assert_eq!(response.code(), 40016);
+        assert!(response.body.contains("a proxy does not forward"));
+        assert!(!hub.http(request_line, &[], "").body.contains("proxy"));
+    }
+}

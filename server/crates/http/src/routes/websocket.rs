@@ -8,19 +8,26 @@ use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use hubbub_core::{Caller, Server};
 use hubbub_hub::quota::{QuotaLease, memory};
-use hubbub_hub::{Client, CloseReason, Format, TurnContext};
+use hubbub_hub::{Client, CloseReason, Format, LogLimit, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::websocket::{Close, WsDecoded, WsDecoder, push_pong, push_text};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{Encoding, Outgoing};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hyper::{StatusCode, header};
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 use tungstenite::handshake::derive_accept_key;
 
 /// The maximum number of input bytes to decode before executing the decoded commands. It matches
 /// the read size of a plain connection.
 const MAX_BATCH_BYTES: usize = 64 << 10;
+
+const UPGRADE_DROPPED: &str = "a proxy does not forward WebSockets; it must use HTTP/1.1 and pass \
+    on the Upgrade and Connection headers";
+
+static LOG_LIMIT: LazyLock<Mutex<LogLimit>> = LazyLock::new(Mutex::default);
 
 macro_rules! json_format {
     (has_ids: $has_ids:literal, with_ids: $with_ids:expr) => {
@@ -66,6 +73,13 @@ pub(crate) fn handshake_response(
     let is_handshake = request.is_websocket_upgrade() && !request.is_head && !request.is_http_10;
     let key = match request.header("sec-websocket-key") {
         Some(key) if is_handshake => key,
+        // Proxies forward this header, but drop the hop-by-hop `Upgrade` unless told otherwise.
+        Some(_) if !request.is_head => {
+            if let Some(suppressed) = LOG_LIMIT.lock().try_acquire(clock::now()) {
+                log::warn!(suppressed; "{UPGRADE_DROPPED}");
+            }
+            return Err(HttpError::new(40016, UPGRADE_DROPPED));
+        }
         _ => {
             let message = "this endpoint requires a WebSocket handshake";
             return Err(HttpError::new(40016, message));
