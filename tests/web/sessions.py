@@ -1,4 +1,4 @@
-"""Tests loading, login, logout and token revocation in the web client.
+"""Tests loading, login, logout, token revocation and unattended tabs in the web client.
 
 Usage: python3 sessions.py http://127.0.0.1:7411 OPERATOR_TOKEN
 
@@ -7,12 +7,14 @@ The hub must start without accounts. The prerequisites are those of browser.py.
 
 import json
 import os
+import re
 import shutil
 import sys
 import urllib.request
 import uuid
 
 from playwright.sync_api import expect, sync_playwright
+from support import PHONE
 
 HUB, OPERATOR_TOKEN = sys.argv[1:]
 
@@ -180,7 +182,7 @@ def tabs_share_a_login_until_the_browser_closes(page, _):
         tab.goto(f"{HUB}/?alerts" if tab is waiting else f"{HUB}/ops")
         expect(tab.locator(".login")).to_be_visible()
     log_in(first, "battery-stäple")
-    expect(waiting.get_by_role("heading", name="Alerts", exact=True)).to_be_visible()
+    expect(waiting.get_by_role("heading", name="Alerts", level=1)).to_be_visible()
     assert "tk_" not in first.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie])")
 
     # A mistake in one tab does not end the login of the others.
@@ -200,6 +202,50 @@ def tabs_share_a_login_until_the_browser_closes(page, _):
     opened.value.reload()
     expect(opened.value.locator(".login")).to_be_visible()
     context.close()
+
+
+def news_waits_for_a_person(page, _):
+    def unread():
+        return command("conversations", ann, channel="ops")["conversations"][0]["unread"]
+
+    ann = command("token", action="create", of="ann")["token"]
+    command("conversation", ann, action="add", channel="db")
+    context = page.context.browser.new_context(viewport=PHONE)
+    context.clock.install()
+    phone = context.new_page()
+    phone.goto(f"{HUB}/ops")
+    log_in(phone, "battery-stäple")
+    back = phone.locator("#conversation .back")
+    expect(back).to_have_text("Conversations")
+
+    context.clock.fast_forward("00:31")
+    command("publish", channel="ops", data="@ann the shop is down")
+    expect(phone).to_have_title(re.compile(r"^\(1\) "))
+    command("alert", action="open", channel="db", text="disk full")
+    expect(back).to_contain_text("1 unread1 unacknowledged")
+    expect(back.get_by_role("img", name="Alerts")).to_be_visible()
+    assert unread() == 1
+
+    phone.mouse.move(100, 200)
+    expect(phone.locator(".log .divider.new + .message")).to_contain_text("the shop is down")
+    while unread():
+        phone.wait_for_timeout(50)
+    context.close()
+
+
+def connection_failure_is_explained(_, page):
+    page.goto(f"{HUB}/?alerts")
+    expect(page.locator(".session .online")).to_be_attached()
+    page.evaluate("goOffline()")
+    failure = page.locator("#connection-failure")
+    expect(failure).to_contain_text("does not forward WebSockets")
+
+    # The hub's answer if a proxy has replaced the Host header.
+    page.route("**/v1/ping", lambda route: route.fulfill(response=route.fetch(headers={"Origin": "https://hub.example.org"})))
+    page.evaluate("setInterval(() => dispatchEvent(new Event('online')), 200)")  # skips the backoff
+    expect(failure).to_contain_text(f"--base-url {HUB}")
+    page.unroute_all(behavior="ignoreErrors")
+    page.close()
 
 
 def every_end_of_a_login_clears_all_tabs(page, _):
@@ -259,6 +305,8 @@ with sync_playwright() as playwright:
         token_created_with_password_survives_logout,
         queue_is_sent_only_by_its_author,
         tabs_share_a_login_until_the_browser_closes,
+        connection_failure_is_explained,
+        news_waits_for_a_person,
         every_end_of_a_login_clears_all_tabs,
     ):
         step(*pages)

@@ -108,7 +108,7 @@ fn web_client_handles_login_and_revocation() {
     let hub = Hub::start();
     let mut chromium = browser_script(&script("../web/sessions.py"));
     chromium.args([url(&hub, ""), hub.token()]);
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 14);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 16);
 }
 
 #[test]
