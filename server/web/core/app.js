@@ -35,7 +35,7 @@ import { Store } from "./store.js";
  * @property {Pick<SsoController, "findProvider" | "start">} sso
  * @property {Pick<NavigationController,
  *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "openMessage" | "leave"
- *   | "toggleExpanded" | "markSeen" | "markAllRead">} navigation
+ *   | "toggleExpanded" | "markSeen" | "markAllRead" | "resume">} navigation
  * @property {Pick<HistoryController, "open" | "showLatest" | "loadPage">} history
  * @property {Pick<SearchController, "find" | "loadOlder">} search
  * @property {Pick<SyncController, "setNotify" | "toggleMute">} sync

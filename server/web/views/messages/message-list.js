@@ -65,6 +65,7 @@ export class MessageList {
   #emptyStateCache;
   /** @type {WeakSet<object>} The items that the user has expanded or collapsed individually. */
   #toggledItems = new WeakSet();
+  #wasCovered = false;
 
   /**
    * @param {ViewContext} context
@@ -125,6 +126,9 @@ export class MessageList {
 
   render() {
     this.#renderWindow();
+    const isCovered = !this.#isVisible || Boolean(this.#state.search);
+    if (this.#wasCovered && !isCovered) this.#actions.navigation.resume();
+    this.#wasCovered = isCovered;
     if (!this.#isVisible || this.#state.isPositioning) return;
     const target = this.#target;
     this.#target = undefined;
