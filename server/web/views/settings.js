@@ -19,6 +19,10 @@ const THEMES = [
   { value: "dark", label: "Dark" },
 ];
 
+/** Phones and tablets show notifications only through push. */
+const canNotifyFromPage = () =>
+  "Notification" in window && !matchMedia("(pointer: coarse)").matches;
+
 export class SettingsDialog {
   #state;
   #session;
@@ -95,7 +99,7 @@ export class SettingsDialog {
       error,
       el("label", { for: "theme" }, "Theme"),
       this.#renderThemeSelect(),
-      ...("Notification" in window ? this.#renderNotifyOption(error) : []),
+      ...(canNotifyFromPage() ? this.#renderNotifyOption(error) : []),
       el("span", { class: "device-label" }, "Push"),
       this.#device.element,
       el("span", {}, "Account"),
@@ -153,7 +157,7 @@ export class SettingsDialog {
     };
     return [
       el("label", { for: "notify" }, "Notifications"),
-      el("label", { class: "row" }, checkbox, "Mentions, direct messages and high priority"),
+      el("label", { class: "row" }, checkbox, "Mentions and alerts, while Hubbub is open"),
     ];
   }
 
