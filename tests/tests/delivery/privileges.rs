@@ -153,7 +153,7 @@ fn forged_hop_count_suppresses_neither_page_nor_follow_up() {
 fn channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit(storage: &Storage) {
     let mut f = Fixture::with_accounts(storage.hub());
     let mut eve = f.account("eve", "role=member");
-    f.run("create ops");
+    f.run("create ops keep=none");
     eve.call("alert open ops fire").ok();
     eve.call("create notes keep=forever").ok();
     eve.call("create ruled keep=forever").ok();
