@@ -251,7 +251,7 @@ test("the alerts that came with a page outlast it until none is open", async (t)
   t.after(() => delete globalThis.document);
   const alerts = [1, 2, 3].map((id) => ({ id, state: id === 1 ? "acked" : "open" }));
   const delivery = { ...createDeliveryData(), pages: [{ alert_id: 1, more: 2 }] };
-  const state = { delivery, connection: { isOnline: true }, user: {} };
+  const state = { delivery, connection: { isOnline: true }, user: {}, query: {} };
   const controller = new DeliveryController(
     { state, on() {}, emit() {} },
     { request: async () => ({ alerts }) },
@@ -268,7 +268,12 @@ test("coverage is polled often only on the On call page", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
   globalThis.document = { hidden: false };
   t.after(() => delete globalThis.document);
-  const state = { delivery: createDeliveryData(), connection: { isOnline: true }, user: {} };
+  const state = {
+    delivery: createDeliveryData(),
+    connection: { isOnline: true },
+    user: {},
+    query: {},
+  };
   const request = t.mock.fn(async () => ({ alerts: [] }));
   const controller = new DeliveryController({ state, on() {}, emit() {} }, { request });
   const countAfterPoll = async (page, seconds) => {

@@ -23,6 +23,8 @@ const STORED = {
     showMembers: false,
     stayLoggedIn: true,
     lastAccount: "ann",
+    hidesSetup: true,
+    skipsMail: true,
   },
   session: { name: "ann", currentKey: "ops" },
   conversations: [
