@@ -63,7 +63,7 @@ fn assert_permissions(rows: &[Row]) {
             };
             attempt
                 .admin
-                .call(&format!("create {}", attempt.channel()))
+                .call(&format!("create {} keep=none", attempt.channel()))
                 .ok();
             assert_eq!(
                 run(&mut attempt),
