@@ -16,6 +16,8 @@ const PEER_PORT: u16 = 7412;
 const SECRET: &str = "a secret for a network of tests";
 /// A /24 of the range that RFC 2544 reserves for tests.
 const SUBNET: &str = "198.18.0";
+/// Outside all reserved ranges. The namespaces have no route to its real owner.
+const PUBLIC_ADDRESS: &str = "11.0.0.1";
 const BRIDGE: &str = "br0";
 
 /// Network namespaces connected by a bridge. Removed on drop.
@@ -109,6 +111,13 @@ impl Network {
             "ip netns exec {} nft list ruleset",
             self.namespaces[0]
         ))
+    }
+
+    /// Gives the creating thread's namespace an address that counts as public, and returns it.
+    pub fn add_public_address(&self) -> &'static str {
+        run(&format!("ip addr add {PUBLIC_ADDRESS}/32 dev {BRIDGE}"))
+            .expect("failed to add an address");
+        PUBLIC_ADDRESS
     }
 
     /// Starts one server per namespace, each with `--join` for all its peers.

@@ -2,7 +2,8 @@
 //! machine.
 
 use super::{PYTHON_ARGS, hub_with_accounts, program, script, url};
-use hubbub_tests::{Encoding, Hub, Program, hub, wait};
+use hubbub_tests::pebble::Pebble;
+use hubbub_tests::{Encoding, Hub, Network, Program, hub, wait};
 use std::path::Path;
 use std::process::Command;
 
@@ -170,6 +171,43 @@ fn invited_colleague_signs_up_and_every_view_is_accessible() {
         .args([url(&hub, ""), hub.token()])
         .arg(axe.get_program());
     assert_eq!(collect_lines(Program::start(chromium)).len(), 8);
+}
+
+#[test]
+fn new_public_hub_pages_an_invited_member_without_a_shell() {
+    wait::allow_long_operations();
+    // A member's device must have a push service with HTTPS and a public address.
+    let network = Network::new(1);
+    let push_address = network.add_public_address();
+    let pebble = Pebble::start();
+    let dir = tempfile::tempdir().unwrap();
+    let [certificate, key, roots] =
+        ["push.pem", "push.key", "roots.pem"].map(|it| dir.path().join(it));
+    let generated = rcgen::generate_simple_self_signed([push_address.to_owned()]).unwrap();
+    let pebble_pem = std::fs::read_to_string(pebble.api_certificate()).unwrap();
+    std::fs::write(&certificate, generated.cert.pem()).unwrap();
+    std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
+    std::fs::write(&roots, generated.cert.pem() + &pebble_pem).unwrap();
+
+    let hub = pebble
+        .hub(hub::builder())
+        .env("SSL_CERT_FILE", roots.to_str().unwrap())
+        .start();
+    hub.wait_for_log("installed the certificate");
+    hub.wait_for_log("create the first admin at");
+    let log = hub.log();
+    let link = log
+        .split([' ', '"'])
+        .find(|word| word.contains("/?invite#"));
+
+    let mut chromium = browser_script(&script("../web/first_visit.py"));
+    chromium
+        .arg(link.unwrap())
+        .arg(pebble.root())
+        .arg(push_address)
+        .args([certificate, key])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 6);
 }
 
 #[test]

@@ -1,0 +1,240 @@
+"""Follows a new hub from its set-up link to a page that an invited member acknowledges on a phone.
+
+Usage: python3 first_visit.py SETUP_LINK HUB_ROOT_CERTIFICATE PUSH_ADDRESS PUSH_CERTIFICATE PUSH_KEY PATH_OF_AXE_MIN_JS
+                              [SCREENSHOT_DIRECTORY]
+
+The script has no token, and does only what people can do in a browser. It stands in for a mail relay and, at the public
+PUSH_ADDRESS, for a push service. The hub must listen on 127.0.0.1. The other prerequisites are those of browser.py.
+"""
+
+import base64
+import hashlib
+import http.server
+import json
+import os
+import queue
+import re
+import shutil
+import socket
+import ssl
+import sys
+import threading
+import time
+import urllib.parse
+
+import http_ece
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from playwright.sync_api import expect, sync_playwright
+from support import (
+    DESKTOP,
+    PHONE,
+    PUSH_KEYS,
+    PUSH_PRIVATE_KEY,
+    MailRelay,
+    auditor,
+    click,
+    fake_push_subscription,
+    go_to,
+    mails,
+    pick,
+    serve,
+)
+
+SETUP_LINK, HUB_ROOT, PUSH_ADDRESS, PUSH_CERTIFICATE, PUSH_KEY = sys.argv[1:6]
+HUB = SETUP_LINK.partition("/?")[0]
+ADDRESS = urllib.parse.urlsplit(HUB)
+audit = auditor(*sys.argv[6:])
+pushes = {"/ann": queue.Queue(), "/bob": queue.Queue()}
+
+
+def decode(text):
+    return base64.urlsafe_b64decode(text + "==")
+
+
+class PushService(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        key = ec.derive_private_key(int.from_bytes(decode(PUSH_PRIVATE_KEY), "big"), ec.SECP256R1())
+        pushes[self.path].put(http_ece.decrypt(body, private_key=key, auth_secret=decode(PUSH_KEYS["auth"])).decode())
+        self.send_response(201)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+def start_push_service():
+    server = http.server.ThreadingHTTPServer((PUSH_ADDRESS, 0), PushService)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(PUSH_CERTIFICATE, PUSH_KEY)
+    server.socket = tls.wrap_socket(server.socket, server_side=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return f"https://{PUSH_ADDRESS}:{server.server_port}"
+
+
+def verified_key_digest():
+    """Verifies the hub's certificate against its root, and returns the digest with which Chromium trusts just that key."""
+    tls = ssl.create_default_context(cafile=HUB_ROOT)
+    with tls.wrap_socket(socket.create_connection(("127.0.0.1", ADDRESS.port)), server_hostname=ADDRESS.hostname) as connection:
+        key = x509.load_der_x509_certificate(connection.getpeercert(binary_form=True)).public_key()
+    return base64.b64encode(hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()).decode()
+
+
+def step(page, title):
+    return page.locator(".checklist > li", has=page.get_by_role("heading", name=title))
+
+
+def expect_done(page, title, is_done=True):
+    expect(step(page, title)).to_have_class("line done" if is_done else "line")
+
+
+def sign_up(page, display_name, button):
+    form = page.locator(".signup")
+    form.get_by_label("Display name").fill(display_name)
+    form.get_by_label("Password").fill("correct-horse")
+    click(form, button)
+
+
+def notify_this_device(page, path):
+    expect_done(page, "Notify this device", False)
+    click(page, "Notify this device")
+    expect_done(page, "Notify this device")
+    assert json.loads(pushes[path].get(timeout=30))["notification"]["title"]
+
+
+def stranger_is_told_how_to_begin(ann, bob):
+    bob.goto(HUB)
+    bob.get_by_label("Set-up code").fill("setup_guessed")
+    sign_up(bob, "Eve", "Create admin")
+    expect(bob.locator(".signup").get_by_role("alert")).to_contain_text("not the hub's set-up code")
+    assert bob.evaluate("fetch('/general', { method: 'POST', body: 'hi', credentials: 'omit' }).then(({ status }) => status)") in (401, 403)
+
+
+def link_creates_admin_once(ann, bob):
+    ann.goto(SETUP_LINK)
+    expect(ann.get_by_label("Set-up code")).to_have_value(SETUP_LINK.partition("#")[2])
+    audit(ann, "first-admin")
+    sign_up(ann, "Ann Lee", "Create admin")
+    expect(ann.get_by_role("heading", name="Your hub is running, Ann Lee")).to_be_visible()
+    expect(ann.locator("#delivery .topic")).to_have_text("0 of 5 done")
+    bob.goto(SETUP_LINK)
+    expect(bob.get_by_role("heading", name="This set-up link is not valid")).to_be_visible()
+
+
+def admin_sets_up_device_and_mail(ann, bob):
+    notify_this_device(ann, "/ann")
+    audit(ann, "checklist")
+    ann.get_by_label("SMTP server").fill(serve(MailRelay))
+    ann.get_by_label("Security").select_option("None, port 25")
+    ann.get_by_label("Send from").fill("hub@example.org")
+    ann.get_by_label("Your address, for the test").fill("ann@example.org")
+    click(ann, "Save and send a test")
+    expect_done(ann, "Set up mail")
+    assert mails.get(timeout=30)
+
+
+def invited_member_turns_on_notifications(ann, bob):
+    click(ann, "Create link")
+    link = step(ann, "Invite the team").locator("code").inner_text()
+    expect_done(ann, "Invite the team", False)
+    bob.goto(link)
+    expect(bob.get_by_role("heading", name="Welcome")).to_be_visible()
+    sign_up(bob, "Bob Okafor", "Create account")
+    notify_this_device(bob, "/bob")
+    audit(bob, "welcome")
+    click(bob, "Continue")
+    expect(bob.get_by_label("Message to general")).to_be_visible()
+    expect_done(ann, "Invite the team")
+    expect(step(ann, "Invite the team")).to_contain_text("Used 1 of 10 times")
+
+
+def monitor_and_message_count_once_they_arrive(ann, bob):
+    ann.get_by_role("link", name="New monitor").click()
+    ann.get_by_role("textbox", name="Channel").fill("backups")
+    click(ann, "Add monitor")
+    ping_url = ann.locator(".monitor .copy code").first.inner_text()
+    go_to(ann, "Set-up")
+    expect(step(ann, "Add a first monitor")).to_contain_text("Waiting for the first ping")
+    ann.evaluate("(url) => fetch(url)", ping_url)
+    expect_done(ann, "Add a first monitor")
+
+    click(ann, "Show a command")
+    command = step(ann, "Send a first message").locator("code").inner_text()
+    expect_done(ann, "Send a first message", False)
+    audit(ann, "checklist-waiting")
+    request = re.fullmatch(r'curl -H "Authorization: (.+)" -d "(.+)" (\S+)', command).groups()
+    ann.evaluate("([authorization, body, url]) => fetch(url, { method: 'POST', body, headers: { authorization } })", request)
+    expect(ann.locator("#delivery .topic")).to_have_text("5 of 5 done")
+    expect(ann.locator(".page-links")).not_to_contain_text("Set-up")
+
+
+def member_acknowledges_page_in_notification(ann, bob):
+    go_to(ann, "On call")
+    ann.get_by_role("link", name="New policy").click()
+    ann.get_by_role("textbox", name="Name").fill("team")
+    pick(ann, "Channels", "general")
+    pick(ann, "Who step 1 pages", "Bob")
+    click(ann, "Save policy")
+    expect(ann.get_by_role("link", name="Edit policy team")).to_be_visible()
+
+    devtools, registrations, shown = bob.context.new_cdp_session(bob), [], []
+    devtools.on("ServiceWorker.workerRegistrationUpdated", lambda event: registrations.extend(event["registrations"]))
+    devtools.on("BackgroundService.backgroundServiceEventReceived", shown.append)
+    devtools.send("ServiceWorker.enable")
+    devtools.send("BackgroundService.startObserving", {"service": "notifications"})
+    devtools.send("BackgroundService.setRecording", {"service": "notifications", "shouldRecord": True})
+    bob.goto("about:blank")
+
+    ann.goto(f"{HUB}/?setup")
+    click(ann, "Send a test page")
+    step(ann, "Send a first message").get_by_role("link", name="Alerts").click()
+    push = pushes["/bob"].get(timeout=30)
+    assert "This is a test page" in push, push
+    devtools.send("ServiceWorker.deliverPushMessage", {"origin": HUB, "registrationId": registrations[0]["registrationId"], "data": push})
+    deadline = time.monotonic() + 30
+    while not shown:
+        assert time.monotonic() < deadline, "the notification was not displayed"
+        bob.wait_for_timeout(10)
+
+    # A headless browser has no notification to tap, so the test raises the event of its button.
+    bob.context.service_workers[0].evaluate("""async () => {
+      const [notification] = await registration.getNotifications();
+      const { action } = notification.actions.find(({ title }) => title === "Acknowledge");
+      const event = new NotificationEvent("notificationclick", { notification, action });
+      await new Promise((waitUntil) => dispatchEvent(Object.assign(event, { waitUntil })));
+    }""")
+    expect(ann.locator("#delivery")).to_contain_text(re.compile("Acknowledged.* by (bob|Bob Okafor)"))
+
+
+push_service = start_push_service()
+expect.set_options(timeout=30_000)
+with sync_playwright() as playwright:
+    browser = playwright.chromium.launch(
+        executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"),
+        args=[
+            "--no-sandbox",
+            "--no-proxy-server",
+            f"--host-resolver-rules=MAP {ADDRESS.hostname} 127.0.0.1",
+            f"--ignore-certificate-errors-spki-list={verified_key_digest()}",
+        ],
+    )
+    errors, pages = [], []
+    for path, viewport in (("/ann", DESKTOP), ("/bob", PHONE)):
+        context = browser.new_context(viewport=viewport, permissions=["notifications"])
+        context.on("weberror", lambda error: errors.append(error.error))
+        fake_push_subscription(context, push_service + path)
+        pages.append(context.new_page())
+    for run in (
+        stranger_is_told_how_to_begin,
+        link_creates_admin_once,
+        admin_sets_up_device_and_mail,
+        invited_member_turns_on_notifications,
+        monitor_and_message_count_once_they_arrive,
+        member_acknowledges_page_in_notification,
+    ):
+        run(*pages)
+        assert not errors, errors
+        print("ok", run.__name__)
