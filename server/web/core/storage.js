@@ -88,7 +88,8 @@ export function loadLogin() {
   if (!masked) return { token, expiresAt, isPersistent: true };
 
   const pad = readCookie(cookie)?.split(".").map(Number);
-  return { token: pad && new TextDecoder().decode(Uint8Array.from(xor(masked, pad))), expiresAt };
+  if (!pad) return {};
+  return { token: new TextDecoder().decode(Uint8Array.from(xor(masked, pad))), expiresAt };
 }
 
 /**

@@ -39,7 +39,7 @@ export class SessionController {
   #endReason = takeEndReason();
   /** Whether the hub has yet to accept the credentials that the user has entered. */
   #isLoggingIn = false;
-  /** Whether a password change has revoked the token, and the new one is on its way. */
+  /** Whether a password change is revoking the token, and the new one is on its way. */
   #isReplacingToken = false;
   #wasOnline = false;
   #isEnding = false;
@@ -67,7 +67,7 @@ export class SessionController {
       const isAffected = state.hasToken
         ? data.token === this.#store.credentials.token
         : savedSession.owner;
-      if (data.isLogout) this.#logOutTab();
+      if (data.isLogout) this.#followLogOut();
       else if (isAffected && !this.#isReplacingToken) this.#end(data.reason);
     };
     const checkExpiry = () => {
@@ -185,10 +185,17 @@ export class SessionController {
     this.#store.save();
   }
 
-  /** Logs out all tabs of this browser. */
-  logOut() {
+  /** Deletes all saved data, revokes the token and reloads all tabs of this browser. */
+  async logOut() {
+    const { token } = this.#store.credentials;
     this.#tabs.postMessage({ isLogout: true });
-    return this.#logOutTab();
+    this.#clear();
+    await this.#hooks.beforeLogOut();
+    if (token)
+      await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
+    this.#connection.disconnect();
+    for (const notification of await pushedNotifications()) notification.close();
+    location.replace("/");
   }
 
   /**
@@ -221,16 +228,18 @@ export class SessionController {
     await request("login", { name, password: currentPassword }).catch((error) => {
       throw hasCode(error, "not-allowed") ? new Error("The current password is incorrect.") : error;
     });
-    await request("password", { password: newPassword }).catch((error) => {
-      // Reconnect, so that the session is authenticated with its token again.
-      this.#connection.connect();
-      throw error;
-    });
-    // Changing the password has revoked this session's token, so create a new one.
+    // The change revokes the token, which other tabs may report before the reply arrives.
     this.#isReplacingToken = true;
-    await this.#exchangePassword(request).finally(() => {
+    try {
+      await request("password", { password: newPassword }).catch((error) => {
+        // Reconnect, so that the session is authenticated with its token again.
+        this.#connection.connect();
+        throw error;
+      });
+      await this.#exchangePassword(request);
+    } finally {
       this.#isReplacingToken = false;
-    });
+    }
     this.#hooks.afterPasswordChange();
   }
 
@@ -270,15 +279,10 @@ export class SessionController {
     return true;
   }
 
-  /** Deletes all saved data, revokes this tab's token and reloads the page. */
-  async #logOutTab() {
-    const { token } = this.#store.credentials;
+  /** Clears this tab, because another one is logging out. */
+  #followLogOut() {
     this.#clear();
-    await this.#hooks.beforeLogOut();
-    if (token)
-      await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
     this.#connection.disconnect();
-    for (const notification of await pushedNotifications()) notification.close();
     location.replace("/");
   }
 
