@@ -22,6 +22,10 @@ impl Resolver {
         if !self.is_set("oidc-client-id") || !self.is_set("oidc-client-secret") {
             let message = "requires --oidc-client-id and --oidc-client-secret, from the provider";
             self.reject("oidc-issuer", message.to_owned());
+        } else if !self.is_set("oidc-member-group") && !self.is_set("oidc-admin-group") {
+            let message = "requires --oidc-member-group, which is * for everybody at the provider, \
+                           or --oidc-admin-group";
+            self.reject("oidc-issuer", message.to_owned());
         }
         Some(OidcConfig {
             issuer,

@@ -126,7 +126,7 @@ options! {
     "oidc-admin-group" "GROUP" ["none"]
         "Group at the provider whose people are admins";
     "oidc-member-group" "GROUP" ["none"]
-        "Group that others need in order to log in. Without it, everybody at the provider can";
+        "Group that others need in order to log in, or * for everybody. Without it, only admins can";
     "oidc-groups-claim" "CLAIM" ["groups"]
         "Claim that lists a person's groups";
 

@@ -473,7 +473,8 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
         ON CONFLICT (key) DO UPDATE
         SET role = excluded.role, password = excluded.password,
-            password_version = excluded.password_version, display_name = excluded.display_name";
+            password_version = excluded.password_version, display_name = excluded.display_name,
+            oidc_id = excluded.oidc_id";
     let rows = upserted(&changes.accounts).map(|(key, account)| {
         vec![
             key.to_param(),

@@ -46,7 +46,9 @@ fn invitation_admits_its_limit_across_servers_and_restarts(world: &World) {
         let reply = f.hub.operator().call(&format!("invite create uses={uses}"));
         assert_eq!(reply.code(), "bad-argument", "{uses}");
     }
-    let created = f.run("invite create uses=3");
+    let (_, message) = f.hub.operator().call("invite create expires=31d").error();
+    assert!(message.contains("within 30 days"), "{message}");
+    let created = f.run("invite create uses=3 expires=30d");
     let token = created["token"].as_str().unwrap();
     let first = race_to_sign_up([&f.hub, &peer], token, ["kim", "lee"]);
     assert_eq!(first, 2);

@@ -3,7 +3,8 @@
 use crate::fixture::{Fixture, device, text};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use hubbub_shared::clock;
-use hubbub_simulation::{DAY, DatabaseFault, Hub, MINUTE, Receiver, World, simulate};
+use hubbub_shared::protocol::limits::MAX_TOKENS_PER_DAY;
+use hubbub_simulation::{DAY, DatabaseFault, Hub, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Encoding;
 use hubbub_tests::client::http::Response;
 use hubbub_tests::environment::receiver::Response::{Hold, Status};
@@ -19,6 +20,9 @@ simulate!(
     code_works_only_in_the_login_that_requested_it,
     rotated_key_applies_at_once,
     role_follows_the_groups_at_each_login,
+    leaving_the_groups_ends_the_logins,
+    removal_warns_of_the_ways_back,
+    logins_count_toward_the_token_quota,
     people_are_matched_by_issuer_and_subject,
     credentials_expire_but_paging_needs_no_provider,
     unusable_provider_is_reported,
@@ -69,7 +73,12 @@ impl Provider {
         })
     }
 
+    /// Starts a server. Without `args`, it admits everybody.
     fn hub(&self, world: &World, name: &str, args: &[&str]) -> Hub {
+        let args = match args {
+            [] => &["--oidc-member-group=*"][..],
+            _ => args,
+        };
         let builder = world.hub_named(name).args(["--oidc-issuer", self.issuer]);
         let client = ["--oidc-client-id=hubbub", "--oidc-client-secret=a:b c"];
         builder.args(client).args(args.iter().copied()).start()
@@ -172,12 +181,13 @@ fn login_finishes_on_another_server(world: &World) {
     alpha.kill();
 
     let token = provider.sign(&provider.claims(&login, "1"));
-    assert_fails(
-        &login.finish(&beta, &token, &ann()),
-        403,
-        "must be an admin",
+    assert_fails(&login.finish(&beta, &token, &ann()), 403, "set-up link");
+    let setup_url = text(&beta.operator().call("stats").json()["setup_url"]);
+    let signup = format!(
+        "signup {} root correct-horse",
+        setup_url.split_once('#').unwrap().1
     );
-    add_admin(&beta);
+    beta.client(Encoding::Json).call(&signup).ok();
     let reply = login.finish(&beta, &token, &ann()).ok();
     let request = Receiver.next("token");
     let form = parse_form(&request.body);
@@ -333,6 +343,11 @@ fn role_follows_the_groups_at_each_login(world: &World) {
     let issued = text(&admin.call("token create ci").json()["token"]);
     f.login(&issued);
 
+    assert_fails(&log_in(&f.hub, json!(["staff"])), 403, "only admin");
+    assert_eq!(role(), ["admin"]);
+    f.login(&issued);
+    f.run("account add root role=admin");
+
     // The demotion applies to her other logins, and revokes what she has issued as an admin.
     log_in(&f.hub, json!(["staff"])).ok();
     assert_eq!(role(), ["member"]);
@@ -343,12 +358,77 @@ fn role_follows_the_groups_at_each_login(world: &World) {
         .call(&format!("login {issued}"));
     assert_eq!(revoked.code(), "not-allowed");
 
-    f.run("account add root role=admin");
     f.run("account change ann role=user");
     log_in(&f.hub, json!(["staff"])).ok();
     assert_eq!(role(), ["user"]);
     log_in(&f.hub, json!(["staff", "ops"])).ok();
     assert_eq!(role(), ["admin"]);
+}
+
+fn leaving_the_groups_ends_the_logins(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let hub = provider.hub(world, "alpha", &["--oidc-admin-group=ops"]);
+    let log_in = |hub: &Hub, groups: Value| {
+        provider.log_in(hub, json!({"sub": "1", "name": "Ann", "groups": groups}))
+    };
+    let role = || world.sql("SELECT role FROM account WHERE key = 'ann'");
+    let try_token = |token: &str| hub.client(Encoding::Json).call(&format!("login {token}"));
+    let leave = |groups: Value| {
+        let token = text(&log_in(&hub, json!(["ops"])).ok()["token"]);
+        try_token(&token).ok();
+        assert_fails(&log_in(&hub, groups), 403, "only the group");
+        assert_eq!(try_token(&token).code(), "not-allowed");
+    };
+
+    // The only admin keeps the role, and so does one whose groups are unknown.
+    leave(json!(["staff"]));
+    assert_eq!(role(), ["admin"]);
+    add_admin(&hub);
+    leave(Value::Null);
+    assert_eq!(role(), ["admin"]);
+    leave(json!([]));
+    assert_eq!(role(), ["member"]);
+
+    log_in(&hub, json!(["ops"])).ok();
+    let groups = ["--oidc-admin-group=ops", "--oidc-member-group=*"];
+    let open = provider.hub(world, "beta", &groups);
+    assert_fails(&log_in(&open, Value::Null), 403, "sent no claim");
+    assert_eq!(role(), ["admin"]);
+}
+
+fn removal_warns_of_the_ways_back(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let mut f = Fixture::new(provider.hub(world, "alpha", &[]));
+    add_admin(&f.hub);
+    provider.log_in(&f.hub, ann()).ok();
+    assert!(f.run("ban ann dry_run=on")["warning"].is_null());
+
+    let invitation = text(&f.run("invite create uses=10")["id"]);
+    for command in [
+        "ban ann dry_run=on",
+        "ban ann",
+        "account delete ann dry_run=on",
+        "account delete ann",
+    ] {
+        let warning = text(&f.run(command)["warning"]);
+        assert!(warning.contains(&invitation), "{warning}");
+        let is_deletion = command.contains("delete");
+        assert_eq!(warning.contains("single sign-on"), is_deletion, "{warning}");
+    }
+}
+
+fn logins_count_toward_the_token_quota(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let f = Fixture::new(provider.hub(world, "alpha", &[]));
+    add_admin(&f.hub);
+    let mut client = f.login(&text(&provider.log_in(&f.hub, ann()).ok()["token"]));
+    for _ in 1..MAX_TOKENS_PER_DAY {
+        let id = text(&client.call("token create ann").json()["id"]);
+        client.call(&format!("token delete {id}")).ok();
+    }
+    provider.log_in(&f.hub, ann()).ok();
+    let refused = provider.log_in(&f.hub, ann());
+    assert!(refused.body.contains("tokens per day"), "{refused:?}");
 }
 
 fn people_are_matched_by_issuer_and_subject(world: &World) {
@@ -383,6 +463,16 @@ fn people_are_matched_by_issuer_and_subject(world: &World) {
     let other = Provider::publish("https://other.example.org", "a");
     let hub = other.hub(world, "alpha", &[]);
     assert_eq!(account(&other, &hub, "3", "annlee"), "annlee2");
+
+    // A password makes the stranded account a local one.
+    hub.operator()
+        .call("account change annlee correct-horse")
+        .ok();
+    hub.client(Encoding::Json)
+        .call("login annlee correct-horse")
+        .ok();
+    let unlinked = "SELECT key FROM account WHERE oidc_id IS NULL ORDER BY key";
+    assert_eq!(world.sql(unlinked), ["ann", "annlee"]);
 }
 
 fn credentials_expire_but_paging_needs_no_provider(world: &World) {
@@ -439,6 +529,9 @@ fn unusable_provider_is_reported(world: &World) {
         metadata[field] = value.into();
         Receiver.set_body(DISCOVERY, &metadata.to_string());
         assert_fails(&start(), 503, reason);
+        assert_fails(&start(), 503, reason);
+        assert_eq!(Receiver.take(DISCOVERY).len(), 1);
+        world.advance(6 * SECOND);
     }
 
     let mut metadata = provider.metadata();
@@ -446,7 +539,10 @@ fn unusable_provider_is_reported(world: &World) {
     Receiver.set_body(DISCOVERY, &metadata.to_string());
     // Without the user info, the groups would be unknown.
     Receiver.respond("userinfo", Status(500));
-    assert_fails(&provider.log_in(&hub, ann()), 503, "user info: 500");
+    // However often that happens, it starts no backoff.
+    for _ in 0..40 {
+        assert_fails(&provider.log_in(&hub, ann()), 503, "user info: 500");
+    }
     let form = parse_form(&Receiver.next("token").body);
     assert_eq!(form["client_secret"], "a:b c");
     Receiver.respond("userinfo", Status(200));

@@ -15,7 +15,9 @@ mod rule_warning;
 
 use self::commit::done;
 use super::context::task::BlockingTask;
-use super::context::{Caller, OwnedCall, Result, parse_time, until_closed, validate_short_text};
+use super::context::{
+    Caller, OwnedCall, Result, Server, parse_time, until_closed, validate_short_text,
+};
 use futures::channel::oneshot;
 use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
@@ -209,10 +211,15 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
         );
         check_rule_count(cache, &name, changes)?;
         if let Some(hash) = &hash {
-            // A password would outlive the person's removal at the provider.
-            if account.oidc_id.is_some() {
-                let message = format!("{name} uses single sign-on, and cannot have a password");
-                return Err(ProtocolError::new(Code::NotAllowed, message));
+            if account.oidc_id.take().is_some() {
+                // The password would outlive the caller's removal at the provider.
+                if call.is_own_account(&name) {
+                    let message = "you use single sign-on; only another admin can replace it with \
+                                   a password";
+                    return Err(ProtocolError::new(Code::NotAllowed, message));
+                }
+                // Like any reset, this ends the earlier logins.
+                account.password_version = fastrand::u64(1..);
             }
             set_password(call, &mut account, hash, changes);
         }
@@ -384,16 +391,7 @@ async fn create_token(call: Arc<OwnedCall>, name: &str) -> Result<Reply> {
         expires_at: expires_ms.map(|at_ms| Timestamp::from_unix_ms(at_ms).to_string()),
     });
 
-    let namespace = call.caller.principal().namespace();
-    let is_limited = !call.is_admin();
-    if is_limited && !server.token_quota.consume(&namespace, 1, now.instant) {
-        let message = format!(
-            "an account may create at most {MAX_TOKENS_PER_DAY} tokens per day; reuse an existing \
-             token"
-        );
-        return Err(ProtocolError::new(Code::TooMany, message));
-    }
-
+    let limited_namespace = (!call.is_admin()).then(|| call.caller.principal().namespace());
     let commit = call.change_acl(move |call, cache, changes| {
         authorize_token_management(call, &name)?;
         let issuer = call.caller.principal();
@@ -419,11 +417,32 @@ async fn create_token(call: Arc<OwnedCall>, name: &str) -> Result<Reply> {
         };
         add_token(cache, &id, token, changes)
     });
+    with_token_quota(server, limited_namespace, commit).await?;
+    Ok(reply)
+}
+
+/// Runs a `commit` that creates a token, and counts it toward the daily quota of `namespace`, if
+/// there is one. Fails with `too-many` if that is used up.
+pub(super) async fn with_token_quota<T>(
+    server: &Server,
+    namespace: Option<String>,
+    commit: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let Some(namespace) = namespace else {
+        return commit.await;
+    };
+    if !server.token_quota.consume(&namespace, 1, clock::now()) {
+        let message = format!(
+            "an account may create at most {MAX_TOKENS_PER_DAY} tokens per day; reuse an existing \
+             token"
+        );
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
     let result = commit.await;
-    if is_limited && result.is_err() {
+    if result.is_err() {
         server.token_quota.refund(&namespace, 1);
     }
-    result.map(|_| reply)
+    result
 }
 
 /// Records a new token, and the deletion of the oldest inactive ones. Fails with `too-many` if its

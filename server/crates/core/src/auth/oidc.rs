@@ -30,6 +30,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: u64 = 256 << 10;
 /// How long the provider's metadata is reused, so that anonymous requests are not passed on to it.
 const METADATA_TTL: Duration = Duration::from_secs(60);
+/// How long a failure to fetch the metadata is reused.
+const METADATA_FAILURE_TTL: Duration = Duration::from_secs(5);
 /// The tolerated difference between the clocks of the hub and the provider, in seconds.
 const CLOCK_SKEW_S: f64 = 60.0;
 /// Maximum length of a subject (OpenID Connect Core 1.0, section 2).
@@ -47,7 +49,8 @@ pub struct OidcConfig {
     pub client_secret: String,
     /// The group whose people are admins. Without one, roles are managed in the hub.
     pub admin_group: Option<String>,
-    /// The group that anybody but an admin needs in order to log in.
+    /// The group that anybody but an admin needs in order to log in, or `*` for everybody. Without
+    /// one, only admins can.
     pub member_group: Option<String>,
     /// The name of the claim that holds a group or a list of groups.
     pub groups_claim: String,
@@ -95,6 +98,11 @@ impl Identity {
         self.claims.get(claim)?.as_str()
     }
 
+    /// Returns `true` if the provider has sent a claim.
+    pub(crate) fn has_claim(&self, claim: &str) -> bool {
+        self.claims.get(claim).is_some_and(|it| !it.is_null())
+    }
+
     /// Returns `true` if a claim is `value`, or a list that contains it.
     pub(crate) fn has(&self, claim: &str, value: &str) -> bool {
         match self.claims.get(claim) {
@@ -135,8 +143,8 @@ struct KeySet {
 pub(crate) struct RelyingParty {
     pub config: OidcConfig,
     agent: Agent,
-    /// The latest metadata, and when it expires.
-    metadata: Mutex<Option<(Arc<Metadata>, Instant)>>,
+    /// The latest metadata or failure, and when it expires.
+    metadata: Mutex<Option<(Result<Arc<Metadata>>, Instant)>>,
 }
 
 impl RelyingParty {
@@ -221,9 +229,19 @@ impl RelyingParty {
         if let Some((metadata, expiry)) = &*self.metadata.lock()
             && clock::now() < *expiry
         {
-            return Ok(metadata.clone());
+            return metadata.clone();
         }
 
+        let metadata = self.fetch_metadata().map(Arc::new);
+        let ttl = match metadata {
+            Ok(_) => METADATA_TTL,
+            Err(_) => METADATA_FAILURE_TTL,
+        };
+        *self.metadata.lock() = Some((metadata.clone(), clock::now() + ttl));
+        metadata
+    }
+
+    fn fetch_metadata(&self) -> Result<Metadata> {
         let issuer = &self.config.issuer;
         let base = issuer.trim_end_matches('/');
         let request = self
@@ -245,9 +263,6 @@ impl RelyingParty {
         for url in endpoints.into_iter().chain(&metadata.userinfo_endpoint) {
             check_oidc_url(url).map_err(|reason| unusable("metadata", reason))?;
         }
-
-        let metadata = Arc::new(metadata);
-        *self.metadata.lock() = Some((metadata.clone(), clock::now() + METADATA_TTL));
         Ok(metadata)
     }
 
@@ -393,6 +408,11 @@ fn read_json<T: DeserializeOwned>(
             endpoint,
             "it rejects --oidc-client-id or --oidc-client-secret",
         ),
+        // Providers name a bad code in many ways, and each must count as a failed login.
+        Some(code) if status.is_client_error() => refused(format!(
+            "the provider's {endpoint} refuses this login: {}",
+            quote(code)
+        )),
         Some(code) => unusable(endpoint, format!("{status}, {}", quote(code))),
         None => unusable(endpoint, status),
     })

@@ -29,7 +29,7 @@ pub struct PasswordVerifier {
     throttle: Arc<Mutex<Throttle>>,
     /// Counts wrong secrets in URLs separately, so that outdated URLs cannot block logins.
     url_throttle: Mutex<Throttle>,
-    /// Counts failures of single sign-on separately, so that an outage cannot block passwords.
+    /// Counts failures of single sign-on separately, so that they cannot block passwords.
     sso_throttle: Mutex<Throttle>,
     pool: WorkerPool,
     /// A single, deliberately slow thread for attempts on accounts that are under a distributed
@@ -98,7 +98,10 @@ impl PasswordVerifier {
         let attempt = LoginAttempt::new(client.ip(), &fastrand::u64(..).to_string(), "", None);
         self.sso_throttle.lock().begin(&attempt, clock::now())?;
         let result = login.await;
-        if result.is_err() {
+        // An outage of the provider is not the client's failure.
+        if let Err(error) = &result
+            && error.code != Code::NoResponders
+        {
             self.sso_throttle
                 .lock()
                 .finish(&attempt, false, clock::now())?;

@@ -116,6 +116,7 @@ pub(super) fn write(
     }
     if comparison.is_by_admin() {
         warnings.extend(report);
+        warnings.extend(describe_ways_back(&cache, changes, comparison.now_ms));
     }
     consequences.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     Ok((version, consequences))
@@ -155,6 +156,11 @@ pub(super) fn preview(
     let impaired = comparison.impaired_monitors(sql)?.into_iter();
     let impaired = impaired.map(|(object, _)| format!("{object} would reject pings"));
     warnings.extend(abbreviate(impaired.collect()));
+    warnings.extend(describe_ways_back(
+        &access.cache(),
+        changes,
+        comparison.now_ms,
+    ));
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
@@ -414,6 +420,41 @@ fn describe_departures(
         }
     }
     Ok(report)
+}
+
+/// Describes how the people whom `changes` delete or ban can get a new account.
+fn describe_ways_back(cache: &AclCache, changes: &AclChanges, now_ms: i64) -> Vec<String> {
+    let deleted = changes.accounts.iter().filter(|(_, new)| new.is_none());
+    let banned = changes.bans.iter().filter(|(_, new)| new.is_some());
+    let keys = deleted
+        .map(|(key, _)| key)
+        .chain(banned.map(|(key, _)| key));
+    let open_invitations: Vec<_> = cache
+        .invitations()
+        .filter(|(id, it)| it.expires_ms > now_ms && !changes.invitations.contains_key(*id))
+        .map(|(id, _)| id.to_owned())
+        .collect();
+
+    let mut warnings = Vec::new();
+    for key in keys {
+        let Some(account) = cache.account(key) else {
+            continue;
+        };
+        let name = &account.name;
+        if account.oidc_id.is_some() && changes.accounts.contains_key(key) {
+            warnings.push(format!(
+                "{name} can get a new account through single sign-on; only a ban of an existing \
+                 account, or removal at the provider, keeps a person out"
+            ));
+        }
+        if account.is_person() && !open_invitations.is_empty() {
+            let ids = abbreviate(open_invitations.clone()).join(" ");
+            warnings.push(format!(
+                "{name} can sign up again with the link of an open invitation: {ids}"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Returns the policies and rotations that name an account, such as `rotation:ops`.

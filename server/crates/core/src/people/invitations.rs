@@ -28,6 +28,8 @@ use std::sync::Arc;
 
 /// The start of every invitation's secret.
 const SECRET_PREFIX: &str = "inv_";
+/// Maximum lifetime of an invitation.
+const MAX_LIFETIME_DAYS: i64 = 30;
 
 pub(crate) async fn invite(call: Arc<OwnedCall>) -> Result<Reply> {
     if call.command().choice("action", &["create", "delete"])? == Some("create") {
@@ -60,6 +62,13 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let defaults = &call.server.invitation_defaults;
     let now_ms = clock::unix_ms();
     let max_uses = parse_uses(command)?;
+    let expires_ms = parse_expiry(command, "expires", now_ms)?
+        .unwrap_or(now_ms + DEFAULT_INVITATION_TTL.as_millis() as i64);
+    if expires_ms - now_ms > MAX_LIFETIME_DAYS * 86_400_000 {
+        return Err(ProtocolError::bad_argument(format!(
+            "an invitation must expire within {MAX_LIFETIME_DAYS} days"
+        )));
+    }
     let channels = match command.text("channels")? {
         Some(list) => parse_channels(&list).map_err(ProtocolError::bad_argument)?,
         None => defaults.channels.clone(),
@@ -86,8 +95,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         channels,
         issued_by: call.caller.principal().clone(),
         created_ms: now_ms,
-        expires_ms: parse_expiry(command, "expires", now_ms)?
-            .unwrap_or(now_ms + DEFAULT_INVITATION_TTL.as_millis() as i64),
+        expires_ms,
     };
     let reply = Reply::Invite(Box::new(describe(&call.server, &id, &invitation)));
 

@@ -5,12 +5,12 @@
 
 use super::display_name;
 use crate::auth::oidc::{AuthorizationRequest, AuthorizationResponse, Identity, RelyingParty};
-use crate::auth::{add_token, new_account, parse_account_name};
+use crate::auth::{add_token, new_account, parse_account_name, with_token_quota};
 use crate::context::task::BlockingTask;
 use crate::context::{Call, Caller, Outcome, OwnedCall, Result, Server, until_closed};
 use futures::channel::oneshot;
 use hubbub_auth::records::{Account, AclChanges, Role, Token};
-use hubbub_auth::{new_token, token_id_and_hash};
+use hubbub_auth::{AclCache, new_token, token_id_and_hash};
 use hubbub_hub::{Client, Timestamp, TurnContext};
 use hubbub_runtime::logging::audit::{self, Actor};
 use hubbub_shared::names::{ClientName, fold_case, quote};
@@ -116,16 +116,27 @@ async fn log_in(
         party.identify(&response, &redirect_uri)
     });
     let identity = server.passwords.throttle_sso(client, identify).await?;
-    let person = Person::admit(server, identity)?;
+    let person = Person::new(server, identity)?;
+    let actor = Actor {
+        id: "$sso".to_owned(),
+        ..call.caller.actor()
+    };
+    if let Some(refusal) = person.refusal.clone() {
+        let commit = call.change_acl_as(actor, move |call, _, changes| {
+            person.plan_departure(&call.server, changes)
+        });
+        log_warning(commit.await?);
+        return Err(refusal);
+    }
 
     let now_ms = clock::unix_ms();
     let expires_ms = now_ms + lifetime_ms;
     let secret = new_token()?;
     let (id, hash) = token_id_and_hash(&secret);
-    let actor = Actor {
-        id: "$sso".to_owned(),
-        ..call.caller.actor()
-    };
+    let limited_namespace = person
+        .account(&server.access.cache())
+        .filter(|account| account.role != Role::Admin)
+        .map(|account| account.password_principal().namespace());
     let token_id = id.clone();
     let commit = call.change_acl_as(actor, move |call, cache, changes| {
         let account = person.plan(&call.server, now_ms, changes)?;
@@ -143,7 +154,7 @@ async fn log_in(
         };
         add_token(cache, &token_id, token, changes)
     });
-    commit.await?;
+    log_warning(with_token_quota(server, limited_namespace, commit).await?);
 
     let account = server
         .access
@@ -159,34 +170,46 @@ async fn log_in(
     }))
 }
 
-/// A person who may log in.
+/// Logs the warning of a commit, which no admin is there to read.
+fn log_warning(warning: Option<String>) {
+    if let Some(warning) = warning {
+        log::warn!("single sign-on has changed an account: {warning}");
+    }
+}
+
+/// A person whom the provider has authenticated.
 struct Person {
     /// See [`Account::oidc_id`].
     oidc_id: String,
     /// Whether the person is in the admin group, or `None` if there is no such group.
     is_admin: Option<bool>,
+    /// The error if the person is in no group that may log in.
+    refusal: Option<ProtocolError>,
+    /// The name of the groups claim, if the provider has not sent it.
+    missing_claim: Option<String>,
     /// The names for a new account, best first.
     names: Vec<ClientName>,
     display_name: Option<String>,
 }
 
 impl Person {
-    /// Fails with `not-allowed` unless the groups of `identity` permit a login.
-    fn admit(server: &Server, identity: Identity) -> Result<Person> {
+    fn new(server: &Server, identity: Identity) -> Result<Person> {
         let config = &server.relying_party()?.config;
         let is_in = |group: &str| identity.has(&config.groups_claim, group);
         let is_admin = config.admin_group.as_deref().map(is_in);
-        if let Some(group) = &config.member_group
-            && !is_in(group)
-            && is_admin != Some(true)
-        {
+        let member_group = config.member_group.as_deref();
+        let is_member = member_group.is_some_and(|group| group == "*" || is_in(group));
+        let refusal = (!is_member && is_admin != Some(true)).then(|| {
+            let group = member_group.or(config.admin_group.as_deref());
             let message = format!(
                 "only the group {} may log in, and your claim {} does not name it; ask an admin",
-                quote(group),
+                quote(group.unwrap_or_default()),
                 quote(&config.groups_claim)
             );
-            return Err(ProtocolError::new(Code::NotAllowed, message));
-        }
+            ProtocolError::new(Code::NotAllowed, message)
+        });
+        let missing_claim =
+            (!identity.has_claim(&config.groups_claim)).then(|| config.groups_claim.clone());
 
         let is_allowed = |name: &str| server.check_not_system_name(name).is_ok();
         let names = candidate_names(&identity)
@@ -197,31 +220,91 @@ impl Person {
         Ok(Person {
             oidc_id: identity.id,
             is_admin,
+            refusal,
+            missing_claim,
             names,
             display_name: display_name.ok().flatten().filter(|name| is_allowed(name)),
         })
     }
 
+    fn account<'a>(&self, cache: &'a AclCache) -> Option<&'a Account> {
+        cache
+            .accounts()
+            .find(|account| account.oidc_id.as_ref() == Some(&self.oidc_id))
+    }
+
+    /// Returns the role that the groups give `account`. Fails with `not-allowed` rather than demote
+    /// the only admin, or any admin whose groups are unknown.
+    fn role(&self, server: &Server, account: &Account) -> Result<Role> {
+        match (self.is_admin, account.role) {
+            (Some(true), _) => return Ok(Role::Admin),
+            (Some(false), Role::Admin) => {}
+            // A login does not widen an account that an admin has limited to its rules.
+            (_, role) => return Ok(role),
+        }
+        let name = &account.name;
+        let message = match &self.missing_claim {
+            Some(claim) => format!(
+                "{name} is an admin, but the provider sent no claim {}; check \
+                 --oidc-groups-claim, or have the account's role changed",
+                quote(claim)
+            ),
+            None if server.access.has_other_admin(name) => return Ok(Role::Member),
+            None => format!(
+                "{name} is the only admin, but is not in the admin group; rejoin it, or have \
+                 another account made an admin"
+            ),
+        };
+        Err(ProtocolError::new(Code::NotAllowed, message))
+    }
+
+    /// Records the logout and the demotion of a person who may no longer log in. Fails with the
+    /// refusal if there is nothing to record.
+    fn plan_departure(&self, server: &Server, changes: &mut AclChanges) -> Result<()> {
+        let cache = server.access.cache();
+        if let Some(account) = self.account(&cache) {
+            for (id, token) in cache.related_tokens(&account.name) {
+                if token.is_session() && !token.logged_out {
+                    let token = Token {
+                        logged_out: true,
+                        ..token.clone()
+                    };
+                    changes.tokens.insert(id.to_owned(), Some(token));
+                }
+            }
+            if let Ok(role) = self.role(server, account)
+                && role != account.role
+            {
+                let demoted = Account {
+                    role,
+                    ..account.clone()
+                };
+                let key = fold_case(&account.name).into();
+                changes.accounts.insert(key, Some(demoted));
+            }
+        }
+        match &self.refusal {
+            Some(refusal) if changes.tokens.is_empty() && changes.accounts.is_empty() => {
+                Err(refusal.clone())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the person's account, and records its creation or its new role.
     fn plan(&self, server: &Server, now_ms: i64, changes: &mut AclChanges) -> Result<Account> {
         let cache = server.access.cache();
-        let existing = cache
-            .accounts()
-            .find(|account| account.oidc_id.as_ref() == Some(&self.oidc_id));
+        let existing = self.account(&cache);
         let mut account = match existing {
             Some(account) => account.clone(),
             None => self.plan_new(server, now_ms, changes)?,
         };
         cache.check_not_banned(&account.name, now_ms)?;
 
-        // A login does not widen an account that an admin has limited to its rules.
-        account.role = match (self.is_admin, account.role) {
-            (Some(true), _) => Role::Admin,
-            (Some(false), Role::Admin) => Role::Member,
-            (_, role) => role,
-        };
+        account.role = self.role(server, &account)?;
         if account.role != Role::Admin && cache.accounts().next().is_none() {
-            let message = "the first account must be an admin; log in after an admin has";
+            let message = "the first account must be an admin; create it with the set-up link, \
+                           which hubbubd status shows";
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         if existing != Some(&account) {
@@ -243,6 +326,19 @@ impl Person {
             .filter(|name| is_distinct(name.as_str()))
             .find_map(|name| new_account(&cache, name.as_str(), now_ms).ok())
             .ok_or_else(|| ProtocolError::new(Code::NameTaken, "found no free name; try again"))?;
+
+        let namesake = self.names.first().and_then(|it| cache.account(it.as_str()));
+        if let Some(namesake) = namesake
+            && let Some((issuer, _)) = namesake.oidc_id.as_ref().and_then(|id| id.split_once('#'))
+            && Some(issuer) != server.sso_issuer()
+        {
+            log::warn!(
+                "single sign-on creates {}, because {} belongs to the former issuer {issuer}; \
+                 set a password to make that account usable again",
+                account.name,
+                namesake.name
+            );
+        }
 
         let key = String::from(fold_case(&account.name));
         for channel in &server.invitation_defaults.channels {
