@@ -119,7 +119,14 @@ async fn serve(
         }
         if let (Some(acme), Some(tls)) = (config.acme(), &server.cluster.tls) {
             let store = server.store.clone();
-            hubbub_acme::start(acme.clone(), store, tls.clone(), &bound.data_dir).await;
+            // Before the first certificate, the link would lead to a browser's warning.
+            let hub = server.clone();
+            let announce = move || {
+                if let Some(url) = hub.setup_url() {
+                    announce_setup(&url);
+                }
+            };
+            hubbub_acme::start(acme.clone(), store, tls.clone(), &bound.data_dir, announce).await;
         }
         announce_ready(
             &config,
@@ -274,13 +281,16 @@ fn announce_ready(
         );
     }
     match setup_url {
-        Some(url) if is_exposed && !config.insecure => {
-            log::warn!("no accounts exist yet; create the first admin at {url}");
-        }
+        Some(_) if config.acme().is_some() => {}
+        Some(url) if is_exposed && !config.insecure => announce_setup(&url),
         Some(url) => log::info!("to require logins, create the first admin at {url}"),
         None => {}
     }
     Ok(())
+}
+
+fn announce_setup(url: &str) {
+    log::warn!("no accounts exist yet; create the first admin at {url}");
 }
 
 /// Removes a file when dropped.

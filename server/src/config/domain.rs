@@ -6,9 +6,6 @@ use hubbub_acme::{AcmeConfig, DEFAULT_DIRECTORY};
 use hubbub_shared::names::quote;
 use std::net::{Ipv6Addr, SocketAddr};
 
-/// The default of `--http` with `--domain`.
-pub(super) const PUBLIC_HTTP: SocketAddr = all_interfaces(80);
-const PUBLIC_HTTPS: SocketAddr = all_interfaces(443);
 const DEFAULT_CLIENT_PORT: u16 = 7411;
 
 impl Resolver {
@@ -42,6 +39,10 @@ impl Resolver {
             let message = "needs a database to keep the certificate; remove --store memory";
             self.reject("domain", message.into());
         }
+        if config.insecure {
+            let message = "conflicts with --domain, because anyone could take over the hub";
+            self.reject("insecure", message.into());
+        }
         let url = config.web.base_url.as_deref().unwrap_or_default();
         let host = config.web.host().unwrap_or_default();
         if !url.starts_with("https://") || !host.eq_ignore_ascii_case(domain) {
@@ -54,7 +55,7 @@ impl Resolver {
 /// Returns the listener that `--domain` adds for HTTPS. The usual client port stays, because
 /// `hubbub` looks for it, but a `listen` address with any other port replaces port 443.
 pub(super) fn https_listener(listen: SocketAddr) -> Option<SocketAddr> {
-    (listen.port() == DEFAULT_CLIENT_PORT).then_some(PUBLIC_HTTPS)
+    (listen.port() == DEFAULT_CLIENT_PORT).then_some(public_addr(listen, 443))
 }
 
 /// Returns the default of `--base-url`.
@@ -65,8 +66,14 @@ pub(super) fn base_url(domain: &str, listen: SocketAddr) -> String {
     }
 }
 
-const fn all_interfaces(port: u16) -> SocketAddr {
-    SocketAddr::new(std::net::IpAddr::V6(Ipv6Addr::UNSPECIFIED), port)
+/// Returns the address of a port that `--domain` opens: on the interface of `listen` if that is a
+/// particular external one, and otherwise on all.
+pub(super) fn public_addr(mut listen: SocketAddr, port: u16) -> SocketAddr {
+    if listen.ip().is_loopback() || listen.ip().is_unspecified() {
+        listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+    listen.set_port(port);
+    listen
 }
 
 /// Parses a host name (RFC 1123) that has at least two labels and is not an IP address.

@@ -310,7 +310,10 @@ impl Resolver {
         let insecure = self.resolve("insecure", false, values::boolean, bool::to_string);
         let acme = self.acme();
         let tls = self.tls(acme.clone());
-        let mut ports = self.ports(insecure || tls.is_some(), acme.is_some());
+        let default_http = acme
+            .is_some()
+            .then(|| domain::public_addr(listen.value, 80));
+        let mut ports = self.ports(insecure || tls.is_some(), default_http);
         if acme.is_some() {
             ports.extend(domain::https_listener(listen.value).map(|addr| ("https", addr)));
         }

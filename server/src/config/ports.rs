@@ -1,6 +1,5 @@
 //! Options for additional listeners that each serve only HTTP, MQTT or NATS.
 
-use super::domain::PUBLIC_HTTP;
 use super::web::{format_list, split_list};
 use super::{Resolver, is_external, values};
 use std::net::SocketAddr;
@@ -14,7 +13,7 @@ impl Resolver {
     pub(super) fn ports(
         &mut self,
         allow_external: bool,
-        has_domain: bool,
+        default_http: Option<SocketAddr>,
     ) -> Vec<(&'static str, SocketAddr)> {
         let mut ports = Vec::new();
         for &(protocol, well_known_port) in PROTOCOLS {
@@ -23,8 +22,8 @@ impl Resolver {
                     .map(values::listen(well_known_port))
                     .collect()
             };
-            let default = if has_domain && protocol == "http" {
-                vec![PUBLIC_HTTP]
+            let default = if protocol == "http" {
+                Vec::from_iter(default_http)
             } else {
                 Vec::new()
             };

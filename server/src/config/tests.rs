@@ -704,12 +704,20 @@ fn domain_is_a_complete_public_set_up() {
         assert!(tls.is_required && tls.acme.is_some());
     }
 
+    assert_eq!(
+        load(&["--listen=10.0.0.5:7411"]).unwrap().ports,
+        [
+            ("http", addr("10.0.0.5:80")),
+            ("https", addr("10.0.0.5:443"))
+        ]
+    );
     let moved = load(&["--listen=[::]:8443", "--http=[::]:8080"]).unwrap();
     assert_eq!(moved.ports, [("http", addr("[::]:8080"))]);
     assert_eq!(moved.web.base_url.unwrap(), "https://hub.example.org:8443");
     load(&["--listen=[::]:8443", "--base-url=https://hub.example.org"]).unwrap();
 
     for (flag, expected) in [
+        ("--insecure", "--insecure: conflicts with --domain"),
         ("--store=memory", "--domain: needs a database"),
         ("--tls-cert=a.pem", "--domain: conflicts with --tls-cert"),
         ("--base-url=http://hub.example.org", "--base-url: with"),

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 const INSTALLED: &str = "installed the certificate";
 const ORDERING: &str = "ordering a certificate";
+const SETUP: &str = "create the first admin at";
 const ALERT: &str = "certificate-renewal";
 /// A lifetime that makes a renewal due after four seconds.
 const SHORT_LIFETIME: Duration = Duration::from_secs(6);
@@ -56,7 +57,8 @@ fn domain_gets_a_trusted_certificate_and_redirects_http() {
         .start();
     let base_url = format!("https://{DOMAIN}:{port}");
     hub.wait_for_log(&base_url);
-    hub.wait_for_log(INSTALLED);
+    let log = hub.wait_for_log(SETUP);
+    assert!(log[..log.find(SETUP).unwrap()].contains(INSTALLED), "{log}");
 
     // curl follows the redirect, and verifies the chain and the name.
     let http = hub.protocol_addr("http");
@@ -123,24 +125,45 @@ fn old_certificate_is_served_while_the_authority_is_down() {
     let old = served(&hub);
     assert_eq!(installed(&hub).last(), Some(&old));
 
-    // A crash loses neither the certificate nor the backoff.
+    // A crash loses neither the certificate nor the rate limit.
     hub.kill();
-    let timer = "key = 'renewal'";
-    storage.sql(&format!(
-        "UPDATE job SET due_ms = due_ms + 3600000 WHERE {timer}"
-    ));
-    let schedule = || storage.sql(&format!("SELECT attempts, due_ms FROM job WHERE {timer}"));
-    let before = schedule();
+    storage.sql("UPDATE job SET due_ms = due_ms + 3600000 WHERE key = 'renewal'");
+    storage.sql("UPDATE certificate SET allowed_ms = retry_ms + 3600000");
+    let attempts = || storage.sql("SELECT attempts FROM job WHERE key = 'renewal'");
+    let before = attempts();
     let hub = pebble.hub(storage.hub()).start();
     assert_eq!(served(&hub), old);
     pebble.restart();
-    assert_eq!(schedule(), before);
+    assert_eq!(attempts(), before);
 
-    storage.sql(&format!("UPDATE job SET due_ms = 0 WHERE {timer}"));
+    // The restart has ended the backoff.
+    storage.sql("UPDATE certificate SET allowed_ms = 0");
     hub.wait_for_log(INSTALLED);
     assert_ne!(served(&hub), old);
     assert!(!status(&hub).contains(advice));
     wait::until("the resolution", || (!has_alert(&hub)).then_some(()));
+}
+
+#[test]
+fn restarts_order_at_once_within_the_rate_limit() {
+    let storage = Backend::Sqlite.storage();
+    let mut pebble = Pebble::start();
+    pebble.stop();
+    for attempt in 1..=5 {
+        let hub = pebble.hub(storage.hub()).start();
+        let log = hub.wait_for_log("The next attempt is at");
+        let advice = if attempt < 5 {
+            "to try at once"
+        } else {
+            "even after a restart"
+        };
+        assert!(log.contains(advice), "{log}");
+        let stored = format!("SELECT 1 FROM job WHERE attempts = {attempt} AND NOT is_leased");
+        wait::until("the stored failure", || {
+            (!storage.sql(&stored).is_empty()).then_some(())
+        });
+        hub.kill();
+    }
 }
 
 #[test]

@@ -22,8 +22,11 @@ use std::time::Duration;
 /// The directory URL of Let's Encrypt.
 pub const DEFAULT_DIRECTORY: &str = instant_acme::LetsEncrypt::Production.url();
 
-/// How often a server reads the certificate and its timer from the database.
+/// How often a server reads the certificate and its timer from the database while an order is
+/// due, in progress or failing.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often it does so otherwise.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Which certificate to obtain, and from which certificate authority.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,8 +57,15 @@ pub fn error_file(certificate: &Path) -> PathBuf {
 }
 
 /// Installs the database's certificate in `tls`, which must serve [`AcmeConfig::file`], and spawns
-/// the tasks that keep it current. Failures are logged and retried.
-pub async fn start(config: AcmeConfig, store: Arc<Store>, tls: Arc<TlsAcceptor>, data_dir: &Path) {
+/// the task that keeps it current. Failures are logged and retried. `on_certificate` runs as soon as
+/// `tls` has a certificate from the authority.
+pub async fn start(
+    config: AcmeConfig,
+    store: Arc<Store>,
+    tls: Arc<TlsAcceptor>,
+    data_dir: &Path,
+    on_certificate: impl FnOnce() + Send + 'static,
+) {
     let mut installer = Installer {
         name: config.name(),
         file: config.file(data_dir),
@@ -66,11 +76,29 @@ pub async fn start(config: AcmeConfig, store: Arc<Store>, tls: Arc<TlsAcceptor>,
     };
     installer.poll().await;
 
-    rt::spawn(renewal::run(config, store));
     rt::spawn(async move {
+        if !installer.has_certificate() {
+            log::warn!("wait for the certificate before opening the hub in a browser");
+        }
+        renewal::register(&config, &store).await;
+        let mut on_certificate = Some(on_certificate);
         loop {
-            rt::sleep(POLL_INTERVAL).await;
-            installer.poll().await;
+            let idle_time = installer.poll().await;
+            if installer.has_certificate()
+                && let Some(notify) = on_certificate.take()
+            {
+                notify();
+            }
+            if idle_time == Some(Duration::ZERO) {
+                renewal::renew_if_due(&config, &store).await;
+                installer.poll().await;
+            }
+
+            let pause = match (&installer.installed, idle_time) {
+                (Some(CertificateState { error: None, .. }), Some(idle_time)) => idle_time,
+                _ => Duration::ZERO,
+            };
+            rt::sleep(pause.clamp(POLL_INTERVAL, IDLE_POLL_INTERVAL)).await;
         }
     });
 }
@@ -87,17 +115,22 @@ struct Installer {
 }
 
 impl Installer {
-    async fn poll(&mut self) {
+    fn has_certificate(&self) -> bool {
+        self.installed.as_ref().is_some_and(|it| it.pem.is_some())
+    }
+
+    /// Installs any change. Returns [`certificates::idle_time`], unless the database fails.
+    async fn poll(&mut self) -> Option<Duration> {
         let name = self.name.clone();
         let read = self.store.query(Tenant::default().id, move |sql| {
-            certificates::state(sql, &name)
+            // In this order, a long idle time never comes with an outdated state.
+            let idle_time = certificates::idle_time(sql, &name)?;
+            Ok((idle_time, certificates::state(sql, &name)?))
         });
         // The store reports its own failures.
-        let Ok(state) = read.await else {
-            return;
-        };
+        let (idle_time, state) = read.await.ok()?;
         if self.installed.as_ref() == Some(&state) {
-            return;
+            return Some(idle_time);
         }
 
         let file = self.file.clone();
@@ -110,6 +143,7 @@ impl Installer {
         }
         self.is_failing = result.is_err();
         self.installed = result.ok();
+        Some(idle_time)
     }
 }
 

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// The pause between polls of the authority. instant-acme's own polling needs tokio.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
+/// The least time between orders that may have been issued. Let's Encrypt issues five per week.
+const REISSUE_DELAY: Duration = Duration::from_secs(3600);
 /// How much of the authority's error message is kept.
 const MAX_REASON_CHARS: usize = 500;
 
@@ -53,13 +55,38 @@ pub(crate) async fn place(
     let mut params = CertificateParams::new([config.domain.clone()])?;
     params.distinguished_name = DistinguishedName::new();
     let request = params.serialize_request(&key)?;
-    order.finalize_csr(request.der()).await?;
+    let name = config.name();
+    store
+        .transact(move |sql| certificates::hold(sql, &name, REISSUE_DELAY))
+        .await?;
     loop {
-        if let Some(chain) = order.certificate().await? {
-            return Ok(key.serialize_pem() + &chain);
+        match finalize(&mut order, request.der()).await {
+            Ok(Some(chain)) => return Ok(key.serialize_pem() + &chain),
+            Ok(None) => {}
+            Err(error) if order.state().status == OrderStatus::Invalid || is_refusal(&error) => {
+                return Err(error.into());
+            }
+            Err(error) => {
+                let error = escape_text(&error.to_string()).to_string();
+                log::warn!(error = error.as_str(); "cannot fetch the certificate; retrying");
+            }
         }
         rt::sleep(POLL_PAUSE).await;
     }
+}
+
+/// Sends the signing request, unless an earlier call has, and returns the chain once it is issued.
+async fn finalize(order: &mut Order, request: &[u8]) -> Result<Option<String>, Error> {
+    // The authority may have accepted a request whose response was lost.
+    if order.refresh().await?.status == OrderStatus::Ready {
+        order.finalize_csr(request).await?;
+    }
+    order.certificate().await
+}
+
+/// Returns `false` for failures of the network or of the authority's servers, which may pass.
+fn is_refusal(error: &Error) -> bool {
+    matches!(error, Error::Api(problem) if problem.status.is_none_or(|status| status < 500))
 }
 
 /// Stores the response to the order's challenge for all servers, and asks the authority to fetch
@@ -135,6 +162,21 @@ pub(crate) fn explain(error: &anyhow::Error, config: &AcmeConfig) -> String {
 mod tests {
     use super::*;
     use instant_acme::Problem;
+
+    #[test]
+    fn only_a_refusal_abandons_a_finalized_order() {
+        let response = |status| {
+            Error::Api(Problem {
+                r#type: None,
+                detail: None,
+                status: Some(status),
+                subproblems: Vec::new(),
+            })
+        };
+        assert!(is_refusal(&response(403)) && is_refusal(&response(429)));
+        assert!(!is_refusal(&response(503)));
+        assert!(!is_refusal(&Error::Other("connection reset".into())));
+    }
 
     #[test]
     fn failure_names_what_to_check() {

@@ -1,13 +1,12 @@
-//! The task that orders a certificate whenever the renewal timer is due.
+//! Orders a certificate when the renewal timer is due.
 //!
-//! The timer counts the attempts in the database, so neither restarts nor further servers make
-//! orders more frequent.
+//! The database counts the orders, so neither restarts nor further servers exceed the authority's
+//! rate limits.
 
 use crate::client::AuthorityClient;
 use crate::{AcmeConfig, POLL_INTERVAL, order};
 use anyhow::Context;
 use hubbub_hub::Timestamp;
-use hubbub_hub::quota::Tenant;
 use hubbub_net::tls::certificates::pem_validity;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
@@ -16,52 +15,39 @@ use hubbub_store::repository::certificates::{self, Renewal};
 use hubbub_store::{Error, Sql, Urgency};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Leaves time to store the outcome of an order that takes [`ORDER_TIMEOUT`].
-const MIN_LEASE: Duration = Duration::from_secs(120);
-/// The delays after consecutive failures, in seconds. The last one repeats. Let's Encrypt allows
-/// five failed validations, and then one every 12 minutes.
-const BACKOFF_S: [u64; 9] = [10, 60, 180, 360, 900, 900, 900, 1800, 3600];
+const LEASE: Duration = Duration::from_secs(120);
+/// The delays after consecutive failures, in seconds. The last one repeats. They leave some of
+/// the rate limit for restarts.
+const BACKOFF_S: [u64; 6] = [10, 120, 600, 900, 1800, 3600];
 /// Limits the authority's `Retry-After`, so that a wrong one cannot stop the renewals.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
 
-/// Renews the certificate whenever that is due. Never returns.
-pub(crate) async fn run(config: AcmeConfig, store: Arc<Store>) {
+/// Makes an order due if there is no certificate yet, or if the latest order has failed.
+pub(crate) async fn register(config: &AcmeConfig, store: &Store) {
     let name = config.name();
     let account_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
         .expect("P-256 keys can be generated")
         .serialize_pem();
-    commit(&store, move |sql| {
+    commit(store, move |sql| {
         certificates::register(sql, &name, &account_key)
     })
     .await;
-
-    loop {
-        if let Some(renewal) = try_claim(&store, config.name()).await {
-            renew(&config, &store, renewal).await;
-        }
-        rt::sleep(POLL_INTERVAL).await;
-    }
 }
 
-/// Leases the renewal timer, unless it is not due or the database fails.
-async fn try_claim(store: &Store, name: String) -> Option<Renewal> {
-    let queried = name.clone();
-    let due = store.query(Tenant::default().id, move |sql| {
-        certificates::attempts_if_due(sql, &queried)
-    });
-    let attempts = due.await.ok()??;
-
-    // If this server crashes, the lease takes the place of the backoff.
-    let lease = backoff(attempts + 1).max(MIN_LEASE);
+/// Renews the certificate, unless that is not due, another server does it or the database fails.
+pub(crate) async fn renew_if_due(config: &AcmeConfig, store: &Store) {
+    let name = config.name();
     let claim = store.transact(move |sql| {
         sql.set_urgency(Urgency::Critical)?;
-        certificates::claim(sql, &name, lease)
+        certificates::claim(sql, &name, LEASE)
     });
-    claim.await.ok()?
+    if let Ok(Some(renewal)) = claim.await {
+        renew(config, store, renewal).await;
+    }
 }
 
 /// Places one order, and stores its outcome together with the time of the next one.
@@ -90,11 +76,32 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
             .await;
         }
         Err(error) => {
-            let delay = backoff(renewal.attempts).max(client.retry_after().min(MAX_RETRY_AFTER));
-            let error = format!(
-                "{}. The next attempt is at {}",
-                order::explain(&error, config),
+            let retry_after = client.retry_after().min(MAX_RETRY_AFTER);
+            let held = name.clone();
+            let limit = commit(store, move |sql| {
+                if !retry_after.is_zero() {
+                    certificates::hold(sql, &held, retry_after)?;
+                }
+                certificates::time_until_allowed(sql, &held)
+            })
+            .await;
+
+            let delay = backoff(renewal.attempts).max(limit);
+            let after = |delay: Duration| {
                 Timestamp::from_unix_ms(clock::unix_ms() + delay.as_millis() as i64)
+            };
+            let restart = if limit.is_zero() {
+                "restart the server to try at once".to_owned()
+            } else {
+                format!(
+                    "rate limits allow none before {}, even after a restart",
+                    after(limit)
+                )
+            };
+            let error = format!(
+                "{}. The next attempt is at {}; {restart}",
+                order::explain(&error, config),
+                after(delay)
             );
             log::error!("{error}");
             commit(store, move |sql| {
@@ -107,18 +114,18 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
 
 /// Retries `work` until it is committed. A certificate must not be dropped, because authorities
 /// issue only a few per week.
-async fn commit(
+async fn commit<T: Send + 'static>(
     store: &Store,
-    work: impl Fn(&mut dyn Sql) -> Result<(), Error> + Clone + Send + 'static,
-) {
+    work: impl Fn(&mut dyn Sql) -> Result<T, Error> + Clone + Send + 'static,
+) -> T {
     loop {
         let work = work.clone();
         let transaction = store.transact(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
             work(sql)
         });
-        if transaction.await.is_ok() {
-            return;
+        if let Ok(output) = transaction.await {
+            return output;
         }
         rt::sleep(POLL_INTERVAL).await;
     }
@@ -144,11 +151,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backoff_stays_within_the_rate_limit_of_lets_encrypt() {
+    fn backoff_leaves_an_order_for_a_restart() {
         let mut elapsed = Duration::ZERO;
         for attempt in 1..100 {
             let allowed = 5 + elapsed.as_secs() / (12 * 60);
-            assert!(u64::from(attempt) <= allowed, "attempt {attempt}");
+            assert!(u64::from(attempt) < allowed, "attempt {attempt}");
             elapsed += backoff(attempt);
         }
     }

@@ -80,6 +80,10 @@ impl Listener {
             Some(socket2::Protocol::TCP),
         )?;
         socket.set_reuse_address(true)?;
+        // `[::]` includes IPv4, whatever the system's default is.
+        if addr.is_ipv6() {
+            socket.set_only_v6(false)?;
+        }
         socket.bind(&addr.into())?;
         Listener::from_std(socket.into())
     }

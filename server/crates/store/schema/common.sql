@@ -34,7 +34,8 @@ CREATE TABLE certificate (
     token TEXT, -- of the pending HTTP-01 challenge
     key_authorization TEXT, -- the response to that challenge
     error TEXT, -- why the latest order has failed
-    retry_ms BIGINT -- when that order is repeated
+    retry_ms BIGINT, -- when that order is repeated
+    allowed_ms BIGINT NOT NULL DEFAULT 0 -- before this, the rate limits allow no order
 );
 
 -- The retention options of earlier starts. See retention_policy.rs in the persistence crate.

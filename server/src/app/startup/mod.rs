@@ -231,6 +231,10 @@ pub(crate) fn start(
         pid_file,
     };
     drop(startup_lock);
+    #[cfg(target_os = "linux")]
+    if let Err(error) = drop_bind_capability() {
+        log::warn!("cannot drop the capability to bind ports: {error}");
+    }
     let bound = BoundServer {
         listener,
         extra_listeners,
@@ -269,6 +273,23 @@ fn bind(addr: SocketAddr) -> io::Result<Listener> {
         _ => return Err(error),
     };
     Err(io::Error::new(error.kind(), format!("{error}; {advice}")))
+}
+
+/// Drops the main thread's `CAP_NET_BIND_SERVICE` if it has no other capability. Until then, the
+/// user's `hubbub` cannot read `/proc/PID/fd`, which it does before it sends the operator token.
+#[cfg(target_os = "linux")]
+fn drop_bind_capability() -> io::Result<()> {
+    use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+    let mut sets = capabilities(None)?;
+    if sets.permitted == CapabilitySet::NET_BIND_SERVICE {
+        sets.permitted = CapabilitySet::empty();
+        sets.effective = CapabilitySet::empty();
+        set_capabilities(None, sets)?;
+        set_dumpable_behavior(DumpableBehavior::Dumpable)?;
+    }
+    Ok(())
 }
 
 /// Enables TLS on `listener` and returns the path of the certificate file.

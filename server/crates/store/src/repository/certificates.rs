@@ -11,6 +11,9 @@ use std::time::Duration;
 const TIMER_KEY: &str = "renewal";
 /// If a retry is overdue by this much, no server uses the certificate any more.
 const ABANDONED_MS: i64 = 600_000;
+/// Let's Encrypt allows this many failed validations, and then one per [`ORDER_INTERVAL_MS`].
+const ORDER_BURST: i64 = 5;
+const ORDER_INTERVAL_MS: i64 = 12 * 60_000;
 
 /// The results of a certificate's orders.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -30,8 +33,8 @@ pub struct Renewal {
     pub account_key: String,
 }
 
-/// Adds a certificate whose renewal is due at once, unless it exists. Clears the errors of all
-/// others, which belong to earlier configurations.
+/// Adds a certificate whose renewal is due at once, or ends the backoff of an existing one. Clears
+/// the errors of all others, which belong to earlier configurations.
 pub fn register(sql: &mut dyn Sql, name: &str, account_key: &str) -> Result<(), Error> {
     lock_hub(sql)?;
     let clear = "UPDATE certificate SET error = NULL WHERE name <> $1";
@@ -41,6 +44,9 @@ pub fn register(sql: &mut dyn Sql, name: &str, account_key: &str) -> Result<(), 
         ON CONFLICT (name) DO NOTHING";
     if sql.execute(insert, &[&name, &account_key])? > 0 {
         set_timer(sql, name, Duration::ZERO)?;
+    } else if state(sql, name)?.error.is_some() {
+        let queue = queue::open(sql, &queue_name(name))?;
+        queue::expedite(sql, queue, TIMER_KEY, 0)?;
     }
     Ok(())
 }
@@ -57,22 +63,44 @@ pub fn state(sql: &mut dyn Sql, name: &str) -> Result<CertificateState, Error> {
     })
 }
 
-/// Returns the number of orders since the last successful one, if the next one is due.
-pub fn attempts_if_due(sql: &mut dyn Sql, name: &str) -> Result<Option<u32>, Error> {
+/// Returns the time until the next order is due and allowed, or zero while one is in progress.
+pub fn idle_time(sql: &mut dyn Sql, name: &str) -> Result<Duration, Error> {
     let Some(queue) = queue::find(sql, &queue_name(name))? else {
-        return Ok(None);
+        return Ok(Duration::ZERO);
     };
-    let now_ms = now_ms(sql)?;
-    let due = queue::get(sql, queue, TIMER_KEY)?.filter(|timer| timer.due_ms <= now_ms);
-    Ok(due.map(|timer| timer.attempts))
+    match queue::get(sql, queue, TIMER_KEY)? {
+        Some(timer) if !timer.is_leased => {
+            Ok(time_until(sql, timer.due_ms)?.max(time_until_allowed(sql, name)?))
+        }
+        _ => Ok(Duration::ZERO),
+    }
 }
 
-/// Leases the renewal timer, if it is due.
+/// Returns the time until the rate limits allow an order.
+pub fn time_until_allowed(sql: &mut dyn Sql, name: &str) -> Result<Duration, Error> {
+    let select = "SELECT allowed_ms FROM certificate WHERE name = $1";
+    match sql.query_opt(select, &[&name])? {
+        Some(row) => time_until(sql, row.get(0)?),
+        None => Ok(Duration::ZERO),
+    }
+}
+
+/// Allows no further order for at least `delay`, unless the current one succeeds.
+pub fn hold(sql: &mut dyn Sql, name: &str, delay: Duration) -> Result<(), Error> {
+    let until_ms = now_ms(sql)? + delay.as_millis() as i64;
+    let update = "UPDATE certificate SET allowed_ms = $2 WHERE name = $1 AND allowed_ms < $2";
+    sql.execute(update, &[&name, &until_ms]).map(drop)
+}
+
+/// Leases the renewal timer if an order is due and allowed, and counts it toward the rate limit.
 pub fn claim(
     sql: &mut dyn Sql,
     name: &str,
     lease_duration: Duration,
 ) -> Result<Option<Renewal>, Error> {
+    if !time_until_allowed(sql, name)?.is_zero() {
+        return Ok(None);
+    }
     let limits = ClaimLimits {
         max_jobs: 1,
         max_bytes: 0,
@@ -83,11 +111,17 @@ pub fn claim(
         return Ok(None);
     };
 
-    let select = "SELECT account_key FROM certificate WHERE name = $1";
+    let select = "SELECT account_key, allowed_ms FROM certificate WHERE name = $1";
+    let row = sql.query_one(select, &[&name])?;
+    // A token bucket, which is full if `allowed_ms` is at least this far in the past.
+    let full_ms = now_ms(sql)? - (ORDER_BURST - 1) * ORDER_INTERVAL_MS;
+    let allowed_ms = full_ms.max(row.get(1)?) + ORDER_INTERVAL_MS;
+    let update = "UPDATE certificate SET allowed_ms = $2 WHERE name = $1";
+    sql.execute(update, &[&name, &allowed_ms])?;
     Ok(Some(Renewal {
         lease: timer.lease,
         attempts: timer.attempts,
-        account_key: sql.query_one(select, &[&name])?.get(0)?,
+        account_key: row.get(0)?,
     }))
 }
 
@@ -119,7 +153,8 @@ pub fn record_success(
     delay: Duration,
 ) -> Result<(), Error> {
     set_timer(sql, name, delay)?;
-    let update = "UPDATE certificate SET pem = $2, error = NULL, token = NULL WHERE name = $1";
+    let update = "UPDATE certificate SET pem = $2, error = NULL, token = NULL, allowed_ms = 0
+        WHERE name = $1";
     sql.execute(update, &[&name, &pem]).map(drop)
 }
 
@@ -147,6 +182,10 @@ pub fn current_error(sql: &mut dyn Sql) -> Result<Option<String>, Error> {
     sql.query_opt(select, &[&ABANDONED_MS])?
         .map(|row| row.get(0))
         .transpose()
+}
+
+fn time_until(sql: &mut dyn Sql, at_ms: i64) -> Result<Duration, Error> {
+    Ok(Duration::from_millis((at_ms - now_ms(sql)?).max(0) as u64))
 }
 
 fn set_timer(sql: &mut dyn Sql, name: &str, delay: Duration) -> Result<(), Error> {
