@@ -151,6 +151,8 @@ pub struct Server {
     pub(crate) paging_health: Mutex<PagingHealth>,
     /// The components that a durable publish updates in its transaction.
     pub effects: Arc<EffectContext>,
+    /// Each thread that sends a test or a verification code holds a clone, which counts them.
+    pub(super) test_threads: Arc<()>,
     /// Limits the number of `contact test` commands that each non-admin account runs per hour.
     pub(super) contact_test_quota: WindowQuota,
     /// Limits the calls and text messages that each non-admin account causes per day.
@@ -259,6 +261,7 @@ impl Server {
             }),
             delivery,
             paging_health: Mutex::new(Err("the server is starting")),
+            test_threads: Arc::default(),
             contact_test_quota: WindowQuota::new(
                 MAX_CONTACT_TESTS_PER_HOUR,
                 Duration::from_secs(3_600),

@@ -3,6 +3,7 @@
 //! They are level-triggered: every server periodically finds the current problems, and publishes
 //! whatever makes the channel's unresolved alerts match them.
 
+use super::providers;
 use super::timers::TimerMessage;
 use crate::context::{Server, SqlResult};
 use hubbub_auth::digest;
@@ -101,14 +102,19 @@ impl Inspection<'_> {
 
     fn failing_targets(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let member = |(id, priority)| Some((self.table.get(id)?.to_string(), priority));
+        let providers = providers::with_failed_test(sql, self.table)?
+            .into_iter()
+            .map(|kind| (format!("provider {kind}"), DEFAULT_ALERT_PRIORITY));
         Ok(Problem::group(
             "failing-targets",
             "Pages do not arrive",
-            "`hubbub contact list` and `hubbub route list` show the errors. Once a target is \
-             repaired, `contact test`, `route test` or `policy test` ends this alert.",
+            "`hubbub contact list`, `hubbub route list` and `hubbub provider list` show the errors. \
+             Once a target is repaired, `contact test`, `route test`, `policy test` or `provider \
+             test` ends this alert.",
             destinations::with_failed_pages(sql)?
                 .into_iter()
-                .filter_map(member),
+                .filter_map(member)
+                .chain(providers),
         ))
     }
 

@@ -4,7 +4,7 @@ use super::change::{ChangeResult, Draft, change};
 use super::{arguments, lists, targets};
 use crate::context::{OwnedCall, Result, SqlResult, Stage};
 use hubbub_notify::{OutboundKind, Provider};
-use hubbub_paging::delivery::{DeliveryTable, Destination, Wakeups};
+use hubbub_paging::delivery::{DeliveryTable, Destination};
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::delivery::{
     PROVIDER_KINDS, ProviderInfo, ProvidersReply, TargetState, TestReply,
@@ -13,7 +13,6 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Sql;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
-use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::providers::{self, StoredProvider};
 use std::sync::Arc;
 
@@ -95,6 +94,23 @@ fn describe(
     })
 }
 
+/// Returns the kinds of the providers that targets need, and that have delivered nothing since
+/// their test failed.
+pub(super) fn with_failed_test(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlResult<Vec<String>> {
+    let mut kinds = Vec::new();
+    for stored in providers::all(sql)? {
+        if stored.error.is_none() {
+            continue;
+        }
+        let targets = destinations::load(sql, &dependents(table, &stored.kind))?;
+        let has_delivered = |it: &StoredDestination| it.status.success_ms > Some(stored.updated_ms);
+        if !targets.is_empty() && !targets.iter().any(has_delivered) {
+            kinds.push(stored.kind);
+        }
+    }
+    Ok(kinds)
+}
+
 /// Returns the enabled destinations that need the provider of this kind.
 fn dependents(table: &DeliveryTable, kind: &str) -> Vec<DestinationId> {
     let all = table.destinations();
@@ -129,21 +145,15 @@ fn set(draft: &mut Draft<'_>, kind: &str) -> ChangeResult<Done> {
     Ok(reply)
 }
 
-/// Ends the backoff of those destinations that are failing. This must follow the propagation of new
+/// Retries those destinations that are failing. This must follow the propagation of new
 /// settings, or a server could spend the attempt on the old ones.
-async fn resume(call: &OwnedCall, ids: Vec<DestinationId>) {
-    let retry = call.server.store.transact(move |sql| {
-        lock_hub(sql)?;
-        let mut wakeups = Wakeups::default();
-        for id in destinations::failing(sql, &ids, 0)? {
-            destinations::retry_now(sql, id)?;
-            wakeups.add_destination(id, 0, false);
-        }
-        Ok(wakeups)
-    });
-    // If this fails, the deliveries leave with their next retry.
-    if let Ok(wakeups) = retry.await {
-        call.server.delivery.wake(wakeups);
+async fn resume(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) {
+    let failing = call.query(move |sql, _| destinations::failing(sql, &ids, 0));
+    // If this fails, the deliveries leave with their next retry, and pages with their next repeat.
+    if let Ok(ids) = failing.await
+        && !ids.is_empty()
+    {
+        let _ = targets::resend(call, ids).await;
     }
 }
 

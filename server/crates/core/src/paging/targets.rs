@@ -13,13 +13,17 @@ use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Sql;
-use hubbub_store::repository::destinations::{self, Definition, StoredDestination};
+use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
 use hubbub_store::repository::{alerts, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// While tests occupy this many threads of a server, not even an admin can start another. Deliveries
+/// need the same pool.
+const MAX_TEST_THREADS: usize = 100;
 
 /// Parses a target. Fails with `bad-argument`.
 pub(super) fn parse(text: &str) -> Result<Target> {
@@ -97,7 +101,7 @@ pub(super) fn test(call: Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Stag
 /// Makes one attempt to send a notification to each of `targets`, and records the responses.
 ///
 /// # Errors
-/// `too-many` if the caller occupies too many threads.
+/// `too-many` if the caller, or all callers together, occupy too many threads.
 pub(super) async fn send_now(
     call: &OwnedCall,
     targets: Vec<Arc<Destination>>,
@@ -105,6 +109,10 @@ pub(super) async fn send_now(
     text: impl Fn(&Destination) -> String,
 ) -> Result<Vec<TestResult>> {
     let OwnedCall { server, caller, .. } = call;
+    if Arc::strong_count(&server.test_threads) > MAX_TEST_THREADS {
+        let message = "too many tests are in progress; try again when they have ended";
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
     let threads = server
         .quotas
         .for_tenant(call.tenant(), clock::now())
@@ -125,7 +133,9 @@ pub(super) async fn send_now(
             hops: 1,
         };
         let service = server.delivery.clone();
+        let thread = server.test_threads.clone();
         rt::unblock(move || {
+            let _thread = thread;
             let outcome = delivery::send(
                 &service.sender,
                 &service.table(),
@@ -160,29 +170,39 @@ pub(super) async fn send_now(
     Ok(results)
 }
 
-/// Sends a destination's waiting deliveries now, along with the open alerts that it has failed to
-/// send. Enables it if it has ended.
+/// Runs [`resend`] for one destination, and returns the command's reply.
 pub(super) async fn retry(call: &Arc<OwnedCall>, destination: &Destination) -> Result<Reply> {
-    let id = destination.id;
-    let retried = change(call, false, move |draft| {
-        if let Some(current) = draft.table.get(id).cloned() {
-            let definition = Definition {
-                is_ended: false,
-                ..current.definition.clone()
-            };
-            draft.put_destination(Some(id), definition)?;
-            draft.audit_destination("retried", &current);
-        }
-        destinations::retry_now(draft.sql, id)?;
-        alerts::reset_failed_deliveries(draft.sql, id)?;
-        Ok(destinations::count_jobs(draft.sql, id)?)
-    });
-    let waiting = retried.await?.value;
-
-    let mut wakeups = Wakeups::default();
-    wakeups.add_destination(id, 0, false);
-    call.server.delivery.wake(wakeups);
+    let waiting = resend(call, vec![destination.id]).await?;
     Ok(text_reply(format!(
         "retrying {destination}: {waiting} waiting"
     )))
+}
+
+/// Sends the waiting deliveries of destinations now, along with the open alerts that they have failed
+/// to send, and enables those that have ended. Returns the number of waiting deliveries.
+pub(super) async fn resend(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) -> Result<u64> {
+    let mut wakeups = Wakeups::default();
+    for &id in &ids {
+        wakeups.add_destination(id, 0, false);
+    }
+    let retried = change(call, false, move |draft| {
+        let mut waiting = 0;
+        for &id in &ids {
+            if let Some(current) = draft.table.get(id).cloned() {
+                let definition = Definition {
+                    is_ended: false,
+                    ..current.definition.clone()
+                };
+                draft.put_destination(Some(id), definition)?;
+                draft.audit_destination("retried", &current);
+            }
+            destinations::retry_now(draft.sql, id)?;
+            alerts::reset_failed_deliveries(draft.sql, id)?;
+            waiting += destinations::count_jobs(draft.sql, id)?;
+        }
+        Ok(waiting)
+    });
+    let waiting = retried.await?.value;
+    call.server.delivery.wake(wakeups);
+    Ok(waiting)
 }

@@ -13,6 +13,8 @@ simulate!(
     missing_settings_are_named,
     provider_applies_on_every_server_and_after_a_restart,
     provider_is_as_healthy_as_its_latest_attempt,
+    failed_test_of_a_needed_provider_opens_an_alert,
+    repaired_provider_sends_the_pages_that_it_rejected,
     provider_secret_is_never_shown_or_sent_elsewhere,
     demoted_admin_cannot_touch_providers,
     deleted_provider_is_a_gap_until_it_is_set_again,
@@ -229,6 +231,37 @@ fn provider_is_as_healthy_as_its_latest_attempt(world: &World) {
         .call(&format!("provider test twilio {PUSHOVER}"))
         .error();
     assert!(error.contains("such as sms:"), "{error}");
+}
+
+fn failed_test_of_a_needed_provider_opens_an_alert(world: &World) {
+    let mut f = on_call(world, "1h", &[SMS]);
+    let test = format!("provider test twilio {SMS}");
+    Receiver.respond(TEXTS, Response::Status(401));
+    Receiver.respond(PUSHES, Response::Status(401));
+    f.run(&test);
+    f.run(&format!("provider test pushover {PUSHOVER}"));
+    world.advance(MINUTE);
+    let report = text(&f.alert("$sys.alerts", "failing-targets")["text"]);
+    assert!(report.contains("provider twilio"), "{report}");
+    assert!(!report.contains("pushover"), "{report}");
+
+    Receiver.respond(TEXTS, Response::Status(200));
+    f.run(&test);
+    world.advance(MINUTE);
+    assert_ne!(f.alert("$sys.alerts", "failing-targets")["state"], "open");
+}
+
+fn repaired_provider_sends_the_pages_that_it_rejected(world: &World) {
+    let mut f = on_call(world, "1h", &[SMS]);
+    Receiver.respond(TEXTS, Response::Status(400));
+    open(&mut f, "db", 5);
+    world.advance(MINUTE);
+    assert!(!Receiver.take(TEXTS).is_empty());
+
+    Receiver.respond(TEXTS, Response::Status(200));
+    f.run("provider set twilio from=+12025550199");
+    world.advance(5 * SECOND);
+    assert_eq!(sent(TEXTS, "From"), ["+12025550199"]);
 }
 
 fn provider_secret_is_never_shown_or_sent_elsewhere(world: &World) {

@@ -14,6 +14,7 @@ simulate!(
     step_that_started_early_says_why_and_keeps_repeating,
     silence_only_pauses_an_escalation,
     hanging_test_delays_no_other_command,
+    tests_of_an_admin_cannot_occupy_every_thread,
     delay_of_a_method_applies_only_while_an_earlier_one_works,
     step_escalates_when_its_quiet_hours_begin,
     everybody_is_paged_again_after_the_last_step,
@@ -248,6 +249,22 @@ fn hanging_test_delays_no_other_command(world: &World) {
         let line = socket.line_within(MINUTE).flatten().unwrap();
         assert!(line.contains(expected), "{line}");
     }
+}
+
+fn tests_of_an_admin_cannot_occupy_every_thread(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.pager("ops", "hanging", "");
+    Receiver.respond("hanging", Response::Hold);
+    let socket = f.operator.socket();
+    for id in 0..=100 {
+        let test = json!({"op": "policy", "action": "test", "name": "hanging", "id": id});
+        socket.send(format!("{test}\n"));
+    }
+    for expected in std::iter::once("too-many").chain(["timed out"; 100]) {
+        let line = socket.line_within(MINUTE).flatten().unwrap();
+        assert!(line.contains(expected), "{line}");
+    }
+    f.run("policy test hanging");
 }
 
 fn delay_of_a_method_applies_only_while_an_earlier_one_works(world: &World) {
