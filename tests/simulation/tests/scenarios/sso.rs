@@ -380,11 +380,15 @@ fn leaving_the_groups_ends_the_logins(world: &World) {
         assert_eq!(try_token(&token).code(), "not-allowed");
     };
 
-    // The only admin keeps the role, and so does one whose groups are unknown.
+    // The only admin keeps the role.
     leave(json!(["staff"]));
     assert_eq!(role(), ["admin"]);
     add_admin(&hub);
-    leave(Value::Null);
+
+    // Unknown groups change nothing.
+    let token = text(&log_in(&hub, json!(["ops"])).ok()["token"]);
+    assert_fails(&log_in(&hub, Value::Null), 403, "only the group");
+    try_token(&token).ok();
     assert_eq!(role(), ["admin"]);
     leave(json!([]));
     assert_eq!(role(), ["member"]);

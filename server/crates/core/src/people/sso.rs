@@ -122,6 +122,10 @@ async fn log_in(
         ..call.caller.actor()
     };
     if let Some(refusal) = person.refusal.clone() {
+        // The claim's name may be mistyped, and a logout would delete the person's devices.
+        if person.missing_claim.is_some() {
+            return Err(refusal);
+        }
         let commit = call.change_acl_as(actor, move |call, _, changes| {
             person.plan_departure(&call.server, changes)
         });
