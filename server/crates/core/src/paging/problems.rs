@@ -104,7 +104,12 @@ impl Inspection<'_> {
         let member = |(id, priority)| Some((self.table.get(id)?.to_string(), priority));
         let providers = providers::with_failed_test(sql, self.table)?
             .into_iter()
-            .map(|kind| (format!("provider {kind}"), DEFAULT_ALERT_PRIORITY));
+            .map(|kind| {
+                (
+                    format!("provider {kind} (failed test)"),
+                    DEFAULT_ALERT_PRIORITY,
+                )
+            });
         Ok(Problem::group(
             "failing-targets",
             "Pages do not arrive",

@@ -95,7 +95,8 @@ fn describe(
 }
 
 /// Returns the kinds of the providers that targets need, and that have delivered nothing since
-/// their test failed.
+/// their test failed. A refused recipient counts too, because services refuse a wrong sender or
+/// token with the same status.
 pub(super) fn with_failed_test(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlResult<Vec<String>> {
     let mut kinds = Vec::new();
     for stored in providers::all(sql)? {
