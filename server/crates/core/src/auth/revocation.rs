@@ -122,7 +122,8 @@ pub(super) fn write(
     Ok((version, consequences))
 }
 
-/// Returns a warning about the coverage, tokens and monitors that an admin's `changes` would cost.
+/// Returns a warning about the coverage, tokens and monitors that an admin's `changes` would cost,
+/// and about what would remain of an account.
 pub(super) fn preview(
     sql: &mut dyn Sql,
     delivery: &DeliveryService,
@@ -148,19 +149,13 @@ pub(super) fn preview(
     let [before, after] = comparison.forecasts(sql, &old_table, &table)?;
     let login = Arc::new(access.login(author.clone()));
     let mut warnings = Vec::from_iter(reduction_warning(access, Some(login), &before, &after));
-    warnings.extend(describe_revoked_tokens(
-        &access.cache(),
-        changes,
-        "would be",
-    ));
+    let cache = access.cache();
+    warnings.extend(describe_departures(sql, &cache, &old_table, changes)?);
+    warnings.extend(describe_revoked_tokens(&cache, changes, "would be"));
     let impaired = comparison.impaired_monitors(sql)?.into_iter();
     let impaired = impaired.map(|(object, _)| format!("{object} would reject pings"));
     warnings.extend(abbreviate(impaired.collect()));
-    warnings.extend(describe_ways_back(
-        &access.cache(),
-        changes,
-        comparison.now_ms,
-    ));
+    warnings.extend(describe_ways_back(&cache, changes, comparison.now_ms));
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 

@@ -393,8 +393,10 @@ fn paging_outlives_the_admin_who_set_it_up(world: &World) {
     }
 
     for change in ["account change eve role=member", "account delete eve"] {
-        let warning = text(&f.run(change)["warning"]);
-        assert!(warning.contains("keeps sending"), "{warning}");
+        for command in [&*format!("{change} dry_run=on"), change] {
+            let warning = text(&f.run(command)["warning"]);
+            assert!(warning.contains("keeps sending"), "{warning}");
+        }
         f.run(&format!("alert open ops {change}"));
         world.advance(SECOND);
         for path in ["phone", "pager", "chat"] {
