@@ -246,12 +246,13 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     );
   }
 
-  /** @param {string} name */
-  function openPasswordForm(name) {
+  /** @param {Readonly<AccountInfo>} account */
+  function openPasswordForm({ name, sso }) {
+    const unlinking = sso ? " The account is unlinked from single sign-on." : "";
     const fields = { password: "" };
     const prompt = {
       question: `Reset the password of ${displayName(state, name)}?`,
-      consequence: "Their logins, their own tokens and the notifications on their devices end.",
+      consequence: `Their logins, their own tokens and the notifications on their devices end.${unlinking}`,
       answer: "Reset password",
     };
     /** @param {{ dry_run?: boolean }} options */
@@ -296,7 +297,8 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
   }
 
   /** @param {Readonly<AccountInfo>} account */
-  function renderMenu({ name, password: hasPassword }) {
+  function renderMenu(account) {
+    const { name } = account;
     const isOwn = isOwnAccount(state, name);
     const prompt = {
       question: `Delete ${displayName(state, name)}?`,
@@ -307,7 +309,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     const remove = () => confirm(name, prompt, (it) => admin.deleteAccount({ name, ...it }));
     return inline(
       buttonLink("Contact methods", contactsUrl(isOwn ? "" : name)),
-      !isOwn && hasPassword && button("Reset password", () => openPasswordForm(name)),
+      !isOwn && button("Reset password", () => openPasswordForm(account)),
       !isOwn && !isBanned(state, name) && button("Ban", () => openBanForm(name)),
       button("Delete", remove),
     );
