@@ -7,22 +7,27 @@
  * What the checklist needs and no other page loads.
  * @typedef {object} SetupData
  * @property {ProviderInfo} [mail]
- * @property {StoredMessage} [message] The latest one in {@link FIRST_CHANNEL}.
+ * @property {StoredMessage} [message] The latest one in {@link firstChannel}.
  */
 
-/** The channel of the first message. By default, all new accounts follow it. */
-export const FIRST_CHANNEL = "general";
+/**
+ * Returns the channel of the first message: `general`, unless the user follows only others.
+ * @param {ReadonlyState} state
+ */
+export function firstChannel({ conversations }) {
+  if (conversations.has("general")) return "general";
+  return [...conversations.keys()].find((key) => !/[@$*>]/.test(key)) ?? "general";
+}
 
 /**
  * Returns the evidence that each step has succeeded, or `undefined` for a step without any.
  * @param {ReadonlyState} state
  */
 export function findEvidence({ delivery, device, people, setup, user }) {
-  const devices = delivery.contacts.items.filter(
-    ({ kind, state }) => kind === "webpush" && state === "ok",
-  );
   return {
-    device: devices.find(({ id }) => id === device.contactId) ?? devices[0],
+    device: delivery.contacts.items.find(
+      ({ id, state }) => id === device.contactId && state === "ok",
+    ),
     mail: setup?.mail?.state === "ok" ? setup.mail : undefined,
     colleague: [...people.values()].find(({ name, bot }) => !bot && name !== user.account),
     monitor: delivery.monitors.items.find((monitor) => monitor.last_success_at),
@@ -48,5 +53,10 @@ export function setupProgress(state) {
 export function offersSetup(state) {
   if (state.needsSetup) return true;
   const { done, total } = setupProgress(state);
-  return state.setup !== null && !state.preferences.hidesSetup && done < total;
+  // A checklist that was finished on one device does not return on every other.
+  const isDoneElsewhere =
+    !findEvidence(state).device &&
+    state.delivery.contacts.items.some((it) => it.kind === "webpush" && it.state === "ok");
+  const remaining = total - done - (isDoneElsewhere ? 1 : 0);
+  return state.setup !== null && !state.preferences.hidesSetup && remaining > 0;
 }

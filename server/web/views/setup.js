@@ -6,7 +6,7 @@
 
 import { adminUrl } from "../core/names.js";
 import { displayName } from "../core/people.js";
-import { FIRST_CHANNEL, findEvidence, setupProgress } from "../core/setup.js";
+import { findEvidence, firstChannel, setupProgress } from "../core/setup.js";
 import { icon } from "../lib/dom.js";
 import { formatMoment } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
@@ -200,10 +200,11 @@ class Checklist {
   #messageStep() {
     const { state, actions } = this.#context;
     const { message } = findEvidence(state);
+    const channel = firstChannel(state);
     const showCommand = () =>
       this.#messageTask.run(async () => {
         const header = `Authorization: Bearer ${await actions.setup.createFirstToken()}`;
-        this.#command = `curl -H "${header}" -d "Hello" ${location.origin}/${FIRST_CHANNEL}`;
+        this.#command = `curl -H "${header}" -d "Hello" ${location.origin}/${channel}`;
       });
     const page = () =>
       this.#messageTask.run(async () => {
@@ -211,12 +212,12 @@ class Checklist {
         const link = h("a", { href: "/?alerts" }, "Alerts");
         return h("p", {}, "The alert is open. See whom it pages under ", link, ".");
       });
-    const terms = `Run this in any terminal. Its token can only write to ${FIRST_CHANNEL}, and expires in 24 hours.`;
+    const terms = `Run this in any terminal. Its token can only write to ${channel}, and expires in 24 hours.`;
     return {
       title: "Send a first message",
       text: message
-        ? `${FIRST_CHANNEL} received “${singleLine(message.data, MAX_QUOTE_LENGTH)}”.`
-        : `Publish to ${FIRST_CHANNEL} from a terminal, or page whoever is on call for it.`,
+        ? `${channel} received “${singleLine(message.data, MAX_QUOTE_LENGTH)}”.`
+        : `Publish to ${channel} from a terminal, or page whoever is on call for it.`,
       outcome: message && "Done",
       control: inline(
         !this.#command && button("Show a command", showCommand),

@@ -5,7 +5,7 @@
 /** @import { Store } from "../store.js" */
 /** @import { PeopleController } from "./people.js" */
 
-import { FIRST_CHANNEL } from "../setup.js";
+import { firstChannel } from "../setup.js";
 
 /** The open checklist waits for things that happen elsewhere, so it polls. */
 const POLL_INTERVAL_MS = 3000;
@@ -47,7 +47,7 @@ export class SetupController {
     }
     const replies = await Promise.all([
       request("providers"),
-      request("history", { channel: FIRST_CHANNEL, limit: 1 }),
+      request("history", { channel: firstChannel(state), limit: 1 }),
     ]).catch(() => null);
     if (!replies) return;
     const [{ providers }, { messages }] = replies;
@@ -62,7 +62,7 @@ export class SetupController {
       of: this.#store.state.user.account,
       label: "first message",
       expires: "1d",
-      can: `write=${FIRST_CHANNEL}`,
+      can: `write=${firstChannel(this.#store.state)}`,
     });
     return token;
   }
@@ -71,7 +71,7 @@ export class SetupController {
   async sendTestPage() {
     await this.#connection.request("alert", {
       action: "open",
-      channel: FIRST_CHANNEL,
+      channel: firstChannel(this.#store.state),
       // An acknowledged alert with the same key would not page again.
       key: `test-${Date.now()}`,
       text: "This is a test page",
