@@ -28,7 +28,7 @@ use hubbub_engine::conversations::Conversations;
 use hubbub_engine::schedules::Schedules;
 use hubbub_engine::{AclSync, Engine, Inboxes, run_store_callbacks};
 use hubbub_hub::outbox::format;
-use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota, memory};
+use hubbub_hub::quota::{Quotas, RateLimiter, Tenant, WindowQuota, memory};
 use hubbub_hub::{
     ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, TurnContext,
     random_name,
@@ -60,7 +60,7 @@ use parking_lot::Mutex;
 use read_queue::{ReadQueue, ReadTicket};
 use std::future::Future;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// Maximum size of a line or frame from a client that must still log in, in bytes. Passwords are at
@@ -151,8 +151,9 @@ pub struct Server {
     pub(crate) paging_health: Mutex<PagingHealth>,
     /// The components that a durable publish updates in its transaction.
     pub effects: Arc<EffectContext>,
-    /// Each thread that sends a test or a verification code holds a clone, which counts them.
-    pub(super) test_threads: Arc<()>,
+    /// Each thread that sends a test or a verification code holds a reference to its tenant, which
+    /// counts them.
+    pub(super) test_threads: Mutex<Vec<Weak<Tenant>>>,
     /// Limits the number of `contact test` commands that each non-admin account runs per hour.
     pub(super) contact_test_quota: WindowQuota,
     /// Limits the calls and text messages that each non-admin account causes per day.
@@ -258,10 +259,12 @@ impl Server {
                 delivery: delivery.clone(),
                 channel_sync: channel_sync.clone(),
                 quotas: quotas.clone(),
+                access: access.clone(),
+                default_channels: config.invitation_defaults.channels.clone(),
             }),
             delivery,
             paging_health: Mutex::new(Err("the server is starting")),
-            test_threads: Arc::default(),
+            test_threads: Mutex::default(),
             contact_test_quota: WindowQuota::new(
                 MAX_CONTACT_TESTS_PER_HOUR,
                 Duration::from_secs(3_600),

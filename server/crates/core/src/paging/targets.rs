@@ -6,7 +6,7 @@ use super::lists;
 use crate::context::{OwnedCall, Result, SqlResult, Stage, text_reply};
 use futures::future::join_all;
 use hubbub_hub::Item;
-use hubbub_hub::quota::Resource;
+use hubbub_hub::quota::{QuotaLease, Resource, Tenant};
 use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
 use hubbub_paging::delivery::{self, DeliveryTable, Destination, Wakeups};
 use hubbub_runtime::rt;
@@ -18,7 +18,7 @@ use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::Sql;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
 use hubbub_store::repository::{alerts, lock_hub};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// While tests occupy this many threads of a server, not even an admin can start another. Deliveries
@@ -98,6 +98,29 @@ pub(super) fn test(call: Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Stag
     }))
 }
 
+/// Admits `count` sends. Each of their threads must hold a clone of the returned tenant.
+fn reserve_threads(call: &OwnedCall, count: usize) -> Result<(Arc<Tenant>, QuotaLease)> {
+    let tenant = Arc::new(call.tenant());
+    let quota = call.server.quotas.for_tenant(*tenant, clock::now());
+    let mut running = call.server.test_threads.lock();
+    running.retain(|it| it.strong_count() > 0);
+    if running.iter().map(Weak::strong_count).sum::<usize>() >= MAX_TEST_THREADS {
+        let message = "too many tests are in progress; try again when they have ended";
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
+
+    let is_busy = running
+        .iter()
+        .any(|it| it.upgrade().as_ref() == Some(&tenant));
+    let lease = match quota.acquire(Resource::ContactTests, count) {
+        // The stalled tests of others must not hold up a verification code.
+        Err(_) if count == 1 && !is_busy => QuotaLease::default(),
+        lease => lease?,
+    };
+    running.push(Arc::downgrade(&tenant));
+    Ok((tenant, lease))
+}
+
 /// Makes one attempt to send a notification to each of `targets`, and records the responses.
 ///
 /// # Errors
@@ -109,14 +132,8 @@ pub(super) async fn send_now(
     text: impl Fn(&Destination) -> String,
 ) -> Result<Vec<TestResult>> {
     let OwnedCall { server, caller, .. } = call;
-    if Arc::strong_count(&server.test_threads) > MAX_TEST_THREADS {
-        let message = "too many tests are in progress; try again when they have ended";
-        return Err(ProtocolError::new(Code::TooMany, message));
-    }
-    let threads = server
-        .quotas
-        .for_tenant(call.tenant(), clock::now())
-        .acquire(Resource::ContactTests, targets.len())?;
+    let (tenant, lease) = reserve_threads(call, targets.len())?;
+    let lease = Arc::new(lease);
 
     let send = |destination: Arc<Destination>| {
         let notification = OutboundMessage {
@@ -133,7 +150,7 @@ pub(super) async fn send_now(
             hops: 1,
         };
         let service = server.delivery.clone();
-        let thread = server.test_threads.clone();
+        let thread = (tenant.clone(), lease.clone());
         rt::unblock(move || {
             let _thread = thread;
             let outcome = delivery::send(
@@ -151,7 +168,7 @@ pub(super) async fn send_now(
         })
     };
     let results = join_all(targets.into_iter().map(send)).await;
-    drop(threads);
+    drop((tenant, lease));
 
     let stored = results.clone();
     let record = server.store.transact_without_fsync(move |sql| {

@@ -1,6 +1,7 @@
 //! Calls, text messages, Pushover and the hub's Telegram bot. The receiver plays the services.
 
 use crate::fixture::{Fixture, text};
+use hubbub_shared::protocol::limits::MAX_CONTACTS_PER_PERSON;
 use hubbub_simulation::{
     Builder, DAY, DatabaseFault, HOUR, MINUTE, Receiver, SECOND, World, simulate,
 };
@@ -10,6 +11,7 @@ use std::collections::HashMap;
 
 simulate!(
     members_verify_phones_within_limits,
+    stalled_tests_of_others_leave_room_for_a_code,
     missing_settings_are_named,
     provider_applies_on_every_server_and_after_a_restart,
     provider_is_as_healthy_as_its_latest_attempt,
@@ -154,6 +156,36 @@ fn members_verify_phones_within_limits(world: &World) {
     ann.call("contact test").json();
     let (_, error) = f.operator.call(&format!("route add ops {SMS}")).error();
     assert!(error.contains("only page"), "{error}");
+}
+
+fn stalled_tests_of_others_leave_room_for_a_code(world: &World) {
+    let mut f = start(world.hub());
+    f.run("account add root role=admin");
+    Receiver.respond(PUSHES, Response::Hold);
+    let mut members = ["ann", "bob"].map(|name| {
+        let member = f.account(name, "can=read=ops");
+        for number in 0..MAX_CONTACTS_PER_PERSON {
+            f.run(&format!(
+                "contact add person={name} pushover:{name}{number:027}"
+            ));
+        }
+        member
+    });
+    for member in &mut members {
+        member.send("contact test");
+    }
+    world.advance(SECOND);
+
+    let mut cat = f.account("cat", "can=read=ops");
+    cat.call(&format!("contact add {SMS}")).json();
+    assert_eq!(Receiver.take(TEXTS).len(), 1);
+
+    // Beyond the quota, an account has one send at a time.
+    let token = f.token("cat");
+    cat.send(&format!("contact add {PUSHOVER}"));
+    world.advance(SECOND);
+    let second = f.login(&token).call(&format!("contact verify {SMS}"));
+    assert_eq!(second.code(), "too-many");
 }
 
 fn missing_settings_are_named(world: &World) {
