@@ -150,9 +150,6 @@ pub const MAX_PRIVATE_MEMBERS: usize = 500;
 /// The default retention in bytes of a private channel, and of one that a person has started. Beyond
 /// it, the oldest messages are deleted.
 pub const TEAM_HISTORY_BYTES: u64 = 256 << 20;
-/// Maximum number of messages in a channel that a person can still start. Leaves room for a few test
-/// messages, which a device soon exceeds.
-pub const MAX_NEW_CHANNEL_MESSAGES: u64 = 100;
 /// Maximum number of changes to display names and private channels that an account may make per day
 /// on each server (`too-many`). Each one re-authorizes all clients. Admins are exempt.
 pub const MAX_PEOPLE_CHANGES_PER_DAY: u64 = 1_000;

@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, NOTHING, history_texts, text};
 use hubbub_shared::clock;
-use hubbub_shared::protocol::limits::{MAX_BULK_READS, MAX_NEW_CHANNEL_MESSAGES};
+use hubbub_shared::protocol::limits::MAX_BULK_READS;
 use hubbub_simulation::{DAY, DatabaseFault, HOUR, MINUTE, SECOND, World, simulate, wait};
 use hubbub_tests::{Client, Encoding};
 use serde_json::{Value, json};
@@ -13,6 +13,10 @@ simulate!(
     flood_of_public_channels_spares_private_channel_of_their_owner,
     channels_that_people_start_keep_their_history,
     flood_spares_chat_and_counts_toward_disk_limit,
+    flood_of_private_channel_spares_channels_that_its_owner_started,
+    default_channels_keep_their_history_whatever_comes_first,
+    chat_does_not_start_a_channel_that_is_used_on_another_server,
+    admin_sets_retention_unless_a_member_controls_the_channel,
     retry_after_a_failed_commit_stores_the_message_once,
     messages_expire_with_time_but_not_with_a_wrong_clock,
     queue_group_receives_a_message_whose_commit_was_not_confirmed,
@@ -93,16 +97,29 @@ fn chatting_person(f: &mut Fixture, name: &str, role: &str) -> Client {
     client
 }
 
+/// Returns the sorted names of the channels with the retention of a team's.
+fn team_channels(f: &mut Fixture) -> String {
+    let channels = f.run("channels")["channels"].take();
+    let mut kept: Vec<_> = (channels.as_array().unwrap().iter())
+        .filter(|row| row["retention"] == "forever/256.0MiB")
+        .map(|row| text(&row["name"]))
+        .collect();
+    kept.sort();
+    kept.join(" ")
+}
+
+fn may_set_retention(client: &mut Client, channel: &str) -> bool {
+    client.call(&format!("members {channel}")).json()["may_set_retention"] == true
+}
+
 fn channels_that_people_start_keep_their_history(world: &World) {
     let mut f = Fixture::with_accounts(world.hub().args(["--keep=ruled=60d"]));
     let mut ann = chatting_person(&mut f, "ann", "member");
     let mut script = f.login("ann correct-horse");
     let mut program = f.account("deploy", "role=member");
-    for _ in 0..=MAX_NEW_CHANNEL_MESSAGES {
-        program.call("publish sensor 21").ok();
-        program.call("publish general built").ok();
+    for channel in ["sensor", "sensor.created", "sensor.described", "general"] {
+        program.call(&format!("publish {channel} 21")).ok();
     }
-    program.call("publish greeted built").ok();
     program.call("create provisioned").ok();
     f.run("create operated");
     script.call("create created").ok();
@@ -112,35 +129,25 @@ fn channels_that_people_start_keep_their_history(world: &World) {
         "topic described Plans",
         "create declined keep=none",
         "create ruled",
+        "create sensor.created",
+        "topic sensor.described Mine",
     ] {
         ann.call(command).ok();
     }
-    for channel in ["chat", "general", "greeted", "sensor", "declined"] {
+    for channel in ["chat", "general", "sensor", "declined"] {
         ann.call(&format!("publish {channel} hello")).ok();
     }
     world.advance(MINUTE);
-    world.set_database_fault(Some(DatabaseFault::Down));
-    ann.call("publish retried hello").ok();
-    world.advance(MINUTE);
-    world.set_database_fault(None);
-    world.advance(MINUTE);
-    ann.call("publish retried again").ok();
-    world.advance(MINUTE);
 
-    let channels = f.run("channels")["channels"].take();
-    let mut kept: Vec<_> = (channels.as_array().unwrap().iter())
-        .filter(|row| row["retention"] == "forever/256.0MiB")
-        .map(|row| text(&row["name"]))
-        .collect();
-    kept.sort();
     assert_eq!(
-        kept.join(" "),
-        "chat created described general greeted operated retried"
+        team_channels(&mut f),
+        "chat created described general operated"
     );
-    // Only `create` confers ownership.
-    for (channel, is_owner) in [("created", json!(true)), ("chat", Value::Null)] {
-        let reply = ann.call(&format!("members {channel}"));
-        assert_eq!(reply.json()["may_set_retention"], is_owner, "{channel}");
+    for channel in ["chat", "created", "described"] {
+        assert!(may_set_retention(&mut ann, channel), "{channel}");
+    }
+    for channel in ["general", "sensor", "sensor.created", "sensor.described"] {
+        assert!(!may_set_retention(&mut ann, channel), "{channel}");
     }
 
     f.hub.stop();
@@ -149,6 +156,86 @@ fn channels_that_people_start_keep_their_history(world: &World) {
     let mut reader = hub.operator();
     assert_eq!(history_texts(&mut reader, "chat"), ["hello"]);
     assert_eq!(history_texts(&mut reader, "scripted"), NOTHING);
+}
+
+fn default_channels_keep_their_history_whatever_comes_first(world: &World) {
+    let defaults = "--default-channels=alerted,created,declined,monitored,provisioned";
+    let mut f = Fixture::with_accounts(world.hub().args([defaults]));
+    let mut ann = chatting_person(&mut f, "ann", "member");
+    let mut program = f.account("deploy", "role=member");
+    f.run("create declined keep=none");
+    program.call("create provisioned").ok();
+    for command in [
+        "alert open alerted x",
+        "create created",
+        "publish declined hello",
+        "monitor add monitored",
+    ] {
+        ann.call(command).ok();
+    }
+    world.advance(MINUTE);
+
+    assert_eq!(
+        team_channels(&mut f),
+        "alerted created monitored provisioned"
+    );
+    let select = "SELECT name FROM channel
+        WHERE disk_share = 'team' AND owner IS NULL AND tenant IS NULL ORDER BY name";
+    assert_eq!(
+        world.sql(select),
+        ["alerted", "created", "monitored", "provisioned"]
+    );
+}
+
+fn chat_does_not_start_a_channel_that_is_used_on_another_server(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = chatting_person(&mut f, "ann", "member");
+    let other = world.hub().start();
+    other.operator().call("publish sensor 21").ok();
+    world.advance(MINUTE);
+
+    ann.call("publish sensor hello").ok();
+    ann.call("publish chat hello").ok();
+    world.advance(MINUTE);
+    assert_eq!(team_channels(&mut f), "chat");
+}
+
+fn admin_sets_retention_unless_a_member_controls_the_channel(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = chatting_person(&mut f, "ann", "admin");
+    let mut bob = chatting_person(&mut f, "bob", "member");
+    ann.call("create ops").ok();
+    bob.call("silence ops 1h").ok();
+    ann.call("create ops keep=1year").ok();
+
+    bob.call("private create diary").ok();
+    assert!(may_set_retention(&mut bob, "diary"));
+    assert!(!may_set_retention(&mut ann, "diary"));
+}
+
+fn flood_of_private_channel_spares_channels_that_its_owner_started(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub().args(["--history-disk-bytes=100000"]));
+    let mut eve = chatting_person(&mut f, "eve", "member");
+    for command in [
+        "create general",
+        "create plans",
+        "create hidden",
+        "private create hidden",
+    ] {
+        eve.call(command).ok();
+    }
+    for channel in ["general", "plans"] {
+        f.publish(channel, "minutes", json!({}));
+    }
+    f.publish("hidden", &"x".repeat(110_000), json!({}));
+
+    wait::until("the eviction", || {
+        let large = world.sql("SELECT channel FROM history WHERE length(message) > 100000");
+        large.is_empty().then_some(())
+    });
+    for channel in ["general", "plans"] {
+        assert_eq!(history_texts(&mut eve, channel), ["minutes"]);
+    }
 }
 
 fn flood_spares_chat_and_counts_toward_disk_limit(world: &World) {

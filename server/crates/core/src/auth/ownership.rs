@@ -18,7 +18,7 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_store::Sql;
-use hubbub_store::repository::channels::{StoredChannel, StoredMetadata};
+use hubbub_store::repository::channels::{StoredChannel, StoredMetadata, TEAM_DISK_SHARE};
 use hubbub_store::repository::{monitors, silences};
 use std::sync::Arc;
 
@@ -144,7 +144,9 @@ pub(crate) fn check_takeover(
     channel: &StoredChannel,
 ) -> SqlResult<Result<()>> {
     let StoredChannel { name, metadata, .. } = channel;
-    if !access.is_admin(login) || metadata.owner.is_none() && metadata.disk_share.is_none() {
+    let has_personal_share =
+        !matches!(metadata.disk_share.as_deref(), None | Some(TEAM_DISK_SHARE));
+    if !access.is_admin(login) || metadata.owner.is_none() && !has_personal_share {
         return Ok(Ok(()));
     }
 

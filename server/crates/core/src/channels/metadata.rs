@@ -25,7 +25,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{CreateReply, Done, Reply, TopicReply};
 use hubbub_store::Sql;
-use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata};
+use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE};
 use hubbub_store::repository::{alerts, monitors, usage};
 use std::future::Future;
 use std::sync::Arc;
@@ -33,9 +33,6 @@ use std::sync::Arc;
 /// Tells a non-admin that the retention which they have set is subject to `--history-disk-bytes`.
 const DISK_LIMIT_WARNING: &str = "old messages may be deleted early when the hub reaches its disk \
                                   limit, unless an admin sets the retention";
-
-/// The share of the disk budget for the channels that admins have started.
-const ADMIN_DISK_SHARE: &str = "admins";
 
 /// A request to change a channel's settings. It also makes the channel permanent, so that it is not
 /// evicted when idle.
@@ -46,8 +43,8 @@ pub struct ChannelUpdate {
     /// The new retention. `Some(None)` removes the channel's own retention, leaving any retention
     /// rule that matches the channel in effect.
     pub retention: Option<Option<Retention>>,
-    /// Whether the channel has no messages in the memory of any server. If it has none in the
-    /// database either, the caller becomes its owner.
+    /// Whether the channel has no messages in the memory of any server, apart from those that cause
+    /// the update. If it has none in the database either, the caller becomes its owner.
     pub is_unused: bool,
     /// Whether to fail with `no-such-channel` instead of creating the channel.
     pub must_exist: bool,
@@ -121,10 +118,14 @@ pub(crate) async fn topic(call: Arc<OwnedCall>) -> Result<Reply> {
     reject_system_channel(&name, "set the topic of")?;
     call.authorize(Permission::Write, &name)?;
 
+    let cause = server.update_cause(&call.caller);
+    let may_start =
+        cause == UpdateCause::Person && !server.hub.channels.metadata.is_permanent(&name);
     let update = ChannelUpdate {
         topic,
+        is_unused: may_start && is_unused(&call, &name).await?,
         must_exist: true,
-        cause: server.update_cause(&call.caller),
+        cause,
         ..ChannelUpdate::default()
     };
     let committed = server.update_channel(Some(&call.caller), &name, update, Now::read())?;
@@ -281,16 +282,28 @@ impl Server {
             }
         };
 
+        let is_default = self.is_default_channel(name);
+        let charged = if is_default {
+            Tenant::default()
+        } else {
+            tenant
+        };
+        let sender = match caller {
+            Some(caller) if update.cause == UpdateCause::Chat => caller.name.to_string(),
+            _ => String::new(),
+        };
         let plan = UpdatePlan {
             update,
             privileges,
             author: caller.map_or_else(|| HUB_SENDER.to_owned(), |caller| caller.actor().name),
             now_ms: now.unix_ms,
             tenant,
-            reservation: self.reserve_channel(tenant, name, now),
+            reservation: self.reserve_channel(charged, name, now),
             permanent_count: channels.metadata.permanent_count(),
             cached_messages: channels.find(name).map(|channel| channel.message_count()),
-            new_channel_limit: self.new_channel_limit(name),
+            sender,
+            is_default,
+            has_accounts: self.access.has_accounts(),
             rule_retention: channels.history.configured_retention(name),
             min_bytes: self.hub.limits.history_bytes as u64,
         };
@@ -302,7 +315,9 @@ impl Server {
             {
                 return Ok(Err(error));
             }
-            plan.run(sql, stored)
+            // `private create` makes the channel private after it has created this plan.
+            let is_private = access.cache().private_channel(&stored.name).is_some();
+            plan.run(sql, stored, is_private)
         };
         Ok(self
             .channel_sync
@@ -313,12 +328,7 @@ impl Server {
 
     /// Reserves memory and quota for one more permanent channel. Dropping the returned guard
     /// releases the quota.
-    pub(super) fn reserve_channel(
-        &self,
-        tenant: Tenant,
-        name: &str,
-        now: Now,
-    ) -> Result<QuotaLease> {
+    fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<QuotaLease> {
         if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
             let message = format!(
                 "the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels"
@@ -348,8 +358,11 @@ struct UpdatePlan {
     permanent_count: usize,
     /// The number of messages that this server knows of, if the channel is in its memory.
     cached_messages: Option<u64>,
-    /// See [`Server::new_channel_limit`].
-    new_channel_limit: u64,
+    /// The sender of the message that causes the update. Empty for a command.
+    sender: String,
+    /// See [`Server::is_default_channel`].
+    is_default: bool,
+    has_accounts: bool,
     /// The retention from the configured rule that matches the channel, if any.
     rule_retention: Option<Retention>,
     /// The smallest retention size that a non-admin may set, in bytes.
@@ -357,12 +370,17 @@ struct UpdatePlan {
 }
 
 impl UpdatePlan {
-    fn run(&self, sql: &mut dyn Sql, stored: &StoredChannel) -> SqlResult<Result<ChannelChange>> {
-        let is_started = self.is_started_by_person(sql, stored)?;
+    fn run(
+        &self,
+        sql: &mut dyn Sql,
+        stored: &StoredChannel,
+        is_private: bool,
+    ) -> SqlResult<Result<ChannelChange>> {
+        let is_started = !is_private && self.starts_team_channel(sql, stored)?;
         if self.update.cause == UpdateCause::Chat && !is_started {
             return Ok(Ok(ChannelChange::Put(stored.metadata.clone())));
         }
-        let metadata = self.updated_metadata(stored, is_started);
+        let metadata = self.updated_metadata(stored, is_started, is_private);
         if metadata.as_ref().is_ok_and(|new| new.retention.is_none())
             && stored.metadata.retention.is_some()
             && monitors::get(sql, &stored.name)?.is_some()
@@ -377,7 +395,7 @@ impl UpdatePlan {
             return Ok(metadata.map(ChannelChange::Put));
         }
         let usage = match &self.privileges.identity {
-            Some(identity) => {
+            Some(identity) if !self.is_default => {
                 let tenant = self.tenant.to_string();
                 let charged = usage::get(sql, usage::StoredResource::Channels, &tenant)?.own;
                 let owned = if self.privileges.is_anonymous {
@@ -387,7 +405,7 @@ impl UpdatePlan {
                 };
                 Some((charged, owned))
             }
-            None => None,
+            _ => None,
         };
         Ok(self
             .check_quota(usage)
@@ -395,19 +413,37 @@ impl UpdatePlan {
             .map(ChannelChange::Put))
     }
 
-    /// Returns `true` if a person starts the channel, and nobody has chosen its retention.
-    fn is_started_by_person(&self, sql: &mut dyn Sql, stored: &StoredChannel) -> SqlResult<bool> {
-        Ok(self.update.cause != UpdateCause::Program
-            && self.update.retention.is_none()
-            && self.rule_retention.is_none()
-            && !stored.metadata.is_permanent
-            && stored.metadata.retention.is_none()
-            && self.cached_messages.unwrap_or(0) <= self.new_channel_limit
-            && channels::message_count(sql, &stored.name)? <= self.new_channel_limit)
+    /// Returns `true` if the update gives a public channel the retention of a team's.
+    fn starts_team_channel(&self, sql: &mut dyn Sql, stored: &StoredChannel) -> SqlResult<bool> {
+        if self.update.retention.is_some()
+            || self.rule_retention.is_some()
+            || stored.metadata.is_permanent
+            || stored.metadata.retention.is_some()
+        {
+            return Ok(false);
+        }
+        if self.is_default {
+            return Ok(self.has_accounts);
+        }
+
+        let is_first = match self.update.cause {
+            UpdateCause::Program => false,
+            // For a trusted caller, `is_unused` is also false if the channel only has subscribers.
+            UpdateCause::Person if self.privileges.is_trusted => {
+                self.cached_messages.unwrap_or(0) == 0
+            }
+            UpdateCause::Person | UpdateCause::Chat => self.update.is_unused,
+        };
+        Ok(is_first && !channels::has_other_senders(sql, &stored.name, &self.sender)?)
     }
 
     /// Authorizes the update and returns the channel's new metadata.
-    fn updated_metadata(&self, stored: &StoredChannel, is_started: bool) -> Result<StoredMetadata> {
+    fn updated_metadata(
+        &self,
+        stored: &StoredChannel,
+        is_started: bool,
+        is_private: bool,
+    ) -> Result<StoredMetadata> {
         let UpdatePlan {
             update, privileges, ..
         } = self;
@@ -431,12 +467,13 @@ impl UpdatePlan {
             ..stored.metadata.clone()
         };
         let is_unused = update.is_unused
-            && !stored.is_used()
+            && !self.is_default
+            && (is_started || !stored.is_used())
             && (self.rule_retention.is_none() || privileges.is_trusted);
         if is_unused {
             metadata.owner = privileges.identity.clone();
         }
-        if !stored.metadata.is_permanent && !privileges.is_admin() {
+        if !stored.metadata.is_permanent && !privileges.is_admin() && !self.is_default {
             metadata.tenant = Some(self.tenant.to_string());
         }
         if let Some(text) = update.topic.clone() {
@@ -452,8 +489,11 @@ impl UpdatePlan {
         if is_started {
             metadata.retention = Some(to_stored_retention(TEAM_RETENTION));
             // Only a retention that an admin has chosen is exempt from the disk budget.
-            let share = self.tenant.disk_share();
-            metadata.disk_share = Some(share.unwrap_or_else(|| ADMIN_DISK_SHARE.to_owned()));
+            metadata.disk_share = Some(TEAM_DISK_SHARE.to_owned());
+        }
+        // Within a share, private channels are emptied last, so one could displace all the others.
+        if is_private && metadata.disk_share.as_deref() == Some(TEAM_DISK_SHARE) {
+            metadata.disk_share = self.tenant.disk_share();
         }
         // Setting the current retention again is a no-op, so that `create` is idempotent.
         let is_change = |requested: &Option<Retention>| {
@@ -494,7 +534,8 @@ impl UpdatePlan {
     /// Checks that the caller may create another channel.
     ///
     /// `usage` holds the number of channels that are charged to the caller's tenant and, if the
-    /// caller is anonymous, the number that it owns. It is `None` for an admin.
+    /// caller is anonymous, the number that it owns. It is `None` for an admin, and for a default
+    /// channel.
     fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
         self.reservation.as_ref().map_err(ProtocolError::clone)?;
         let Some((charged, owned)) = usage else {

@@ -1,7 +1,8 @@
 //! Decides which channels are a team's, and therefore keep their history without being told to.
 //!
-//! Subscribing does not count, because a person may only be watching a device. Neither does a channel
-//! that programs have filled: making it durable would let their publishes wait for the disk.
+//! Subscribing does not count, because a person may only be watching a device. Nor can a person
+//! start a channel in which others have written, since their publishes would then wait for the disk.
+//! The default channels are the team's in any case.
 
 use super::metadata::ChannelUpdate;
 use crate::context::{Caller, Server};
@@ -9,7 +10,7 @@ use hubbub_auth::records::Account;
 use hubbub_hub::{Channel, Now, Principal, Retention};
 use hubbub_runtime::rt;
 use hubbub_shared::names::{is_inbox, is_system_channel};
-use hubbub_shared::protocol::limits::{MAX_NEW_CHANNEL_MESSAGES, TEAM_HISTORY_BYTES};
+use hubbub_shared::protocol::limits::TEAM_HISTORY_BYTES;
 
 /// How the user agents of the web client and of the terminal's chat begin.
 pub(crate) const CHAT_AGENTS: [&str; 2] = ["hubbub web", "hubbub chat"];
@@ -25,9 +26,9 @@ pub(crate) const TEAM_RETENTION: Retention = Retention {
 pub enum UpdateCause {
     #[default]
     Program,
-    /// A person's command. A new channel gets the retention of a team's, unless the command sets one.
+    /// A person's command. An unused channel gets the retention of a team's, unless the command sets one.
     Person,
-    /// A person's message. Like `Person`, but any other channel stays as it is.
+    /// A person's message. A channel that it does not start stays as it is.
     Chat,
 }
 
@@ -48,19 +49,15 @@ impl Server {
         }
     }
 
-    /// Returns how many messages a channel may have and still count as new. The channels that new
-    /// accounts start with are a team's, unless their history has overflowed.
-    pub(super) fn new_channel_limit(&self, name: &str) -> u64 {
+    /// Returns `true` for the channels that new accounts start with. They belong to nobody.
+    #[inline]
+    pub(crate) fn is_default_channel(&self, name: &str) -> bool {
         let defaults = &self.invitation_defaults.channels;
-        if defaults.iter().any(|channel| channel == name) {
-            self.hub.limits.history_messages as u64
-        } else {
-            MAX_NEW_CHANNEL_MESSAGES
-        }
+        defaults.iter().any(|channel| channel == name)
     }
 
-    /// Makes a new channel durable in the background, if `caller` is a person who has just written in
-    /// it. After a failure, the next message tries again.
+    /// Makes a channel durable in the background, if `caller` is a person. The caller must have just
+    /// written the channel's first batch, or any batch in a default channel.
     #[cold]
     pub(crate) fn keep_chat(&self, caller: &Caller, channel: &Channel, now: Now) {
         let name = &channel.name;
@@ -69,15 +66,13 @@ impl Server {
             || is_inbox(name)
             || is_system_channel(name)
             || self.hub.channels.metadata.is_permanent(name)
-            || channel.message_count() > self.new_channel_limit(name)
-            // With the previous limit, this quota bounds the number of tasks.
-            || self.reserve_channel(self.tenant_of(caller), name, now).is_err()
         {
             return;
         }
 
         let update = ChannelUpdate {
             cause: UpdateCause::Chat,
+            is_unused: true,
             ..ChannelUpdate::default()
         };
         let commit = self.update_channel(Some(caller), name, update, now);

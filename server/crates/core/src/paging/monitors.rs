@@ -281,7 +281,9 @@ fn write(
         {
             return Ok(Err(exceeded("monitors")));
         }
-        if let Err(error) = make_durable(sql, &server.hub, &requested.channel, call.tenant())? {
+        let channel = &requested.channel;
+        let is_team = server.effects.is_team_channel(channel);
+        if let Err(error) = make_durable(sql, &server.hub, channel, call.tenant(), is_team)? {
             return Ok(Err(error));
         }
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.

@@ -101,9 +101,13 @@ pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
     // The members of a private channel are known even while the database is down.
     let is_owner = stored.is_ok_and(|stored| privileges.check_owner(&stored.metadata, "").is_ok());
     let may_write = call.may(Permission::Write, &channel);
+    let needs_takeover = call
+        .server
+        .outranked_private_owner(&call.caller, &channel)
+        .is_some();
     Ok(Reply::Members(MembersReply {
         may_write,
-        may_set_retention: may_write && (privileges.is_trusted || is_owner),
+        may_set_retention: may_write && !needs_takeover && (privileges.is_trusted || is_owner),
         ..list_members(&call, channel, None).await?
     }))
 }
@@ -446,7 +450,7 @@ impl PrivacyChange {
             || cache
                 .accounts()
                 .any(|account| !is_member(&account.name) && is_publisher(account))
-            || server.invitation_defaults.channels.contains(&self.channel)
+            || server.is_default_channel(&self.channel)
     }
 }
 

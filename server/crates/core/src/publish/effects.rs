@@ -1,6 +1,7 @@
 //! The effects of a durable batch besides storing its messages: changes to alerts, the signals of a
 //! monitor, and deliveries on routes. All are written in the batch's transaction.
 
+use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_engine::channel_sync::ChannelSync;
 use hubbub_hub::quota::{Quotas, Tenant};
@@ -53,6 +54,16 @@ pub struct EffectContext {
     pub(crate) delivery: Arc<DeliveryService>,
     pub(crate) channel_sync: Arc<ChannelSync>,
     pub(crate) quotas: Arc<Quotas>,
+    pub(crate) access: Arc<AccessControl>,
+    pub(crate) default_channels: Vec<String>,
+}
+
+impl EffectContext {
+    /// Returns `true` for a public default channel. See [`make_durable`].
+    pub(crate) fn is_team_channel(&self, name: &str) -> bool {
+        self.default_channels.iter().any(|channel| channel == name)
+            && self.access.cache().private_channel(name).is_none()
+    }
 }
 
 /// Returns the state that a message requests for an alert. Messages on system channels, such as
@@ -189,8 +200,10 @@ impl BatchEffects {
             return Ok(EffectAdmission::Skip);
         }
 
+        let tenant = author.tenant.unwrap_or_default();
+        let is_team = self.context.is_team_channel(channel);
         Ok(
-            match make_durable(transaction, hub, channel, author.tenant.unwrap_or_default())? {
+            match make_durable(transaction, hub, channel, tenant, is_team)? {
                 Ok(settings) => {
                     self.new_settings = settings.map(Box::new);
                     EffectAdmission::Publish

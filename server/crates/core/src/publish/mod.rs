@@ -690,8 +690,11 @@ impl Server {
         };
 
         let published = publish_authorized(&self.hub, channel, &publisher, items, turn)?;
-        // Chat clients log in and ask for ids. Checking that first spares most others a lock.
-        if caller.login.is_some() && client.is_some_and(|client| client.format().has_ids) {
+        // Chat clients log in and ask for ids. None of these checks takes a lock.
+        if caller.login.is_some()
+            && client.is_some_and(|client| client.format().has_ids)
+            && (channel.starts_at(published.first_seq) || self.is_default_channel(&channel.name))
+        {
             self.keep_chat(caller, channel, turn.now);
         }
         if turn.matched_queues == 0 {

@@ -502,6 +502,13 @@ impl Channel {
         self.restored_messages + (state.seq - self.base_seq) + state.committed_count
     }
 
+    /// Returns `true` if this server knows of no message before the one that it numbered `seq`.
+    /// Takes no lock.
+    #[inline]
+    pub fn starts_at(&self, seq: Seq) -> bool {
+        self.restored_messages == 0 && seq == self.base_seq + 1
+    }
+
     pub(crate) fn activity_key(&self) -> Hlc {
         self.state.lock().activity_key
     }

@@ -18,13 +18,18 @@ use hubbub_hub::quota::{Tenant, exceeded};
 use hubbub_hub::{Hub, Retention};
 use hubbub_persistence::to_stored_retention;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::limits::{Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS};
-use hubbub_store::repository::channels::{self, StoredChannel};
+use hubbub_shared::protocol::limits::{
+    Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, TEAM_HISTORY_BYTES,
+};
+use hubbub_store::repository::channels::{self, StoredChannel, TEAM_DISK_SHARE};
 use hubbub_store::repository::usage::{self, StoredResource};
 use hubbub_store::{Error, Transaction};
 
 /// Makes a channel durable, as alerts and monitors require. It retains at least as much history as
 /// before. Returns the channel's new settings, or `None` if it was durable already.
+///
+/// If `is_team`, the channel is a public default channel. It is then charged to nobody, and gets the
+/// retention that a person's message would have given it.
 ///
 /// The transaction must have locked the channel.
 ///
@@ -35,6 +40,7 @@ pub fn make_durable(
     hub: &Hub,
     channel: &str,
     tenant: Tenant,
+    is_team: bool,
 ) -> Result<Result<Option<StoredChannel>, ProtocolError>, Error> {
     if sql.channel_state(channel)?.is_durable {
         return Ok(Ok(None));
@@ -42,6 +48,7 @@ pub fn make_durable(
     sql.flush_channel(channel)?;
     let mut metadata = channels::get(sql, channel)?.metadata;
 
+    let tenant = if is_team { Tenant::default() } else { tenant };
     let rule = hub.channels.rule_retention(channel);
     if rule.is_none() && !metadata.is_permanent {
         let total = hub.channels.metadata.permanent_count();
@@ -59,17 +66,26 @@ pub fn make_durable(
         (metadata.is_permanent, metadata.tenant) = (true, charged);
     }
 
-    let defaults = Limits::default();
-    let retention = rule.unwrap_or(Retention {
-        seconds: Some(hub.limits.history_age_s.max(defaults.history_age_s) as u64),
-        bytes: Some(hub.limits.history_bytes.max(defaults.history_bytes) as u64),
-    });
-    metadata.retention = Some(to_stored_retention(retention));
-    if rule.is_none() {
+    let limits = &hub.limits;
+    let retention = if let Some(rule) = rule {
+        rule
+    } else if is_team {
+        metadata.disk_share = Some(TEAM_DISK_SHARE.to_owned());
+        Retention {
+            seconds: None,
+            bytes: Some(TEAM_HISTORY_BYTES.max(limits.history_bytes as u64)),
+        }
+    } else {
         // The channel counts toward the share of its creator, whoever opens the first alert.
         let creator = metadata.tenant.as_deref().and_then(Tenant::parse);
         metadata.disk_share = creator.and_then(Tenant::disk_share);
-    }
+        let defaults = Limits::default();
+        Retention {
+            seconds: Some(limits.history_age_s.max(defaults.history_age_s) as u64),
+            bytes: Some(limits.history_bytes.max(defaults.history_bytes) as u64),
+        }
+    };
+    metadata.retention = Some(to_stored_retention(retention));
     channels::put(sql, channel, &metadata)?;
     channels::get(sql, channel).map(|stored| Ok(Some(stored)))
 }

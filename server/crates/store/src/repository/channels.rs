@@ -20,6 +20,10 @@ const PAGE_ROWS: usize = 1_000;
 /// clock (HLC) value.
 const MAX_LIMIT: u64 = i64::MAX as u64 >> 14;
 
+/// The [`disk_share`](StoredMetadata::disk_share) of the public channels that keep their history
+/// without anybody having chosen a retention.
+pub const TEAM_DISK_SHARE: &str = "team";
+
 /// The settings of a channel. The default applies to channels that were never explicitly created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredMetadata {
@@ -171,10 +175,12 @@ pub fn count_owned(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<usize
     sql.query_one(select, &[&tenant, &owner])?.get(0)
 }
 
-/// Returns the number of a channel's stored messages, excluding any in SQLite's staging table.
-pub fn message_count(sql: &mut dyn Sql, name: &str) -> Result<u64, Error> {
-    sql.query_opt("SELECT messages FROM channel WHERE name = $1", &[&name])?
-        .map_or(Ok(0), |row| row.get(0))
+/// Returns whether a channel has a stored message from anybody but `sender`.
+pub fn has_other_senders(sql: &mut dyn Sql, name: &str, sender: &str) -> Result<bool, Error> {
+    let select = "SELECT 1 FROM channel WHERE name = $1 AND (
+        EXISTS (SELECT 1 FROM message m WHERE m.channel = channel.id AND m.sender <> $2)
+        OR EXISTS (SELECT 1 FROM staged_message m WHERE m.channel = channel.id AND m.sender <> $2))";
+    Ok(sql.query_opt(select, &[&name, &sender])?.is_some())
 }
 
 /// Returns the names of an owner's channels, in alphabetical order.
