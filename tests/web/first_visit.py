@@ -134,6 +134,7 @@ def admin_sets_up_device_and_mail(ann, bob):
     click(ann, "Save and send a test")
     expect_done(ann, "Set up mail")
     assert mails.get(timeout=30)
+    expect(step(ann, "Set up mail").get_by_role("link", name="How I am reached")).to_be_visible()
 
 
 def invited_member_turns_on_notifications(ann, bob):
@@ -190,6 +191,7 @@ def member_acknowledges_page_in_notification(ann, bob):
 
     ann.goto(f"{HUB}/?setup")
     click(ann, "Send a test page")
+    expect(step(ann, "Send a first message")).to_contain_text("Paging Bob Okafor")
     step(ann, "Send a first message").get_by_role("link", name="Alerts").click()
     push = pushes["/bob"].get(timeout=30)
     assert "This is a test page" in push, push

@@ -417,7 +417,8 @@
  *   | { action: "open", channel: string, key: string, text: string, priority: string }
  * >} alert
  * @property {Command<
- *   { state?: "resolved", alert_id?: number }, { alerts: AlertInfo[], truncated?: boolean }
+ *   { state?: "resolved", alert_id?: number, match?: string, key?: string },
+ *   { alerts: AlertInfo[], truncated?: boolean }
  * >} alerts
  * @property {Command<Partial<Rule>>} allow
  * @property {Command<BanArgs, { warning?: string }>} ban

@@ -7,7 +7,7 @@
  * What the checklist needs and no other page loads.
  * @typedef {object} SetupData
  * @property {ProviderInfo} [mail]
- * @property {StoredMessage} [message] The latest one in {@link firstChannel}.
+ * @property {StoredMessage} [message] The latest one in {@link firstChannel}, other than an alert.
  */
 
 /**

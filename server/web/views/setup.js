@@ -1,19 +1,21 @@
 // The first steps of a new account: a checklist for an admin, and only the device for all others.
 
 /** @import { ViewContext } from "../core/app.js" */
+/** @import { AlertInfo } from "../core/protocol.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Page, PageView } from "./delivery/pane.js" */
 
-import { adminUrl } from "../core/names.js";
+import { adminUrl, contactsUrl } from "../core/names.js";
 import { displayName } from "../core/people.js";
 import { findEvidence, firstChannel, setupProgress } from "../core/setup.js";
 import { icon } from "../lib/dom.js";
-import { formatMoment } from "../lib/format.js";
+import { formatList, formatMoment } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
 import { h } from "../lib/tree.js";
 import { Invitations, TEAM_INVITATION } from "./admin/invitation.js";
 import { ProviderForm } from "./admin/providers.js";
 import { button, buttonLink, copyable, hint, inline, line, status } from "./delivery/controls.js";
+import { describePaging } from "./delivery/descriptions.js";
 import { Task } from "./delivery/requests.js";
 import { OBSTACLES } from "./device-control.js";
 
@@ -93,6 +95,33 @@ function deviceStep({ state, actions }) {
   };
 }
 
+/**
+ * Says whom a test page reaches, or why it reaches nobody.
+ * @param {ViewContext["state"]} state
+ * @param {AlertInfo} alert
+ */
+function renderTestPage(state, alert) {
+  const alerts = h("a", { href: "/?alerts" }, "Alerts");
+  if (alert.paging === "nobody") {
+    return status(
+      "warn",
+      "The test paged nobody. Whoever is on call needs a method under ",
+      h("a", { href: contactsUrl() }, "How I am reached"),
+      ". See who that is under ",
+      h("a", { href: "/?oncall" }, "On call"),
+      ".",
+    );
+  }
+  const names = (alert.deliveries ?? [])
+    .filter(({ policy, state }) => policy && state !== "failed" && state !== "canceled")
+    .map(({ person, kind }) => (person ? displayName(state, person) : kind));
+  if (names.length === 0) {
+    const reason = describePaging(alert) ?? "The alert is not paging";
+    return status("warn", `Nobody has been paged yet. ${reason}. See `, alerts, ".");
+  }
+  return status("good", `Paging ${formatList([...new Set(names)])}. Follow it under `, alerts, ".");
+}
+
 /** The steps that only an admin can take. */
 class Checklist {
   #context;
@@ -144,7 +173,12 @@ class Checklist {
     const title = "Set up mail";
     if (findEvidence(state).mail) {
       const control = buttonLink("Mail and phone", adminUrl("providers"));
-      return { title, text: "The SMTP server accepted a mail.", outcome: "Done", control };
+      const hasAddress = state.delivery.contacts.items.some(({ kind }) => kind === "mail");
+      const link = h("a", { href: contactsUrl() }, "How I am reached");
+      const details = [
+        !hasAddress && hint("To be paged by e-mail yourself, add your address under ", link, "."),
+      ];
+      return { title, text: "The SMTP server accepted a mail.", outcome: "Done", control, details };
     }
     const { skipsMail } = state.preferences;
     const toggle = () => actions.session.setPreferences({ skipsMail: !skipsMail });
@@ -207,17 +241,13 @@ class Checklist {
         this.#command = `curl -H "${header}" -d "Hello" ${location.origin}/${channel}`;
       });
     const page = () =>
-      this.#messageTask.run(async () => {
-        await actions.setup.sendTestPage();
-        const link = h("a", { href: "/?alerts" }, "Alerts");
-        return h("p", {}, "The alert is open. See whom it pages under ", link, ".");
-      });
+      this.#messageTask.run(async () => renderTestPage(state, await actions.setup.sendTestPage()));
     const terms = `Run this in any terminal. Its token can only write to ${channel}, and expires in 24 hours.`;
     return {
       title: "Send a first message",
       text: message
         ? `${channel} received “${singleLine(message.data, MAX_QUOTE_LENGTH)}”.`
-        : `Publish to ${channel} from a terminal, or page whoever is on call for it.`,
+        : `Publish to ${channel} from a terminal. You can also test whom an alert there pages.`,
       outcome: message && "Done",
       control: inline(
         !this.#command && button("Show a command", showCommand),
@@ -246,7 +276,10 @@ function renderWelcome(context) {
   const proceed = () => actions.navigation.openAt(0);
   const leave = step.outcome
     ? button("Continue", proceed, "primary")
-    : button("Not now", proceed, "bare");
+    : inline(
+        buttonLink("Use e-mail or another way", contactsUrl()),
+        button("Not now", proceed, "bare"),
+      );
   const content = h("div", { class: "sheet setup" }, lead, renderSteps([step]), line(null, leave));
   return { content: [content] };
 }

@@ -178,7 +178,7 @@ export class SignupForm {
       required: true,
       minlength: 8,
     });
-    const stay = el("input", { type: "checkbox", checked: isSetup });
+    const stay = el("input", { type: "checkbox", checked: true });
     const error = el("p", { class: "error", role: "alert" });
     const form = el(
       "form",
@@ -186,8 +186,12 @@ export class SignupForm {
       el("h1", {}, isSetup ? "Create the first admin" : "Welcome"),
       el("p", { class: "intro" }, intro),
       ...(isSetup ? renderField("Set-up code", code, codeHint) : []),
-      ...renderField("Display name", displayName, "How others see you, in any script. Optional."),
-      ...renderField("Account name", name, "For logging in and mentions, such as zoe."),
+      ...renderField(
+        "Display name",
+        displayName,
+        "How others see you, such as Zoë Müller. Optional.",
+      ),
+      ...renderField("User name", name, "For logging in and mentions, such as zoe."),
       ...renderField("Password", password, "At least 8 characters."),
       el("label", { class: "row" }, stay, "Stay logged in on this device"),
       error,

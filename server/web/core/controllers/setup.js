@@ -9,6 +9,9 @@ import { firstChannel } from "../setup.js";
 
 /** The open checklist waits for things that happen elsewhere, so it polls. */
 const POLL_INTERVAL_MS = 3000;
+/** How far back to look for a message among those of test pages. */
+const HISTORY_LIMIT = 30;
+const TEST_PAGE_KEY = "test-page";
 
 export class SetupController {
   #store;
@@ -47,11 +50,14 @@ export class SetupController {
     }
     const replies = await Promise.all([
       request("providers"),
-      request("history", { channel: firstChannel(state), limit: 1 }),
+      request("history", { channel: firstChannel(state), limit: HISTORY_LIMIT }),
     ]).catch(() => null);
     if (!replies) return;
     const [{ providers }, { messages }] = replies;
-    state.setup = { mail: providers.find(({ kind }) => kind === "mail"), message: messages[0] };
+    state.setup = {
+      mail: providers.find(({ kind }) => kind === "mail"),
+      message: messages.filter(({ headers }) => !headers?.alert).at(-1),
+    };
     this.#store.emit("change");
   }
 
@@ -67,17 +73,20 @@ export class SetupController {
     return token;
   }
 
-  /** Opens an alert in the first channel, which pages like any other. */
+  /** Opens an alert in the first channel, which pages like any other, and returns it. */
   async sendTestPage() {
-    await this.#connection.request("alert", {
-      action: "open",
-      channel: firstChannel(this.#store.state),
-      // An acknowledged alert with the same key would not page again.
-      key: `test-${Date.now()}`,
-      text: "This is a test page",
-      priority: "5",
-    });
-    await this.refresh();
+    const { request } = this.#connection;
+    const channel = firstChannel(this.#store.state);
+    const key = TEST_PAGE_KEY;
+    // Reporting an unresolved alert again would not page.
+    const unresolved = await request("alerts", { match: channel });
+    const previous = unresolved.alerts.find((alert) => alert.key === key);
+    if (previous) await request("alert", { action: "resolve", channel, alert_id: previous.id });
+    const text = "This is a test page";
+    await request("alert", { action: "open", channel, key, text, priority: "5" });
+    const [alert] = (await request("alerts", { match: channel, key })).alerts;
+    if (!alert) throw new Error("The hub did not open the alert.");
+    return alert;
   }
 
   async fetchInvitations() {

@@ -25,6 +25,7 @@ const INITIAL_ROWS = 8;
 const MAX_LISTED_CHANNELS = 3;
 /** The channels that every chat client of an account subscribes to. */
 const ACCOUNT_CHANNEL = /^\$(account|dm)\./;
+const IPV4_MAPPED_PREFIX = /^::ffff:(?=\d+\.)/;
 const SLOW_CONSUMER = /^slow-consumer(: )?/;
 /** @type {Record<string, string>} */
 const ENCODING_LABELS = { json: "JSON", frame: "frames" };
@@ -62,8 +63,8 @@ export function serversSection({ state, actions: { admin } }) {
   const serverTable = new Table("servers", [
     `Load since ${since}`,
     "Load",
-    "Clients",
-    "Channels",
+    "Connections",
+    "All channels",
     "Uptime",
   ]);
   const slowTable = new Table("slow", ["Disconnected", "Reason"], INITIAL_ROWS);
@@ -121,7 +122,7 @@ export function serversSection({ state, actions: { admin } }) {
       key,
       name: h(isBot(client) ? "code" : "span", {}, address),
       cells: [
-        client.ip,
+        client.ip.replace(IPV4_MAPPED_PREFIX, ""),
         client.client === CLIENT_NAME ? "browser" : (ENCODING_LABELS[encoding] ?? encoding),
         describeSubscriptions(client.channels),
         formatDuration(client.duration_s),
@@ -175,7 +176,10 @@ export function serversSection({ state, actions: { admin } }) {
         load.paging !== "ok" && problem("The hub cannot page", load.paging),
         unhealthy.length > 0 && problem("Overloaded or unreachable", unhealthy.join(", ")),
       ),
-      section({ title: "Servers" }, serverTable.render(load.servers, describeServer, null)),
+      section(
+        { title: "Servers", note: "Counts include HTTP connections and system channels." },
+        serverTable.render(load.servers, describeServer, null),
+      ),
       slow.length > 0 &&
         section({ title: "Slow clients" }, slowTable.render(slow, describeSlowClient, null)),
       section(
