@@ -207,6 +207,8 @@ Examples:
     Serve(serve::ServeArgs),
     /// Reverse text using the built-in service
     Reverse(properties::ReverseArgs),
+    /// Show or set a welcome message
+    Welcome(properties::WelcomeArgs),
     /// Log in to a hub and save the credentials
     Login(login::LoginArgs),
     /// Log out of a hub
@@ -281,8 +283,6 @@ Examples:
   hubbub mqtt discard 17"
     )]
     Mqtt(mqtt::MqttCommand),
-    /// Show or set a welcome message
-    Welcome(properties::WelcomeArgs),
     /// Disconnect all clients gracefully and stop the server
     #[command(alias = "shutdown")]
     Drain(drain::DrainArgs),
@@ -397,13 +397,10 @@ const COMBINED_ROWS: &[(&str, &str)] = &[
     ("kick, ban, unban", "Disconnect, ban or unban a client"),
     ("ping, bench", "Measure round-trip time or throughput"),
     (
-        "import, mqtt",
-        "Import exported messages, or manage stored MQTT state",
+        "import, mqtt, drain",
+        "Import messages, manage MQTT state, or stop the server",
     ),
-    (
-        "welcome, drain",
-        "Set a welcome message, or stop the server",
-    ),
+    ("reverse, welcome", "Reverse text, or set a welcome message"),
     (
         "completions, man",
         "Generate shell completions or manual pages",

@@ -19,7 +19,8 @@ pub(crate) enum ProviderCommand {
     /// Set a provider on all servers; what is left out keeps its value
     #[command(after_help = "\
 URLs, with special characters percent-encoded:
-  mail       smtp://USER:PASSWORD@HOST[:PORT]   STARTTLS; smtps:// for TLS, ?tls=none for neither
+  mail       smtp://USER:PASSWORD@HOST[:PORT], with STARTTLS
+             (smtps:// for TLS, ?tls=none for neither)
   twilio     https://SID:TOKEN@api.twilio.com
   pushover   https://APP_TOKEN@api.pushover.net
   telegram   https://BOT_TOKEN@api.telegram.org
