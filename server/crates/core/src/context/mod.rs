@@ -6,6 +6,7 @@
 mod deferred;
 mod owned;
 mod read_queue;
+mod setup_key;
 pub(crate) mod suspended;
 pub(crate) mod task;
 
@@ -224,7 +225,7 @@ impl Server {
         if config.has_shared_database {
             hubbub_persistence::restore(&mut *database, &config.retention, &hub)?;
             hubbub_persistence::acl::restore(&mut *database.reader()?, &access)?;
-            setup_key = super::people::setup::load_key(&mut *database);
+            setup_key = setup_key::load(&mut *database);
         }
 
         let writer = Writer::start(hub.clone());
