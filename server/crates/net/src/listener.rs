@@ -127,7 +127,9 @@ impl Listener {
                 rt::yield_now().await;
             }
             match self.acceptor.accept().await {
-                Ok((socket, addr)) => {
+                Ok((socket, mut addr)) => {
+                    // A dual-stack socket reports IPv4 clients with mapped IPv6 addresses.
+                    addr.set_ip(addr.ip().to_canonical());
                     evict_if_full(&writer).await;
                     self.start_or_reject(socket, addr, &port, &writer);
                 }
