@@ -318,9 +318,15 @@ fn invalid_value_error_names_its_source() {
         .map(|(name, value)| format!("--{name}={value}"))
         .collect();
     let all: Vec<&str> = all.iter().map(String::as_str).collect();
+    // Next to an issuer, the other options of single sign-on are valid.
+    let dependent = invalid
+        .iter()
+        .filter(|(name, _)| name.starts_with("oidc-"))
+        .count()
+        - 1;
     assert_eq!(
         load_errors(&all, &[]).len(),
-        invalid.len(),
+        invalid.len() - dependent,
         "all errors should be reported"
     );
 }
