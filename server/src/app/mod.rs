@@ -239,9 +239,9 @@ fn announce_ready(
     let addr = ready_info.client_addr;
     let peer_addr = ready_info.peer_addr.map(|addr| addr.to_string());
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let url = match (config.acme(), &config.web.base_url) {
-        (Some(_), Some(url)) => url.clone(),
-        _ => format!("{scheme}://{}", on_loopback(addr)),
+    let state = match (config.acme(), &config.web.base_url) {
+        (Some(_), Some(url)) => format!("ready to serve {url}"),
+        _ => format!("ready; open {scheme}://{} in a browser", on_loopback(addr)),
     };
     log::info!(
         name = ready_info.name.as_str(),
@@ -254,7 +254,7 @@ fn announce_ready(
         max_clients = config.limits.max_clients,
         data_dir:% = data_dir.display(),
         database = ready_info.database.as_deref();
-        "ready; open {url} in a browser"
+        "{state}"
     );
     if let (Some(fingerprint), None) = (tls, config.acme()) {
         log::info!(

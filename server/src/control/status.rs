@@ -189,7 +189,12 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
                 stats.messages_in,
                 stats.messages_out
             );
-            text += &format!("paging    {}\n", escape_text(&stats.paging));
+            // That deliveries are sent says nothing about coverage.
+            let paging = match stats.paging.as_str() {
+                "ok" => "running; hubbub oncall shows whom it reaches",
+                problem => problem,
+            };
+            text += &format!("paging    {}\n", escape_text(paging));
             if let Some(url) = &stats.setup_url {
                 text += &format!("set-up    {}\n", escape_text(url));
             }
@@ -381,7 +386,7 @@ mod tests {
             "clients   3",
             "channels  4",
             "messages  70 in, 210 out",
-            "paging    ok",
+            "paging    running; hubbub oncall shows whom it reaches",
         ] {
             assert!(text.lines().any(|l| l == line), "{text}");
         }

@@ -359,11 +359,13 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
 
     let person = contact.person().unwrap_or_default();
     let text = |_: &Destination| {
-        format!("Enter it to be paged here as {person}. If that is not you, ignore this message.")
+        format!(
+            "Enter the code {code} to be paged here as {person}. If that is not you, ignore this message."
+        )
     };
     let kind = OutboundKind::Verification {
         contact: id as u64,
-        code,
+        code: code.clone(),
     };
     let results = targets::send_now(call, vec![contact.clone()], kind, text).await?;
     match results.into_iter().find(|result| !result.accepted) {

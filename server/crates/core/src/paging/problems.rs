@@ -179,8 +179,8 @@ impl Inspection<'_> {
         let Some(mut problem) = Problem::group(
             "unpaged-alerts",
             "Alerts page nobody",
-            "Acknowledge the alerts in these channels. `hubbub oncall CHANNEL` shows why their escalation \
-             policy reaches nobody.",
+            "These channels have open alerts whose escalation policy reaches nobody. Acknowledge them, \
+             and see why under On call.",
             channels,
         ) else {
             return Ok(None);
