@@ -112,18 +112,23 @@ def check_logins(admin, hub):
     def expect_role(role, response):
         reply = hub.post("/v1/sso/finish", json=response).json()
         assert "token" in reply, reply
-        access = hub.get("/v1/access", headers={"Authorization": f"Bearer {reply['token']}"}).json()
+        login = {"Authorization": f"Bearer {reply['token']}"}
+        access = hub.get("/v1/access", headers=login).json()
         assert [(it["name"], it["role"]) for it in access["accounts"]] == [("lee", role)], access
+        return login
 
     def expect_error(text, response):
         reply = hub.post("/v1/sso/finish", json=response).json()
         assert text in reply.get("error", ""), reply
 
     response = authorize("staff", "ops")
-    expect_role("admin", response)
+    login = expect_role("admin", response)
     print("the admin group makes an admin")
     expect_error("invalid_code", response)
     print("a code works once")
+    expect_error("only admin", authorize("staff"))
+    root = {"action": "add", "name": "root", "role": "admin", "password": "correct-horse"}
+    hub.post("/v1/account", headers=login, json=root).raise_for_status()
     expect_role("member", authorize("staff"))
     print("leaving the admin group demotes")
     expect_error("only the group", authorize("guests"))
