@@ -12,6 +12,7 @@ simulate!(
     durable_channels_of_non_admins_count_toward_disk_limit,
     flood_of_public_channels_spares_private_channel_of_their_owner,
     channels_that_people_start_keep_their_history,
+    flood_of_small_channels_spares_those_of_others,
     flood_spares_chat_and_counts_toward_disk_limit,
     flood_of_private_channel_spares_channels_that_its_owner_started,
     default_channels_keep_their_history_whatever_comes_first,
@@ -190,7 +191,7 @@ fn default_channels_keep_their_history_whatever_comes_first(world: &World) {
 fn chat_does_not_start_a_channel_that_is_used_on_another_server(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut ann = chatting_person(&mut f, "ann", "member");
-    let other = world.hub().start();
+    let other = world.hub_named("beta").start();
     other.operator().call("publish sensor 21").ok();
     world.advance(MINUTE);
 
@@ -236,6 +237,27 @@ fn flood_of_private_channel_spares_channels_that_its_owner_started(world: &World
     for channel in ["general", "plans"] {
         assert_eq!(history_texts(&mut eve, channel), ["minutes"]);
     }
+}
+
+fn flood_of_small_channels_spares_those_of_others(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub().args(["--history-disk-bytes=100000"]));
+    let mut eve = chatting_person(&mut f, "eve", "member");
+    let minutes = "x".repeat(20_000);
+    eve.call("create general").ok();
+    f.publish("general", &minutes, json!({}));
+    for number in 0..12 {
+        eve.call(&format!("create junk{number}")).ok();
+        f.publish(&format!("junk{number}"), &"x".repeat(10_000), json!({}));
+    }
+
+    wait::until("the eviction", || {
+        let junk = world.sql("SELECT channel FROM history WHERE channel LIKE 'junk%'");
+        (junk.len() < 12).then_some(())
+    });
+    assert_eq!(
+        world.sql("SELECT count(*) FROM history WHERE channel = 'general'"),
+        ["1"]
+    );
 }
 
 fn flood_spares_chat_and_counts_toward_disk_limit(world: &World) {

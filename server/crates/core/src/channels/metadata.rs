@@ -489,10 +489,15 @@ impl UpdatePlan {
         if is_started {
             metadata.retention = Some(to_stored_retention(TEAM_RETENTION));
             // Only a retention that an admin has chosen is exempt from the disk budget.
-            metadata.disk_share = Some(TEAM_DISK_SHARE.to_owned());
+            metadata.disk_share = Some(match self.tenant.disk_share() {
+                // A member could displace the others by starting thousands of channels.
+                Some(share) if !self.is_default => format!("{TEAM_DISK_SHARE}/{share}"),
+                _ => TEAM_DISK_SHARE.to_owned(),
+            });
         }
         // Within a share, private channels are emptied last, so one could displace all the others.
-        if is_private && metadata.disk_share.as_deref() == Some(TEAM_DISK_SHARE) {
+        let share = metadata.disk_share.as_deref().unwrap_or_default();
+        if is_private && share.split('/').next() == Some(TEAM_DISK_SHARE) {
             metadata.disk_share = self.tenant.disk_share();
         }
         // Setting the current retention again is a no-op, so that `create` is idempotent.

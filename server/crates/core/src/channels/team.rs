@@ -10,6 +10,7 @@ use hubbub_auth::records::Account;
 use hubbub_hub::{Channel, Now, Principal, Retention};
 use hubbub_runtime::rt;
 use hubbub_shared::names::{is_inbox, is_system_channel};
+use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::TEAM_HISTORY_BYTES;
 
 /// How the user agents of the web client and of the terminal's chat begin.
@@ -79,7 +80,11 @@ impl Server {
         let name = name.clone();
         rt::spawn(async move {
             if let Err(error) = async { commit?.await }.await {
-                log::debug!(channel = &*name; "cannot make the channel durable: {}", error.message);
+                let level = match error.code {
+                    Code::Storage => log::Level::Warn,
+                    _ => log::Level::Debug,
+                };
+                log::log!(level, channel = &*name; "cannot make the channel durable: {}", error.message);
             }
         });
     }

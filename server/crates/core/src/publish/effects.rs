@@ -62,6 +62,7 @@ impl EffectContext {
     /// Returns `true` for a public default channel. See [`make_durable`].
     pub(crate) fn is_team_channel(&self, name: &str) -> bool {
         self.default_channels.iter().any(|channel| channel == name)
+            && self.access.has_accounts()
             && self.access.cache().private_channel(name).is_none()
     }
 }

@@ -48,6 +48,8 @@ pub fn make_durable(
     sql.flush_channel(channel)?;
     let mut metadata = channels::get(sql, channel)?.metadata;
 
+    // Somebody may have chosen that the channel has no retention.
+    let is_team = is_team && !metadata.is_permanent;
     let tenant = if is_team { Tenant::default() } else { tenant };
     let rule = hub.channels.rule_retention(channel);
     if rule.is_none() && !metadata.is_permanent {
