@@ -60,6 +60,13 @@ def log_in(page, password):
     expect_delivery(page)
 
 
+def log_in_by_command(page, credentials):
+    """Returns once the login is saved, so that it survives a navigation. The browser must not have one."""
+    submit(page.locator("textarea"), f"/login {credentials}")
+    # Playwright compiles a bare expression again for each poll, which the page's Content Security Policy forbids.
+    page.wait_for_function("() => localStorage['hubbub-login']")
+
+
 def log_out(page):
     page.get_by_role("button", name="Settings").click()
     with page.expect_navigation():
@@ -85,7 +92,7 @@ def anonymous_access_works_without_accounts(page, other):
 
 
 def first_account_forces_anonymous_users_to_log_in(page, other):
-    submit(page.locator("textarea"), f"/login {OPERATOR_TOKEN}")
+    log_in_by_command(page, OPERATOR_TOKEN)
     page.goto(f"{HUB}/?admin")
     accounts = page.locator("#delivery")
     accounts.get_by_role("button", name="Add a person").click()
@@ -161,9 +168,7 @@ def queue_is_sent_only_by_its_author(_, page):
     expect(page.locator(".banner")).to_have_text("Not sent: your login has changed")
     expect(page.locator("textarea")).to_have_value("queued before an anonymous session")
 
-    submit(page.locator("textarea"), "/login ann battery-stäple")
-    # Playwright compiles a bare expression again for each poll, which the page's Content Security Policy forbids.
-    page.wait_for_function("() => localStorage['hubbub-login']")
+    log_in_by_command(page, "ann battery-stäple")
     expect_delivery(page)
     queue_and_reload("queued before the operator", OPERATOR_TOKEN)
     page.get_by_role("link", name="ops").click()
