@@ -13,6 +13,7 @@ simulate!(
     flood_of_public_channels_spares_private_channel_of_their_owner,
     channels_that_people_start_keep_their_history,
     flood_of_small_channels_spares_those_of_others,
+    flood_of_channels_that_many_have_started_spares_private_channel,
     flood_spares_chat_and_counts_toward_disk_limit,
     flood_of_private_channel_spares_channels_that_its_owner_started,
     default_channels_keep_their_history_whatever_comes_first,
@@ -256,6 +257,29 @@ fn flood_of_small_channels_spares_those_of_others(world: &World) {
     });
     assert_eq!(
         world.sql("SELECT count(*) FROM history WHERE channel = 'general'"),
+        ["1"]
+    );
+}
+
+fn flood_of_channels_that_many_have_started_spares_private_channel(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub().args(["--history-disk-bytes=100000"]));
+    let mut ann = chatting_person(&mut f, "ann", "member");
+    ann.call("create minutes").ok();
+    ann.call("private create minutes").ok();
+    ann.call(&format!("publish minutes {}", "x".repeat(30_000)))
+        .ok();
+    for number in 0..10 {
+        let mut member = chatting_person(&mut f, &format!("member{number}"), "member");
+        member.call(&format!("create junk{number}")).ok();
+        f.publish(&format!("junk{number}"), &"x".repeat(10_000), json!({}));
+    }
+
+    wait::until("the eviction", || {
+        let junk = world.sql("SELECT channel FROM history WHERE channel LIKE 'junk%'");
+        (junk.len() < 10).then_some(())
+    });
+    assert_eq!(
+        world.sql("SELECT count(*) FROM history WHERE channel = 'minutes'"),
         ["1"]
     );
 }

@@ -25,7 +25,9 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{CreateReply, Done, Reply, TopicReply};
 use hubbub_store::Sql;
-use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE};
+use hubbub_store::repository::channels::{
+    self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE, parent_share,
+};
 use hubbub_store::repository::{alerts, monitors, usage};
 use std::future::Future;
 use std::sync::Arc;
@@ -497,7 +499,7 @@ impl UpdatePlan {
         }
         // Within a share, private channels are emptied last, so one could displace all the others.
         let share = metadata.disk_share.as_deref().unwrap_or_default();
-        if is_private && share.split('/').next() == Some(TEAM_DISK_SHARE) {
+        if is_private && parent_share(share) == TEAM_DISK_SHARE {
             metadata.disk_share = self.tenant.disk_share();
         }
         // Setting the current retention again is a no-op, so that `create` is idempotent.

@@ -21,8 +21,14 @@ const PAGE_ROWS: usize = 1_000;
 const MAX_LIMIT: u64 = i64::MAX as u64 >> 14;
 
 /// The [`disk_share`](StoredMetadata::disk_share) of the public channels that keep their history
-/// without anybody having chosen a retention.
+/// without anybody having chosen a retention. Those that a non-admin has started are in the part
+/// `team/TENANT`.
 pub const TEAM_DISK_SHARE: &str = "team";
+
+/// Returns `PARENT` for a disk share named `PARENT/PART`, and otherwise the share itself.
+pub fn parent_share(share: &str) -> &str {
+    share.split_once('/').map_or(share, |(parent, _)| parent)
+}
 
 /// The settings of a channel. The default applies to channels that were never explicitly created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -9,12 +9,13 @@
 mod deleter;
 
 use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
-use super::channels::release_abandoned;
+use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
-use crate::{ChannelState, Error, Row, Sql, Transaction, WriteIntent};
+use crate::{ChannelState, Error, Sql, Transaction, WriteIntent};
 use hubbub_shared::message::id::Hlc;
-use std::collections::{HashSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet, VecDeque};
 
 /// The measured disk usage of a message beyond its size, for the other columns and the index
 /// entries.
@@ -74,6 +75,7 @@ impl Expiry {
 /// The disk space is divided into *shares* by max-min fairness: one for all non-durable channels,
 /// and one for each [`disk_share`](super::channels::StoredMetadata::disk_share). The largest share
 /// loses messages first, so a tenant cannot evict the durable messages of one that stores less.
+/// The parts of one [`parent_share`] count as one share, and divide it in the same way.
 /// Within a share, private channels lose messages last, because others can flood the public ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
@@ -318,13 +320,15 @@ impl Cleaner {
             FROM channel
             WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL AND messages > 0
             GROUP BY disk_share ORDER BY size DESC";
-        let shares = sql.query(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?;
-        let Some(largest) = shares.first() else {
+        let shares: Vec<(String, i64)> = sql
+            .query(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?
+            .iter()
+            .map(|row| Ok((row.get(0)?, row.get(1)?)))
+            .collect::<Result<_, Error>>()?;
+        let Some((share, share_excess)) = largest_share(&shares, excess) else {
             return Ok(());
         };
-        let share: String = largest.get(0)?;
-        let (share_count, share_size) = level_largest(&shares, excess)?;
-        self.excess_bytes = largest.get::<i64>(1)? - share_size;
+        self.excess_bytes = share_excess;
 
         let select_channels = "SELECT id, bytes + $1 * messages AS size
             FROM channel
@@ -347,14 +351,18 @@ impl Cleaner {
         if channels.is_empty() {
             channels = select(true)?;
         }
-        let (count, size) = level_largest(&channels, self.excess_bytes)?;
+        let sizes: Vec<i64> = channels
+            .iter()
+            .map(|row| row.get(1))
+            .collect::<Result<_, _>>()?;
+        let (count, size) = level_largest(&sizes, share_excess);
         self.target_size = size;
         for row in &channels[..count] {
             self.oversized.push_back((row.get(0)?, Limit::Budget));
         }
 
         // Schedule another sweep if the selected channels may not free enough.
-        if share_count > 1 || count == MAX_SWEEP_CHANNELS || size == 0 {
+        if share_excess < excess || count == MAX_SWEEP_CHANNELS || size == 0 {
             self.sweep = Some(budget);
         }
         Ok(())
@@ -387,20 +395,46 @@ impl Cleaner {
     }
 }
 
-/// Returns how many of `rows` must shrink to free `excess` bytes, and their common size afterward.
-/// The second column holds each row's size in bytes, in descending order.
-fn level_largest(rows: &[Row], excess: i64) -> Result<(usize, i64), Error> {
+/// Returns the share that shrinks first to free `excess` bytes, and how many of them it must free.
+/// `shares` holds names and sizes in bytes, largest first.
+fn largest_share(shares: &[(String, i64)], excess: i64) -> Option<(&str, i64)> {
+    let mut totals: BTreeMap<&str, i64> = BTreeMap::new();
+    for (share, size) in shares {
+        *totals.entry(parent_share(share)).or_default() += size;
+    }
+    let mut totals = Vec::from_iter(totals);
+    totals.sort_by_key(|&(_, size)| Reverse(size));
+    let (parent, excess) = largest_excess(&totals, excess)?;
+
+    let parts: Vec<(&str, i64)> = shares
+        .iter()
+        .map(|(share, size)| (share.as_str(), *size))
+        .filter(|(share, _)| parent_share(share) == parent)
+        .collect();
+    largest_excess(&parts, excess)
+}
+
+/// Returns the first of `shares`, which are ordered largest first, and the bytes by which
+/// [`level_largest`] shrinks it.
+fn largest_excess<'a>(shares: &[(&'a str, i64)], excess: i64) -> Option<(&'a str, i64)> {
+    let sizes: Vec<i64> = shares.iter().map(|&(_, size)| size).collect();
+    let (_, level) = level_largest(&sizes, excess);
+    shares.first().map(|&(share, size)| (share, size - level))
+}
+
+/// Returns how many of `sizes` must shrink to free `excess` bytes, and their common size afterward.
+/// The sizes are in bytes, in descending order.
+fn level_largest(sizes: &[i64], excess: i64) -> (usize, i64) {
     let mut sum = 0;
     let mut level = 0;
-    for (count, row) in rows.iter().enumerate() {
-        let size: i64 = row.get(1)?;
+    for (count, &size) in sizes.iter().enumerate() {
         if size <= level {
-            return Ok((count, level));
+            return (count, level);
         }
         sum += size;
         level = (sum - excess).max(0) / (count as i64 + 1);
     }
-    Ok((rows.len(), level))
+    (sizes.len(), level)
 }
 
 /// Deletes old tombstones, and up to `excess` of the least recently used empty channels.
