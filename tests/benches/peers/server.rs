@@ -319,7 +319,7 @@ pub(crate) fn cpu_seconds(pid: &str) -> Result<f64> {
 }
 
 /// Returns the sum of the first `count` of `utime`, `stime`, `cutime` and `cstime`, in seconds.
-fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
+pub(crate) fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The command name in parentheses may contain any character. `utime` is field 14.
     let (_, fields) = stat.rsplit_once(") ").context("malformed /proc/PID/stat")?;

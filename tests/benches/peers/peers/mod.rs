@@ -2,7 +2,7 @@
 //!
 //! Protocols perform no I/O. To add a server, add a module and an entry in [`PEERS`].
 
-mod http;
+pub(crate) mod http;
 mod hubbub;
 mod kernel;
 mod mosquitto;
