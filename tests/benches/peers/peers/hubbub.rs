@@ -22,7 +22,7 @@ pub(super) const POSTGRES_PEER: Peer = Peer {
     ..JSON_PEER
 };
 
-/// The baseline for [`POSTGRES_PEER`]: the same database, without the hub.
+/// The limit for [`POSTGRES_PEER`]: the same database, without the hub.
 pub(super) const INSERTS_PEER: Peer = Peer {
     key: "postgres-inserts",
     title: "bare INSERTs",

@@ -96,7 +96,7 @@ pub(crate) enum Role {
     Hub,
     /// A server that the hub is compared with.
     Competitor,
-    /// PostgreSQL without a server in front of it. It counts as a competitor.
+    /// PostgreSQL without a server in front of it: a limit, not a competitor.
     Database,
     /// The minimal relay, which approximates the kernel's limit.
     Kernel,

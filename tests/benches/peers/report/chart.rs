@@ -36,8 +36,10 @@ enum Line<'a> {
 pub(super) fn chart(report: &Report) -> Result<String> {
     let mut lines = Vec::new();
     for suite in report.suites() {
-        lines.push(Line::Heading(&suite[0].row.suite));
-        lines.extend(suite.iter().map(Line::Row));
+        if suite.iter().any(RowResults::is_ranked) {
+            lines.push(Line::Heading(&suite[0].row.suite));
+            lines.extend(suite.iter().filter(|row| row.is_ranked()).map(Line::Row));
+        }
     }
 
     let mut svg = String::new();

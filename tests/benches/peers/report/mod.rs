@@ -92,7 +92,10 @@ pub(crate) enum Metric {
 }
 
 /// The roles of the servers that the hub is compared with.
-pub(crate) const COMPETITORS: &[Role] = &[Role::Competitor, Role::Database];
+pub(crate) const COMPETITORS: &[Role] = &[Role::Competitor];
+
+/// The roles that show what the kernel or the database alone can do.
+pub(crate) const LIMITS: &[Role] = &[Role::Kernel, Role::Database];
 
 impl RunInfo {
     pub(crate) fn collect(rounds: u32, seconds: f64) -> RunInfo {
@@ -219,6 +222,12 @@ impl RowResults {
             })
             .filter(|(ratio, _)| ratio.is_normal())
             .min_by(|a, b| a.0.total_cmp(&b.0))
+    }
+
+    /// Returns `true` if the hub is measured against the database's limit instead of a server.
+    fn has_database_limit(&self) -> bool {
+        let mut entries = self.results.iter();
+        entries.any(|entry| entry.role == Role::Database)
     }
 
     /// Returns `true` if the server's rate was limited by the load generator instead of the server.

@@ -5,7 +5,7 @@
 
 use super::chart::chart;
 use super::verdict::Verdict;
-use super::{Entry, Metric, Report, RowResults, format_number, format_ratio, format_value};
+use super::{Entry, LIMITS, Metric, Report, RowResults, format_number, format_ratio, format_value};
 use crate::scenarios::Unit;
 use anyhow::{Context, Result};
 use std::fs;
@@ -111,8 +111,9 @@ fn describe_run(report: &Report) -> String {
 
 /// Lists every row in which a configuration of the hub loses or failed, worst first.
 pub(super) fn losses(report: &Report) -> String {
+    let ranked: Vec<_> = report.rows.iter().filter(|row| row.is_ranked()).collect();
     let mut losses = Vec::new();
-    for results in &report.rows {
+    for results in &ranked {
         let failed = names(results.failed_hubs());
         let mut verdicts = results.verdicts();
         verdicts.retain(Verdict::is_loss);
@@ -128,16 +129,13 @@ pub(super) fn losses(report: &Report) -> String {
             losses.push((worst.ratio, loss_row(results, worst, others)));
         }
     }
+    let rows = format!("{} rows that compare it with other servers", ranked.len());
     if losses.is_empty() {
-        return format!("Hubbub loses in none of the {} rows.", report.rows.len());
+        return format!("Hubbub loses in none of the {rows}.");
     }
 
     losses.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let summary = format!(
-        "Hubbub loses in {} of {} rows.",
-        losses.len(),
-        report.rows.len()
-    );
+    let summary = format!("Hubbub loses in {} of the {rows}.", losses.len());
     let columns = [
         "Workload",
         "Measure",
@@ -190,11 +188,17 @@ fn tables(report: &Report) -> String {
             }
         }
 
+        let (last_column, last_cell): (_, fn(&RowResults) -> String) =
+            if suite[0].has_database_limit() {
+                ("Compared with this limit", limit_cell)
+            } else {
+                ("Ratio", ratio_cell)
+            };
         let titles = servers.iter().map(|server| server.title.as_str());
         let columns: Vec<_> = ["Workload"]
             .into_iter()
             .chain(titles)
-            .chain(["Ratio"])
+            .chain([last_column])
             .collect();
         let rows = suite.iter().map(|results| {
             let mut cells = vec![results.row.title.clone()];
@@ -203,7 +207,7 @@ fn tables(report: &Report) -> String {
                     .iter()
                     .map(|server| result_cell(results, &server.peer)),
             );
-            cells.push(ratio_cell(results));
+            cells.push(last_cell(results));
             table_row(cells.iter().map(String::as_str))
         });
         format!("### {}\n\n{}", suite[0].row.suite, table(&columns, rows))
@@ -242,6 +246,19 @@ fn ratio_cell(results: &RowResults) -> String {
         [] => String::new(),
         [only] => format(only),
         [worst, .., best] => format!("{} to {}", format(worst), format(best)),
+    }
+}
+
+/// Returns the hub's rate as a percentage of the limit's, or its time as a multiple.
+fn limit_cell(results: &RowResults) -> String {
+    let hub = results.hubs().next();
+    let Some((ratio, _)) = hub.and_then(|hub| results.ratio(hub, Metric::Value, LIMITS)) else {
+        return String::new();
+    };
+    if results.row.unit == Unit::Rate {
+        format!("{:.0} % of the rate", ratio * 100.0)
+    } else {
+        format!("{} × the time", format_ratio(1.0 / ratio))
     }
 }
 

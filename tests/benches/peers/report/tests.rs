@@ -4,6 +4,8 @@ use super::*;
 use crate::peers::PEERS;
 use crate::scenarios;
 
+const PUBLISHED: &str = include_str!("../../../../docs/internals/benchmarks.md");
+
 /// Adds one sample per server, each given as its key, value and CPU time.
 fn add(report: &mut Report, scenario: &str, values: &[(&str, f64, f64)]) {
     for &(key, value, cpu_us) in values {
@@ -55,8 +57,7 @@ fn ratios_compare_with_best_competitor_and_kernel() {
     add(&mut report, "one", &values);
     add(&mut report, "latency", &values);
     let ratios = |row: &RowResults, metric| {
-        [COMPETITORS, &[Role::Kernel]]
-            .map(|roles| row.ratio(&row.results[0], metric, roles).unwrap().0)
+        [COMPETITORS, LIMITS].map(|roles| row.ratio(&row.results[0], metric, roles).unwrap().0)
     };
 
     let rate = &report.rows[0];
@@ -148,7 +149,7 @@ fn loss_list_names_every_losing_row_and_no_other() {
     assert!(chart::chart(&report).unwrap().contains("Hubbub failed"));
     let losses = page::losses(&report);
     let lines: Vec<_> = losses.lines().collect();
-    assert_eq!(lines[0], "Hubbub loses in 4 of 8 rows.");
+    assert!(lines[0].starts_with("Hubbub loses in 4 of the 8 rows"));
     assert_eq!(
         lines[4..],
         [
@@ -161,8 +162,30 @@ fn loss_list_names_every_losing_row_and_no_other() {
 }
 
 #[test]
+fn bare_inserts_are_a_limit_and_not_a_competitor() {
+    let mut report = empty_report();
+    for (peer, rate, p99) in [
+        ("hubbub-postgres", 200.0, 90.0),
+        ("postgres-inserts", 800.0, 30.0),
+    ] {
+        let samples = vec![Sample::of(rate), Sample::of(p99)];
+        add_outcome(&mut report, "postgres-64", peer, &Ok(samples));
+    }
+
+    let page = page::render(PUBLISHED.to_owned(), &report).unwrap();
+    assert!(page.contains("| 200 /s | 800 /s | 25 % of the rate |"));
+    assert!(page.contains("| 90.0 µs | 30.0 µs | 3.00 × the time |"));
+    assert!(page.contains("Hubbub loses in none of the 0 rows"));
+    assert!(!chart::chart(&report).unwrap().contains("PostgreSQL"));
+
+    let crash = Err(anyhow::anyhow!("crashed"));
+    add_outcome(&mut report, "postgres-64", "hubbub-postgres", &crash);
+    assert!(page::losses(&report).contains("PostgreSQL: failed"));
+    assert!(chart::chart(&report).unwrap().contains("Hubbub failed"));
+}
+
+#[test]
 fn saved_report_rewrites_only_the_generated_sections() {
-    let published = include_str!("../../../../docs/internals/benchmarks.md");
     let mut report = empty_report();
     add(
         &mut report,
@@ -171,11 +194,11 @@ fn saved_report_rewrites_only_the_generated_sections() {
     );
     let saved = Report::from_json(&serde_json::to_string(&report).unwrap()).unwrap();
 
-    let page = page::render(published.to_owned(), &saved).unwrap();
+    let page = page::render(PUBLISHED.to_owned(), &saved).unwrap();
     assert!(page.contains("| 1 → 1 | 50.0 /s (4.00) | 100 /s (2.00) | **0.50** |"));
     assert!(page.contains("a single round of 1 s") && page.contains("too short"));
     let ending = |page: &str| page.rsplit("<!-- /generated -->").next().map(str::to_owned);
-    assert_eq!(ending(&page), ending(published));
+    assert_eq!(ending(&page), ending(PUBLISHED));
     assert_eq!(page::render(page.clone(), &report).unwrap(), page);
     assert!(chart::chart(&saved).unwrap().contains("0.50 × nats-server"));
 

@@ -1,6 +1,6 @@
 //! Renders a report as a table for the terminal.
 
-use super::{COMPETITORS, Entry, Metric, Report, RowResults, format_value};
+use super::{COMPETITORS, Entry, LIMITS, Metric, Report, RowResults, format_value};
 use crate::peers::Role;
 use std::fmt::Write as _;
 
@@ -29,7 +29,7 @@ pub(crate) fn text(report: &Report) -> String {
         let _ = writeln!(
             out,
             "{:<60}{cpu:>18}{:>12}{:>9}{:>12}{:>9}",
-            row.title, "× best peer", "× relay", "CPU: × best", "× relay"
+            row.title, "× best peer", "× limit", "CPU: × best", "× limit"
         );
         for entry in &results.results {
             let _ = writeln!(out, "  {:<44}{}", entry.title, figures(results, entry));
@@ -38,7 +38,8 @@ pub(crate) fn text(report: &Report) -> String {
     }
 
     out.push_str(
-        "×: ratio to the best other server, or to a minimal relay; above 1 is better.\n\
+        "×: ratio to the best other server, or to the kernel limit or bare INSERTs; above 1 is \
+         better.\n\
          *: limited by the load generator, not by the server; compare CPU time instead.\n\
          a + b: µs on the publishers' server and on the subscribers' server.\n",
     );
@@ -87,9 +88,9 @@ fn figures(results: &RowResults, entry: &Entry) -> String {
             .map(|us| format!("{us:.3}"))
             .unwrap_or_default(),
         ratio(Metric::Value, COMPETITORS),
-        ratio(Metric::Value, &[Role::Kernel]),
+        ratio(Metric::Value, LIMITS),
         ratio(Metric::Cpu, COMPETITORS),
-        ratio(Metric::Cpu, &[Role::Kernel]),
+        ratio(Metric::Cpu, LIMITS),
     );
     let sides = median
         .cpu_us_per_server

@@ -31,7 +31,12 @@ impl RowResults {
         self.hubs().filter(|hub| !hub.failures.is_empty())
     }
 
-    fn hubs(&self) -> impl Iterator<Item = &Entry> {
+    /// Returns `true` if the hub can lose this row. Against a limit, only a failure is a loss.
+    pub(super) fn is_ranked(&self) -> bool {
+        !self.has_database_limit() || self.failed_hubs().next().is_some()
+    }
+
+    pub(super) fn hubs(&self) -> impl Iterator<Item = &Entry> {
         self.results.iter().filter(|entry| entry.role == Role::Hub)
     }
 

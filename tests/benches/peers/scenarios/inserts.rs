@@ -1,4 +1,4 @@
-//! Batched `INSERT` statements straight into PostgreSQL, as the baseline for durable publishing.
+//! Batched `INSERT` statements straight into PostgreSQL, as the limit for durable publishing.
 //!
 //! One connection commits one batch at a time. A batch has as many messages as the publishers of
 //! the durable scenario have in flight. The table has only the index needed to read a channel.
