@@ -166,7 +166,7 @@ fn list(scenarios: &[Scenario]) {
     }
     println!("Servers:");
     for peer in PEERS {
-        println!("  {:<18} {}", peer.key, peer.title);
+        println!("  {:<22} {}", peer.key, peer.title);
     }
 }
 
@@ -236,7 +236,7 @@ fn find_participants(
     let mut participants = vec![Vec::new(); scenarios.len()];
     for peer in select("server", PEERS, |p| p.key, &options.peers)? {
         let takes_part = |scenario: &&Scenario| {
-            let is_selected = !options.peers.is_empty() || scenario.suite.peers.contains(&peer.key);
+            let is_selected = !options.peers.is_empty() || scenario.includes(peer);
             is_selected && scenario.supports(peer)
         };
         if !scenarios.iter().any(takes_part) {
@@ -255,7 +255,9 @@ fn find_participants(
         }
 
         let mut builds = vec![(*peer, program)];
-        if let (Role::Hub, Some(before)) = (peer.role, &options.before) {
+        if peer.is_hub()
+            && let Some(before) = &options.before
+        {
             builds.push((peer.as_baseline(), before.clone()));
         }
         for (scenario, servers) in scenarios.iter().zip(&mut participants) {

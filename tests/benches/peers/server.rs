@@ -387,7 +387,7 @@ pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
             return Ok(dir.join(peer.program));
         }
     }
-    if peer.role == Role::Hub {
+    if peer.is_hub() {
         return Ok(hubbub_tests::process::binaries::fresh_hubbubd());
     }
     // Daemons are often in `sbin` directories, which only root's `PATH` includes.

@@ -13,7 +13,7 @@ mod server;
 
 use count::{Counter, Framing, STAMP_LEN, write_stamp};
 use peers::mqtt::{self, Packet};
-use peers::{DURABLE_PREFIX, Feature, PEERS, Peer, Protocol, RequestReply};
+use peers::{DURABLE_PREFIX, Feature, Launch, PEERS, Peer, Protocol, RequestReply};
 use scenarios::Throughput;
 
 fn peer(key: &str) -> &'static Peer {
@@ -50,13 +50,13 @@ fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
         "nchan-ws" => frame(&text),
         "hubbub-json" => format!("{object}\n").into_bytes(),
         "hubbub-frame" => [&(object.len() as u32).to_be_bytes()[..], object.as_bytes()].concat(),
-        "nats" | "nats-ws" | "hubbub-nats" => {
+        "nats" | "nats-ws" | "hubbub-nats" | "hubbub-nats-no-history" => {
             format!("MSG c000001 7 {length}\r\n{text}\r\n").into_bytes()
         }
         "redis" => {
             format!("*3\r\n$7\r\nmessage\r\n$7\r\nc000001\r\n${length}\r\n{text}\r\n").into_bytes()
         }
-        "mosquitto" | "hubbub-mqtt" => {
+        "mosquitto" | "hubbub-mqtt" | "hubbub-mqtt-no-history" => {
             let mut out = Vec::new();
             protocol(key).publish("c000001", payload, &mut out);
             out
@@ -327,8 +327,28 @@ fn every_scenario_has_a_unique_key_and_compares_the_hub_with_a_peer() {
         let peers = scenario.suite.peers.iter().map(|key| peer(key));
         let (hubs, others): (Vec<&Peer>, Vec<&Peer>) = peers
             .filter(|peer| scenario.supports(peer))
-            .partition(|peer| peer.role == peers::Role::Hub);
+            .partition(|peer| peer.is_hub());
         assert!(!hubs.is_empty() && !others.is_empty(), "{}", scenario.key);
+    }
+}
+
+#[test]
+fn configurations_without_history_differ_in_one_option() {
+    let arguments = |key: &str| {
+        let launch = Launch {
+            dir: "dir".as_ref(),
+            port: 1,
+            certificate: None,
+            pair: None,
+        };
+        let mut command = std::process::Command::new("hubbubd");
+        (peer(key).configure)(&mut command, &launch).unwrap();
+        Vec::from_iter(command.get_args().map(ToOwned::to_owned))
+    };
+    for key in ["hubbub-nats", "hubbub-mqtt"] {
+        let mut expected = arguments(key);
+        expected.insert(0, "--history-messages=0".into());
+        assert_eq!(arguments(&format!("{key}-no-history")), expected);
     }
 }
 

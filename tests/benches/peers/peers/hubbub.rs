@@ -49,6 +49,24 @@ pub(super) const NATS_PEER: Peer = Peer {
     ..peer("hubbub-nats", "Hubbub, NATS", super::nats::PEER.protocol)
 };
 
+pub(super) const NATS_NO_HISTORY_PEER: Peer = Peer {
+    key: "hubbub-nats-no-history",
+    title: "Hubbub, NATS, no history",
+    role: Role::HubWithoutHistory,
+    configure: |command, launch| (NATS_PEER.configure)(command.arg(NO_HISTORY), launch),
+    ..NATS_PEER
+};
+pub(super) const MQTT_NO_HISTORY_PEER: Peer = Peer {
+    key: "hubbub-mqtt-no-history",
+    title: "Hubbub, MQTT, no history",
+    role: Role::HubWithoutHistory,
+    configure: |command, launch| configure(command.arg(NO_HISTORY), launch),
+    ..MQTT_PEER
+};
+
+/// The option that disables the history of non-durable channels.
+const NO_HISTORY: &str = "--history-messages=0";
+
 const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Protocol) -> Peer {
     Peer {
         key,

@@ -94,6 +94,8 @@ pub(crate) struct Pair<'a> {
 pub(crate) enum Role {
     /// The hub under test.
     Hub,
+    /// The hub without history. It is compared only with the server whose protocol it speaks.
+    HubWithoutHistory,
     /// A server that the hub is compared with.
     Competitor,
     /// PostgreSQL without a server in front of it: a limit, not a competitor.
@@ -114,6 +116,8 @@ pub(crate) const PEERS: &[Peer] = &[
     hubbub::FRAME_PEER,
     hubbub::NATS_PEER,
     hubbub::MQTT_PEER,
+    hubbub::NATS_NO_HISTORY_PEER,
+    hubbub::MQTT_NO_HISTORY_PEER,
     hubbub::POSTGRES_PEER,
     http::HUB_SSE,
     http::HUB_WEBSOCKET,
@@ -137,6 +141,11 @@ pub(crate) const PEERS: &[Peer] = &[
 ];
 
 impl Peer {
+    /// Returns `true` for every configuration of the `hubbubd` under test.
+    pub(crate) fn is_hub(&self) -> bool {
+        matches!(self.role, Role::Hub | Role::HubWithoutHistory)
+    }
+
     /// Returns this configuration of the hub, labeled as the `--before` build.
     pub(crate) fn as_baseline(&self) -> Peer {
         Peer {

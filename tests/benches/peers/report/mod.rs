@@ -195,6 +195,11 @@ impl Report {
 }
 
 impl RowResults {
+    /// Returns the results of the server with the key `peer`, if it took part.
+    fn entry(&self, peer: &str) -> Option<&Entry> {
+        self.results.iter().find(|entry| entry.peer == peer)
+    }
+
     /// Returns the best of the servers with one of `roles`, and how many times better `own` is.
     pub(crate) fn ratio(
         &self,
@@ -202,12 +207,19 @@ impl RowResults {
         metric: Metric,
         roles: &[Role],
     ) -> Option<(f64, &Entry)> {
+        self.ratio_among(own, metric, |other| roles.contains(&other.role))
+    }
+
+    /// Like [`RowResults::ratio`], for the servers that `is_compared` selects.
+    fn ratio_among(
+        &self,
+        own: &Entry,
+        metric: Metric,
+        is_compared: impl Fn(&Entry) -> bool,
+    ) -> Option<(f64, &Entry)> {
         let own = own.figure(metric)?;
         let is_higher_better = metric == Metric::Value && self.row.unit == Unit::Rate;
-        let others = self
-            .results
-            .iter()
-            .filter(|other| roles.contains(&other.role));
+        let others = self.results.iter().filter(|other| is_compared(other));
         others
             .filter_map(|entry| {
                 let other = entry.figure(metric)?;

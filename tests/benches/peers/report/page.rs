@@ -6,6 +6,7 @@
 use super::chart::chart;
 use super::verdict::Verdict;
 use super::{Entry, LIMITS, Metric, Report, RowResults, format_number, format_ratio, format_value};
+use crate::peers::Role;
 use crate::scenarios::Unit;
 use anyhow::{Context, Result};
 use std::fs;
@@ -15,6 +16,17 @@ use std::path::Path;
 const CHART: &str = "../images/performance.svg";
 
 const END_MARKER: &str = "<!-- /generated -->";
+
+/// The like-with-like comparisons: a protocol, and the keys of the server that it belongs to, of the
+/// hub with history and of the hub without.
+const SAME_PROTOCOL: [(&str, &str, [&str; 2]); 2] = [
+    ("NATS", "nats", ["hubbub-nats", "hubbub-nats-no-history"]),
+    (
+        "MQTT",
+        "mosquitto",
+        ["hubbub-mqtt", "hubbub-mqtt-no-history"],
+    ),
+];
 
 /// Checks that the page exists and has all sections, so that a long run is not wasted.
 pub(crate) fn check_page(path: &Path) -> Result<()> {
@@ -49,6 +61,7 @@ pub(super) fn render(mut page: String, report: &Report) -> Result<String> {
     let sections = [
         ("run", format!("{chart}\n\n{}", describe_run(report))),
         ("losses", losses(report)),
+        ("like-with-like", like_with_like(report)),
         ("tables", tables(report)),
     ];
     for (name, text) in sections {
@@ -178,12 +191,47 @@ fn names<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns a heading and a table for each suite.
+/// Returns a table for each of [`SAME_PROTOCOL`], with the rows that were measured without history.
+pub(super) fn like_with_like(report: &Report) -> String {
+    let mut tables = Vec::new();
+    for (protocol, peer, hubs @ [_, no_history]) in SAME_PROTOCOL {
+        let Some(server) = report.rows.iter().find_map(|row| row.entry(peer)) else {
+            continue;
+        };
+        let columns = [
+            &format!("Workload over {protocol}"),
+            &server.title,
+            "Hubbub",
+            "Ratio",
+            "Without history",
+            "Ratio",
+        ];
+        let measured = report
+            .rows
+            .iter()
+            .filter(|row| row.entry(no_history).is_some());
+        let rows = measured.map(|results| {
+            let mut cells = vec![results.row.title.clone(), result_cell(results, peer)];
+            for key in hubs {
+                let hub = results.entry(key);
+                let verdict = hub.and_then(|hub| results.verdict(hub, |other| other.peer == peer));
+                cells.push(result_cell(results, key));
+                cells.push(verdict.as_ref().map(format_verdict).unwrap_or_default());
+            }
+            table_row(cells.iter().map(String::as_str))
+        });
+        tables.push(table(&columns, rows));
+    }
+    tables.join("\n\n")
+}
+
+/// Returns a heading and a table for each suite, with the hub in its default configuration.
 fn tables(report: &Report) -> String {
     let tables = report.suites().map(|suite| {
         let mut servers: Vec<&Entry> = Vec::new();
         for entry in suite.iter().flat_map(|row| &row.results) {
-            if !servers.iter().any(|known| known.peer == entry.peer) {
+            let is_known = servers.iter().any(|known| known.peer == entry.peer);
+            if !is_known && entry.role != Role::HubWithoutHistory {
                 servers.push(entry);
             }
         }
@@ -216,7 +264,7 @@ fn tables(report: &Report) -> String {
 }
 
 fn result_cell(results: &RowResults, peer: &str) -> String {
-    let Some(entry) = results.results.iter().find(|entry| entry.peer == peer) else {
+    let Some(entry) = results.entry(peer) else {
         return "n/a".to_owned();
     };
     let Some(median) = entry.median else {
@@ -236,17 +284,19 @@ fn result_cell(results: &RowResults, peer: &str) -> String {
     cell
 }
 
-/// Returns the ratio of the hub's weakest and strongest configuration, with losses in bold.
+/// Returns the ratio of the hub's weakest and strongest configuration.
 fn ratio_cell(results: &RowResults) -> String {
-    let format = |verdict: &Verdict<'_>| {
-        let bold = if verdict.is_loss() { "**" } else { "" };
-        format!("{bold}{}{bold}", format_ratio(verdict.ratio))
-    };
     match &results.verdicts()[..] {
         [] => String::new(),
-        [only] => format(only),
-        [worst, .., best] => format!("{} to {}", format(worst), format(best)),
+        [only] => format_verdict(only),
+        [worst, .., best] => format!("{} to {}", format_verdict(worst), format_verdict(best)),
     }
+}
+
+/// Returns the ratio, in bold if it is a loss.
+fn format_verdict(verdict: &Verdict<'_>) -> String {
+    let bold = if verdict.is_loss() { "**" } else { "" };
+    format!("{bold}{}{bold}", format_ratio(verdict.ratio))
 }
 
 /// Returns the hub's rate as a percentage of the limit's, or its time as a multiple.

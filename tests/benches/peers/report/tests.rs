@@ -162,6 +162,40 @@ fn loss_list_names_every_losing_row_and_no_other() {
 }
 
 #[test]
+fn like_with_like_compares_only_the_same_protocol() {
+    let mut report = empty_report();
+    let values = [
+        ("hubbub-nats", 50.0, 4.0),
+        ("hubbub-mqtt", 60.0, 5.0),
+        ("hubbub-nats-no-history", 200.0, 1.6),
+        ("hubbub-mqtt-no-history", 80.0, 2.0),
+        ("nats", 100.0, 2.0),
+        ("redis", 500.0, 1.0),
+        ("mosquitto", 20.0, 10.0),
+    ];
+    add(&mut report, "one", &values);
+    add(&mut report, "retained", &[values[1], values[6]]);
+
+    let tables = page::like_with_like(&report);
+    let lines = tables.lines().filter(|line| line.starts_with("| "));
+    assert_eq!(
+        lines.collect::<Vec<_>>(),
+        [
+            "| Workload over NATS | nats-server | Hubbub | Ratio | Without history | Ratio |",
+            "| 1 → 1 | 100 /s (2.00) | 50.0 /s (4.00) | **0.50** | 200 /s (1.60) | 1.25 |",
+            "| Workload over MQTT | Mosquitto | Hubbub | Ratio | Without history | Ratio |",
+            "| 1 → 1 | 20.0 /s (10.0) | 60.0 /s (5.00) | 2.00 | 80.0 /s (2.00) | 4.00 |",
+        ]
+    );
+
+    // The rest of the page is about the default configuration and the best other server.
+    let page = page::render(PUBLISHED.to_owned(), &report).unwrap();
+    assert!(page.contains(&tables));
+    assert!(page.contains("| 50.0 /s (NATS) | 500 /s (Redis) | 0.10 | MQTT |"));
+    assert!(page.contains("| **0.10** to **0.12** |") && !page.contains(", no history"));
+}
+
+#[test]
 fn bare_inserts_are_a_limit_and_not_a_competitor() {
     let mut report = empty_report();
     for (peer, rate, p99) in [

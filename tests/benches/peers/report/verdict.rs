@@ -42,14 +42,23 @@ impl RowResults {
 
     /// Returns a verdict for each configuration of the hub that could be compared, worst first.
     pub(super) fn verdicts(&self) -> Vec<Verdict<'_>> {
-        let mut verdicts: Vec<_> = self.hubs().filter_map(|hub| self.verdict(hub)).collect();
+        let is_competitor = |other: &Entry| COMPETITORS.contains(&other.role);
+        let verdicts = self
+            .hubs()
+            .filter_map(|hub| self.verdict(hub, is_competitor));
+        let mut verdicts: Vec<_> = verdicts.collect();
         verdicts.sort_by(|a, b| a.ratio.total_cmp(&b.ratio));
         verdicts
     }
 
-    fn verdict<'a>(&'a self, hub: &'a Entry) -> Option<Verdict<'a>> {
+    /// Compares `hub` with the best of the servers that `is_compared` selects.
+    pub(super) fn verdict<'a>(
+        &'a self,
+        hub: &'a Entry,
+        is_compared: impl Fn(&Entry) -> bool,
+    ) -> Option<Verdict<'a>> {
         let compare = |metric| {
-            let (ratio, best) = self.ratio(hub, metric, COMPETITORS)?;
+            let (ratio, best) = self.ratio_among(hub, metric, &is_compared)?;
             Some(Verdict {
                 hub,
                 best,

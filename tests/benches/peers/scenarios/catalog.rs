@@ -44,6 +44,7 @@ fn pub_sub(max_clients: usize) -> Vec<Scenario> {
         needs: Feature::PubSub,
         peers: &[
             "hubbub-text", "hubbub-json", "hubbub-nats", "hubbub-mqtt",
+            "hubbub-nats-no-history", "hubbub-mqtt-no-history",
             "nats", "redis", "mosquitto",
         ],
     };
@@ -82,7 +83,10 @@ fn binary() -> Vec<Scenario> {
     let suite = Suite {
         title: "Binary payloads",
         needs: Feature::Binary,
-        peers: &["hubbub-nats", "hubbub-mqtt", "nats", "mosquitto"],
+        peers: &[
+            "hubbub-nats", "hubbub-mqtt", "hubbub-nats-no-history", "hubbub-mqtt-no-history",
+            "nats", "mosquitto",
+        ],
     };
     let binary = |subscribers, payload| {
         Throughput { is_binary: true, ..text(subscribers, payload) }
@@ -101,7 +105,7 @@ fn mqtt() -> Vec<Scenario> {
     let suite = Suite {
         title: "MQTT",
         needs: Feature::Mqtt,
-        peers: &["hubbub-mqtt", "mosquitto"],
+        peers: &["hubbub-mqtt", "hubbub-mqtt-no-history", "mosquitto"],
     };
     let windowed = |level, is_persistent| {
         Kind::Qos(Qos { level, publishers: 1, window: MQTT_WINDOW, is_persistent })
@@ -216,7 +220,7 @@ fn cluster() -> Vec<Scenario> {
     let suite = Suite {
         title: "Across two servers",
         needs: Feature::Cluster,
-        peers: &["hubbub-json", "hubbub-nats", "nats"],
+        peers: &["hubbub-json", "hubbub-nats", "hubbub-nats-no-history", "nats"],
     };
     vec![
         suite.scenario("cross-1", "two servers, 1 → 1", fan_out(1)),

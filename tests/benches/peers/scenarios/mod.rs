@@ -234,6 +234,13 @@ impl Scenario {
         connections as u64 + SPARE_FILES
     }
 
+    /// Returns `true` if `peer` takes part unless `--peers` selects others. A scenario that hardly
+    /// publishes while it measures is not repeated without history.
+    pub(crate) fn includes(&self, peer: &Peer) -> bool {
+        let publishes = !matches!(self.kind, Kind::ManyClients { .. } | Kind::Retained { .. });
+        self.suite.peers.contains(&peer.key) && (publishes || peer.role != Role::HubWithoutHistory)
+    }
+
     /// Returns `true` if `peer` and its protocol have the features that the scenario needs.
     pub(crate) fn supports(&self, peer: &Peer) -> bool {
         peer.features.contains(&self.suite.needs)
