@@ -23,6 +23,7 @@ const MQTT_WINDOW: usize = 20;
 pub(crate) fn all(max_clients: usize) -> Vec<Scenario> {
     let suites = [
         pub_sub(max_clients),
+        frames(),
         binary(),
         mqtt(),
         ntfy(),
@@ -76,6 +77,16 @@ fn pub_sub(max_clients: usize) -> Vec<Scenario> {
         suite.scenario("crowd", &crowd, Kind::ManyClients { clients: max_clients }),
         suite.scenario("churn", "1,000 new clients/s", Kind::Churn { per_second: 1_000 }),
     ]
+}
+
+#[rustfmt::skip]
+fn frames() -> Vec<Scenario> {
+    let suite = Suite {
+        title: "JSON in frames",
+        needs: Feature::PubSub,
+        peers: &["hubbub-frame", "nats", "redis"],
+    };
+    vec![suite.scenario("frames-many", "frames, 10 publishers → 100 channels", many_publishers())]
 }
 
 #[rustfmt::skip]
