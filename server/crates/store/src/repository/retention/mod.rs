@@ -74,9 +74,10 @@ impl Expiry {
 ///
 /// The disk space is divided into *shares* by max-min fairness: one for all non-durable channels,
 /// and one for each [`disk_share`](super::channels::StoredMetadata::disk_share). The largest share
-/// loses messages first, so a tenant cannot evict the durable messages of one that stores less.
+/// loses messages first, so a flood of one share cannot evict the messages of a smaller one.
 /// The parts of one [`parent_share`] count as one share, and divide it in the same way.
-/// Within a share, private channels lose messages last, because others can flood the public ones.
+/// Within a share, private durable channels lose messages last, because others can flood the public
+/// ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
     /// The maximum disk usage of messages, in bytes.
