@@ -4,7 +4,9 @@ use anyhow::Result;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::{channels, search};
-use hubbub_store::{Database, Durability, Payload, Record, RetentionLimits, WriteIntent};
+use hubbub_store::{
+    BatchSize, Database, Durability, Payload, Record, RetentionLimits, WriteIntent,
+};
 use hubbub_tests::Storage;
 use std::collections::{BTreeSet, HashMap};
 use std::time::SystemTime;
@@ -212,7 +214,7 @@ impl Seeder {
         }
         transaction.commit()?;
 
-        while search::index_bulk(&mut *self.database)? {}
+        while search::index(&mut *self.database, BatchSize::Large)? {}
         Ok(())
     }
 }

@@ -6,8 +6,9 @@ use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    Budget, ChannelRow, ChannelState, Database, DedupRecord, DiskSpace, Durability, Error,
-    ErrorKind, Expiry, Param, Reader, Record, Row, Sql, ToParam, Transaction, Watch, WriteIntent,
+    BatchSize, Budget, ChannelRow, ChannelState, Database, DedupRecord, DiskSpace, Durability,
+    Error, ErrorKind, Expiry, Param, Reader, Record, Row, Sql, ToParam, Transaction, Watch,
+    WriteIntent,
 };
 use hubbub_tests::Storage;
 use parking_lot::Mutex;
@@ -231,7 +232,7 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         fn channel_last_hlc(channel: &str) -> Hlc;
         fn init_durable_seq(channel: &str, seq: Seq) -> ();
         fn save(channel: &str, record: &Record<'_>) -> ();
-        fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64)) -> bool;
+        fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64), size: BatchSize) -> bool;
         fn update_counters(channel: &str, last_seq: Seq, published: u64, now_ms: i64) -> ();
         fn channel_state(name: &str) -> ChannelState;
         fn flush_channel(name: &str) -> ();

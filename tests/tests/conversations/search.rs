@@ -4,7 +4,7 @@ use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::search::{self, SearchQuery, Words};
 use hubbub_store::repository::{channels, retention};
-use hubbub_store::{Database, Durability, Expiry, Payload, Reader, Record};
+use hubbub_store::{BatchSize, Database, Durability, Expiry, Payload, Reader, Record};
 use hubbub_tests::{Backend, Client, Storage, on_every_store, wait};
 use serde_json::json;
 
@@ -91,7 +91,13 @@ fn results_do_not_depend_on_what_is_indexed(storage: &Storage) {
 
     let mut transaction = model.database.begin(Durability::Relaxed, &[]).unwrap();
     channels::delete(&mut *transaction, "busy").unwrap();
-    retention::trim(&mut *transaction, "other", (100, u64::MAX / 2)).unwrap();
+    retention::trim(
+        &mut *transaction,
+        "other",
+        (100, u64::MAX / 2),
+        BatchSize::Large,
+    )
+    .unwrap();
     transaction.commit().unwrap();
     while model.database.clean(Expiry::NEVER, None, 5_000).unwrap() {}
     let mut remaining = 0..100;
@@ -134,7 +140,7 @@ fn staged_messages_are_found_before_and_after_the_merge() {
     let limits = (10_000, 4 << 20);
     assert!(
         transaction
-            .stage("other", &[late.record()], 1, limits)
+            .stage("other", &[late.record()], 1, limits, BatchSize::Large)
             .unwrap()
     );
     transaction.commit().unwrap();
@@ -228,8 +234,8 @@ impl Model {
     }
 
     fn index(&mut self) {
-        assert!(search::index(&mut *self.database).unwrap());
-        while search::index(&mut *self.database).unwrap() {}
+        assert!(search::index(&mut *self.database, BatchSize::Small).unwrap());
+        while search::index(&mut *self.database, BatchSize::Small).unwrap() {}
     }
 
     /// Compares searches and mention counts with the model. Sorts the model, newest first.

@@ -6,8 +6,8 @@ use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::{channels, retention, search, unread};
 use hubbub_store::{
-    Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record, RetentionLimits, Sqlite,
-    Transaction, check,
+    BatchSize, Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record,
+    RetentionLimits, Sqlite, Transaction, check,
 };
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -44,12 +44,23 @@ fn save(
     record: Record<'_>,
     max_messages: u64,
 ) -> bool {
+    save_in_batch(transaction, channel, record, max_messages, BatchSize::Large)
+}
+
+fn save_in_batch(
+    transaction: &mut dyn Transaction,
+    channel: &str,
+    record: Record<'_>,
+    max_messages: u64,
+    size: BatchSize,
+) -> bool {
     let is_staged = transaction
         .stage(
             channel,
             &[record],
             record.seq.get(),
             (max_messages, 4 << 20),
+            size,
         )
         .unwrap();
     if !is_staged {
@@ -57,7 +68,7 @@ fn save(
             .update_counters(channel, record.seq, record.seq.get(), NOW_MS)
             .unwrap();
         transaction.save(channel, &record).unwrap();
-        retention::trim(transaction, channel, (max_messages, 4 << 20)).unwrap();
+        retention::trim(transaction, channel, (max_messages, 4 << 20), size).unwrap();
     }
     is_staged
 }
@@ -227,6 +238,45 @@ fn staged_messages_are_trimmed() {
     }
 }
 
+#[test]
+fn small_batches_merge_and_trim_a_backlog_in_steps() {
+    const LIMIT: u64 = 200;
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = Sqlite::open(dir.path()).unwrap();
+    let flush = |database: &mut Sqlite, seq: u64, size| {
+        commit(database, |transaction| {
+            for n in 0..50 {
+                let record = record(seq * 50 + n, seq);
+                save_in_batch(transaction, &format!("home.{n}"), record, LIMIT, size);
+            }
+        });
+    };
+    for seq in 1..=41 {
+        flush(&mut database, seq, BatchSize::Large);
+    }
+    assert_eq!(staged_count(&database), 2_000);
+
+    for seq in 42..=400 {
+        let before = staged_count(&database);
+        flush(&mut database, seq, BatchSize::Small);
+        assert!(staged_count(&database) + 512 >= before, "{seq}");
+    }
+
+    assert!(staged_count(&database) <= 512);
+    let mut reader = database.reader().unwrap();
+    for n in 0..50 {
+        let channel = format!("home.{n}");
+        let page = history::newest(&mut *reader, &channel, HlcRange::ALL, 1_000, 1 << 24).unwrap();
+        let count = page.len() as u64;
+        assert!((LIMIT..=LIMIT * 3 / 2).contains(&count), "{count}");
+        assert_eq!(seqs(&page), Vec::from_iter(401 - count..=400));
+    }
+    assert_eq!(
+        check(dir.path()).unwrap().inconsistencies,
+        Vec::<String>::new()
+    );
+}
+
 const DURABLE_CHANNELS: u64 = 100;
 
 /// A database with [`DURABLE_CHANNELS`] durable channels, `d.0` and so on.
@@ -340,7 +390,7 @@ fn staged_durable_messages_survive_other_servers_rollbacks_and_restarts() {
         }
         commit(database, |sql| append(sql, numbers(turn)));
         if [19, 39, 149].contains(&turn) {
-            assert!((1..4_096).contains(&staged_count(database)), "{turn}");
+            assert!((1..=512).contains(&staged_count(database)), "{turn}");
         }
     }
 
@@ -391,10 +441,10 @@ fn channel_with_staged_messages_can_be_deleted_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let _disk = hubbub_tests::prerequisite::Tmpfs::mount(dir.path(), 128 << 20);
     let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
-    for first in (0..4_000).step_by(100) {
+    for first in (0..600).step_by(100) {
         commit(&mut database, |sql| append(sql, first..first + 100));
     }
-    assert_eq!(staged_count(&database), 3_900);
+    assert_eq!(staged_count(&database), 500);
 
     // This leaves only part of the reserved space.
     std::fs::write(dir.path().join("ballast"), vec![0; 112 << 20]).unwrap();
@@ -429,6 +479,7 @@ fn durable_commits_write_less_than_a_page_per_channel() {
     }
     database.finish().unwrap();
     let bytes_per_message = (io_counter("wchar") - before) / MESSAGES;
+    println!("{bytes_per_message} bytes per message");
     assert!(bytes_per_message < 2_000, "{bytes_per_message}");
 }
 
@@ -472,7 +523,7 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
                 .unwrap();
         }
     });
-    while search::index_bulk(&mut database).unwrap() {}
+    while search::index(&mut database, BatchSize::Large).unwrap() {}
     database.checkpoint().unwrap();
 
     let before = io_counter("write_bytes");
@@ -486,7 +537,7 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
                 save(transaction, &channel, record, HISTORY_LIMIT);
             }
         });
-        while search::index_bulk(&mut database).unwrap() {}
+        while search::index(&mut database, BatchSize::Large).unwrap() {}
         if flush % 3 == 2 {
             database.sync().unwrap();
         }

@@ -4,15 +4,17 @@
 //! Flushes are rate-limited. If publishers outrun the database, each channel is flushed less often,
 //! and its older messages may be evicted from memory without ever being written.
 
-use super::Callback;
+use super::{Callback, StoreShared, WriteOp};
 use async_channel::Sender;
-use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
+use hubbub_hub::{CachedRecord, Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
+use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
-    Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
+    BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction,
+    WriteIntent,
 };
 use std::collections::HashSet;
 use std::ops::Range;
@@ -41,9 +43,9 @@ const PAUSE_FACTORS: [(f64, f64); 3] = [(1_000.0, 0.25), (50_000.0, 19.0), (f64:
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// How often a long pause between flushes is checked, so that it ends soon after the load does.
 const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of messages in one transaction. Writing this many takes about 10 ms, during
-/// which other writes wait.
-const MAX_MESSAGES: usize = 2_000;
+/// The number of messages in a large and in a small batch. Writing them takes about 10 and 1 ms.
+const LARGE_FLUSH: usize = 2_000;
+const SMALL_FLUSH: usize = 200;
 /// Delay before retrying after an error.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum time between flushing data and syncing it to disk, after which it survives a power
@@ -51,8 +53,11 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks for expired messages.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum number of messages that one cleanup pass deletes.
-const MAX_DELETED: usize = 2_000;
+/// The number of messages that a large and a small cleanup pass delete.
+const LARGE_CLEANUP: usize = 2_000;
+const SMALL_CLEANUP: usize = 400;
+/// The same for a pass that has to keep up with publishers. See [`Writer::cleanup_limit`].
+const MAX_CLEANUP: usize = 8_000;
 /// Like [`PAUSE_FACTORS`], for the pause between two such passes. Cleanup has to keep up with the
 /// write volume, so it may use half of the thread's time even on a busy server.
 const CLEANUP_PAUSE_FACTORS: [(f64, f64); 2] = [(1_000.0, 0.0), (f64::INFINITY, 1.0)];
@@ -66,13 +71,15 @@ const INDEX_INTERVAL: Duration = Duration::from_secs(2);
 /// Indexing waits for this long after an incomplete flush. On a quiet server, it therefore waits for
 /// the whole backlog. A busy server pauses for longer, and indexes meanwhile.
 const INDEX_DEFERRAL: Duration = Duration::from_millis(100);
-/// Like [`PAUSE_FACTORS`], for the pause between two such batches. Indexing uses up to 50% of the
-/// thread's time on a quiet server, 20% on a busy one, and 2% under heavy load.
-const INDEX_PAUSE_FACTORS: [(f64, f64); 3] =
-    [(1_000.0, 1.0), (10_000.0, 4.0), (f64::INFINITY, 49.0)];
-/// Up to this publish rate, in messages per second, indexing minimizes disk writes rather than the
-/// delay of other commits.
-const MAX_BULK_INDEX_RATE: f64 = 100.0;
+/// Like [`PAUSE_FACTORS`], for the pause between two such batches. Indexing catches up on an idle
+/// server. It uses up to 50% of the thread's time on a quiet one, 20% on a busy one, and 2% under
+/// heavy load.
+const INDEX_PAUSE_FACTORS: [(f64, f64); 4] = [
+    (100.0, 0.0),
+    (1_000.0, 1.0),
+    (10_000.0, 4.0),
+    (f64::INFINITY, 49.0),
+];
 /// The pause after a scrub, as a multiple of its duration. Frequent deletions therefore take at most
 /// 5% of the thread's time.
 const SCRUB_PAUSE_FACTOR: u32 = 19;
@@ -81,7 +88,7 @@ const MAX_ATTEMPTS: usize = 3;
 /// A transaction that has taken this long is not attempted again. It has waited in vain for a lock.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(5);
 
-/// When to call [`HistoryWriter::tick`] next.
+/// When to call [`Writer::tick`] next.
 pub(super) struct NextTick {
     pub at: Instant,
     /// An alternative time, which applies if a channel changes before `at`. The earlier of the two
@@ -89,11 +96,24 @@ pub(super) struct NextTick {
     pub on_change: Option<Instant>,
 }
 
-/// Flushes buffered channel history to the database, indexes it, and deletes expired messages.
-pub(super) struct HistoryWriter {
+/// The write side of the database. Between group commits, it flushes buffered channel history,
+/// indexes it, and deletes expired messages.
+pub(super) struct Writer {
     pub database: Box<dyn Database>,
     pub hub: Arc<Hub>,
-    callbacks: Sender<Vec<Callback>>,
+    pub shared: Arc<StoreShared>,
+    pub callbacks: Sender<Vec<Callback>>,
+    /// The data directory's marker file, which records that the hub has access control.
+    pub marker: Option<Marker>,
+    /// Operations that determine the outcome of unconfirmed (in-doubt) commits. They are prepended
+    /// to every transaction until a transaction commits.
+    pub in_doubt: Vec<Box<dyn WriteOp>>,
+    /// Measures the rate of the commits that publishers wait for, like `paced_until`.
+    pub commits_paced_until: Instant,
+    /// While a reader waits for a flush, the time after which the flush uses large batches.
+    pub flush_deadline: Option<Instant>,
+    /// The total time spent in [`Writer::yield_to_commits`].
+    pub yielded: Duration,
     /// The kind of the current database failure, or `None` if the database is healthy.
     pub last_error: Option<ErrorKind>,
     /// The earliest time for the next flush.
@@ -107,7 +127,7 @@ pub(super) struct HistoryWriter {
     index_pacer: Pacer,
     /// The earliest time for the next sweep.
     next_sweep: Instant,
-    /// The same, unless [`HistoryWriter::is_sweep_urgent`].
+    /// The same, unless [`Writer::is_sweep_urgent`].
     next_routine_sweep: Instant,
     /// The bytes written since the last sweep, or `None` if no sweep is needed. `Some(0)` means
     /// that nothing was flushed, but another kind of write may have grown a channel or lowered its
@@ -116,22 +136,32 @@ pub(super) struct HistoryWriter {
     /// When to delete expired messages next.
     pub(super) next_cleanup: Instant,
     cleanup_pacer: Pacer,
+    /// The bytes written since the last cleanup pass, or `None` if that pass has left no work.
+    cleanup_arrears: Option<usize>,
     /// When to sync, or `None` if all flushed data is synced.
     next_sync: Option<Instant>,
     /// The earliest time for the next scrub.
     next_scrub: Instant,
 }
 
-impl HistoryWriter {
+impl Writer {
     pub(super) fn new(
         database: Box<dyn Database>,
         hub: &Arc<Hub>,
+        shared: Arc<StoreShared>,
+        marker: Option<Marker>,
         callbacks: Sender<Vec<Callback>>,
-    ) -> HistoryWriter {
-        HistoryWriter {
+    ) -> Writer {
+        Writer {
             database,
             hub: hub.clone(),
+            shared,
             callbacks,
+            marker,
+            in_doubt: Vec::new(),
+            commits_paced_until: clock::now(),
+            flush_deadline: None,
+            yielded: Duration::ZERO,
             last_error: None,
             next_flush: clock::now(),
             paced_until: clock::now(),
@@ -143,6 +173,7 @@ impl HistoryWriter {
             unswept_bytes: Some(0),
             next_cleanup: clock::now(),
             cleanup_pacer: Pacer::new(&CLEANUP_PAUSE_FACTORS),
+            cleanup_arrears: None,
             next_sync: None,
             next_scrub: clock::now(),
         }
@@ -152,11 +183,13 @@ impl HistoryWriter {
     pub(super) fn tick(&mut self) -> NextTick {
         // Clean up first, because on a full disk flushing fails until space is freed.
         self.cleanup();
+        self.yield_to_commits();
         if self.next_flush <= clock::now() && self.hub.channels.history.changed_count() > 0 {
             self.flush_slice();
         }
         self.scrub();
         self.sync();
+        self.yield_to_commits();
         self.index();
         if self.is_sweep_urgent() {
             self.next_cleanup = self.next_cleanup.min(self.next_sweep);
@@ -188,8 +221,10 @@ impl HistoryWriter {
             return;
         }
 
-        let result = self.flush_until(started + TIME_SLICE);
-        self.flush_pacer.pause(started, &self.hub);
+        let yielded = self.yielded;
+        let result = self.flush_until(self.background_time() + TIME_SLICE);
+        self.flush_pacer
+            .pause(started + (self.yielded - yielded), &self.hub);
         let now = clock::now();
         let next_check = self.flush_pacer.next_check();
         self.next_flush = match result {
@@ -238,14 +273,10 @@ impl HistoryWriter {
             return;
         }
 
-        let index = if self.index_pacer.rate <= MAX_BULK_INDEX_RATE {
-            search::index_bulk
-        } else {
-            search::index
-        };
+        let size = self.batch_size();
         // Searches also find messages that are not indexed, so a failure only makes them slower.
         let has_more = self.last_error.is_none()
-            && index(&mut *self.database)
+            && search::index(&mut *self.database, size)
                 .inspect_err(|error| log::debug!("cannot update the search index: {error}"))
                 .unwrap_or(false);
         let pause = self.index_pacer.pause(started, &self.hub);
@@ -260,6 +291,9 @@ impl HistoryWriter {
     /// Records that the history may have grown by `bytes`, which brings the next sweep forward.
     pub(super) fn record_growth(&mut self, bytes: usize) {
         *self.unswept_bytes.get_or_insert(0) += bytes;
+        if let Some(arrears) = &mut self.cleanup_arrears {
+            *arrears += bytes;
+        }
     }
 
     /// Returns `true` if the history may have outgrown its disk budget by more than an eighth.
@@ -283,7 +317,9 @@ impl HistoryWriter {
             bytes: limits.history_disk_bytes as u64,
             channels: limits.max_channels,
         });
-        let has_more = self.database.clean(expiry(&self.hub), sweep, MAX_DELETED);
+        let limit = self.cleanup_limit();
+        let has_more = self.database.clean(expiry(&self.hub), sweep, limit);
+        self.cleanup_arrears = matches!(has_more, Ok(true)).then_some(0);
         let now = clock::now();
         if sweep.is_some() {
             self.next_sweep = now + ((now - started) * SWEEP_PAUSE_FACTOR).min(CLEANUP_INTERVAL);
@@ -311,10 +347,25 @@ impl HistoryWriter {
         }
     }
 
+    /// Returns how many messages the next cleanup pass may delete. An unfinished cleanup also makes up
+    /// for what has been published since its last pass, or publishers could outrun it.
+    fn cleanup_limit(&self) -> usize {
+        let batch = match self.batch_size() {
+            BatchSize::Small => SMALL_CLEANUP,
+            BatchSize::Large => LARGE_CLEANUP,
+        };
+        let Some(bytes) = self.cleanup_arrears else {
+            return batch;
+        };
+        let (_, previous) = self.cleanup_pacer.last_sample;
+        let published = self.hub.counters.messages_in.get().saturating_sub(previous);
+        (batch + published as usize + bytes / retention::PAGE_BYTES as usize).min(MAX_CLEANUP)
+    }
+
     /// Flushes everything at shutdown. On error, the remaining changes are lost.
     pub(super) fn flush_all(&mut self) -> Result<(), Error> {
         while self.hub.channels.history.changed_count() > 0 {
-            self.flush_until(clock::now() + Duration::from_secs(60))?;
+            self.flush_until(self.background_time() + Duration::from_secs(60))?;
         }
         if let Err(error) = self.database.finish() {
             log::warn!("{error}; do not delete hubbub.db-wal, which is part of the database");
@@ -322,8 +373,8 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Flushes the channels that have changed so far, stopping at `deadline`. Returns `true` if all
-    /// were flushed.
+    /// Flushes the channels that have changed so far, stopping when
+    /// [`Writer::background_time`] passes `deadline`. Returns `true` if all were flushed.
     pub(super) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let hub = self.hub.clone();
         let history = &hub.channels.history;
@@ -336,27 +387,28 @@ impl HistoryWriter {
                 break;
             }
             remaining -= count;
-            if clock::now() > deadline {
+            if self.background_time() > deadline {
                 return Ok(remaining == 0);
             }
         }
         Ok(true)
     }
 
-    /// Takes channels from `source` until they have [`MAX_MESSAGES`], and saves them in one
-    /// transaction. Returns the number of channels taken.
+    /// Takes channels from `source` until their messages fill a batch, and saves them. Yields to
+    /// commits after each transaction. Returns the number of channels taken.
     pub(super) fn flush_batch(
         &mut self,
         source: &mut dyn Iterator<Item = Arc<Channel>>,
         may_stage: bool,
     ) -> Result<usize, Error> {
+        let max_messages = flush_limit(self.batch_size());
         let mut channels = Vec::new();
         let mut messages = 0;
-        while messages < MAX_MESSAGES
+        while messages < max_messages
             && let Some(channel) = source.next()
         {
             let unsaved = channel.unsaved();
-            messages += 1 + unsaved.records.as_deref().map_or(0, RecordBuffer::len);
+            messages += 1 + record_count(&unsaved);
             channels.push((channel, unsaved));
         }
         if channels.is_empty() {
@@ -371,30 +423,72 @@ impl HistoryWriter {
         channels.retain(|(channel, _)| seen.insert(Arc::as_ptr(channel)));
         channels.reverse();
 
-        let result = self.write(&channels, may_stage);
-        let history = &self.hub.channels.history;
-        for (channel, unsaved) in &channels {
-            match &result {
-                Ok(()) if unsaved.is_removed => {
-                    history.mark_eviction_saved(&channel.name, unsaved.last_seq)
-                }
-                Ok(()) => history.mark_saved(
-                    channel,
-                    unsaved
-                        .records
-                        .as_deref()
-                        .map_or(Seq::ZERO, RecordBuffer::last_seq),
-                ),
-                Err(_) => history.mark_changed(channel),
+        // A channel with more messages than fit in a batch is the last, and is saved on its own.
+        let mut result = Ok(());
+        for group in channels.chunk_by(|_, (_, next)| record_count(next) <= max_messages) {
+            result = result.and_then(|()| self.write_in_parts(group, may_stage));
+            self.mark_written(group, result.is_ok());
+            if result.is_ok() {
+                self.yield_to_commits();
             }
         }
         result.map(|()| count)
     }
 
-    fn write(
+    fn mark_written(&self, channels: &[(Arc<Channel>, UnsavedState)], is_saved: bool) {
+        let history = &self.hub.channels.history;
+        for (channel, unsaved) in channels {
+            if !is_saved {
+                history.mark_changed(channel);
+            } else if unsaved.is_removed {
+                history.mark_eviction_saved(&channel.name, unsaved.last_seq);
+            } else {
+                let records = unsaved.records.as_deref();
+                history.mark_saved(channel, records.map_or(Seq::ZERO, RecordBuffer::last_seq));
+            }
+        }
+    }
+
+    /// Saves `channels`, with up to a batch of each one's messages in one transaction.
+    fn write_in_parts(
         &mut self,
         channels: &[(Arc<Channel>, UnsavedState)],
         may_stage: bool,
+    ) -> Result<(), Error> {
+        let mut remaining: Vec<_> = channels
+            .iter()
+            .map(|(_, unsaved)| unsaved.records.iter().flat_map(|new| new.iter()).peekable())
+            .collect();
+        loop {
+            let size = self.batch_size();
+            let records = remaining
+                .iter_mut()
+                .map(|records| records.take(flush_limit(size)).collect());
+            let records: Vec<Vec<_>> = records.collect();
+            self.write(channels, &records, may_stage, size)?;
+            if remaining.iter_mut().all(|records| records.peek().is_none()) {
+                break;
+            }
+            self.yield_to_commits();
+        }
+
+        let saved = channels
+            .iter()
+            .filter_map(|(_, unsaved)| unsaved.records.as_deref());
+        let disk_bytes = |records: &RecordBuffer| {
+            records.memory() + records.len() * retention::MESSAGE_OVERHEAD_BYTES
+        };
+        self.record_growth(saved.map(disk_bytes).sum());
+        Ok(())
+    }
+
+    /// Saves `channels` in one transaction, each with its element of `records`.
+    fn write(
+        &mut self,
+        channels: &[(Arc<Channel>, UnsavedState)],
+        records: &[Vec<(Seq, CachedRecord<'_>)>],
+        may_stage: bool,
+        size: BatchSize,
     ) -> Result<(), Error> {
         let hub = self.hub.clone();
         let name = |(channel, _): &(Arc<Channel>, UnsavedState)| channel.name.to_string();
@@ -411,7 +505,7 @@ impl HistoryWriter {
             let is_at_channel_limit = channels.iter().any(is_evicted)
                 && retention::exceeds_channel_limit(transaction, hub.limits.max_channels)?;
             let mut losses = Vec::new();
-            for (channel, unsaved) in channels {
+            for ((channel, unsaved), new) in channels.iter().zip(records) {
                 let name = &*channel.name;
                 if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
                     // The channel was deleted in the database after these messages were published,
@@ -419,7 +513,7 @@ impl HistoryWriter {
                     continue;
                 }
                 if !unsaved.is_removed || channel.is_durable() {
-                    write_channel(transaction, channel, unsaved, may_stage, &hub)?;
+                    write_channel(transaction, channel, unsaved, new, may_stage, size, &hub)?;
                     continue;
                 }
 
@@ -447,13 +541,6 @@ impl HistoryWriter {
             history::record_evicted_channels(transaction, &losses)
         })?;
 
-        let saved = channels
-            .iter()
-            .filter_map(|(_, unsaved)| unsaved.records.as_deref());
-        let disk_bytes = |records: &RecordBuffer| {
-            records.memory() + records.len() * retention::MESSAGE_OVERHEAD_BYTES
-        };
-        self.record_growth(saved.map(disk_bytes).sum());
         self.next_sync
             .get_or_insert_with(|| clock::now() + SYNC_INTERVAL);
         Ok(())
@@ -622,21 +709,30 @@ pub(super) fn expiry(hub: &Hub) -> Expiry {
     }
 }
 
+/// Returns the number of messages in one transaction of a flush.
+fn flush_limit(size: BatchSize) -> usize {
+    match size {
+        BatchSize::Small => SMALL_FLUSH,
+        BatchSize::Large => LARGE_FLUSH,
+    }
+}
+
+fn record_count(unsaved: &UnsavedState) -> usize {
+    unsaved.records.as_deref().map_or(0, RecordBuffer::len)
+}
+
 /// Writes a channel's new messages and counters.
 fn write_channel(
     transaction: &mut dyn Transaction,
     channel: &Channel,
     unsaved: &UnsavedState,
+    new: &[(Seq, CachedRecord<'_>)],
     may_stage: bool,
+    size: BatchSize,
     hub: &Hub,
 ) -> Result<(), Error> {
     let name = &*channel.name;
     let cache_limits = hub.channels.history.limits;
-    let new = unsaved
-        .records
-        .iter()
-        .flat_map(|new| new.iter())
-        .collect::<Vec<_>>();
     let records: Vec<_> = new
         .iter()
         .map(|(seq, record)| to_stored_record(*seq, &hub.origin, record))
@@ -645,11 +741,13 @@ fn write_channel(
     let includes_latest = records
         .last()
         .is_some_and(|last| last.seq == unsaved.last_seq);
+    // A retry may include messages that an earlier part has stored, which staging would duplicate.
     if may_stage
+        && record_count(unsaved) <= SMALL_FLUSH
         && includes_latest
         && unsaved.dropped_until.is_none()
         && !channel.is_durable()
-        && transaction.stage(name, &records, unsaved.message_count, limits)?
+        && transaction.stage(name, &records, unsaved.message_count, limits, size)?
     {
         return Ok(());
     }
@@ -669,16 +767,12 @@ fn write_channel(
     if channel.is_durable() {
         return Ok(());
     }
-    retention::trim(transaction, name, limits)
+    retention::trim(transaction, name, limits, size)
 }
 
 /// Converts an in-memory record to its stored form.
-pub fn to_stored_record<'a>(
-    seq: Seq,
-    origin: &'a str,
-    record: &'a hubbub_hub::CachedRecord<'_>,
-) -> Record<'a> {
-    let hubbub_hub::CachedRecord {
+pub fn to_stored_record<'a>(seq: Seq, origin: &'a str, record: &'a CachedRecord<'_>) -> Record<'a> {
+    let CachedRecord {
         hlc,
         at_ms,
         from,
@@ -739,9 +833,11 @@ mod tests {
             Vec::new(),
         ));
         hub.channels.history.resume(7, Hlc::ZERO);
-        let mut writer = HistoryWriter::new(
+        let mut writer = Writer::new(
             Box::new(Sqlite::in_memory(1 << 24).unwrap()),
             &hub,
+            Arc::default(),
+            None,
             async_channel::unbounded().0,
         );
         for n in 0..9 {

@@ -5,6 +5,7 @@
 //! Results return to the async executor as [`Callback`]s.
 
 pub mod acl;
+mod commit;
 mod flush;
 mod health;
 mod history_writer;
@@ -24,7 +25,7 @@ pub use retention_policy::{
 use flush::FlushRequest;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
-use history_writer::{HistoryWriter, NextTick};
+use history_writer::{NextTick, Writer};
 use hubbub_hub::quota::memory;
 use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_runtime::files::data_dir::Marker;
@@ -35,7 +36,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{
-    Database, Durability, Error, ErrorKind, Reader, Replication, Transaction, Urgency, WriteIntent,
+    Database, Durability, Error, ErrorKind, Reader, Replication, Transaction, WriteIntent,
 };
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -206,6 +207,22 @@ struct WriteQueue {
     is_closing: bool,
 }
 
+impl WriteQueue {
+    /// Removes the operations for one group commit.
+    fn take_group(&mut self) -> Vec<Box<dyn WriteOp>> {
+        let mut bytes = 0;
+        let fitting = self.ops.iter().take(MAX_OPS_PER_COMMIT).take_while(|op| {
+            let fits = bytes < MAX_BYTES_PER_COMMIT;
+            bytes += op.bytes();
+            fits
+        });
+        let count = fitting.count();
+        let ops: Vec<Box<dyn WriteOp>> = self.ops.drain(..count).collect();
+        self.bytes -= ops.iter().map(|op| op.bytes()).sum::<usize>();
+        ops
+    }
+}
+
 impl Store {
     /// Starts the threads. The hub must already have been restored from the database. `marker` is
     /// the data directory's marker file, or `None` for an in-memory database.
@@ -222,13 +239,10 @@ impl Store {
         let server = database.server();
 
         let writer = WriterThread {
-            history_writer: HistoryWriter::new(database, hub, callbacks.clone()),
+            writer: Writer::new(database, hub, shared.clone(), marker, callbacks),
             shared: shared.clone(),
-            marker,
-            in_doubt: Vec::new(),
             timer: rt::LazyTimer::default(),
             next_flush_round: clock::now(),
-            callbacks,
         };
 
         let reader_shared = shared.clone();
@@ -375,24 +389,18 @@ impl Store {
 
 /// The state of the writer thread.
 struct WriterThread {
-    history_writer: HistoryWriter,
-    /// The data directory's marker file, which records that the hub has access control.
-    marker: Option<Marker>,
-    /// Operations that determine the outcome of unconfirmed (in-doubt) commits. They are prepended
-    /// to every transaction until a transaction commits.
-    in_doubt: Vec<Box<dyn WriteOp>>,
+    writer: Writer,
     timer: rt::LazyTimer,
     /// The earliest time at which to serve calls of [`Store::flush`].
     next_flush_round: Instant,
     shared: Arc<StoreShared>,
-    callbacks: async_channel::Sender<Vec<Callback>>,
 }
 
 impl WriterThread {
     fn run_requested_flushes(&mut self) {
         let mut requests = std::mem::take(&mut self.shared.queue.lock().flushes);
         if !requests.is_empty() {
-            self.next_flush_round = flush::serve(&mut self.history_writer, &mut requests);
+            self.next_flush_round = flush::serve(&mut self.writer, &mut requests);
             self.shared.queue.lock().flushes.splice(..0, requests);
         }
     }
@@ -405,18 +413,18 @@ impl WriterThread {
         loop {
             let (ops, is_closing) = poll_fn(|context| self.poll_ops(&mut next, context)).await;
             let is_idle = ops.is_empty();
-            if !is_idle || self.is_recovering() {
-                self.commit(ops);
+            if !is_idle || self.writer.is_recovering() {
+                self.writer.commit(ops);
             }
             if is_closing && is_idle {
-                return self.history_writer.flush_all();
+                return self.writer.flush_all();
             }
 
             if *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
                 // Publishers cannot retry while the replica is down. Postpone cleanup so that their
                 // idempotency keys do not expire.
-                self.history_writer.next_cleanup = self
-                    .history_writer
+                self.writer.next_cleanup = self
+                    .writer
                     .next_cleanup
                     .max(clock::now() + RECONNECT_INTERVAL);
             }
@@ -425,25 +433,15 @@ impl WriterThread {
                 self.run_requested_flushes();
             }
             if next.at <= clock::now() {
-                next = self.history_writer.tick();
+                next = self.writer.tick();
             }
             self.shared
                 .is_failing
-                .store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
-            if self.is_recovering() {
+                .store(self.writer.last_error.is_some(), Ordering::Relaxed);
+            if self.writer.is_recovering() {
                 next.at = next.at.min(clock::now() + RECONNECT_INTERVAL);
             }
         }
-    }
-
-    /// Returns `true` while the database is unreachable or a commit is in doubt. The writer then
-    /// retries even without new operations.
-    fn is_recovering(&self) -> bool {
-        !self.in_doubt.is_empty()
-            || matches!(
-                self.history_writer.last_error,
-                Some(ErrorKind::Unavailable | ErrorKind::InDoubt)
-            )
     }
 
     /// Waits until operations are queued or a flush is due. Returns the next group to commit and
@@ -454,7 +452,7 @@ impl WriterThread {
         context: &mut Context<'_>,
     ) -> Poll<(Vec<Box<dyn WriteOp>>, bool)> {
         self.shared.wakeup.register(context.waker());
-        let history = &self.history_writer.hub.channels.history;
+        let history = &self.writer.hub.channels.history;
         if let Some(at) = next.on_change
             && history.poll_changed(context.waker())
         {
@@ -463,7 +461,7 @@ impl WriterThread {
         let mut queue = self.shared.queue.lock();
         if std::mem::take(&mut queue.cleanup_requested) {
             next.at = clock::now();
-            self.history_writer.next_cleanup = next.at;
+            self.writer.next_cleanup = next.at;
         }
         if !queue.flushes.is_empty() {
             next.at = next.at.min(self.next_flush_round);
@@ -474,125 +472,6 @@ impl WriterThread {
             return Poll::Ready((Vec::new(), false));
         }
 
-        let mut bytes = 0;
-        let fitting = queue.ops.iter().take(MAX_OPS_PER_COMMIT).take_while(|op| {
-            let fits = bytes < MAX_BYTES_PER_COMMIT;
-            bytes += op.bytes();
-            fits
-        });
-        let count = fitting.count();
-        let ops: Vec<Box<dyn WriteOp>> = queue.ops.drain(..count).collect();
-        queue.bytes -= ops.iter().map(|op| op.bytes()).sum::<usize>();
-        Poll::Ready((ops, queue.is_closing))
-    }
-
-    /// Commits `ops` in one transaction and reports their results.
-    fn commit(&mut self, mut ops: Vec<Box<dyn WriteOp>>) {
-        let earlier_failure = |op: &dyn WriteOp| {
-            op.pipeline_receipt()
-                .and_then(CommitReceipt::failure)
-                .cloned()
-        };
-        let rejected: Vec<_> = ops
-            .extract_if(.., |op| earlier_failure(&**op).is_some())
-            .collect();
-        if !rejected.is_empty() {
-            self.finish(rejected, |op| earlier_failure(op).map_or(Ok(()), Err));
-            if ops.is_empty() {
-                return;
-            }
-        }
-
-        let hub = self.history_writer.hub.clone();
-        let in_doubt_count = self.in_doubt.len();
-        ops.splice(..0, self.in_doubt.drain(..));
-        let intents: Vec<WriteIntent> = ops.iter().flat_map(|op| op.write_intents()).collect();
-        let is_relaxed =
-            !ops.is_empty() && ops.iter().all(|op| op.durability() == Durability::Relaxed);
-        let durability = if is_relaxed {
-            Durability::Relaxed
-        } else {
-            Durability::Sync
-        };
-        let commit_result =
-            if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
-                // The commit would block indefinitely while holding its channel locks.
-                Err(Error {
-                    kind: ErrorKind::Unavailable,
-                    message: "the replica is unavailable".to_owned(),
-                })
-            } else {
-                self.history_writer
-                    .transact(durability, &intents, |transaction| {
-                        for op in &mut ops {
-                            // No operation inherits the urgency of the previous one.
-                            transaction.set_urgency(Urgency::Ordinary)?;
-                            op.write(transaction, &hub)?;
-                        }
-                        self.shared
-                            .commit_hook
-                            .get()
-                            .map_or(Ok(()), |hook| hook.write(transaction, &ops))
-                    })
-            };
-        self.shared
-            .is_failing
-            .store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
-
-        if let Err(error) = &commit_result {
-            self.in_doubt.extend(ops.drain(..in_doubt_count));
-            if matches!(error.kind, ErrorKind::Other | ErrorKind::Full) && ops.len() > 1 {
-                // Bisect, so that one faulty or oversized operation does not fail the rest.
-                let second_half = ops.split_off(ops.len() / 2);
-                self.commit(ops);
-                return self.commit(second_half);
-            }
-            if error.kind == ErrorKind::InDoubt {
-                self.in_doubt
-                    .extend(ops.iter().filter_map(|op| op.in_doubt_check()));
-            }
-        }
-
-        if commit_result.is_ok() && !intents.is_empty() {
-            let bytes = ops.iter().map(|op| op.bytes()).sum();
-            self.history_writer.record_growth(bytes);
-        }
-        if commit_result.is_ok() && ops.iter().any(|op| op.writes_acl()) {
-            // SQLite silently ignores a lost or corrupt write-ahead log. Checkpoint now, so that
-            // such a loss cannot undo a revocation.
-            if let Err(error) = self.history_writer.database.checkpoint() {
-                log::warn!("cannot checkpoint the database: {error}");
-            }
-            if let Some(Err(error)) = self.marker.as_ref().map(Marker::set_has_acl) {
-                log::warn!(
-                    "cannot record in the data directory that the hub has accounts: {error}"
-                );
-            }
-        }
-
-        self.history_writer.scrub();
-
-        let result = commit_result.map_err(|error| health::client_error(&error));
-        if let Err(error) = &result {
-            for receipt in ops.iter().filter_map(|op| op.pipeline_receipt()) {
-                receipt.fail(error);
-            }
-        }
-        self.finish(ops, |_| result.clone());
-    }
-
-    /// Sends the operations and their results to the executor.
-    fn finish(
-        &self,
-        ops: Vec<Box<dyn WriteOp>>,
-        result: impl Fn(&dyn WriteOp) -> Result<(), ProtocolError>,
-    ) {
-        let to_callback = |op: Box<dyn WriteOp>| -> Callback {
-            let result = result(&*op);
-            Box::new(move |hub, turn| op.finish(result, hub, turn))
-        };
-        let _ = self
-            .callbacks
-            .send_blocking(ops.into_iter().map(to_callback).collect());
+        Poll::Ready((queue.take_group(), queue.is_closing))
     }
 }

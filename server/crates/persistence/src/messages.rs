@@ -5,7 +5,7 @@ use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::event::Message;
 use hubbub_store::repository::{history, retention};
-use hubbub_store::{Error, Record, Transaction};
+use hubbub_store::{BatchSize, Error, Record, Transaction};
 use std::collections::BTreeSet;
 
 /// Returns a message's timestamp in Unix milliseconds and the hybrid logical clock (HLC) value of
@@ -69,7 +69,7 @@ pub fn import(
     }
     for channel in channels {
         if let Some(limits) = limits(channel) {
-            retention::trim(transaction, channel, limits)?;
+            retention::trim(transaction, channel, limits, BatchSize::Large)?;
         }
     }
     Ok(added)

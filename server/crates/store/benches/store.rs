@@ -9,7 +9,7 @@ use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, Position};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::retention;
-use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite};
+use hubbub_store::{BatchSize, Database, Durability, HlcRange, Payload, Record, Sqlite};
 use std::time::Duration;
 
 /// An arbitrary current time. A hybrid logical clock (HLC) value is such a time shifted left by 13
@@ -85,7 +85,7 @@ impl Publisher {
                 let record = Self::record(&mut self.hlc, self.seq + seq, &self.payload);
                 transaction.save(name, &record).unwrap();
             }
-            retention::trim(&mut *transaction, name, (100, 256 << 10)).unwrap();
+            retention::trim(&mut *transaction, name, (100, 256 << 10), BatchSize::Large).unwrap();
         }
         self.seq += count;
         transaction.commit().unwrap();

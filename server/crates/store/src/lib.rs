@@ -48,8 +48,8 @@ pub use repository::retention::{Budget, Expiry};
 pub use sql::{Param, Row, Sql, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check};
 pub use traits::{
-    Database, DiskSpace, Durability, HlcRange, Reader, Replication, Transaction, Urgency, Watch,
-    WriteIntent,
+    BatchSize, Database, DiskSpace, Durability, HlcRange, Reader, Replication, Transaction,
+    Urgency, Watch, WriteIntent,
 };
 
 use hubbub_shared::message::id::Hlc;

@@ -16,6 +16,15 @@ pub enum Durability {
     Relaxed,
 }
 
+/// How much a transaction of background work may do, while other writes wait for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchSize {
+    /// A millisecond or two of work. Used while publishers are waiting for commits.
+    Small,
+    /// Enough work that many messages share each page that is written.
+    Large,
+}
+
 /// How much of a full disk's reserve a write may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
@@ -153,13 +162,14 @@ pub trait Transaction: Sql {
     ///
     /// This is a cheaper equivalent of calling [`Transaction::save`] for each record, then
     /// [`Transaction::update_counters`] with `published`, and then
-    /// [`crate::repository::retention::trim`] with `limits`.
+    /// [`crate::repository::retention::trim`] with `limits` and `size`.
     fn stage(
         &mut self,
         _channel: &str,
         _records: &[Record<'_>],
         _published: u64,
         _limits: (u64, u64),
+        _size: BatchSize,
     ) -> Result<bool, Error> {
         Ok(false)
     }

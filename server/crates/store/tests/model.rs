@@ -10,8 +10,8 @@ use hubbub_store::repository::channels::{self, StoredMetadata};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::retention;
 use hubbub_store::{
-    Database, Durability, HlcRange, Payload, Reader, Record, RetentionLimits, Sqlite, Transaction,
-    check,
+    BatchSize, Database, Durability, HlcRange, Payload, Reader, Record, RetentionLimits, Sqlite,
+    Transaction, check,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -244,7 +244,13 @@ impl Model {
                 messages,
                 bytes,
             } => {
-                retention::trim(transaction, CHANNELS[channel], (messages, bytes)).unwrap();
+                retention::trim(
+                    transaction,
+                    CHANNELS[channel],
+                    (messages, bytes),
+                    BatchSize::Large,
+                )
+                .unwrap();
                 let Some(state) = self.channels.get_mut(&channel) else {
                     return;
                 };

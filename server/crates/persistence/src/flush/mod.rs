@@ -4,7 +4,7 @@
 //! keeps clients from occupying the thread.
 
 use super::Store;
-use super::history_writer::{HistoryWriter, MAX_STAGED_CHANNELS, RETRY_DELAY};
+use super::history_writer::{MAX_STAGED_CHANNELS, RETRY_DELAY, Writer};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use hubbub_hub::Channel;
@@ -15,7 +15,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The time after which a round begins no further transaction. Other writes wait during a round.
+/// The time after which a round begins no further batch, not counting the commits that it yields to.
+/// Once it has taken this long with them, it uses large batches, so that its callers do not time out.
 const MAX_ROUND: Duration = Duration::from_millis(200);
 /// The pause after a round, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 3;
@@ -68,10 +69,13 @@ impl Store {
 
 /// Runs one round, and returns the earliest time for the next. Unfinished requests remain in
 /// `requests`.
-pub(super) fn serve(writer: &mut HistoryWriter, requests: &mut Vec<FlushRequest>) -> Instant {
-    let started = clock::now();
-    let pause = match run_round(writer, requests, started + MAX_ROUND) {
-        Ok(()) => (clock::since(started) * PAUSE_FACTOR).min(RETRY_DELAY),
+pub(super) fn serve(writer: &mut Writer, requests: &mut Vec<FlushRequest>) -> Instant {
+    let started = writer.background_time();
+    writer.flush_deadline = Some(clock::now() + MAX_ROUND);
+    let result = run_round(writer, requests, started + MAX_ROUND);
+    writer.flush_deadline = None;
+    let pause = match result {
+        Ok(()) => ((writer.background_time() - started) * PAUSE_FACTOR).min(RETRY_DELAY),
         Err(_) => {
             respond(requests, false, |_| true);
             RETRY_DELAY
@@ -81,7 +85,7 @@ pub(super) fn serve(writer: &mut HistoryWriter, requests: &mut Vec<FlushRequest>
 }
 
 fn run_round(
-    writer: &mut HistoryWriter,
+    writer: &mut Writer,
     requests: &mut Vec<FlushRequest>,
     deadline: Instant,
 ) -> Result<(), Error> {
@@ -93,7 +97,7 @@ fn run_round(
     let mut seen = HashSet::new();
 
     let has_channels = |request: &FlushRequest| !request.channels.is_empty();
-    while requests.iter().any(has_channels) && clock::now() < deadline {
+    while requests.iter().any(has_channels) && writer.background_time() < deadline {
         let mut unsaved = requests
             .iter_mut()
             .flat_map(|request| std::iter::from_fn(|| request.channels.pop()))

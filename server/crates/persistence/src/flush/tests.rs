@@ -3,12 +3,15 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::{StoreShared, WriteOp};
 use hubbub_hub::{DeliveryScope, Hub, Item, Now, Publisher, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::Hlc;
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::Limits;
-use hubbub_store::Sqlite;
+use hubbub_store::{Sqlite, Transaction};
+use parking_lot::Mutex;
 
 #[test]
 fn concurrent_requests_share_one_transaction() {
@@ -21,7 +24,13 @@ fn concurrent_requests_share_one_transaction() {
     ));
     hub.channels.history.resume(7, Hlc::ZERO);
     let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
-    let mut writer = HistoryWriter::new(database, &hub, async_channel::unbounded().0);
+    let mut writer = Writer::new(
+        database,
+        &hub,
+        Arc::default(),
+        None,
+        async_channel::unbounded().0,
+    );
     let channels = ["a", "b", "c"].map(|name| hub.channels.open(name, Now::read()).unwrap());
     let publisher = Publisher::named("ann", DeliveryScope::Cluster);
 
@@ -59,4 +68,81 @@ fn concurrent_requests_share_one_transaction() {
             .unwrap();
         assert_eq!(stored.get::<u64>(0).unwrap(), 3 * round);
     }
+}
+
+/// A publisher that always has an operation queued. It records how many messages each one finds.
+#[derive(Clone)]
+struct Observer {
+    shared: Arc<StoreShared>,
+    counts: Arc<Mutex<Vec<u64>>>,
+}
+
+impl WriteOp for Observer {
+    fn bytes(&self) -> usize {
+        1
+    }
+
+    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
+        let row = transaction.query_one("SELECT count(*) FROM history", &[])?;
+        self.counts.lock().push(row.get(0)?);
+        let mut queue = self.shared.queue.lock();
+        queue.bytes += self.bytes();
+        queue.ops.push(Box::new(self.clone()));
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, _: Result<(), ProtocolError>, _: &Hub, _: &mut TurnContext) {}
+}
+
+/// Flushes 2,000 messages after a burst of `commits`, while a publisher always has an operation
+/// queued. Returns the most messages that were saved between two of its commits.
+fn largest_flush_step(commits: usize, flush_deadline: Option<Instant>) -> u64 {
+    let limits = Limits::default();
+    let hub = Hub::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
+    let hub = Arc::new(hub);
+    hub.channels.history.resume(7, Hlc::ZERO);
+    let publisher = Publisher::named("ann", DeliveryScope::Cluster);
+    let sensors = (0..500).map(|n| (format!("sensor.{n}"), 1));
+    for (name, count) in sensors.chain([("log".to_owned(), 1_500)]) {
+        let channel = hub.channels.open(&name, Now::read()).unwrap();
+        let items = vec![Item::new(Payload::Text("x")); count];
+        let mut turn = TurnContext::new(Now::read());
+        hub.publish(&channel, &publisher, &items, &mut turn)
+            .unwrap();
+    }
+
+    let observer = Observer {
+        shared: Arc::default(),
+        counts: Arc::default(),
+    };
+    let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
+    let callbacks = async_channel::unbounded().0;
+    let mut writer = Writer::new(database, &hub, observer.shared.clone(), None, callbacks);
+    writer.commit(vec![Box::new(observer.clone())]);
+    for _ in 1..commits {
+        writer.yield_to_commits();
+    }
+    writer.flush_deadline = flush_deadline;
+    let deadline = clock::now() + Duration::from_secs(600);
+    assert!(writer.flush_until(deadline).unwrap());
+
+    let counts = observer.counts.lock();
+    assert_eq!(counts.last(), Some(&2_000));
+    let steps = counts.windows(2).map(|pair| pair[1] - pair[0]);
+    steps.max().unwrap()
+}
+
+#[test]
+fn flush_yields_to_frequent_commits_after_each_small_batch() {
+    assert_eq!(largest_flush_step(20, None), 200);
+}
+
+#[test]
+fn flush_uses_large_batches_between_occasional_commits() {
+    assert_eq!(largest_flush_step(1, None), 2_000);
+}
+
+#[test]
+fn overdue_flush_uses_large_batches() {
+    assert_eq!(largest_flush_step(20, Some(clock::now())), 2_000);
 }

@@ -10,8 +10,8 @@ use crate::page::to_columns;
 use crate::repository::search::Watermarks;
 use crate::sql::SqlDialect;
 use crate::{
-    ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql, ToParam,
-    Transaction, Urgency,
+    BatchSize, ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql,
+    ToParam, Transaction, Urgency,
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -122,6 +122,8 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(super) shape: CommitShape,
     /// The number of rows in the staging table, once they have been counted.
     pub(super) staged_rows: Option<i64>,
+    /// Whether the transaction has merged [`MergeScope::Oldest`].
+    pub(super) has_merged_oldest: bool,
     /// The watermarks of the search index, once they have been read.
     watermarks: Option<Watermarks>,
     state: TransactionState,
@@ -162,6 +164,7 @@ impl<'a> SqliteTransaction<'a> {
             last_hlc,
             shape: CommitShape::default(),
             staged_rows: None,
+            has_merged_oldest: false,
             watermarks: None,
             state: TransactionState::Open,
             _guard: guard,
@@ -445,8 +448,9 @@ impl Transaction for SqliteTransaction<'_> {
         records: &[Record<'_>],
         published: u64,
         limits: (u64, u64),
+        size: BatchSize,
     ) -> Result<bool, Error> {
-        self.try_stage(channel, records, published, limits)
+        self.try_stage(channel, records, published, limits, size)
     }
 
     fn update_counters(

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const MAX_SKEW_MS: i64 = 2_000;
 /// The size of a database page. Deleting this many bytes costs as much as deleting one short
 /// message.
-const PAGE_BYTES: i64 = 4_096;
+pub const PAGE_BYTES: i64 = 4_096;
 
 /// A way to measure a channel's size: the weight of each byte, and the weight of each message.
 #[derive(Clone, Copy)]

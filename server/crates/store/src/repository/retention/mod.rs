@@ -8,11 +8,12 @@
 
 mod deleter;
 
+pub use self::deleter::PAGE_BYTES;
 use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
 use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
-use crate::{ChannelState, Error, Sql, Transaction, WriteIntent};
+use crate::{BatchSize, ChannelState, Error, Sql, Transaction, WriteIntent};
 use hubbub_shared::message::id::Hlc;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -116,17 +117,26 @@ fn excess_channels(sql: &mut dyn Sql, max: usize) -> Result<usize, Error> {
     Ok(count.saturating_sub(max))
 }
 
-/// Deletes the oldest messages of a non-durable channel until it is within `limits` (messages and
-/// bytes).
+/// Deletes the oldest messages of a non-durable channel that exceeds `limits` (messages and bytes).
 ///
 /// Does nothing until a limit is exceeded by 25%, because deleting in batches modifies half as many
-/// pages as deleting one message at a time.
-pub fn trim(sql: &mut dyn Transaction, name: &str, limits: (u64, u64)) -> Result<(), Error> {
-    if needs_trim(sql.channel_state(name)?, limits) {
-        sql.flush_channel(name)?;
-        trim_now(sql, [(name, limits)])?;
+/// pages as deleting one message at a time. A large batch deletes the whole excess, and a small one
+/// a tenth of it.
+pub fn trim(
+    sql: &mut dyn Transaction,
+    name: &str,
+    limits: (u64, u64),
+    size: BatchSize,
+) -> Result<(), Error> {
+    if !needs_trim(sql.channel_state(name)?, limits) {
+        return Ok(());
     }
-    Ok(())
+    let target = |limit: u64| match size {
+        BatchSize::Small => limit + limit / 4 - limit / 40,
+        BatchSize::Large => limit,
+    };
+    sql.flush_channel(name)?;
+    trim_now(sql, [(name, (target(limits.0), target(limits.1)))])
 }
 
 pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -> bool {

@@ -7,16 +7,19 @@ use super::backlog::Watermarks;
 use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, decode_key};
 use super::inverted_index;
 use super::terms::Term;
-use crate::{Database, Durability, Error, Param, Row, Sql, Transaction};
+use crate::sql::SqlDialect;
+use crate::{BatchSize, Database, Durability, Error, Param, Row, Sql, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::collections::{BTreeMap, HashSet};
+use std::ops::RangeInclusive;
 
-/// The size of a batch, in messages or in bytes of text. Other writes wait while one is indexed.
-const BATCH_MESSAGES: usize = 512;
-const BATCH_BYTES: usize = 128 << 10;
-/// How many batches [`index_bulk`] combines.
-const BULK_BATCHES: usize = 4;
+/// The size of a small batch, in messages or in bytes of text.
+const BATCH_MESSAGES: usize = 128;
+const BATCH_BYTES: usize = 32 << 10;
+/// How many small batches must be waiting before a large one is indexed, and how many it holds at
+/// most. The maximum was measured to halve the pages that SQLite writes.
+const LARGE_BATCH: RangeInclusive<usize> = 4..=16;
 /// How many times cheaper it is to load a byte than to index it.
 const LOAD_FACTOR: usize = 16;
 
@@ -25,24 +28,14 @@ const LOAD_FACTOR: usize = 16;
 ///
 /// Writes nothing unless a full batch is waiting, because a small commit costs almost as many disk
 /// writes as a large one. Queries scan the remainder.
-pub fn index(database: &mut dyn Database) -> Result<bool, Error> {
-    index_batches(database, 1)
-}
-
-/// Like [`index`], but combines several batches if they are waiting. That delays other writes for
-/// longer, and was measured to halve the pages that SQLite writes.
-pub fn index_bulk(database: &mut dyn Database) -> Result<bool, Error> {
-    index_batches(database, BULK_BATCHES)
-}
-
-fn index_batches(database: &mut dyn Database, max_batches: usize) -> Result<bool, Error> {
+pub fn index(database: &mut dyn Database, size: BatchSize) -> Result<bool, Error> {
     if database.is_nearly_full() {
         return Ok(false);
     }
 
     let mut transaction = database.begin(Durability::Relaxed, &[])?;
     let watermarks = Watermarks::read(&mut *transaction)?;
-    let Some(batch) = next_batch(&mut *transaction, watermarks, max_batches)? else {
+    let Some(batch) = next_batch(&mut *transaction, watermarks, size)? else {
         // Unlike a rollback, a commit preserves the writer's caches.
         return transaction.commit().map(|()| false);
     };
@@ -105,11 +98,11 @@ pub(crate) fn forget(sql: &mut dyn Sql, mut hlcs: Vec<i64>) -> Result<(), Error>
 }
 
 /// Returns the oldest messages ahead of the watermarks, followed by queued ones, or `None` if they
-/// do not fill a batch. Returns at most `max_batches` times the size of a batch.
+/// do not fill a batch.
 fn next_batch(
     sql: &mut dyn Sql,
     watermarks: Watermarks,
-    max_batches: usize,
+    size: BatchSize,
 ) -> Result<Option<Vec<DocumentKey>>, Error> {
     let select_new = "SELECT * FROM (
             SELECT hlc, server, channel,
@@ -132,6 +125,10 @@ fn next_batch(
         durable,
         write_behind,
     } = watermarks;
+    let (min_batches, max_batches) = match size {
+        BatchSize::Small => (1, 1),
+        BatchSize::Large => LARGE_BATCH.into_inner(),
+    };
     let max_messages = max_batches * BATCH_MESSAGES;
     let max_bytes = max_batches * BATCH_BYTES;
     let mut batch = Vec::new();
@@ -146,7 +143,9 @@ fn next_batch(
             }
         }
     }
-    Ok((batch.len() >= BATCH_MESSAGES || bytes >= BATCH_BYTES).then_some(batch))
+    let is_enough =
+        batch.len() >= min_batches * BATCH_MESSAGES || bytes >= min_batches * BATCH_BYTES;
+    Ok(is_enough.then_some(batch))
 }
 
 /// Rebuilds the entries of the messages in `batch`. Returns `false` if another server interfered,
@@ -165,9 +164,13 @@ fn index_batch(
     }
 
     let hlcs: Vec<i64> = batch.iter().map(|(id, _)| id.hlc.get() as i64).collect();
-    let mut known = lock_messages(sql, &hlcs)?;
+    let locked = lock_messages(sql, &hlcs)?;
     let rows = document::load(sql, &hlcs, WHOLE_PAYLOAD)?;
-    if !are_known(&rows, &known)? {
+    let mut known = rows
+        .iter()
+        .map(decode_key)
+        .collect::<Result<HashSet<_>, _>>()?;
+    if locked.is_some_and(|locked| !known.is_subset(&locked)) {
         return Ok(false);
     }
 
@@ -187,8 +190,12 @@ fn index_batch(
     Ok(true)
 }
 
-/// Locks the messages with these HLC values, except those that are locked already.
-fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<HashSet<DocumentKey>, Error> {
+/// Locks the messages with these HLC values, except those that are locked already. Returns `None`
+/// on SQLite, where a transaction has the whole database locked.
+fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<Option<HashSet<DocumentKey>>, Error> {
+    if sql.dialect() == SqlDialect::Sqlite {
+        return Ok(None);
+    }
     let mut locked = HashSet::new();
     for lock in [
         "SELECT hlc, server, channel FROM message WHERE server = 0 AND hlc = ANY($1)
@@ -200,7 +207,7 @@ fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<HashSet<DocumentKey>
             locked.insert(decode_key(&row)?);
         }
     }
-    Ok(locked)
+    Ok(Some(locked))
 }
 
 fn are_known(rows: &[Row], known: &HashSet<DocumentKey>) -> Result<bool, Error> {

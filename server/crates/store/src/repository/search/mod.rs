@@ -21,8 +21,8 @@ mod terms;
 mod words;
 
 pub(crate) use backlog::Watermarks;
+pub use indexer::index;
 pub(crate) use indexer::{forget, reindex};
-pub use indexer::{index, index_bulk};
 pub use mentions::count_mentions;
 pub use query::{SearchMatches, SearchQuery, find};
 pub use words::Words;

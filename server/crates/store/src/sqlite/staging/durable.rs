@@ -11,15 +11,15 @@
 //! Only the merge updates the rows of the channels. Until then, their last sequence numbers are in
 //! the writer's channel cache. A writer whose cache lacks them merges before it assigns another.
 
-use super::{MAX_BYTES, MergeScope};
+use super::{MAX_BYTES, MergeScope, SMALL_MERGE_ROWS};
 use crate::sqlite::SqliteTransaction;
 use crate::sqlite::space::Purpose;
 use crate::{Error, Record, Transaction};
 use hubbub_shared::message::id::{Hlc, Position};
 use rusqlite::{Connection, Result};
 
-/// The number of staged durable messages that triggers a merge, which takes about 12 ms.
-const MAX_ROWS: usize = 4_096;
+/// The number of staged durable messages that triggers a merge.
+const MAX_ROWS: usize = SMALL_MERGE_ROWS as usize;
 /// The free space that staging needs: enough for the largest staged messages and their merged
 /// copies.
 const REQUIRED_BYTES: u64 = 32 << 20;
@@ -28,7 +28,7 @@ const MIN_CHANNELS: usize = 4;
 /// With more messages per channel in one commit, staging was measured to save nothing.
 const MAX_MESSAGES_PER_CHANNEL: usize = 4;
 /// After a merge with few messages per channel, staging pauses for this many times as many messages.
-/// That happens with thousands of channels, or if several servers take turns writing.
+/// That happens with hundreds of channels, or if several servers take turns writing.
 const BACKOFF_FACTOR: usize = 32;
 
 /// The writer's state for staging durable messages.
@@ -116,8 +116,7 @@ impl SqliteTransaction<'_> {
             writer.durable_staging.should_begin = false;
             if rows > 0 {
                 // Emptying the whole table is cheaper, unless it adds many write-behind messages.
-                let is_full = rows >= MAX_ROWS;
-                let scope = if is_full {
+                let scope = if rows >= MAX_ROWS && !this.has_many_write_behind_rows()? {
                     MergeScope::All
                 } else {
                     MergeScope::Durable
@@ -128,6 +127,13 @@ impl SqliteTransaction<'_> {
             }
             Ok(false)
         })
+    }
+
+    /// Returns `true` if the staging table holds more rows than two small merges.
+    fn has_many_write_behind_rows(&self) -> Result<bool> {
+        self.connection
+            .prepare_cached("SELECT 1 FROM staged_message LIMIT 1 OFFSET ?1")?
+            .exists([2 * SMALL_MERGE_ROWS])
     }
 
     /// Moves the staged durable messages into `message`. Costs nothing if there are none.

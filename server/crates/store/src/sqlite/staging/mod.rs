@@ -4,7 +4,7 @@
 //! Inserting a message into `message` writes an index page and the channel's row, and trimming it
 //! later writes more pages. That adds up to about 9 kB per message, unless many messages of one
 //! channel share those pages. `staged_message` has no index by channel, so a commit only appends.
-//! Its rows are merged into `message` thousands at a time. Until then, readers scan them, and the
+//! Its rows are merged into `message` in bulk. Until then, readers scan them, and the
 //! channel's counters exclude them. See [`durable`] for the rules that apply to durable messages.
 
 mod durable;
@@ -15,12 +15,14 @@ use super::SqliteTransaction;
 use super::transaction::MESSAGE_BYTES_SQL;
 use crate::page::to_columns;
 use crate::repository::retention::{MESSAGE_OVERHEAD_BYTES, disk_usage, needs_trim, trim_now};
-use crate::{Budget, Error, Expiry, Record, Sql};
+use crate::{BatchSize, Budget, Error, Expiry, Record, Sql};
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 
 /// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
 /// write about 1 kB per row.
 const MAX_ROWS: i64 = 24_000;
+/// The number of rows in a merge that publishers wait for, which takes about 3 ms.
+const SMALL_MERGE_ROWS: i64 = 512;
 /// A channel's new messages are staged only if they total at most this many bytes. Larger batches
 /// are not worth writing twice.
 const MAX_BYTES: u64 = 1_024;
@@ -37,6 +39,8 @@ pub(super) const INSERT: &str = "INSERT INTO staged_message (id, published, chan
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum MergeScope<'a> {
     All,
+    /// The first [`SMALL_MERGE_ROWS`].
+    Oldest,
     Durable,
     Channel(&'a str),
 }
@@ -99,6 +103,7 @@ impl SqliteTransaction<'_> {
         records: &[Record<'_>],
         published: u64,
         limits @ (max_messages, max_bytes): (u64, u64),
+        size: BatchSize,
     ) -> Result<bool, Error> {
         let bytes: u64 = records.iter().map(Record::bytes).sum();
         let last = match records.last() {
@@ -128,7 +133,15 @@ impl SqliteTransaction<'_> {
         // Staged messages are not trimmed, so cap them at a quarter of the limits.
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
         let is_channel_full = last.seq.distance_from(cached.last_seq) > capacity;
-        if is_channel_full || self.count_staged()? >= MAX_ROWS {
+        if size == BatchSize::Small {
+            if is_channel_full || self.count_staged()? >= SMALL_MERGE_ROWS {
+                // The caller trims the channels one at a time.
+                if !std::mem::replace(&mut self.has_merged_oldest, true) {
+                    self.run(|this| this.merge_staged(MergeScope::Oldest))?;
+                }
+                return Ok(false);
+            }
+        } else if is_channel_full || self.count_staged()? >= MAX_ROWS {
             self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
             let names = self.run(|this| this.merge_staged(MergeScope::All))?;
@@ -246,9 +259,17 @@ impl SqliteTransaction<'_> {
         }
         self.writer.channels.flush(self.connection)?;
 
+        let oldest;
         let (staged, channel) = match scope {
             // Without a condition, `DELETE` frees the pages instead of rewriting them.
             MergeScope::All => ("staged_message", None),
+            MergeScope::Oldest => {
+                oldest = format!(
+                    "staged_message WHERE id <= (SELECT max(id)
+                    FROM (SELECT id FROM staged_message ORDER BY id LIMIT {SMALL_MERGE_ROWS}))"
+                );
+                (oldest.as_str(), None)
+            }
             MergeScope::Durable => ("staged_message WHERE server = 0", None),
             MergeScope::Channel(name) => (
                 "staged_message WHERE channel = (SELECT id FROM channel WHERE name = ?1)",

@@ -1,0 +1,175 @@
+//! Group commits, and how background work makes way for them.
+
+use super::history_writer::Writer;
+use super::{Callback, WriteOp, health};
+use hubbub_hub::CommitReceipt;
+use hubbub_runtime::files::data_dir::Marker;
+use hubbub_shared::clock;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::{BatchSize, Durability, Error, ErrorKind, Replication, Urgency, WriteIntent};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Background work uses small batches while publishers wait for commits more often than this.
+const BUSY_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of such commits in a burst that does not count as busy.
+const QUIET_BURST: u32 = 10;
+
+impl Writer {
+    /// Returns how much the next transaction of background work may do.
+    pub(super) fn batch_size(&self) -> BatchSize {
+        let now = clock::now();
+        let is_busy = self.commits_paced_until > now + BUSY_INTERVAL * QUIET_BURST;
+        if is_busy && self.flush_deadline.is_none_or(|deadline| now < deadline) {
+            BatchSize::Small
+        } else {
+            BatchSize::Large
+        }
+    }
+
+    /// Counts a commit that a publisher has waited for.
+    fn record_busy(&mut self) {
+        let now = clock::now();
+        let paced_until = self.commits_paced_until.max(now) + BUSY_INTERVAL;
+        self.commits_paced_until = paced_until.min(now + 2 * BUSY_INTERVAL * QUIET_BURST);
+    }
+
+    /// Commits one group of the queued operations, if there are any. Background work calls this
+    /// between its transactions.
+    pub(super) fn yield_to_commits(&mut self) {
+        let ops = self.shared.queue.lock().take_group();
+        if !ops.is_empty() {
+            let started = clock::now();
+            self.commit(ops);
+            self.yielded += clock::since(started);
+        }
+    }
+
+    /// Reads a clock that stands still during [`Writer::yield_to_commits`].
+    pub(super) fn background_time(&self) -> Instant {
+        clock::now() - self.yielded
+    }
+
+    /// Returns `true` while the database is unreachable or a commit is in doubt. The writer then
+    /// retries even without new operations.
+    pub(super) fn is_recovering(&self) -> bool {
+        !self.in_doubt.is_empty()
+            || matches!(
+                self.last_error,
+                Some(ErrorKind::Unavailable | ErrorKind::InDoubt)
+            )
+    }
+
+    /// Commits `ops` in one transaction and reports their results.
+    pub(super) fn commit(&mut self, mut ops: Vec<Box<dyn WriteOp>>) {
+        let earlier_failure = |op: &dyn WriteOp| {
+            op.pipeline_receipt()
+                .and_then(CommitReceipt::failure)
+                .cloned()
+        };
+        let rejected: Vec<_> = ops
+            .extract_if(.., |op| earlier_failure(&**op).is_some())
+            .collect();
+        if !rejected.is_empty() {
+            self.finish(rejected, |op| earlier_failure(op).map_or(Ok(()), Err));
+            if ops.is_empty() {
+                return;
+            }
+        }
+
+        let hub = self.hub.clone();
+        let shared = self.shared.clone();
+        let in_doubt_count = self.in_doubt.len();
+        ops.splice(..0, self.in_doubt.drain(..));
+        let intents: Vec<WriteIntent> = ops.iter().flat_map(|op| op.write_intents()).collect();
+        let is_relaxed =
+            !ops.is_empty() && ops.iter().all(|op| op.durability() == Durability::Relaxed);
+        let durability = if is_relaxed {
+            Durability::Relaxed
+        } else {
+            Durability::Sync
+        };
+        let commit_result =
+            if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
+                // The commit would block indefinitely while holding its channel locks.
+                Err(Error {
+                    kind: ErrorKind::Unavailable,
+                    message: "the replica is unavailable".to_owned(),
+                })
+            } else {
+                self.transact(durability, &intents, |transaction| {
+                    for op in &mut ops {
+                        // No operation inherits the urgency of the previous one.
+                        transaction.set_urgency(Urgency::Ordinary)?;
+                        op.write(transaction, &hub)?;
+                    }
+                    shared
+                        .commit_hook
+                        .get()
+                        .map_or(Ok(()), |hook| hook.write(transaction, &ops))
+                })
+            };
+        self.shared
+            .is_failing
+            .store(self.last_error.is_some(), Ordering::Relaxed);
+
+        if let Err(error) = &commit_result {
+            self.in_doubt.extend(ops.drain(..in_doubt_count));
+            if matches!(error.kind, ErrorKind::Other | ErrorKind::Full) && ops.len() > 1 {
+                // Bisect, so that one faulty or oversized operation does not fail the rest.
+                let second_half = ops.split_off(ops.len() / 2);
+                self.commit(ops);
+                return self.commit(second_half);
+            }
+            if error.kind == ErrorKind::InDoubt {
+                self.in_doubt
+                    .extend(ops.iter().filter_map(|op| op.in_doubt_check()));
+            }
+        }
+
+        let bytes = ops.iter().map(|op| op.bytes()).sum();
+        if bytes > 0 && !is_relaxed {
+            self.record_busy();
+        }
+        if commit_result.is_ok() && !intents.is_empty() {
+            self.record_growth(bytes);
+        }
+        if commit_result.is_ok() && ops.iter().any(|op| op.writes_acl()) {
+            // SQLite silently ignores a lost or corrupt write-ahead log. Checkpoint now, so that
+            // such a loss cannot undo a revocation.
+            if let Err(error) = self.database.checkpoint() {
+                log::warn!("cannot checkpoint the database: {error}");
+            }
+            if let Some(Err(error)) = self.marker.as_ref().map(Marker::set_has_acl) {
+                log::warn!(
+                    "cannot record in the data directory that the hub has accounts: {error}"
+                );
+            }
+        }
+
+        self.scrub();
+
+        let result = commit_result.map_err(|error| health::client_error(&error));
+        if let Err(error) = &result {
+            for receipt in ops.iter().filter_map(|op| op.pipeline_receipt()) {
+                receipt.fail(error);
+            }
+        }
+        self.finish(ops, |_| result.clone());
+    }
+
+    /// Sends the operations and their results to the executor.
+    fn finish(
+        &self,
+        ops: Vec<Box<dyn WriteOp>>,
+        result: impl Fn(&dyn WriteOp) -> Result<(), ProtocolError>,
+    ) {
+        let to_callback = |op: Box<dyn WriteOp>| -> Callback {
+            let result = result(&*op);
+            Box::new(move |hub, turn| op.finish(result, hub, turn))
+        };
+        let _ = self
+            .callbacks
+            .send_blocking(ops.into_iter().map(to_callback).collect());
+    }
+}
