@@ -149,7 +149,10 @@ fn loss_list_names_every_losing_row_and_no_other() {
     assert!(chart::chart(&report).unwrap().contains("Hubbub failed"));
     let losses = page::losses(&report);
     let lines: Vec<_> = losses.lines().collect();
-    assert!(lines[0].starts_with("Hubbub loses in 4 of the 8 rows"));
+    assert_eq!(
+        lines[0],
+        "Hubbub loses in 4 of the 8 rows that compare it with other servers."
+    );
     assert_eq!(
         lines[4..],
         [
