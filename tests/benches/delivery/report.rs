@@ -1,5 +1,10 @@
 //! Prints results as they are measured, and checks them against their targets.
 
+#[path = "../common/quantile.rs"]
+mod quantile;
+
+pub(crate) use quantile::quantile;
+
 use hubbub_tests::Backend;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -86,14 +91,6 @@ fn row(title: &str, value: f64, unit: &str) -> String {
         2
     };
     format!("  {title:<56}{value:>10.decimals$} {unit:<10}")
-}
-
-/// Sorts `values` and returns the quantile `q`, from 0 to 1. Returns NaN, which meets no target, if
-/// there are no values.
-pub(crate) fn quantile(values: &mut [f64], q: f64) -> f64 {
-    values.sort_unstable_by(f64::total_cmp);
-    let index = ((values.len() as f64 * q) as usize).min(values.len().saturating_sub(1));
-    values.get(index).copied().unwrap_or(f64::NAN)
 }
 
 /// Converts bytes to MiB.

@@ -3,7 +3,8 @@
 //! Measures the CPU time per client, the time to subscribe, and the message latency. The load is
 //! open-loop.
 
-use super::latency::{MESSAGE_INTERVAL, percentile};
+use super::latency::MESSAGE_INTERVAL;
+use super::quantile::quantile;
 use super::{Bench, CHURN_DURATION_FACTOR, Measurement, Sample, channel_name, subscriber_name};
 use crate::net::Net;
 use crate::peers::Protocol;
@@ -122,8 +123,8 @@ impl Bench<'_> {
         let mut waits: Vec<f64> = waits.map(|seconds| seconds * 1e6).collect();
         Ok(vec![
             Sample::of(sample.cpu_us.unwrap_or_default()),
-            Sample::of(percentile(&mut waits, PERCENTILE)),
-            Sample::of(percentile(&mut latencies, PERCENTILE)),
+            Sample::of(quantile(&mut waits, PERCENTILE)),
+            Sample::of(quantile(&mut latencies, PERCENTILE)),
         ])
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Throughput therefore depends on how well the server batches its commits.
 
-use super::latency::percentile;
+use super::quantile::quantile;
 use super::{Bench, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, stamped};
 use crate::count::write_stamp;
 use crate::peers::{DURABLE_PREFIX, DurablePublish};
@@ -90,7 +90,7 @@ impl Bench<'_> {
         let value = latencies_us.len() as f64 / elapsed.as_secs_f64();
         Ok(vec![
             Sample { value, ..sample },
-            Sample::of(percentile(&mut latencies_us, 0.99)),
+            Sample::of(quantile(&mut latencies_us, 0.99)),
         ])
     }
 

@@ -4,7 +4,7 @@
 //! the durable scenario have in flight. The table has only the index needed to read a channel.
 
 use super::durable::{CHANNELS, DURATION_FACTOR, MAX_MESSAGES};
-use super::latency::percentile;
+use super::quantile::quantile;
 use super::{Sample, stamped};
 use crate::peers::DURABLE_PREFIX;
 use crate::server::{self, LOAD_CORE, SERVER_CORE};
@@ -70,6 +70,6 @@ async fn measure(primary: &Postgres, batch_len: usize, seconds: f64) -> Result<V
     let rate = (latencies_us.len() * batch_len) as f64 / start.elapsed().as_secs_f64();
     Ok(vec![
         Sample::of(rate),
-        Sample::of(percentile(&mut latencies_us, 0.99)),
+        Sample::of(quantile(&mut latencies_us, 0.99)),
     ])
 }

@@ -4,6 +4,7 @@
 //! coordinated omission. The generator busy-polls to minimize its own contribution.
 
 use super::churn::Arrivals;
+use super::quantile::quantile;
 use super::{
     Bench, PAYLOAD_LEN, Sample, TIMEOUT, channel_name, filler, publisher_name, subscriber_name,
 };
@@ -22,7 +23,7 @@ impl Bench<'_> {
         let count = (self.seconds * 2.0 / MESSAGE_INTERVAL.as_secs_f64()) as u64;
         let mut latencies_us = self.send_paced(count, first_seq, None)?;
         Ok([0.50, 0.99]
-            .map(|fraction| Sample::of(percentile(&mut latencies_us, fraction)))
+            .map(|fraction| Sample::of(quantile(&mut latencies_us, fraction)))
             .to_vec())
     }
 
@@ -104,10 +105,4 @@ impl Bench<'_> {
         }
         Ok(latencies_us)
     }
-}
-
-/// Sorts `values` and returns the quantile `fraction`, from 0 to 1.
-pub(super) fn percentile(values: &mut [f64], fraction: f64) -> f64 {
-    values.sort_unstable_by(f64::total_cmp);
-    values[((values.len() as f64 * fraction) as usize).min(values.len() - 1)]
 }

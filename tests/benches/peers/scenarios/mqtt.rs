@@ -1,7 +1,7 @@
 //! MQTT scenarios: QoS 1 and 2 from publisher to subscriber, and wildcard subscriptions to
 //! retained messages.
 
-use super::latency::percentile;
+use super::quantile::quantile;
 use super::{Bench, Measurement, Sample, TIMEOUT, for_each_packet, publisher_name, stamped};
 use crate::count::{STAMP_LEN, read_stamp};
 use crate::peers::mqtt::{self, Packet};
@@ -138,7 +138,7 @@ impl Bench<'_> {
             times_us.push(start.elapsed().as_secs_f64() * 1e6);
             self.request(&unsubscribe, 1, |p| matches!(p, Packet::UnsubAck))?;
         }
-        Ok(Sample::of(percentile(&mut times_us, 0.5)))
+        Ok(Sample::of(quantile(&mut times_us, 0.5)))
     }
 
     /// Sends `bytes` on the first connection, and waits for `count` responses, which must all be
