@@ -5,9 +5,9 @@
 
 use crate::clients;
 use crate::net::{Net, READ_BYTES, ReadOutcome};
-use crate::peers::Protocol;
-use crate::peers::http::{frame_head, frame_len, response_len};
-use crate::servers::{Servers, peer};
+use crate::peers::http::{frame_head, frame_len, message_len};
+use crate::peers::{Protocol, peer};
+use crate::servers::Servers;
 use crate::workload::{
     self, ALERT_CHANNEL, BROWSERS, DASHBOARDS, Kind, OPEN_ALERTS, ROOMS, ROOMS_PER_BROWSER,
     SENSORS, SOURCES, Source, VISIBLE_BROWSERS,
@@ -94,7 +94,7 @@ impl<'a> Generator<'a> {
         webhook: TcpListener,
         kinds: &[Kind],
     ) -> Result<Generator<'a>> {
-        let is_hub = servers.credentials.is_some();
+        let is_hub = servers.is_hub();
         let mut kinds = kinds.to_vec();
         if !is_hub {
             kinds.retain(|k| matches!(k, Kind::Chat | Kind::Sensor | Kind::Page | Kind::Script));
@@ -207,7 +207,7 @@ impl<'a> Generator<'a> {
                 let number = self.begin(Kind::Chat, due, BROWSERS * ROOMS_PER_BROWSER / ROOMS);
                 let room = workload::room(client);
                 let text = workload::message(number, &mut self.rng);
-                let bytes = if servers.credentials.is_some() {
+                let bytes = if servers.is_hub() {
                     let once = format!("{client}x-{number}");
                     clients::frame(&json!({
                         "op": "publish", "channel": room, "data": text, "once": once, "id": "chat",
@@ -313,7 +313,7 @@ impl<'a> Generator<'a> {
     /// Opens an alert with `text`, or resolves it if there is none.
     fn report_alert(&mut self, number: usize, text: Option<String>) -> Result<()> {
         let key = format!("problem{number}");
-        let (path, body) = if self.servers.credentials.is_some() {
+        let (path, body) = if self.servers.is_hub() {
             let action = if text.is_some() { "open" } else { "resolve" };
             let body =
                 json!({ "action": action, "channel": ALERT_CHANNEL, "key": key, "text": text });
@@ -433,10 +433,9 @@ impl<'a> Generator<'a> {
         match role {
             Role::Mqtt => self.mqtt.packet_len(unread),
             Role::Browser(_) => frame_len(unread),
-            Role::KeepAlive => response_len(unread),
+            Role::KeepAlive | Role::Webhook => message_len(unread),
             // The response lasts until the connection closes.
             Role::Request(_) => None,
-            Role::Webhook => request_len(unread),
         }
     }
 
@@ -519,15 +518,6 @@ impl<'a> Generator<'a> {
         }
         Ok(())
     }
-}
-
-/// Returns the length of the HTTP request in `unread`, or `None` if it is incomplete.
-fn request_len(unread: &[u8]) -> Option<usize> {
-    let head_len = memmem::find(unread, b"\r\n\r\n")? + 4;
-    let head = String::from_utf8_lossy(&unread[..head_len]).to_ascii_lowercase();
-    let body_len = head.lines().find_map(|l| l.strip_prefix("content-length:"));
-    let length = head_len + body_len?.trim().parse::<usize>().ok()?;
-    (unread.len() >= length).then_some(length)
 }
 
 fn check_status(response: &[u8]) -> Result<()> {

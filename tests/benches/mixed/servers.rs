@@ -1,6 +1,7 @@
 //! Starts and configures the servers, and reads their resource usage.
 
-use crate::peers::{Launch, PEERS, Peer};
+use crate::peers::{Launch, peer};
+use crate::server;
 use crate::workload::{self, ALERT_CHANNEL, BROWSERS, HISTORY_MESSAGES, MONITORS, ROOMS};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -48,7 +49,6 @@ pub(crate) struct Credentials {
 }
 
 /// The resources of a process and its children.
-#[derive(Default)]
 pub(crate) struct Usage {
     /// The user and system time so far, in seconds.
     pub cpu_s: f64,
@@ -68,6 +68,11 @@ impl Servers {
             Stack::Peers => start_peers(webhook),
         }
     }
+
+    /// Returns `true` for Hubbub, and `false` for the peers.
+    pub(crate) fn is_hub(&self) -> bool {
+        self.credentials.is_some()
+    }
 }
 
 impl Usage {
@@ -82,24 +87,17 @@ impl Usage {
         Ok(total)
     }
 
-    fn read_one(Process(pid): Process) -> Option<Usage> {
-        let field = |file: &str, label: &str| {
-            let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
-            let line = text.lines().find_map(|line| line.strip_prefix(label))?;
-            line.split_whitespace().next()?.parse::<u64>().ok()
-        };
+    /// Returns `None` if the process has exited.
+    fn read_one(process: Process) -> Option<Usage> {
+        let Process(pid) = process;
+        let memory = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
+        let line = memory.lines().find_map(|line| line.strip_prefix("Pss:"))?;
         Some(Usage {
-            cpu_s: crate::server::cpu_field_seconds(&pid.to_string(), 4).ok()?,
-            memory_bytes: field("smaps_rollup", "Pss:")? * 1024,
-            written_bytes: field("io", "write_bytes:")?,
+            cpu_s: server::cpu_field_seconds(&pid.to_string(), 4).ok()?,
+            memory_bytes: line.split_whitespace().next()?.parse::<u64>().ok()? * 1024,
+            written_bytes: process.bytes_written_to_disk(),
         })
     }
-}
-
-/// Returns a server of the `peers` benchmark.
-pub(crate) fn peer(key: &str) -> &'static Peer {
-    let peer = PEERS.iter().find(|peer| peer.key == key);
-    peer.expect("the key is that of a peer")
 }
 
 fn start_hub(postgres: Option<Postgres>, webhook: &str) -> Result<Servers> {

@@ -13,12 +13,8 @@ mod server;
 
 use count::{Counter, Framing, STAMP_LEN, write_stamp};
 use peers::mqtt::{self, Packet};
-use peers::{DURABLE_PREFIX, Feature, Launch, PEERS, Peer, Protocol, RequestReply};
+use peers::{DURABLE_PREFIX, Feature, Launch, PEERS, Peer, Protocol, RequestReply, peer};
 use scenarios::Throughput;
-
-fn peer(key: &str) -> &'static Peer {
-    PEERS.iter().find(|p| p.key == key).unwrap()
-}
 
 fn protocol(key: &str) -> &'static dyn Protocol {
     peer(key).protocol

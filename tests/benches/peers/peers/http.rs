@@ -219,7 +219,7 @@ impl Protocol for Http {
 
     fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         if is_response(unread) {
-            response_len(unread)
+            message_len(unread)
         } else if self.stream == "ws" {
             frame_len(unread)
         } else {
@@ -264,11 +264,14 @@ pub(super) fn is_response(packet: &[u8]) -> bool {
     packet.starts_with(b"HTTP/")
 }
 
-/// Returns the length of the HTTP response in `unread`, or `None` if it is incomplete.
-pub(crate) fn response_len(unread: &[u8]) -> Option<usize> {
+/// Returns the length of the HTTP request or response in `unread`, or `None` if it is incomplete.
+pub(crate) fn message_len(unread: &[u8]) -> Option<usize> {
     let head = memmem::find(unread, b"\r\n\r\n")? + 4;
     let name = b"Content-Length: ";
-    let body = memmem::find(&unread[..head], name).map_or(Some(0), |at| {
+    // The hub's webhooks have lowercase header names.
+    let at = memmem::find(&unread[..head], name)
+        .or_else(|| memmem::find(&unread[..head], b"content-length: "));
+    let body = at.map_or(Some(0), |at| {
         let digits = unread[at + name.len()..]
             .split(|byte| *byte == b'\r')
             .next()?;

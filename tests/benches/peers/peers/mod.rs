@@ -140,6 +140,13 @@ pub(crate) const PEERS: &[Peer] = &[
     kernel::PEER,
 ];
 
+/// Returns the server with this key. Panics if there is none.
+#[allow(dead_code, reason = "used by the unit tests and the mixed benchmark")]
+pub(crate) fn peer(key: &str) -> &'static Peer {
+    let peer = PEERS.iter().find(|peer| peer.key == key);
+    peer.expect("the key is that of a peer")
+}
+
 impl Peer {
     /// Returns `true` for every configuration of the `hubbubd` under test.
     pub(crate) fn is_hub(&self) -> bool {

@@ -1,7 +1,7 @@
 //! How the benchmark starts nats-server and uses the NATS protocol: plain, with TLS, with
 //! JetStream, and over a WebSocket.
 
-use super::http::{UPGRADE, frame_head, is_response, push_frame, response_len};
+use super::http::{UPGRADE, frame_head, is_response, message_len, push_frame};
 use super::{
     DURABLE_PREFIX, DurablePublish, Feature, Launch, Peer, Protocol, RequestReply, Role, SERVICE,
     line_len, parse_number,
@@ -202,7 +202,7 @@ impl Protocol for WebSocket {
         match unread.first()? {
             // A frame header starts with a non-ASCII byte.
             0x80.. => frame_head(unread).map(|(start, _)| start),
-            _ if is_response(unread) => response_len(unread),
+            _ if is_response(unread) => message_len(unread),
             _ => Nats.packet_len(unread),
         }
     }

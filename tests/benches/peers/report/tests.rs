@@ -1,7 +1,7 @@
 //! Tests of the ratios and of their rendering.
 
 use super::*;
-use crate::peers::PEERS;
+use crate::peers;
 use crate::scenarios;
 
 const PUBLISHED: &str = include_str!("../../../../docs/internals/benchmarks.md");
@@ -24,11 +24,7 @@ fn add_outcome(report: &mut Report, scenario: &str, peer: &str, outcome: &Result
         .iter()
         .find(|s| s.key == scenario)
         .expect("a known workload");
-    let peer = PEERS
-        .iter()
-        .find(|p| p.key == peer)
-        .expect("a known server");
-    report.add(scenario, peer, outcome);
+    report.add(scenario, peers::peer(peer), outcome);
 }
 
 fn empty_report() -> Report {
