@@ -78,6 +78,17 @@ struct Options {
     bench: bool,
 }
 
+impl Options {
+    /// Returns the kinds of operation to perform.
+    fn kinds(&self) -> &[Kind] {
+        if self.only.is_empty() {
+            Kind::value_variants()
+        } else {
+            &self.only
+        }
+    }
+}
+
 /// The result of one run.
 struct Outcome {
     /// Whether a message was lost, a request rejected or a client disconnected.
@@ -93,6 +104,10 @@ fn main() -> Result<ExitCode> {
 
     let options = Options::parse();
     ensure!(server::has_two_cores(), "the benchmark needs cores 0 and 1");
+    ensure!(
+        !options.find_limit || LIMITED_KINDS.iter().any(|k| options.kinds().contains(k)),
+        "--find-limit needs chat, sensors or pages"
+    );
     let descriptors = server::raise_file_limit()?;
     ensure!(
         descriptors >= MIN_DESCRIPTORS,
@@ -102,7 +117,7 @@ fn main() -> Result<ExitCode> {
     let mut has_failed = false;
     for &stack in &options.stacks {
         if options.find_limit {
-            find_limit(&options, stack)?;
+            has_failed |= find_limit(&options, stack)?;
         } else {
             has_failed |= measure(&options, stack, options.multiple)?.has_failed;
         }
@@ -111,14 +126,16 @@ fn main() -> Result<ExitCode> {
 }
 
 /// Doubles the multiple until the servers miss the limit, and then bisects. A failure counts as a
-/// miss, because overload causes timeouts.
-fn find_limit(options: &Options, stack: Stack) -> Result<()> {
+/// miss, because overload causes timeouts. Returns `true` if a run has failed.
+fn find_limit(options: &Options, stack: Stack) -> Result<bool> {
+    let mut has_failed = false;
     // One stall of the disk or the machine can cause a miss at any load, but excuses no failure.
-    let confirmed_miss = |multiple| {
+    let mut confirmed_miss = |multiple| {
         let mut outcome = measure(options, stack, multiple)?;
         if outcome.miss.is_some() && !outcome.has_failed {
             outcome = measure(options, stack, multiple)?;
         }
+        has_failed |= outcome.has_failed;
         anyhow::Ok(outcome.miss)
     };
 
@@ -133,7 +150,7 @@ fn find_limit(options: &Options, stack: Stack) -> Result<()> {
     };
     let Some(mut met) = met else {
         println!("\n{stack:?} already misses {LIMIT_MS} ms at {missed} ×: {reason}");
-        return Ok(());
+        return Ok(has_failed);
     };
 
     for _ in 0..BISECTIONS {
@@ -147,7 +164,7 @@ fn find_limit(options: &Options, stack: Stack) -> Result<()> {
         }
     }
     println!("\n{stack:?} meets {LIMIT_MS} ms at {met} ×, and misses it at {missed} ×: {reason}");
-    Ok(())
+    Ok(has_failed)
 }
 
 /// Runs the workload against new servers, and prints the results.
@@ -158,12 +175,7 @@ fn measure(options: &Options, stack: Stack, multiple: u32) -> Result<Outcome> {
     server::pin(SERVER_CORE)?;
     let servers = Servers::start(stack, &format!("http://{}/page", webhook.local_addr()?))?;
     server::pin(LOAD_CORE)?;
-    let kinds = if options.only.is_empty() {
-        Kind::value_variants()
-    } else {
-        &options.only
-    };
-    let mut generator = Generator::connect(&servers, webhook, kinds)?;
+    let mut generator = Generator::connect(&servers, webhook, options.kinds())?;
 
     let mut result = generator.run(multiple.into(), WARM_UP);
     if result.is_ok() {
