@@ -10,11 +10,12 @@ pub(super) const PEER: Peer = Peer {
     title: "Mosquitto",
     role: Role::Competitor,
     program: "mosquitto",
-    install: "apt install mosquitto",
+    install: "get 2.1 or later from https://mosquitto.org/download/",
     version: &["-h"],
     configure,
     features: &[Feature::PubSub, Feature::Binary, Feature::Mqtt],
-    min_version: [0, 0],
+    // Version 2.0 is ten times slower in one workload, which would flatter the hub.
+    min_version: [2, 1],
     protocol: &Mqtt,
 };
 
