@@ -1,7 +1,7 @@
 //! Runs one mixed workload against Hubbub, and against ntfy, Mosquitto and Alertmanager together.
 //!
 //! ```text
-//! cargo build --release && cargo bench -p hubbub-tests --bench mixed -- [OPTIONS]
+//! cargo bench -p hubbub-tests --bench mixed -- [OPTIONS]
 //! ```
 //!
 //! Run it on an idle machine, with `TMPDIR` on a disk. `docs/internals/component-benchmarks.md`
@@ -113,6 +113,11 @@ fn main() -> Result<ExitCode> {
         descriptors >= MIN_DESCRIPTORS,
         "the limit on file descriptors is {descriptors}, but must be at least {MIN_DESCRIPTORS}"
     );
+
+    server::require_disk()?;
+    for &stack in &options.stacks {
+        println!("{stack:?}: {}", stack.versions()?.join(", "));
+    }
 
     let mut has_failed = false;
     for &stack in &options.stacks {

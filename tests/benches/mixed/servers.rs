@@ -1,9 +1,9 @@
 //! Starts and configures the servers, and reads their resource usage.
 
-use crate::peers::{Launch, peer};
+use crate::peers::{Launch, Peer, peer};
 use crate::server;
 use crate::workload::{self, ALERT_CHANNEL, BROWSERS, HISTORY_MESSAGES, MONITORS, ROOMS};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use clap::ValueEnum;
 use hubbub_tests::environment::postgres::Postgres;
 use hubbub_tests::process::Process;
@@ -12,7 +12,14 @@ use hubbub_tests::{Client, Hub, Program, hub, port, wait};
 use serde_json::{Value, json};
 use std::any::Any;
 use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
 use std::process::Command;
+
+/// The keys of servers of the `peers` benchmark.
+const NTFY: &str = "ntfy-sqlite";
+const MOSQUITTO: &str = "mosquitto";
+/// The executable that `tests/interop/install` extracts.
+const ALERTMANAGER: &str = "alertmanager/usr/bin/prometheus-alertmanager";
 
 /// The servers that share the workload.
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
@@ -56,6 +63,29 @@ pub(crate) struct Usage {
     pub memory_bytes: u64,
     /// The bytes written to disk so far.
     pub written_bytes: u64,
+}
+
+impl Stack {
+    /// Returns the name and version of each server. Rebuilds a stale `hubbubd`, and fails if
+    /// another server is missing or too old.
+    pub(crate) fn versions(self) -> Result<Vec<String>> {
+        let peers: &[Peer] = match self {
+            Stack::Sqlite => &[*peer("hubbub-json")],
+            Stack::Postgres => &[*peer("hubbub-json"), *peer("postgres-inserts")],
+            Stack::Peers => &[*peer(NTFY), *peer(MOSQUITTO)],
+        };
+        let mut versions = Vec::new();
+        for peer in peers {
+            let version = server::version(peer, &find(peer)?);
+            versions.push(format!("{} {version}", peer.program));
+        }
+        if self == Stack::Peers {
+            let output = program(ALERTMANAGER).arg("--version").output()?;
+            let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+            versions.push(format!("alertmanager {}", server::version_number(&text)));
+        }
+        Ok(versions)
+    }
 }
 
 impl Servers {
@@ -174,7 +204,8 @@ fn store_history(operator: &mut Client) {
 
 fn start_peers(webhook: &str) -> Result<Servers> {
     let dir = tempfile::tempdir()?;
-    let start_peer = |key, mut command| {
+    let start_peer = |key| {
+        let mut command = Command::new(find(peer(key))?);
         let addr = port::reserve();
         let launch = Launch {
             dir: dir.path(),
@@ -185,8 +216,8 @@ fn start_peers(webhook: &str) -> Result<Servers> {
         (peer(key).configure)(&mut command, &launch)?;
         anyhow::Ok((addr, listen(command, addr)))
     };
-    let (http, ntfy) = start_peer("ntfy-sqlite", program("ntfy/bin/ntfy"))?;
-    let (mqtt, mosquitto) = start_peer("mosquitto", program("mosquitto"))?;
+    let (http, ntfy) = start_peer(NTFY)?;
+    let (mqtt, mosquitto) = start_peer(MOSQUITTO)?;
 
     // Each alert is a group of its own. Its resolution is sent after `group_interval`.
     let config = json!({
@@ -201,7 +232,7 @@ fn start_peers(webhook: &str) -> Result<Servers> {
     let config_path = dir.path().join("alertmanager.yml");
     std::fs::write(&config_path, config.to_string())?;
     let alerts = port::reserve();
-    let mut command = program("alertmanager/usr/bin/prometheus-alertmanager");
+    let mut command = program(ALERTMANAGER);
     // The extracted program finds its templates relative to the working directory.
     command
         .current_dir(install_dir().join("alertmanager"))
@@ -223,6 +254,10 @@ fn start_peers(webhook: &str) -> Result<Servers> {
         ],
         _guards: Box::new((ntfy, mosquitto, alertmanager, dir)),
     })
+}
+
+fn find(peer: &Peer) -> Result<PathBuf> {
+    server::find(peer).map_err(|error| anyhow!("{}: {error}", peer.title))
 }
 
 /// Starts a server, and waits until it listens on `addr`.

@@ -245,11 +245,6 @@ impl Server {
         Ok(kib * 1024)
     }
 
-    /// Returns `true` if the server's directory is on tmpfs.
-    pub(crate) fn is_on_tmpfs(&self) -> Result<bool> {
-        Ok(statfs(self.dir.path())?.f_type == TMPFS_MAGIC)
-    }
-
     /// Returns the size of the server's files, or of its tables in PostgreSQL.
     pub(crate) fn bytes_on_disk(&self) -> Result<u64> {
         if let Some([primary, _]) = &self.database {
@@ -477,6 +472,15 @@ fn generate_certificate(file: &Path) -> Result<Arc<ClientConfig>> {
     Ok(Arc::new(
         config.with_root_certificates(roots).with_no_client_auth(),
     ))
+}
+
+/// Fails if the servers' files would be in memory, where a sync costs nothing.
+pub(crate) fn require_disk() -> Result<()> {
+    ensure!(
+        statfs(std::env::temp_dir())?.f_type != TMPFS_MAGIC,
+        "the temporary directory is on tmpfs; set TMPDIR to a directory on disk"
+    );
+    Ok(())
 }
 
 fn temp_dir() -> Result<TempDir> {

@@ -7,6 +7,7 @@ use super::quantile::quantile;
 use super::{Bench, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, stamped};
 use crate::count::write_stamp;
 use crate::peers::{DURABLE_PREFIX, DurablePublish};
+use crate::server;
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
@@ -41,10 +42,7 @@ impl Bench<'_> {
         durable_publish: &dyn DurablePublish,
         clients: usize,
     ) -> Result<Vec<Sample>> {
-        ensure!(
-            !self.deployment.first().is_on_tmpfs()?,
-            "the temporary directory is on tmpfs; set TMPDIR to a directory on disk"
-        );
+        server::require_disk()?;
 
         let name = |n| format!("w{n:03}");
         self.connect(self.publisher_addr(), clients, clients, name, |n, out| {
