@@ -5,6 +5,7 @@
 use crate::peers::{Feature, Launch, Pair, Peer, Role};
 use anyhow::{Context, Result, bail, ensure};
 use hubbub_tests::environment::postgres::{self, Postgres};
+use hubbub_tests::process::Process;
 use rustix::fs::statfs;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -33,8 +34,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The CPU time per [`IDLE_INTERVAL`] above which a server is busy: more than one clock tick.
 const BUSY_SECONDS: f64 = 0.015;
+/// The share of a core that an idle server may use on average. With PostgreSQL, it is about 2 %.
+const MAX_IDLE_UTILIZATION: f64 = 0.05;
 /// How long a server may stay busy after it has started or its load has ended.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running server process. It is killed on drop.
 pub(crate) struct Server {
@@ -182,7 +185,7 @@ impl Server {
             .with_context(|| server.log_tail())?;
         // A server may listen before it has finished starting.
         server
-            .finish_deferred_work()
+            .finish_deferred_work(IDLE_INTERVAL)
             .with_context(|| server.log_tail())?;
         Ok(server)
     }
@@ -209,18 +212,37 @@ impl Server {
         cpu_field_seconds(&self.child.id().to_string(), 4)
     }
 
-    /// Waits until the server is idle, and then makes PostgreSQL write a checkpoint. Returns the
-    /// time that this work took.
-    pub(crate) fn finish_deferred_work(&self) -> Result<Duration> {
+    /// Returns the CPU time of the server, its PostgreSQL primary and their children, in seconds.
+    fn cpu_with_helpers(&self) -> f64 {
+        let mut processes = vec![Process(self.child.id())];
+        processes.extend(self.database.iter().map(|[primary, _]| primary.process()));
+        let children: Vec<_> = processes.iter().flat_map(|p| p.children()).collect();
+        // Once a child has exited, its time counts as its parent's.
+        let cpu = |Process(pid)| cpu_field_seconds(&pid.to_string(), 4).ok();
+        processes.into_iter().chain(children).filter_map(cpu).sum()
+    }
+
+    /// Waits until the server and its database have been idle for `min_idle`, and then makes
+    /// PostgreSQL write a checkpoint. Returns the time that this work took, without its pauses.
+    pub(crate) fn finish_deferred_work(&self, min_idle: Duration) -> Result<Duration> {
+        let max_idle_cpu = BUSY_SECONDS.max(min_idle.as_secs_f64() * MAX_IDLE_UTILIZATION);
         let mut busy = Duration::ZERO;
-        loop {
-            let before = self.cpu()?;
+        let mut cpu = self.cpu_with_helpers();
+        let mut idle_since = Instant::now();
+        let mut cpu_before_idle = cpu;
+        let deadline = idle_since + IDLE_TIMEOUT;
+        while idle_since.elapsed() < min_idle {
+            let start = Instant::now();
             std::thread::sleep(IDLE_INTERVAL);
-            if self.cpu()? - before < BUSY_SECONDS {
-                break;
+            let before = std::mem::replace(&mut cpu, self.cpu_with_helpers());
+            if cpu - before > BUSY_SECONDS {
+                busy += start.elapsed();
             }
-            busy += IDLE_INTERVAL;
-            ensure!(busy < IDLE_TIMEOUT, "the server stays busy without load");
+            if cpu - cpu_before_idle > max_idle_cpu {
+                idle_since = Instant::now();
+                cpu_before_idle = cpu;
+            }
+            ensure!(start < deadline, "the server stays busy without load");
         }
 
         let start = Instant::now();

@@ -21,6 +21,10 @@ pub(super) const DURATION_FACTOR: f64 = 6.0;
 /// The maximum number of messages per run, which limits disk use to about a gigabyte.
 pub(super) const MAX_MESSAGES: usize = 3_000_000;
 
+/// How long a server must be idle before its deferred work counts as done. The hub pauses its
+/// background work, such as search indexing, for up to 5 s.
+const MIN_IDLE: Duration = Duration::from_secs(6);
+
 /// Publishes in flight and latencies measured so far.
 #[derive(Default)]
 struct Progress {
@@ -71,13 +75,16 @@ impl Bench<'_> {
         let start = Instant::now();
         let duration = Duration::from_secs_f64(self.seconds * DURATION_FACTOR);
         self.publish_for(durable_publish, &mut progress, duration)?;
-        let elapsed = start.elapsed() + self.deployment.first().finish_deferred_work()?;
+        let elapsed = start.elapsed() + self.deployment.first().finish_deferred_work(MIN_IDLE)?;
         let Progress {
             mut latencies_us,
             sent,
             ..
         } = progress;
-        let (_, sample) = measurement.finish(self.deployment, latencies_us.len() as u64)?;
+        let (wall, mut sample) = measurement.finish(self.deployment, latencies_us.len() as u64)?;
+        // The utilizations must not include the idle time either.
+        sample.generator_utilization *= wall / elapsed.as_secs_f64();
+        sample.server_utilization *= wall / elapsed.as_secs_f64();
 
         let bytes = self.deployment.first().bytes_on_disk()?;
         let min_bytes = (sent * PAYLOAD_LEN) as u64;
