@@ -137,6 +137,10 @@ impl Database for Faulty<dyn Database> {
         self.inner.watch()
     }
 
+    fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
+        Some(Faulty::new(self.inner.concurrent_writer()?, &self.injector))
+    }
+
     fn begin<'a>(
         &'a mut self,
         durability: Durability,

@@ -1,13 +1,12 @@
 //! Group commits, and how background work makes way for them.
 
 use super::history_writer::Writer;
-use super::{Callback, WriteOp, health};
+use super::{Callback, StoreShared, WriteOp, health};
 use hubbub_hub::CommitReceipt;
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::{BatchSize, Durability, Error, ErrorKind, Replication, Urgency, WriteIntent};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Background work uses small batches while publishers wait for commits more often than this.
@@ -15,12 +14,11 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of such commits in a burst that does not count as busy.
 const QUIET_BURST: u32 = 10;
 
-impl Writer {
+impl StoreShared {
     /// Returns how much the next transaction of background work may do.
     pub(super) fn batch_size(&self) -> BatchSize {
-        let now = clock::now();
-        let is_busy = self.commits_paced_until > now + BUSY_INTERVAL * QUIET_BURST;
-        if is_busy && self.flush_deadline.is_none_or(|deadline| now < deadline) {
+        let burst_end = clock::now() + BUSY_INTERVAL * QUIET_BURST;
+        if *self.commits_paced_until.lock() > Some(burst_end) {
             BatchSize::Small
         } else {
             BatchSize::Large
@@ -28,10 +26,21 @@ impl Writer {
     }
 
     /// Counts a commit that a publisher has waited for.
-    fn record_busy(&mut self) {
+    fn record_commit(&self) {
         let now = clock::now();
-        let paced_until = self.commits_paced_until.max(now) + BUSY_INTERVAL;
-        self.commits_paced_until = paced_until.min(now + 2 * BUSY_INTERVAL * QUIET_BURST);
+        let mut paced_until = self.commits_paced_until.lock();
+        let next = paced_until.map_or(now, |at| at.max(now)) + BUSY_INTERVAL;
+        *paced_until = Some(next.min(now + 2 * BUSY_INTERVAL * QUIET_BURST));
+    }
+}
+
+impl Writer {
+    /// Like [`StoreShared::batch_size`], but large while a reader waits for an overdue flush.
+    pub(super) fn batch_size(&self) -> BatchSize {
+        match self.flush_deadline {
+            Some(deadline) if deadline <= clock::now() => BatchSize::Large,
+            _ => self.shared.batch_size(),
+        }
     }
 
     /// Commits one group of the queued operations, if there are any. Background work calls this
@@ -109,9 +118,6 @@ impl Writer {
                         .map_or(Ok(()), |hook| hook.write(transaction, &ops))
                 })
             };
-        self.shared
-            .is_failing
-            .store(self.last_error.is_some(), Ordering::Relaxed);
 
         if let Err(error) = &commit_result {
             self.in_doubt.extend(ops.drain(..in_doubt_count));
@@ -129,7 +135,7 @@ impl Writer {
 
         let bytes = ops.iter().map(|op| op.bytes()).sum();
         if bytes > 0 && !is_relaxed {
-            self.record_busy();
+            shared.record_commit();
         }
         if commit_result.is_ok() && !intents.is_empty() {
             self.record_growth(bytes);

@@ -4,6 +4,8 @@
 //! Flushes are rate-limited. If publishers outrun the database, each channel is flushed less often,
 //! and its older messages may be evicted from memory without ever being written.
 
+use super::indexer::{INDEX_INTERVAL, Indexer};
+use super::pacer::{MAX_PAUSE, Pacer};
 use super::{Callback, StoreShared, WriteOp};
 use async_channel::Sender;
 use hubbub_hub::{CachedRecord, Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
@@ -11,13 +13,12 @@ use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
-use hubbub_store::repository::{history, retention, search};
+use hubbub_store::repository::{history, retention};
 use hubbub_store::{
     BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction,
     WriteIntent,
 };
 use std::collections::HashSet;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -40,9 +41,6 @@ const TIME_SLICE: Duration = Duration::from_millis(20);
 /// Flushing uses up to 80% of a core on a quiet server, 5% on a busy one, and 1% under extreme
 /// load, when most messages would soon be trimmed anyway.
 const PAUSE_FACTORS: [(f64, f64); 3] = [(1_000.0, 0.25), (50_000.0, 19.0), (f64::INFINITY, 99.0)];
-const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// How often a long pause between flushes is checked, so that it ends soon after the load does.
-const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of messages in a large and in a small batch. Writing them takes about 10 and 1 ms.
 const LARGE_FLUSH: usize = 2_000;
 const SMALL_FLUSH: usize = 200;
@@ -66,20 +64,9 @@ const SWEEP_PAUSE_FACTOR: u32 = 99;
 /// Unless much has been written, sweeps scan this many channels per second on average. That takes
 /// about 0.1% of a core, however many channels there are.
 const SWEPT_CHANNELS_PER_SECOND: usize = 1_000;
-/// Interval between checks for a batch of messages to add to the search index.
-const INDEX_INTERVAL: Duration = Duration::from_secs(2);
 /// Indexing waits for this long after an incomplete flush. On a quiet server, it therefore waits for
 /// the whole backlog. A busy server pauses for longer, and indexes meanwhile.
 const INDEX_DEFERRAL: Duration = Duration::from_millis(100);
-/// Like [`PAUSE_FACTORS`], for the pause between two such batches. Indexing catches up on an idle
-/// server. It uses up to 50% of the thread's time on a quiet one, 20% on a busy one, and 2% under
-/// heavy load.
-const INDEX_PAUSE_FACTORS: [(f64, f64); 4] = [
-    (100.0, 0.0),
-    (1_000.0, 1.0),
-    (10_000.0, 4.0),
-    (f64::INFINITY, 49.0),
-];
 /// The pause after a scrub, as a multiple of its duration. Frequent deletions therefore take at most
 /// 5% of the thread's time.
 const SCRUB_PAUSE_FACTOR: u32 = 19;
@@ -108,8 +95,6 @@ pub(super) struct Writer {
     /// Operations that determine the outcome of unconfirmed (in-doubt) commits. They are prepended
     /// to every transaction until a transaction commits.
     pub in_doubt: Vec<Box<dyn WriteOp>>,
-    /// Measures the rate of the commits that publishers wait for, like `paced_until`.
-    pub commits_paced_until: Instant,
     /// While a reader waits for a flush, the time after which the flush uses large batches.
     pub flush_deadline: Option<Instant>,
     /// The total time spent in [`Writer::yield_to_commits`].
@@ -122,9 +107,8 @@ pub(super) struct Writer {
     /// This is the theoretical arrival time of the generic cell rate algorithm (GCRA).
     paced_until: Instant,
     flush_pacer: Pacer,
-    /// When to update the search index next.
-    next_index: Instant,
-    index_pacer: Pacer,
+    /// `None` if the indexer has a thread of its own.
+    pub indexer: Option<Indexer>,
     /// The earliest time for the next sweep.
     next_sweep: Instant,
     /// The same, unless [`Writer::is_sweep_urgent`].
@@ -159,15 +143,13 @@ impl Writer {
             callbacks,
             marker,
             in_doubt: Vec::new(),
-            commits_paced_until: clock::now(),
             flush_deadline: None,
             yielded: Duration::ZERO,
             last_error: None,
             next_flush: clock::now(),
             paced_until: clock::now(),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
-            next_index: clock::now(),
-            index_pacer: Pacer::new(&INDEX_PAUSE_FACTORS),
+            indexer: Some(Indexer::new()),
             next_sweep: clock::now(),
             next_routine_sweep: clock::now(),
             unswept_bytes: Some(0),
@@ -190,15 +172,18 @@ impl Writer {
         self.scrub();
         self.sync();
         self.yield_to_commits();
-        self.index();
+        if let Some(indexer) = &mut self.indexer {
+            indexer.tick(&mut *self.database, &self.shared, &self.hub);
+        }
         if self.is_sweep_urgent() {
             self.next_cleanup = self.next_cleanup.min(self.next_sweep);
         }
 
-        let next_maintenance = self
-            .next_sync
-            .map_or(self.next_cleanup, |sync| sync.min(self.next_cleanup))
-            .min(self.next_index);
+        let next_index = self.indexer.as_ref().map(|indexer| indexer.next_run);
+        let next_maintenance = [self.next_sync, next_index]
+            .into_iter()
+            .flatten()
+            .fold(self.next_cleanup, Instant::min);
         if self.hub.channels.history.request_notification() {
             NextTick {
                 at: next_maintenance.min(self.next_flush),
@@ -231,7 +216,7 @@ impl Writer {
             Err(_) => now + RETRY_DELAY,
             Ok(false) => {
                 // A crash loses unsaved messages, but not unindexed ones.
-                self.next_index = self.next_index.max(now + INDEX_DEFERRAL);
+                self.defer_indexing(now + INDEX_DEFERRAL);
                 next_check
             }
             Ok(true) => {
@@ -266,26 +251,10 @@ impl Writer {
         }
     }
 
-    /// Adds a batch of messages to the search index if that is due.
-    fn index(&mut self) {
-        let started = clock::now();
-        if self.next_index > started {
-            return;
+    fn defer_indexing(&mut self, until: Instant) {
+        if let Some(indexer) = &mut self.indexer {
+            indexer.next_run = indexer.next_run.max(until);
         }
-
-        let size = self.batch_size();
-        // Searches also find messages that are not indexed, so a failure only makes them slower.
-        let has_more = self.last_error.is_none()
-            && search::index(&mut *self.database, size)
-                .inspect_err(|error| log::debug!("cannot update the search index: {error}"))
-                .unwrap_or(false);
-        let pause = self.index_pacer.pause(started, &self.hub);
-        self.next_index = clock::now()
-            + if has_more {
-                pause
-            } else {
-                pause.max(INDEX_INTERVAL)
-            };
     }
 
     /// Records that the history may have grown by `bytes`, which brings the next sweep forward.
@@ -330,7 +299,7 @@ impl Writer {
         self.next_cleanup = match has_more {
             Ok(true) => {
                 // The indexer starts with the oldest messages, which may be about to be deleted.
-                self.next_index = self.next_index.max(now + INDEX_INTERVAL);
+                self.defer_indexing(now + INDEX_INTERVAL);
                 now + pause
             }
             Ok(false) => now + CLEANUP_INTERVAL,
@@ -357,8 +326,7 @@ impl Writer {
         let Some(bytes) = self.cleanup_arrears else {
             return batch;
         };
-        let (_, previous) = self.cleanup_pacer.last_sample;
-        let published = self.hub.counters.messages_in.get().saturating_sub(previous);
+        let published = self.cleanup_pacer.published_since(&self.hub);
         (batch + published as usize + bytes / retention::PAGE_BYTES as usize).min(MAX_CLEANUP)
     }
 
@@ -601,6 +569,9 @@ impl Writer {
             // The success of a small write does not prove that space has been freed.
             return;
         }
+        self.shared
+            .is_failing
+            .store(result.is_err(), Ordering::Relaxed);
         let problem = result.as_ref().err().map(|error| error.message.clone());
         let previous_error = std::mem::replace(
             &mut self.last_error,
@@ -630,70 +601,6 @@ impl Writer {
             );
         });
         let _ = self.callbacks.send_blocking(vec![publish_event]);
-    }
-}
-
-/// Limits the share of the writer thread's time that a background task uses, depending on the load.
-struct Pacer {
-    /// Pairs of a maximum publish rate and a pause factor. See [`PAUSE_FACTORS`].
-    factors: &'static [(f64, f64)],
-    /// When the task's last run started and ended.
-    last_run: Range<Instant>,
-    /// The time at which the publish counter was last read, and its value.
-    last_sample: (Instant, u64),
-    /// The publish rate between the last two samples, in messages per second.
-    rate: f64,
-}
-
-impl Pacer {
-    fn new(factors: &'static [(f64, f64)]) -> Pacer {
-        let now = clock::now();
-        Pacer {
-            factors,
-            last_run: now..now,
-            last_sample: (now, 0),
-            rate: 0.0,
-        }
-    }
-
-    /// Begins the pause after a run that has lasted from `started` until now, and returns its length.
-    fn pause(&mut self, started: Instant, hub: &Hub) -> Duration {
-        let now = clock::now();
-        self.last_run = started..now;
-        self.sample(now, hub);
-        self.pause_end() - now
-    }
-
-    /// Returns `true` if the pause continues at `now`. It ends early once the load has dropped.
-    fn is_paused(&mut self, now: Instant, hub: &Hub) -> bool {
-        if now < self.pause_end() {
-            self.sample(now, hub);
-        }
-        now < self.pause_end()
-    }
-
-    /// Returns when to call [`Pacer::is_paused`] next.
-    fn next_check(&self) -> Instant {
-        self.pause_end()
-            .min(self.last_sample.0 + LOAD_CHECK_INTERVAL)
-    }
-
-    fn sample(&mut self, now: Instant, hub: &Hub) {
-        let published = hub.counters.messages_in.get();
-        let (previous_time, previous_published) =
-            std::mem::replace(&mut self.last_sample, (now, published));
-        self.rate = published.saturating_sub(previous_published) as f64
-            / (now - previous_time).as_secs_f64();
-    }
-
-    fn pause_end(&self) -> Instant {
-        let factor = self
-            .factors
-            .iter()
-            .find(|(max_rate, _)| self.rate <= *max_rate)
-            .map_or(1.0, |(_, factor)| *factor);
-        let Range { start, end } = self.last_run;
-        end + (end - start).mul_f64(factor).min(MAX_PAUSE)
     }
 }
 
@@ -798,27 +705,6 @@ mod tests {
     use hubbub_hub::Metadata;
     use hubbub_shared::protocol::limits::Limits;
     use hubbub_store::Sqlite;
-
-    #[test]
-    fn pause_ends_early_when_the_load_drops() {
-        let hub = Hub::new(
-            "alpha",
-            "alpha-1",
-            Limits::default(),
-            Default::default(),
-            Vec::new(),
-        );
-        let mut pacer = Pacer::new(&PAUSE_FACTORS);
-        hub.counters.messages_in.add(1_000_000_000);
-        let pause = pacer.pause(clock::now() - TIME_SLICE, &hub);
-        assert!(pause >= 99 * TIME_SLICE);
-
-        hub.counters.messages_in.add(1_000_000);
-        assert!(pacer.is_paused(pacer.next_check(), &hub));
-        let next_check = pacer.next_check();
-        assert!(next_check < pacer.pause_end());
-        assert!(!pacer.is_paused(next_check, &hub));
-    }
 
     #[test]
     fn evicted_channels_stay_in_database_up_to_channel_limit() {

@@ -9,7 +9,9 @@ mod commit;
 mod flush;
 mod health;
 mod history_writer;
+mod indexer;
 mod messages;
+mod pacer;
 mod people;
 mod retention_policy;
 mod transaction;
@@ -192,6 +194,9 @@ struct StoreShared {
     replication: Mutex<Option<Replication>>,
     /// Whether the last transaction failed.
     is_failing: AtomicBool,
+    /// Measures the rate of the commits that publishers wait for. This is the theoretical arrival
+    /// time of the generic cell rate algorithm (GCRA).
+    commits_paced_until: Mutex<Option<Instant>>,
     commit_hook: OnceLock<Arc<dyn CommitHook>>,
 }
 
@@ -238,8 +243,16 @@ impl Store {
         let mut reader = database.reader()?;
         let server = database.server();
 
+        let mut writer = Writer::new(database, hub, shared.clone(), marker, callbacks);
+        if let Some(database) = writer.database.concurrent_writer()
+            && let Some(indexer) = writer.indexer.take()
+        {
+            // Nothing is lost if the process exits during a batch, so the thread is not joined.
+            let run = indexer.run(database, shared.clone(), hub.clone());
+            drop(rt::spawn_thread("index", None, run).expect("failed to spawn a database thread"));
+        }
         let writer = WriterThread {
-            writer: Writer::new(database, hub, shared.clone(), marker, callbacks),
+            writer,
             shared: shared.clone(),
             timer: rt::LazyTimer::default(),
             next_flush_round: clock::now(),
@@ -435,9 +448,6 @@ impl WriterThread {
             if next.at <= clock::now() {
                 next = self.writer.tick();
             }
-            self.shared
-                .is_failing
-                .store(self.writer.last_error.is_some(), Ordering::Relaxed);
             if self.writer.is_recovering() {
                 next.at = next.at.min(clock::now() + RECONNECT_INTERVAL);
             }

@@ -70,7 +70,7 @@ pub struct WriteIntent {
     pub keys: Vec<(String, std::ops::Range<u64>)>,
 }
 
-/// The write side of a database. Each server has exactly one.
+/// The write side of a database. Each server writes its messages through exactly one.
 pub trait Database: Send {
     /// Returns the number that identifies this server in message ids. It was chosen at random when
     /// the server first opened the database.
@@ -85,6 +85,12 @@ pub trait Database: Send {
     fn reader(&self) -> Result<Box<dyn Reader>, Error>;
     /// Opens a connection that monitors replication and messages published through SQL.
     fn watch(&self) -> Result<Box<dyn Watch>, Error>;
+    /// Returns a handle for [`crate::repository::search::index`], whose transactions run concurrently
+    /// with this writer's. It connects on first use. Returns `None` if the backend allows only one
+    /// write transaction at a time.
+    fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
+        None
+    }
     /// Begins a transaction.
     fn begin<'a>(
         &'a mut self,

@@ -43,8 +43,9 @@ pub struct Postgres {
     session: Option<PgSession>,
     /// The number that identifies this server in message ids.
     server: i32,
-    /// The pid of the PostgreSQL backend process that served the latest session.
-    backend_pid: i32,
+    /// The pid of the PostgreSQL backend process that served the latest session, or `None` for a
+    /// [`Database::concurrent_writer`], which does not hold the server's advisory lock.
+    backend_pid: Option<i32>,
     /// The greatest hybrid logical clock (HLC) value that was stored when the database was opened.
     last_hlc: Hlc,
     /// The name that identifies this database as the source of sequence numbers.
@@ -112,7 +113,7 @@ impl Postgres {
             url,
             session,
             server,
-            backend_pid,
+            backend_pid: Some(backend_pid),
             last_hlc,
             origin,
             cleaner: Cleaner::default(),
@@ -153,15 +154,19 @@ impl Postgres {
     /// would then receive unreplicated messages.
     fn reconnect(&mut self) -> Result<PgConnection, Error> {
         let mut connection = PgConnection::open(&self.url)?;
+        let Some(previous_pid) = self.backend_pid else {
+            return Ok(connection);
+        };
         let terminate =
             "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
             WHERE pid = $1 AND locktype = 'advisory' AND classid = 7411 AND objid = $2::integer::oid
             AND wait_event_type IN ('Client', 'Lock')";
-        connection.fetch_all(terminate, &[&self.backend_pid, &self.server])?;
+        connection.fetch_all(terminate, &[&previous_pid, &self.server])?;
         let message = "PostgreSQL is still processing the previous commit, or another server with \
                        this name is connected";
-        self.backend_pid = try_lock_server(&mut connection, self.server)?
+        let backend_pid = try_lock_server(&mut connection, self.server)?
             .ok_or_else(|| Error::new(ErrorKind::Unavailable, message))?;
+        self.backend_pid = Some(backend_pid);
         Ok(connection)
     }
 }
@@ -207,6 +212,18 @@ impl Database for Postgres {
 
     fn watch(&self) -> Result<Box<dyn Watch>, Error> {
         Ok(Box::new(PostgresWatch::new(self.url.clone())))
+    }
+
+    fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
+        Some(Box::new(Postgres {
+            url: self.url.clone(),
+            session: None,
+            server: self.server,
+            backend_pid: None,
+            last_hlc: self.last_hlc,
+            origin: self.origin.clone(),
+            cleaner: Cleaner::default(),
+        }))
     }
 
     fn begin<'a>(

@@ -1,0 +1,77 @@
+//! Schedules the updates of the search index.
+//!
+//! On PostgreSQL, the indexer has a thread and a connection of its own, so commits do not wait for
+//! it. SQLite allows only one write transaction at a time, so it runs on the writer thread there.
+
+use super::StoreShared;
+use super::pacer::Pacer;
+use hubbub_hub::Hub;
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
+use hubbub_store::Database;
+use hubbub_store::repository::search;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Interval between checks for a batch of messages to add to the search index.
+pub(super) const INDEX_INTERVAL: Duration = Duration::from_secs(2);
+/// The [`Pacer`]'s factors for the pause between two such batches. Indexing catches up on an idle
+/// server. It uses up to 50% of the thread's time on a quiet one, 20% on a busy one, and 2% under
+/// heavy load.
+const PAUSE_FACTORS: [(f64, f64); 4] = [
+    (100.0, 0.0),
+    (1_000.0, 1.0),
+    (10_000.0, 4.0),
+    (f64::INFINITY, 49.0),
+];
+
+/// Adds stored messages to the search index, a batch at a time.
+pub(super) struct Indexer {
+    /// When to index the next batch.
+    pub next_run: Instant,
+    pacer: Pacer,
+}
+
+impl Indexer {
+    pub(super) fn new() -> Indexer {
+        Indexer {
+            next_run: clock::now(),
+            pacer: Pacer::new(&PAUSE_FACTORS),
+        }
+    }
+
+    /// Indexes a batch if that is due.
+    pub(super) fn tick(&mut self, database: &mut dyn Database, shared: &StoreShared, hub: &Hub) {
+        let started = clock::now();
+        if self.next_run > started {
+            return;
+        }
+
+        // Searches also find messages that are not indexed, so a failure only makes them slower.
+        let has_more = !shared.is_failing.load(Ordering::Relaxed)
+            && search::index(database, shared.batch_size())
+                .inspect_err(|error| log::debug!("cannot update the search index: {error}"))
+                .unwrap_or(false);
+        let pause = self.pacer.pause(started, hub);
+        self.next_run = clock::now()
+            + if has_more {
+                pause
+            } else {
+                pause.max(INDEX_INTERVAL)
+            };
+    }
+
+    /// Indexes on the current thread until the store closes.
+    pub(super) async fn run(
+        mut self,
+        mut database: Box<dyn Database>,
+        shared: Arc<StoreShared>,
+        hub: Arc<Hub>,
+    ) {
+        while !shared.queue.lock().is_closing {
+            self.tick(&mut *database, &shared, &hub);
+            rt::sleep(self.next_run.saturating_duration_since(clock::now())).await;
+        }
+    }
+}
