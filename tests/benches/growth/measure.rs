@@ -303,8 +303,6 @@ impl Session<'_> {
         self.observer.wait_until("the messages to be saved", |db| {
             Ok(db.count(channels)? == expected)
         })?;
-        // SQLite's staged durable messages are indexed after the next cleanup has merged them.
-        self.trigger_cleanup()?;
         self.observer
             .wait_until("the search index", Observer::is_indexed)?;
         Ok((self.meter.read() - before).micros_per(count))

@@ -57,7 +57,6 @@ impl Observer {
             WHERE server = 0 AND hlc > (SELECT durable_hlc FROM search_progress)
             UNION ALL SELECT 1 FROM message
             WHERE server <> 0 AND hlc > (SELECT write_behind_hlc FROM search_progress)
-            UNION ALL SELECT 1 FROM staged_message WHERE server = 0
             UNION ALL SELECT 1 FROM search_queue, search_progress
             WHERE hlc <= CASE WHEN server = 0 THEN durable_hlc ELSE write_behind_hlc END
             LIMIT $1) AS backlog";

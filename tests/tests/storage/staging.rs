@@ -312,107 +312,7 @@ fn staged_count(database: &Sqlite) -> u64 {
 }
 
 #[test]
-fn staged_durable_messages_are_read_in_order_and_counted() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
-    for first in [0, 100, 200] {
-        commit(&mut database, |sql| append(sql, first..first + 100));
-    }
-    // A write-behind message with the HLC value of a durable one must not be read in its place.
-    commit(&mut database, |transaction| {
-        save(transaction, "a", record(249, 1), 100);
-        assert!(save(transaction, "a", record(250, 2), 100));
-    });
-    assert_eq!(staged_count(&database), 201);
-
-    let mut reader = database.reader().unwrap();
-    let position = history::last_position(&mut *reader).unwrap();
-    assert_eq!(position.hlc(), record(299, 0).hlc);
-    for (names, after, expected) in [
-        (None, None, (0..300).collect()),
-        (Some(&["d.7"][..]), None, vec![7, 107, 207]),
-        (
-            Some(&["d.7", "a"][..]),
-            Some(0),
-            vec![7, 107, 207, 249, 250],
-        ),
-    ] {
-        let mut actual = Vec::new();
-        let mut cursor = Some(Hlc::ZERO);
-        while let Some(position) = cursor {
-            let query = HistoryQuery {
-                after: after.and(cursor),
-                position: Position::from_hlc(position),
-                names,
-                prefixes: &[],
-                accept: &|_| true,
-                max_messages: 2,
-                max_bytes: 1 << 20,
-            };
-            let page = history::read(&mut *reader, &query).unwrap();
-            actual.extend(page.iter().map(|(_, record)| (record.at_ms - NOW_MS) / 100));
-            cursor = page.resume_after();
-        }
-        assert_eq!(actual, expected);
-    }
-
-    let newest = history::newest(&mut *reader, "d.7", HlcRange::ALL, 10, 1 << 20).unwrap();
-    assert_eq!(seqs(&newest), [1, 2, 3]);
-    let names = ["d.7".to_owned()];
-    let marker = MessageId::default();
-    let mut count = unread::count(&mut *reader, &names, marker).unwrap();
-    let staged = unread::Staged::load(&mut *reader, &names).unwrap();
-    staged.add_to(&mut count, &names, marker);
-    let own = unread::count_from(&mut *reader, "d.7", marker, "sensor").unwrap();
-    assert_eq!((count.count, own), (3, 3));
-
-    // Editing a message begins with this call. Write-behind messages remain staged.
-    commit(&mut database, |sql| sql.flush_channel("d.7").unwrap());
-    assert_eq!(staged_count(&database), 1);
-}
-
-#[test]
-fn staged_durable_messages_survive_other_servers_rollbacks_and_restarts() {
-    let dir = tempfile::tempdir().unwrap();
-    let limits = RetentionLimits {
-        max_bytes: Some(2 * record(0, 0).bytes()),
-        ..RetentionLimits::default()
-    };
-    let first = with_durable_channels(dir.path(), limits);
-    let mut servers = [first, Sqlite::open(dir.path()).unwrap()];
-    let numbers = |turn: u64| turn * 50..(turn + 1) * 50;
-    for turn in 0..150 {
-        // Only the first server has the latest sequence numbers in its cache.
-        let database = &mut servers[usize::from(turn == 20)];
-        if turn == 40 {
-            let mut rolled_back = database.begin(Durability::Relaxed, &[]).unwrap();
-            append(&mut *rolled_back, numbers(turn));
-        }
-        commit(database, |sql| append(sql, numbers(turn)));
-        if [19, 39, 149].contains(&turn) {
-            assert!((1..=512).contains(&staged_count(database)), "{turn}");
-        }
-    }
-
-    drop(servers);
-    let mut database = Sqlite::open(dir.path()).unwrap();
-    let report = check(dir.path()).unwrap();
-    assert_eq!((report.messages, report.inconsistencies), (7_500, vec![]));
-
-    commit(&mut database, |sql| append(sql, numbers(150)));
-    commit(&mut database, |sql| append(sql, numbers(151)));
-    assert_eq!(staged_count(&database), 50);
-    let mut budget = Some(hubbub_store::Budget::UNLIMITED);
-    while database
-        .clean(Expiry::NEVER, budget.take(), 10_000)
-        .unwrap()
-    {}
-    let report = check(dir.path()).unwrap();
-    assert_eq!((report.messages, report.inconsistencies), (200, vec![]));
-}
-
-#[test]
-fn imported_message_does_not_renumber_a_staged_channel() {
+fn imported_message_does_not_renumber_a_channel() {
     let dir = tempfile::tempdir().unwrap();
     let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
     for first in [0, 100] {
@@ -435,28 +335,8 @@ fn imported_message_does_not_renumber_a_staged_channel() {
     });
 }
 
-#[test]
-#[cfg(feature = "system")]
-fn channel_with_staged_messages_can_be_deleted_on_a_full_disk() {
-    let dir = tempfile::tempdir().unwrap();
-    let _disk = hubbub_tests::prerequisite::Tmpfs::mount(dir.path(), 128 << 20);
-    let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
-    for first in (0..600).step_by(100) {
-        commit(&mut database, |sql| append(sql, first..first + 100));
-    }
-    assert_eq!(staged_count(&database), 500);
-
-    // This leaves only part of the reserved space.
-    std::fs::write(dir.path().join("ballast"), vec![0; 112 << 20]).unwrap();
-    commit(&mut database, |transaction| {
-        transaction.flush_channel("d.0").unwrap();
-        transaction.reset_channel("d.0").unwrap();
-    });
-    assert_eq!(staged_count(&database), 0);
-}
-
-/// Returns an I/O counter of this thread. `wchar` is the number of bytes passed to the kernel, and
-/// `write_bytes` the number of bytes that the kernel has to write to disk.
+/// Returns an I/O counter of this thread. `write_bytes` is the
+/// number of bytes that the kernel has to write to disk.
 #[cfg(target_os = "linux")]
 fn io_counter(name: &str) -> u64 {
     let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
@@ -464,23 +344,6 @@ fn io_counter(name: &str) -> u64 {
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
     bytes.unwrap().parse().unwrap()
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn durable_commits_write_less_than_a_page_per_channel() {
-    const MESSAGES: u64 = 20_000;
-    let dir = tempfile::tempdir().unwrap();
-    let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
-
-    let before = io_counter("wchar");
-    for first in (0..MESSAGES).step_by(50) {
-        commit(&mut database, |sql| append(sql, first..first + 50));
-    }
-    database.finish().unwrap();
-    let bytes_per_message = (io_counter("wchar") - before) / MESSAGES;
-    println!("{bytes_per_message} bytes per message");
-    assert!(bytes_per_message < 2_000, "{bytes_per_message}");
 }
 
 /// Returns 15 words of about 100 bytes, whose frequencies follow Zipf's law. They depend on `seed`.

@@ -85,7 +85,7 @@ CREATE INDEX message_hlc ON message (hlc, server) WHERE server <> 0;
 -- Messages whose timestamp differs from the time encoded in `hlc`, because of clock skew. Usually empty.
 CREATE INDEX message_skewed ON message (channel, at_ms) WHERE abs(at_ms - (hlc >> 13)) > 2000;
 
--- Small commits append here, and are merged into `message` later. See src/sqlite/staging/.
+-- Small flushes of write-behind messages append here, and are merged into `message` later. See src/sqlite/staging.rs.
 CREATE TABLE staged_message (
     id INTEGER PRIMARY KEY, -- increasing, and never less than `hlc`
     published INTEGER NOT NULL, -- the channel's publish count, or 0
@@ -102,7 +102,6 @@ CREATE TABLE staged_message (
     payload TEXT NOT NULL,
     payload_bytes BLOB
 ) STRICT;
-CREATE INDEX staged_durable ON staged_message (hlc) WHERE server = 0;
 
 -- The highest position of any deleted durable message.
 CREATE TABLE deleted_position (position INTEGER NOT NULL) STRICT;
@@ -116,8 +115,7 @@ END;
 CREATE VIEW durable_position AS
 SELECT max(
     (SELECT ifnull(max(position), 0) FROM deleted_position),
-    (SELECT ifnull(max(hlc), 0) FROM message WHERE server = 0),
-    (SELECT ifnull(max(hlc), 0) FROM staged_message WHERE server = 0)
+    (SELECT ifnull(max(hlc), 0) FROM message WHERE server = 0)
 ) AS position;
 
 -- One row for each run of `count` messages whose keys have consecutive numeric suffixes, starting at `number`.

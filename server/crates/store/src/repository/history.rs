@@ -12,7 +12,6 @@
 
 use super::matching_channels::MatchingChannels;
 use crate::page::{is_live, select_messages};
-use crate::sql::SqlDialect;
 use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, ToParam, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::HashSet;
@@ -379,7 +378,6 @@ pub fn read(reader: &mut dyn Reader, query: &HistoryQuery<'_>) -> Result<Page, E
             search.find_write_behind(after)?;
         }
         search.find_durable()?;
-        search.find_staged_durable()?;
         page = search.fetch(expiry)?;
         Ok(())
     })?;
@@ -411,8 +409,6 @@ enum HlcIndex {
     WriteBehind,
     /// SQLite's staging table, which holds recent write-behind messages.
     Staged,
-    /// The durable messages in that table, which are the newest.
-    StagedDurable,
 }
 
 /// Selects the HLC value, size and channel name of the first `$3` messages with HLC values in
@@ -470,28 +466,6 @@ impl PageSearch<'_> {
         Ok(())
     }
 
-    fn find_staged_durable(&mut self) -> Result<(), Error> {
-        if self.sql.dialect() != SqlDialect::Sqlite {
-            return Ok(());
-        }
-        let select = select_keys!(
-            "staged_message AS message WHERE server = 0
-                AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
-        );
-        let HistoryQuery {
-            position, names, ..
-        } = *self.query;
-        let list: Vec<String> = names
-            .into_iter()
-            .flatten()
-            .map(|&name| name.to_owned())
-            .collect();
-        let params: [&dyn ToParam; 2] = [&names.is_none(), &list];
-        let end = self.scan_repeatedly(HlcIndex::StagedDurable, select, position.hlc(), &params)?;
-        self.stop_at(end);
-        Ok(())
-    }
-
     fn find_write_behind(&mut self, after: Hlc) -> Result<(), Error> {
         let names = self.query.names.map(|names| {
             names
@@ -505,7 +479,7 @@ impl PageSearch<'_> {
         }
 
         let select = select_keys!(
-            "staged_message AS message WHERE id > $1 AND server <> 0
+            "staged_message AS message WHERE id > $1
                 AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
         );
         let end = self.scan_repeatedly(
@@ -700,14 +674,7 @@ impl PageSearch<'_> {
                 HlcIndex::Staged,
                 concat!(
                     select_messages!(),
-                    "staged_message AS message WHERE server <> 0 AND hlc = ANY($1)"
-                ),
-            ),
-            (
-                HlcIndex::StagedDurable,
-                concat!(
-                    select_messages!(),
-                    "staged_message AS message WHERE server = 0 AND hlc = ANY($1)"
+                    "staged_message AS message WHERE hlc = ANY($1)"
                 ),
             ),
         ] {

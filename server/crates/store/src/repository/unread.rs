@@ -115,19 +115,14 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
     Ok(unread)
 }
 
-/// Returns how many messages after `marker` in a durable channel are from `sender`, including
-/// staged ones.
+/// Returns how many messages after `marker` in a durable channel are from `sender`.
 pub fn count_from(
     sql: &mut dyn Sql,
     channel: &str,
     marker: MessageId,
     sender: &str,
 ) -> Result<u64, Error> {
-    let select = "SELECT count(*) + (
-            SELECT count(*) FROM staged_message
-            WHERE server = 0 AND hlc > $2 AND sender = $4
-                AND channel = (SELECT id FROM channel WHERE name = $1))
-        FROM message
+    let select = "SELECT count(*) FROM message
         WHERE message.channel = (SELECT id FROM channel WHERE name = $1)
             AND hlc >= $2 AND (hlc > $2 OR server > $3) AND sender = $4
             AND (SELECT true FROM amendment

@@ -63,11 +63,6 @@ impl CachedChannel {
         }
     }
 
-    /// Treats the counters as written, because merging a staged message will update the row.
-    pub(crate) fn defer_write(&mut self) {
-        self.stored_counters = self.counters();
-    }
-
     /// Returns `true` if the counters have changes that must be written.
     pub(crate) fn is_modified(&self) -> bool {
         self.counters() != self.stored_counters
@@ -92,8 +87,6 @@ pub(crate) struct ChannelCache {
     by_name: HashMap<Box<str>, usize>,
     entries: Vec<CachedChannel>,
     dirty: Vec<usize>,
-    /// Whether the entries account for all staged durable messages.
-    pub has_staged_counters: bool,
 }
 
 impl ChannelCache {

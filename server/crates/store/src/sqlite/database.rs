@@ -215,18 +215,15 @@ impl Sqlite {
     }
 
     /// Moves the messages in the staging table to the main table. If `expiry` is given, moves
-    /// write-behind messages only once they have been staged for too long.
+    /// them only once they have been staged for too long.
     ///
     /// If the merge fails, for example on a full disk, the messages remain readable.
     fn merge_staged(&mut self, expiry: Option<Expiry>) {
-        if let Ok(Some(scope)) = staging::due(&self.connection, expiry) {
+        if staging::needs_merge(&self.connection, expiry).unwrap_or(false) {
             let result = self
                 .begin_write(Durability::Relaxed, Purpose::Messages)
                 .and_then(|mut transaction| {
-                    transaction.run(|transaction| match scope {
-                        staging::MergeScope::Durable => transaction.merge_durable(),
-                        _ => transaction.merge_staged(scope).map(drop),
-                    })?;
+                    transaction.run(|this| this.merge_staged(staging::MergeScope::All))?;
                     Box::new(transaction).commit()
                 });
             if let Err(error) = result {

@@ -5,7 +5,7 @@ use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
-use super::staging::{self, CommitShape, DurableStaging, MergeScope, TrafficMeter};
+use super::staging::{MergeScope, TrafficMeter};
 use crate::page::to_columns;
 use crate::repository::search::Watermarks;
 use crate::sql::SqlDialect;
@@ -24,7 +24,6 @@ pub(crate) struct WriterState {
     pub files: Files,
     pub channels: ChannelCache,
     pub(super) space: SpaceLimit,
-    pub(super) durable_staging: DurableStaging,
     pub(super) traffic: TrafficMeter,
     /// An upper bound on the ids in the staging table, or `None` if it must be read again.
     pub(super) last_staged_id: Option<i64>,
@@ -72,7 +71,6 @@ impl WriterState {
             files,
             channels: ChannelCache::default(),
             space,
-            durable_staging: DurableStaging::default(),
             traffic: TrafficMeter::default(),
             last_staged_id: None,
             server,
@@ -117,9 +115,7 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(crate) connection: &'a Connection,
     pub(crate) writer: &'a mut WriterState,
     insert: CachedStatement<'a>,
-    pub(super) insert_staged: CachedStatement<'a>,
     pub(super) last_hlc: Hlc,
-    pub(super) shape: CommitShape,
     /// The number of rows in the staging table, once they have been counted.
     pub(super) staged_rows: Option<i64>,
     /// Whether the transaction has merged [`MergeScope::Oldest`].
@@ -153,16 +149,13 @@ impl<'a> SqliteTransaction<'a> {
                 reply, is_json, payload, server, payload_bytes)
             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
         )?;
-        let insert_staged = connection.prepare_cached(staging::INSERT)?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_hlc = writer.last_hlc;
         let transaction = SqliteTransaction {
             connection,
             writer,
             insert,
-            insert_staged,
             last_hlc,
-            shape: CommitShape::default(),
             staged_rows: None,
             has_merged_oldest: false,
             watermarks: None,
@@ -176,7 +169,6 @@ impl<'a> SqliteTransaction<'a> {
         if std::mem::replace(&mut transaction.writer.data_version, data_version) != data_version {
             transaction.writer.channels.clear();
             transaction.writer.versions = None;
-            transaction.writer.durable_staging.invalidate();
             transaction.writer.last_staged_id = None;
         }
         Ok(transaction)
@@ -202,16 +194,13 @@ impl<'a> SqliteTransaction<'a> {
     }
 
     /// Inserts a message with the sequence number returned by `assign_seq`, unless it already
-    /// exists. Returns its sequence number. `is_new` is set if the database numbers the message.
+    /// exists. Returns its sequence number.
     fn insert_message(
         &mut self,
         channel: &str,
         record: &Record<'_>,
-        is_new: bool,
         assign_seq: impl FnOnce(&mut CachedChannel) -> Seq,
     ) -> Result<Seq, Error> {
-        let is_staged = record.server == Some(MessageId::DURABLE)
-            && self.prepare_durable(channel, record, is_new)?;
         self.writer.traffic.record_other();
         let is_late = self.is_behind_search_index(record)?;
         self.run(|this| {
@@ -231,20 +220,10 @@ impl<'a> SqliteTransaction<'a> {
                 return Ok(seq);
             }
 
-            let was_modified = cached.is_modified();
             let seq = assign_seq(cached);
             cached.last_seq = cached.last_seq.max(seq);
             cached.last_hlc = cached.last_hlc.max(record.hlc);
             this.last_hlc = this.last_hlc.max(record.hlc);
-            if is_staged {
-                if !was_modified {
-                    cached.defer_write();
-                }
-                let channel_id = cached.id;
-                let published = cached.published;
-                this.insert_staged(channel_id, &[Record { seq, ..*record }], published)?;
-                return Ok(seq);
-            }
 
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
             this.insert.execute(params![
@@ -391,7 +370,7 @@ impl Transaction for SqliteTransaction<'_> {
     /// The new sequence number is greater than `floor`, the last one in the server's memory.
     fn append(&mut self, channel: &str, floor: Seq, record: &Record<'_>) -> Result<Seq, Error> {
         let stores_publish_counts = self.writer.stores_publish_counts;
-        self.insert_message(channel, record, true, |cached| {
+        self.insert_message(channel, record, |cached| {
             cached.published += u64::from(stores_publish_counts);
             // A channel that becomes durable continues its sequence numbers.
             let last = if cached.durable_seq == Seq::ZERO {
@@ -438,7 +417,7 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
-        self.insert_message(channel, record, false, |_| record.seq)
+        self.insert_message(channel, record, |_| record.seq)
             .map(drop)
     }
 
@@ -490,8 +469,6 @@ impl Transaction for SqliteTransaction<'_> {
         })?;
         if is_non_durable {
             self.run(|this| this.merge_staged(MergeScope::Channel(name)))?;
-        } else {
-            self.run(|this| this.merge_durable())?;
         }
         self.run(|this| this.writer.channels.flush(this.connection))?;
         self.writer.channels.remove(name);
@@ -500,7 +477,6 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         self.run(|this| this.writer.space.apply(this.connection, Purpose::Deletion))?;
-        self.run(|this| this.merge_durable())?;
         self.run(|this| this.merge_staged(MergeScope::Channel(name)))?;
         let (last_seq, durable_seq) = self.run(|this| this.unlink_channel(name))?;
         let insert = "INSERT INTO channel (name, created_ms, last_seq, durable_seq)
@@ -614,7 +590,6 @@ impl Transaction for SqliteTransaction<'_> {
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         self.run(|this| {
             this.writer.channels.flush(this.connection)?;
-            this.plan_durable_staging()?;
             this.connection.prepare_cached("COMMIT")?.execute([])?;
             Ok(())
         })?;
@@ -632,7 +607,6 @@ impl Drop for SqliteTransaction<'_> {
         self.writer.channels.clear();
         self.writer.versions = None;
         self.writer.last_origin = None;
-        self.writer.durable_staging.invalidate();
         self.writer.last_staged_id = None;
         // Some errors make SQLite roll back automatically.
         if !self.connection.is_autocommit()

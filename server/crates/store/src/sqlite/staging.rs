@@ -1,15 +1,11 @@
-//! A staging table for commits that have few messages per channel, similar to the first level of an
-//! LSM tree.
+//! A staging table for flushes that have few write-behind messages per channel, similar to the first
+//! level of an LSM tree.
 //!
 //! Inserting a message into `message` writes an index page and the channel's row, and trimming it
 //! later writes more pages. That adds up to about 9 kB per message, unless many messages of one
 //! channel share those pages. `staged_message` has no index by channel, so a commit only appends.
 //! Its rows are merged into `message` in bulk. Until then, readers scan them, and the
-//! channel's counters exclude them. See [`durable`] for the rules that apply to durable messages.
-
-mod durable;
-
-pub(super) use durable::{CommitShape, DurableStaging};
+//! channel's counters exclude them. Durable messages are never staged.
 
 use super::SqliteTransaction;
 use super::transaction::MESSAGE_BYTES_SQL;
@@ -31,7 +27,7 @@ const MAX_BYTES: u64 = 1_024;
 const MAX_AGE_MS: i64 = 86_400_000;
 
 /// Stages a message. Its `id` must exceed all others, and be at least its `hlc`.
-pub(super) const INSERT: &str = "INSERT INTO staged_message (id, published, channel, hlc, server,
+const INSERT: &str = "INSERT INTO staged_message (id, published, channel, hlc, server,
         seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14)";
 
@@ -41,7 +37,6 @@ pub(super) enum MergeScope<'a> {
     All,
     /// The first [`SMALL_MERGE_ROWS`].
     Oldest,
-    Durable,
     Channel(&'a str),
 }
 
@@ -66,22 +61,9 @@ impl TrafficMeter {
     }
 }
 
-/// Returns the staged messages that must be merged before a cleanup, if any. The retention limits
-/// of durable channels are exact, so their messages are always merged.
-pub(super) fn due(
-    connection: &Connection,
-    expiry: Option<Expiry>,
-) -> Result<Option<MergeScope<'static>>> {
-    if needs_merge(connection, expiry)? {
-        return Ok(Some(MergeScope::All));
-    }
-    let mut select = connection.prepare_cached("SELECT 1 FROM staged_message WHERE server = 0")?;
-    Ok(select.exists([])?.then_some(MergeScope::Durable))
-}
-
 /// Returns `true` if any rows are staged. With an `expiry`, the oldest row must also have been
 /// staged for too long.
-fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
+pub(super) fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
     let mut select =
         connection.prepare_cached("SELECT at_ms FROM staged_message ORDER BY id LIMIT 1")?;
     let Some(at_ms) = select
@@ -196,7 +178,7 @@ impl SqliteTransaction<'_> {
         trim_now(self, channels)
     }
 
-    pub(super) fn insert_staged(
+    fn insert_staged(
         &mut self,
         channel_id: i64,
         records: &[Record<'_>],
@@ -214,6 +196,7 @@ impl SqliteTransaction<'_> {
         } else {
             0
         };
+        let mut insert = self.connection.prepare_cached(INSERT)?;
         for record in records {
             let Record {
                 hlc,
@@ -230,7 +213,7 @@ impl SqliteTransaction<'_> {
             let hlc = hlc.get() as i64;
             let seq = seq.get() as i64;
             id = hlc.max(id + 1);
-            self.insert_staged.execute(params![
+            insert.execute(params![
                 id,
                 published,
                 channel_id,
@@ -270,7 +253,6 @@ impl SqliteTransaction<'_> {
                 );
                 (oldest.as_str(), None)
             }
-            MergeScope::Durable => ("staged_message WHERE server = 0", None),
             MergeScope::Channel(name) => (
                 "staged_message WHERE channel = (SELECT id FROM channel WHERE name = ?1)",
                 Some(name),
@@ -281,17 +263,14 @@ impl SqliteTransaction<'_> {
             SET messages = messages + new.count,
                 bytes = bytes + new.size,
                 last_seq = max(last_seq, new.seq),
-                durable_seq = max(durable_seq, ifnull(new.durable, 0)),
                 published = max(published, new.total),
                 last_hlc = max(last_hlc, new.hlc),
-                write_behind_hlc = max(write_behind_hlc, ifnull(new.write_behind, 0)),
+                write_behind_hlc = max(write_behind_hlc, new.hlc),
                 oldest_ms = min(ifnull(oldest_ms, new.at_ms), new.at_ms)
             FROM (
                 SELECT channel, count(*) AS count, sum({MESSAGE_BYTES_SQL}) AS size,
                     max(seq) AS seq, max(published) AS total,
-                    max(hlc) AS hlc, min(at_ms) AS at_ms,
-                    max(hlc) FILTER (WHERE server <> 0) AS write_behind,
-                    max(seq) FILTER (WHERE server = 0) AS durable
+                    max(hlc) AS hlc, min(at_ms) AS at_ms
                 FROM {staged} GROUP BY channel
             ) AS new
             WHERE id = new.channel
@@ -315,7 +294,7 @@ impl SqliteTransaction<'_> {
         let enqueue = format!(
             "INSERT OR IGNORE INTO search_queue
             SELECT * FROM (SELECT hlc, server, channel FROM {staged})
-            WHERE server <> 0 AND hlc <= (SELECT write_behind_hlc FROM search_progress)"
+            WHERE hlc <= (SELECT write_behind_hlc FROM search_progress)"
         );
         for statement in [insert, enqueue, format!("DELETE FROM {staged}")] {
             self.connection
@@ -323,7 +302,6 @@ impl SqliteTransaction<'_> {
                 .execute(params_from_iter(channel))?;
         }
         self.staged_rows = None;
-        self.writer.durable_staging.invalidate();
         self.writer.channels.clear();
         Ok(names)
     }
