@@ -264,9 +264,9 @@ impl Sqlite {
             self.durability = durability;
         }
 
-        // Fewer checkpoints write less in total, but each takes longer.
-        let defer = durability == Durability::Relaxed && self.writer.traffic.is_low();
-        self.writer.space.defer_checkpoints(&self.connection, defer)
+        self.writer
+            .space
+            .pace_checkpoints(&self.connection, durability)
     }
 }
 

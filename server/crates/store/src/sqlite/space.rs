@@ -5,7 +5,7 @@
 //! filling the disk, so a *ballast* file holds space that is released when they have.
 
 use super::files::{Files, private_file_options};
-use crate::{DiskSpace, Urgency};
+use crate::{DiskSpace, Durability, Urgency};
 use hubbub_shared::clock;
 use rusqlite::{Connection, Result};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -16,9 +16,13 @@ use std::{fs, io};
 /// The size of the write-ahead log at which it is checkpointed, tuned with
 /// `cargo bench -p hubbub-store` to balance throughput and the latency of a checkpointing commit.
 const MAX_LOG_BYTES: u64 = 16_000 << 10;
-/// The checkpoint threshold while checkpoints are deferred. A checkpoint writes each page once,
-/// however often it has changed, and each merge of the staging table changes many of the same
-/// pages. A log of this size spans three or four merges.
+/// The checkpoint thresholds while most messages are *scattered*: small, and either staged or the
+/// first of their channel in a commit. The log then mostly repeats the same pages, which a checkpoint
+/// writes only once. So a larger log writes less in total, and stalls publishers less often.
+///
+/// The first applies to commits that wait for the disk, and takes about 30 ms to checkpoint. The
+/// second spans three or four merges of the staging table.
+const MAX_SCATTERED_LOG_BYTES: u64 = 4 * MAX_LOG_BYTES;
 const MAX_DEFERRED_LOG_BYTES: u64 = 8 * MAX_LOG_BYTES;
 /// The disk space reserved for the write-ahead log. On a small disk, a quarter of the disk is
 /// reserved instead.
@@ -61,7 +65,10 @@ pub(super) struct SpaceLimit {
     free: u64,
     total: u64,
     measured_at: Option<Instant>,
-    defers_checkpoints: bool,
+    /// The checkpoint threshold, unless disk space is short.
+    log_bytes: u64,
+    /// A saturating counter, which scattered messages increment and all others decrement.
+    scattered: u8,
     /// Whether the write-ahead log may lack the space to record the zeroing of freed pages.
     is_log_cramped: bool,
     /// Whether the connection currently zeroes freed pages.
@@ -80,7 +87,8 @@ impl SpaceLimit {
             free: 0,
             total: 0,
             measured_at: None,
-            defers_checkpoints: false,
+            log_bytes: MAX_LOG_BYTES,
+            scattered: 0,
             is_log_cramped: false,
             zeroes_pages: true,
         };
@@ -169,10 +177,29 @@ impl SpaceLimit {
         Ok(())
     }
 
-    /// Switches between [`MAX_DEFERRED_LOG_BYTES`] and [`MAX_LOG_BYTES`]. Neither applies while
-    /// disk space is short.
-    pub(super) fn defer_checkpoints(&mut self, connection: &Connection, defer: bool) -> Result<()> {
-        if std::mem::replace(&mut self.defers_checkpoints, defer) != defer {
+    /// Counts scattered messages. See [`MAX_SCATTERED_LOG_BYTES`].
+    pub(super) fn record_scattered(&mut self, messages: usize) {
+        let messages = messages.try_into().unwrap_or(u8::MAX);
+        self.scattered = self.scattered.saturating_add(messages);
+    }
+
+    /// Counts a message that is not scattered.
+    pub(super) fn record_bulk(&mut self) {
+        self.scattered = self.scattered.saturating_sub(1);
+    }
+
+    /// Sets the checkpoint threshold for the next transaction.
+    pub(super) fn pace_checkpoints(
+        &mut self,
+        connection: &Connection,
+        durability: Durability,
+    ) -> Result<()> {
+        let log_bytes = match durability {
+            _ if self.scattered <= u8::MAX / 2 => MAX_LOG_BYTES,
+            Durability::Sync => MAX_SCATTERED_LOG_BYTES,
+            Durability::Relaxed => MAX_DEFERRED_LOG_BYTES,
+        };
+        if std::mem::replace(&mut self.log_bytes, log_bytes) != log_bytes {
             self.set_checkpoint_threshold(connection)?;
         }
         Ok(())
@@ -189,12 +216,7 @@ impl SpaceLimit {
     }
 
     fn set_checkpoint_threshold(&self, connection: &Connection) -> Result<()> {
-        let log_bytes = if self.defers_checkpoints {
-            MAX_DEFERRED_LOG_BYTES
-        } else {
-            MAX_LOG_BYTES
-        };
-        let unlimited = log_bytes / self.page_bytes;
+        let unlimited = self.log_bytes / self.page_bytes;
         let log_pages = match self.pages {
             None => unlimited,
             // The log must be reused before it has consumed the ballast.

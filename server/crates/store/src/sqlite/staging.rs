@@ -21,7 +21,7 @@ const MAX_ROWS: i64 = 24_000;
 const SMALL_MERGE_ROWS: i64 = 512;
 /// A channel's new messages are staged only if they total at most this many bytes. Larger batches
 /// are not worth writing twice.
-const MAX_BYTES: u64 = 1_024;
+pub(super) const MAX_BYTES: u64 = 1_024;
 /// The maximum time that a row stays staged, in milliseconds. Rows can only expire after they are
 /// merged.
 const MAX_AGE_MS: i64 = 86_400_000;
@@ -38,27 +38,6 @@ pub(super) enum MergeScope<'a> {
     /// The first [`SMALL_MERGE_ROWS`].
     Oldest,
     Channel(&'a str),
-}
-
-/// Detects low traffic, at which most messages are staged write-behind messages. A saturating
-/// counter, which those messages increment and all others decrement.
-#[derive(Debug, Default)]
-pub(super) struct TrafficMeter(u8);
-
-impl TrafficMeter {
-    fn record_staged(&mut self, messages: usize) {
-        self.0 = self
-            .0
-            .saturating_add(messages.try_into().unwrap_or(u8::MAX));
-    }
-
-    pub(super) fn record_other(&mut self) {
-        self.0 = self.0.saturating_sub(1);
-    }
-
-    pub(super) fn is_low(&self) -> bool {
-        self.0 > u8::MAX / 2
-    }
 }
 
 /// Returns `true` if any rows are staged. With an `expiry`, the oldest row must also have been
@@ -132,7 +111,7 @@ impl SqliteTransaction<'_> {
         }
 
         self.run(|this| this.insert_staged(cached.id, records, published))?;
-        self.writer.traffic.record_staged(records.len());
+        self.writer.space.record_scattered(records.len());
         self.last_hlc = self.last_hlc.max(last.hlc);
         Ok(true)
     }

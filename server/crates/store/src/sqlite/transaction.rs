@@ -5,7 +5,7 @@ use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
-use super::staging::{MergeScope, TrafficMeter};
+use super::staging::{self, MergeScope};
 use crate::page::to_columns;
 use crate::repository::search::Watermarks;
 use crate::sql::SqlDialect;
@@ -24,7 +24,6 @@ pub(crate) struct WriterState {
     pub files: Files,
     pub channels: ChannelCache,
     pub(super) space: SpaceLimit,
-    pub(super) traffic: TrafficMeter,
     /// An upper bound on the ids in the staging table, or `None` if it must be read again.
     pub(super) last_staged_id: Option<i64>,
     /// The number that identifies this server in message ids.
@@ -71,7 +70,6 @@ impl WriterState {
             files,
             channels: ChannelCache::default(),
             space,
-            traffic: TrafficMeter::default(),
             last_staged_id: None,
             server,
             stores_publish_counts,
@@ -201,7 +199,6 @@ impl<'a> SqliteTransaction<'a> {
         record: &Record<'_>,
         assign_seq: impl FnOnce(&mut CachedChannel) -> Seq,
     ) -> Result<Seq, Error> {
-        self.writer.traffic.record_other();
         let is_late = self.is_behind_search_index(record)?;
         self.run(|this| {
             let origin = this.writer.origin_id(this.connection, record.origin)?;
@@ -220,6 +217,11 @@ impl<'a> SqliteTransaction<'a> {
                 return Ok(seq);
             }
 
+            if cached.is_modified() || record.bytes() > staging::MAX_BYTES {
+                this.writer.space.record_bulk();
+            } else {
+                this.writer.space.record_scattered(1);
+            }
             let seq = assign_seq(cached);
             cached.last_seq = cached.last_seq.max(seq);
             cached.last_hlc = cached.last_hlc.max(record.hlc);
