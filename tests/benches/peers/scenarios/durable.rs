@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 /// The number of channels, which are published to round-robin.
 pub(super) const CHANNELS: usize = 100;
 
-/// The duration of a durable run relative to other runs. It must be long enough to include periodic
-/// work, such as SQLite's checkpoints and the rewrites of Redis's log.
+/// The duration of a durable or latency run relative to other runs. It must be long enough to include
+/// periodic work, such as flushes, SQLite's checkpoints and the rewrites of Redis's log.
 pub(super) const DURATION_FACTOR: f64 = 6.0;
 
 /// The maximum number of messages per run, which limits disk use to about a gigabyte.

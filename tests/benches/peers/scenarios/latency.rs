@@ -4,6 +4,7 @@
 //! coordinated omission. The generator busy-polls to minimize its own contribution.
 
 use super::churn::Arrivals;
+use super::durable::DURATION_FACTOR;
 use super::quantile::quantile;
 use super::{
     Bench, PAYLOAD_LEN, Sample, TIMEOUT, channel_name, filler, publisher_name, subscriber_name,
@@ -19,8 +20,7 @@ impl Bench<'_> {
     pub(super) fn latency(mut self) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
         let first_seq = self.warm_up(protocol)?;
-        // Run longer than other scenarios, because tail percentiles need many samples.
-        let count = (self.seconds * 2.0 / MESSAGE_INTERVAL.as_secs_f64()) as u64;
+        let count = (self.seconds * DURATION_FACTOR / MESSAGE_INTERVAL.as_secs_f64()) as u64;
         let mut latencies_us = self.send_paced(count, first_seq, None)?;
         Ok([0.50, 0.99]
             .map(|fraction| Sample::of(quantile(&mut latencies_us, fraction)))
