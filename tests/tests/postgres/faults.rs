@@ -6,6 +6,7 @@ use crate::postgres::{
 use hubbub_tests::environment::postgres::{self, Postgres};
 use hubbub_tests::{Encoding, Program, hub};
 use rustix::process::Signal;
+use serde_json::json;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -167,6 +168,32 @@ fn slow_database_blocks_only_durable_channels() {
     assert_eq!(publish_with_retry(&mut bob, "slow"), 1);
     assert_eq!(eve.event().get("data"), "slow");
     eve.assert_no_events();
+}
+
+#[test]
+fn commits_do_not_wait_for_the_search_index() {
+    const BLOCKED: &str = "SELECT 1 FROM pg_stat_activity
+        WHERE wait_event_type = 'Lock' AND datname = current_database()";
+    let pg = postgres::shared();
+    let url = pg.create_database();
+    let hub = with_postgres(&url, hub::builder()).start();
+    let mut lock_holder = Program::start(pg.psql(&url));
+    let mut input = lock_holder.stdin();
+    writeln!(input, "BEGIN; LOCK hubbub.search_index; SELECT 1;").unwrap();
+    lock_holder.expect_line();
+
+    let mut bob = hub.client(Encoding::Json);
+    for n in 0..1_000 {
+        bob.send_json(json!({"op": "publish", "channel": "logs.bulk", "data": n}));
+    }
+    pg.wait_for(&url, BLOCKED);
+    hub.client(Encoding::Json)
+        .call_json(keyed_publish("quick"))
+        .ok();
+    assert_eq!(pg.sql(&url, BLOCKED), "1");
+
+    drop(input);
+    pg.wait_for(&url, "SELECT 1 FROM hubbub.search_index LIMIT 1");
 }
 
 /// Simulates the full disk by raising PostgreSQL's `disk_full` error.

@@ -4,10 +4,10 @@
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::history::{self, HistoryQuery};
-use hubbub_store::repository::{channels, retention, search, unread};
+use hubbub_store::repository::{channels, retention, search};
 use hubbub_store::{
-    BatchSize, Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record,
-    RetentionLimits, Sqlite, Transaction, check,
+    BatchSize, Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record, Sqlite,
+    Transaction, check,
 };
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -277,72 +277,67 @@ fn small_batches_merge_and_trim_a_backlog_in_steps() {
     );
 }
 
-const DURABLE_CHANNELS: u64 = 100;
-
-/// A database with [`DURABLE_CHANNELS`] durable channels, `d.0` and so on.
-fn with_durable_channels(dir: &std::path::Path, limits: RetentionLimits) -> Sqlite {
-    let mut database = Sqlite::open(dir).unwrap();
-    commit(&mut database, |transaction| {
-        for n in 0..DURABLE_CHANNELS {
-            channels::set_retention(transaction, &[(&format!("d.{n}"), limits)], i64::MAX).unwrap();
-        }
-    });
-    database
-}
-
-/// Appends the messages with these numbers to the durable channels in turn, and checks their
-/// positions and sequence numbers.
-fn append(transaction: &mut dyn Transaction, numbers: std::ops::Range<u64>) {
-    for n in numbers {
-        let previous = n.checked_sub(1).map_or(Hlc::ZERO, |n| record(n, 0).hlc);
-        assert_eq!(transaction.last_position().unwrap().hlc(), previous);
-        let record = Record {
-            server: Some(MessageId::DURABLE),
-            ..record(n, 0)
-        };
-        let seq = transaction.append(&format!("d.{}", n % DURABLE_CHANNELS), Seq::ZERO, &record);
-        assert_eq!(seq.unwrap().get(), n / DURABLE_CHANNELS + 1);
-    }
-}
-
 fn staged_count(database: &Sqlite) -> u64 {
     let mut reader = database.reader().unwrap();
     let row = reader.query_one("SELECT count(*) FROM staged_message", &[]);
     row.unwrap().get(0).unwrap()
 }
 
+/// Returns the `n`th durable message, with sequence number `seq`.
+fn durable(n: u64, seq: u64) -> Record<'static> {
+    Record {
+        server: Some(MessageId::DURABLE),
+        ..record(n, seq)
+    }
+}
+
 #[test]
 fn imported_message_does_not_renumber_a_channel() {
     let dir = tempfile::tempdir().unwrap();
-    let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
-    for first in [0, 100] {
-        commit(&mut database, |sql| append(sql, first..first + 100));
-    }
-    let durable = |n, seq| Record {
-        server: Some(MessageId::DURABLE),
-        ..record(n, seq)
-    };
+    let mut database = Sqlite::open(dir.path()).unwrap();
     commit(&mut database, |transaction| {
-        transaction.save("d.0", &durable(200, 5_000)).unwrap();
-        transaction.flush_channel("d.0").unwrap();
-        assert_eq!(
-            transaction
-                .append("d.0", Seq::ZERO, &durable(201, 0))
-                .unwrap()
-                .get(),
-            3
-        );
+        transaction.append("d", Seq::ZERO, &durable(0, 0)).unwrap();
+        transaction.save("d", &durable(1, 5_000)).unwrap();
+        transaction.flush_channel("d").unwrap();
+        let seq = transaction.append("d", Seq::ZERO, &durable(2, 0));
+        assert_eq!(seq.unwrap().get(), 2);
     });
 }
 
-/// Returns an I/O counter of this thread. `write_bytes` is the
-/// number of bytes that the kernel has to write to disk.
+/// Makes 200 commits of 100 durable messages, which go to `channels` in turn. Returns the size of
+/// the write-ahead log in MiB.
+fn log_size_after_commits(channels: u64, payload: &str) -> u64 {
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = Sqlite::open(dir.path()).unwrap();
+    for first in (0..20_000).step_by(100) {
+        let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
+        for n in first..first + 100 {
+            let record = Record {
+                payload: Payload::Text(payload),
+                ..durable(n, 0)
+            };
+            let channel = format!("d.{}", n % channels);
+            transaction.append(&channel, Seq::ZERO, &record).unwrap();
+        }
+        transaction.commit().unwrap();
+    }
+    dir.path().join("hubbub.db-wal").metadata().unwrap().len() >> 20
+}
+
+#[test]
+fn checkpoints_are_deferred_only_for_scattered_messages() {
+    assert!(log_size_after_commits(100, TEXT) > 32);
+    assert!(log_size_after_commits(1, &TEXT.repeat(10)) <= 16);
+    assert!(log_size_after_commits(100, &TEXT.repeat(11)) <= 16);
+}
+
+/// Returns the number of bytes that this thread has made the kernel write to disk.
 #[cfg(target_os = "linux")]
-fn io_counter(name: &str) -> u64 {
+fn written_bytes() -> u64 {
     let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
     let bytes = io
         .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        .find_map(|line| line.strip_prefix("write_bytes: "));
     bytes.unwrap().parse().unwrap()
 }
 
@@ -389,7 +384,7 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
     while search::index(&mut database, BatchSize::Large).unwrap() {}
     database.checkpoint().unwrap();
 
-    let before = io_counter("write_bytes");
+    let before = written_bytes();
     for flush in 0..FLUSHES {
         let first = PREFILL + 20 * flush;
         commit(&mut database, |transaction| {
@@ -417,7 +412,7 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
     }
     database.checkpoint().unwrap();
 
-    let bytes_per_message = (io_counter("write_bytes") - before) / (20 * FLUSHES);
+    let bytes_per_message = (written_bytes() - before) / (20 * FLUSHES);
     println!("{bytes_per_message} bytes per message");
     // The lower bound is the payload itself. It fails if the file system does not count writes.
     assert!(

@@ -1,4 +1,5 @@
-//! Runs database work ([`hubbub_store`]) on one writer thread and one reader thread.
+//! Runs database work ([`hubbub_store`]) on one writer thread and one reader thread. On PostgreSQL,
+//! a third updates the search index.
 //!
 //! The writer applies all queued [`WriteOp`]s in one transaction (a group commit) and reports their
 //! results only afterward. Between commits, it saves the buffered messages of non-durable channels.

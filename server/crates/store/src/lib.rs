@@ -1,8 +1,8 @@
 //! The database shared by all servers of a hub: an SQLite file (`hubbub.db`) or PostgreSQL.
 //!
 //! The API is blocking and independent of any async runtime. A server uses one [`Database`] on its
-//! writer thread, and any number of [`Reader`]s on other threads. Writes take borrowed data such as
-//! [`Record`] to avoid an allocation per message.
+//! writer thread. Other threads use [`Reader`]s, or a [`Database::concurrent_writer`]. Writes take
+//! borrowed data such as [`Record`] to avoid an allocation per message.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -320,7 +320,6 @@ pub(super) fn release_abandoned(
         WHERE is_durable AND NOT is_permanent AND messages = 0 AND monitored = 0
             AND last_hlc >> 13 < $1 AND created_ms < $1
             AND NOT EXISTS (SELECT 1 FROM alert WHERE alert.channel = channel.name)
-            AND id NOT IN (SELECT channel FROM staged_message)
         LIMIT $2 FOR UPDATE SKIP LOCKED";
     let rows = sql.query(select, &[&(now_ms - idle_ms), &limit])?;
     let ids: Vec<i64> = rows
@@ -382,7 +381,7 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
 }
 
 /// Returns the last sequence number that the database has assigned to a durable message of a
-/// channel, or 0. Excludes messages that are still in SQLite's staging table.
+/// channel, or 0.
 pub(crate) fn durable_seq(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
     let select = match sql.dialect() {
         SqlDialect::Sqlite => "SELECT durable_seq FROM channel WHERE name = $1",

@@ -16,9 +16,9 @@ use std::{fs, io};
 /// The size of the write-ahead log at which it is checkpointed, tuned with
 /// `cargo bench -p hubbub-store` to balance throughput and the latency of a checkpointing commit.
 const MAX_LOG_BYTES: u64 = 16_000 << 10;
-/// The checkpoint thresholds while most messages are *scattered*: small, and either staged or the
-/// first of their channel in a commit. The log then mostly repeats the same pages, which a checkpoint
-/// writes only once. So a larger log writes less in total, and stalls publishers less often.
+/// The checkpoint thresholds while most messages are *scattered*: small, and either staged, or
+/// durable and the first of their channel in a commit. The log then mostly repeats the same pages,
+/// which a checkpoint writes only once. So a larger log writes less, and stalls publishers less often.
 ///
 /// The first applies to commits that wait for the disk, and takes about 30 ms to checkpoint. The
 /// second spans three or four merges of the staging table.
@@ -228,12 +228,7 @@ impl SpaceLimit {
 
     /// Returns `true` if almost no space is left for messages.
     pub(super) fn is_reached(&self, connection: &Connection) -> Result<bool> {
-        Ok(!self.has_room(connection, MIN_FREE_BYTES)?)
-    }
-
-    /// Returns `true` if at least `bytes` are left for messages.
-    pub(super) fn has_room(&self, connection: &Connection, bytes: u64) -> Result<bool> {
-        Ok(self.pages.is_none() || self.available(connection)? >= bytes)
+        Ok(self.pages.is_some() && self.available(connection)? < MIN_FREE_BYTES)
     }
 
     /// Returns the state of the disk, if it is known.
