@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of such commits in a burst that does not count as busy.
 const QUIET_BURST: u32 = 10;
+/// The time after which a flush stops using small batches. Slow commits between them would otherwise
+/// keep the callers of [`super::Store::flush`] waiting until they time out.
+const MAX_SMALL_BATCH_TIME: Duration = Duration::from_millis(200);
 
 impl StoreShared {
     /// Returns how much the next transaction of background work may do.
@@ -35,11 +38,12 @@ impl StoreShared {
 }
 
 impl Writer {
-    /// Like [`StoreShared::batch_size`], but large while a reader waits for an overdue flush.
+    /// Like [`StoreShared::batch_size`], but large after [`MAX_SMALL_BATCH_TIME`].
     pub(super) fn batch_size(&self) -> BatchSize {
-        match self.flush_deadline {
-            Some(deadline) if deadline <= clock::now() => BatchSize::Large,
-            _ => self.shared.batch_size(),
+        if clock::since(self.background_started) > MAX_SMALL_BATCH_TIME {
+            BatchSize::Large
+        } else {
+            self.shared.batch_size()
         }
     }
 

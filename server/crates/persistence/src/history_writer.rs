@@ -95,8 +95,8 @@ pub(super) struct Writer {
     /// Operations that determine the outcome of unconfirmed (in-doubt) commits. They are prepended
     /// to every transaction until a transaction commits.
     pub in_doubt: Vec<Box<dyn WriteOp>>,
-    /// While a reader waits for a flush, the time after which the flush uses large batches.
-    pub flush_deadline: Option<Instant>,
+    /// When the current tick or round of requested flushes began.
+    pub background_started: Instant,
     /// The total time spent in [`Writer::yield_to_commits`].
     pub yielded: Duration,
     /// The kind of the current database failure, or `None` if the database is healthy.
@@ -143,7 +143,7 @@ impl Writer {
             callbacks,
             marker,
             in_doubt: Vec::new(),
-            flush_deadline: None,
+            background_started: clock::now(),
             yielded: Duration::ZERO,
             last_error: None,
             next_flush: clock::now(),
@@ -163,6 +163,7 @@ impl Writer {
 
     /// Performs any cleanup, flush, sync and indexing that is due, and returns when to run again.
     pub(super) fn tick(&mut self) -> NextTick {
+        self.background_started = clock::now();
         // Clean up first, because on a full disk flushing fails until space is freed.
         self.cleanup();
         self.yield_to_commits();

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The time after which a round begins no further batch, not counting the commits that it yields to.
-/// Once it has taken this long with them, it uses large batches, so that its callers do not time out.
 const MAX_ROUND: Duration = Duration::from_millis(200);
 /// The pause after a round, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 3;
@@ -71,10 +70,8 @@ impl Store {
 /// `requests`.
 pub(super) fn serve(writer: &mut Writer, requests: &mut Vec<FlushRequest>) -> Instant {
     let started = writer.background_time();
-    writer.flush_deadline = Some(clock::now() + MAX_ROUND);
-    let result = run_round(writer, requests, started + MAX_ROUND);
-    writer.flush_deadline = None;
-    let pause = match result {
+    writer.background_started = clock::now();
+    let pause = match run_round(writer, requests, started + MAX_ROUND) {
         Ok(()) => ((writer.background_time() - started) * PAUSE_FACTOR).min(RETRY_DELAY),
         Err(_) => {
             respond(requests, false, |_| true);

@@ -5,7 +5,7 @@
 use super::*;
 use crate::{StoreShared, WriteOp};
 use hubbub_hub::{DeliveryScope, Hub, Item, Now, Publisher, TurnContext};
-use hubbub_shared::clock;
+use hubbub_shared::clock::{self, Reading};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -75,6 +75,7 @@ fn concurrent_requests_share_one_transaction() {
 struct Observer {
     shared: Arc<StoreShared>,
     counts: Arc<Mutex<Vec<u64>>>,
+    commit_time: Duration,
 }
 
 impl WriteOp for Observer {
@@ -85,6 +86,10 @@ impl WriteOp for Observer {
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
         let row = transaction.query_one("SELECT count(*) FROM history", &[])?;
         self.counts.lock().push(row.get(0)?);
+        clock::set(Reading {
+            monotonic: clock::now() + self.commit_time,
+            wall: clock::wall(),
+        });
         let mut queue = self.shared.queue.lock();
         queue.bytes += self.bytes();
         queue.ops.push(Box::new(self.clone()));
@@ -94,9 +99,17 @@ impl WriteOp for Observer {
     fn finish(self: Box<Self>, _: Result<(), ProtocolError>, _: &Hub, _: &mut TurnContext) {}
 }
 
-/// Flushes 2,000 messages after a burst of `commits`, while a publisher always has an operation
-/// queued. Returns the most messages that were saved between two of its commits.
-fn largest_flush_step(commits: usize, flush_deadline: Option<Instant>) -> u64 {
+/// Flushes 2,000 messages after 60 commits, while a publisher always has an operation queued. Only
+/// commits take time. Returns the most messages that were saved between two of them.
+fn largest_flush_step(commit_time: Duration) -> u64 {
+    let now = Reading {
+        monotonic: clock::now(),
+        wall: clock::wall(),
+    };
+    clock::scope(now, || flush_between_commits(commit_time))
+}
+
+fn flush_between_commits(commit_time: Duration) -> u64 {
     let limits = Limits::default();
     let hub = Hub::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
     let hub = Arc::new(hub);
@@ -114,17 +127,16 @@ fn largest_flush_step(commits: usize, flush_deadline: Option<Instant>) -> u64 {
     let observer = Observer {
         shared: Arc::default(),
         counts: Arc::default(),
+        commit_time,
     };
     let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
     let callbacks = async_channel::unbounded().0;
     let mut writer = Writer::new(database, &hub, observer.shared.clone(), None, callbacks);
     writer.commit(vec![Box::new(observer.clone())]);
-    for _ in 1..commits {
+    for _ in 1..60 {
         writer.yield_to_commits();
     }
-    writer.flush_deadline = flush_deadline;
-    let deadline = clock::now() + Duration::from_secs(600);
-    assert!(writer.flush_until(deadline).unwrap());
+    writer.tick();
 
     let counts = observer.counts.lock();
     assert_eq!(counts.last(), Some(&2_000));
@@ -134,15 +146,17 @@ fn largest_flush_step(commits: usize, flush_deadline: Option<Instant>) -> u64 {
 
 #[test]
 fn flush_yields_to_frequent_commits_after_each_small_batch() {
-    assert_eq!(largest_flush_step(20, None), 200);
+    assert_eq!(largest_flush_step(Duration::from_millis(1)), 200);
 }
 
 #[test]
 fn flush_uses_large_batches_between_occasional_commits() {
-    assert_eq!(largest_flush_step(1, None), 2_000);
+    let step = largest_flush_step(Duration::from_millis(100));
+    assert!(step >= 1_500, "{step}");
 }
 
 #[test]
-fn overdue_flush_uses_large_batches() {
-    assert_eq!(largest_flush_step(20, Some(clock::now())), 2_000);
+fn flush_switches_to_large_batches_if_commits_are_slow() {
+    let step = largest_flush_step(Duration::from_millis(30));
+    assert!((201..1_500).contains(&step), "{step}");
 }
