@@ -9,7 +9,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::{BatchSize, Durability, Error, ErrorKind, Replication, Urgency, WriteIntent};
 use std::time::{Duration, Instant};
 
-/// Background work uses small batches while publishers wait for commits more often than this.
+/// Background work uses small batches while synchronous commits are more frequent than this.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of such commits in a burst that does not count as busy.
 const QUIET_BURST: u32 = 10;
@@ -28,7 +28,7 @@ impl StoreShared {
         }
     }
 
-    /// Counts a commit that a publisher has waited for.
+    /// Counts a synchronous commit.
     fn record_commit(&self) {
         let now = clock::now();
         let mut paced_until = self.commits_paced_until.lock();
@@ -138,7 +138,7 @@ impl Writer {
         }
 
         let bytes = ops.iter().map(|op| op.bytes()).sum();
-        if bytes > 0 && !is_relaxed {
+        if !ops.is_empty() && !is_relaxed {
             shared.record_commit();
         }
         if commit_result.is_ok() && !intents.is_empty() {

@@ -195,8 +195,8 @@ struct StoreShared {
     replication: Mutex<Option<Replication>>,
     /// Whether the last transaction failed.
     is_failing: AtomicBool,
-    /// Measures the rate of the commits that publishers wait for. This is the theoretical arrival
-    /// time of the generic cell rate algorithm (GCRA).
+    /// Measures the rate of synchronous commits. This is the theoretical arrival time of
+    /// the generic cell rate algorithm (GCRA).
     commits_paced_until: Mutex<Option<Instant>>,
     commit_hook: OnceLock<Arc<dyn CommitHook>>,
 }
