@@ -217,7 +217,7 @@ impl Writer {
             Err(_) => now + RETRY_DELAY,
             Ok(false) => {
                 // A crash loses unsaved messages, but not unindexed ones.
-                self.defer_indexing(now + INDEX_DEFERRAL);
+                self.shared.defer_indexing(now + INDEX_DEFERRAL);
                 next_check
             }
             Ok(true) => {
@@ -249,12 +249,6 @@ impl Writer {
             if result.is_err() {
                 self.record_result(&result);
             }
-        }
-    }
-
-    fn defer_indexing(&mut self, until: Instant) {
-        if let Some(indexer) = &mut self.indexer {
-            indexer.next_run = indexer.next_run.max(until);
         }
     }
 
@@ -300,7 +294,7 @@ impl Writer {
         self.next_cleanup = match has_more {
             Ok(true) => {
                 // The indexer starts with the oldest messages, which may be about to be deleted.
-                self.defer_indexing(now + INDEX_INTERVAL);
+                self.shared.defer_indexing(now + INDEX_INTERVAL);
                 now + pause
             }
             Ok(false) => now + CLEANUP_INTERVAL,

@@ -1,7 +1,8 @@
 //! Schedules the updates of the search index.
 //!
-//! On PostgreSQL, the indexer has a thread and a connection of its own, so commits do not wait for
-//! it. SQLite allows only one write transaction at a time, so it runs on the writer thread there.
+//! On PostgreSQL, the indexer has a thread and a connection of its own, so the writer waits for it
+//! only to change or delete a message of its current batch. SQLite allows only one write transaction
+//! at a time, so it runs on the writer thread there.
 
 use super::StoreShared;
 use super::pacer::Pacer;
@@ -26,11 +27,20 @@ const PAUSE_FACTORS: [(f64, f64); 4] = [
     (f64::INFINITY, 49.0),
 ];
 
+impl StoreShared {
+    pub(super) fn defer_indexing(&self, until: Instant) {
+        let mut deferred_until = self.indexing_deferred_until.lock();
+        *deferred_until = deferred_until.max(Some(until));
+    }
+}
+
 /// Adds stored messages to the search index, a batch at a time.
 pub(super) struct Indexer {
     /// When to index the next batch.
     pub next_run: Instant,
     pacer: Pacer,
+    /// Whether the last attempt has failed.
+    is_failing: bool,
 }
 
 impl Indexer {
@@ -38,21 +48,21 @@ impl Indexer {
         Indexer {
             next_run: clock::now(),
             pacer: Pacer::new(&PAUSE_FACTORS),
+            is_failing: false,
         }
     }
 
     /// Indexes a batch if that is due.
     pub(super) fn tick(&mut self, database: &mut dyn Database, shared: &StoreShared, hub: &Hub) {
         let started = clock::now();
+        if let Some(until) = *shared.indexing_deferred_until.lock() {
+            self.next_run = self.next_run.max(until);
+        }
         if self.next_run > started {
             return;
         }
 
-        // Searches also find messages that are not indexed, so a failure only makes them slower.
-        let has_more = !shared.is_failing.load(Ordering::Relaxed)
-            && search::index(database, shared.batch_size())
-                .inspect_err(|error| log::debug!("cannot update the search index: {error}"))
-                .unwrap_or(false);
+        let has_more = !shared.is_failing.load(Ordering::Relaxed) && self.index(database, shared);
         let pause = self.pacer.pause(started, hub);
         self.next_run = clock::now()
             + if has_more {
@@ -60,6 +70,19 @@ impl Indexer {
             } else {
                 pause.max(INDEX_INTERVAL)
             };
+    }
+
+    /// Indexes a batch. Returns `true` if there may be another.
+    fn index(&mut self, database: &mut dyn Database, shared: &StoreShared) -> bool {
+        let result = search::index(database, shared.batch_size());
+        let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+        if let Err(error) = &result
+            && !was_failing
+        {
+            // Searches also find messages that are not indexed.
+            log::warn!("cannot update the search index, so searches may be slower: {error}");
+        }
+        result.unwrap_or(false)
     }
 
     /// Indexes on the current thread until the store closes.

@@ -198,6 +198,8 @@ struct StoreShared {
     /// Measures the rate of synchronous commits. This is the theoretical arrival time of
     /// the generic cell rate algorithm (GCRA).
     commits_paced_until: Mutex<Option<Instant>>,
+    /// The time before which the search index is not updated.
+    indexing_deferred_until: Mutex<Option<Instant>>,
     commit_hook: OnceLock<Arc<dyn CommitHook>>,
 }
 
