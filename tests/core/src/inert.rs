@@ -6,7 +6,7 @@ use hubbub_runtime::rt;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    Budget, ChannelRow, Database, Durability, Error, Expiry, Reader, Row, Sql, ToParam,
+    BatchSize, Budget, ChannelRow, Database, Durability, Error, Expiry, Reader, Row, Sql, ToParam,
     Transaction, Watch, WriteIntent,
 };
 use std::sync::Arc;
@@ -67,6 +67,10 @@ impl Database for Inert {
 
     fn sync(&mut self) -> Result<(), Error> {
         unreachable!()
+    }
+
+    fn cleanup_batch(&self, _: BatchSize) -> usize {
+        0
     }
 
     fn clean(&mut self, _: Expiry, _: Option<Budget>, _: usize) -> Result<bool, Error> {

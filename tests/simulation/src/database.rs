@@ -159,6 +159,10 @@ impl Database for Faulty<dyn Database> {
         ))
     }
 
+    fn cleanup_batch(&self, size: BatchSize) -> usize {
+        self.inner.cleanup_batch(size)
+    }
+
     fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool> {
         let mut injector = self.injector.lock();
         injector.before_statement()?;

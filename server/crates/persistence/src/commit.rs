@@ -137,12 +137,15 @@ impl Writer {
             }
         }
 
-        let bytes = ops.iter().map(|op| op.bytes()).sum();
         if !ops.is_empty() && !is_relaxed {
             shared.record_commit();
         }
         if commit_result.is_ok() && !intents.is_empty() {
-            self.record_growth(bytes);
+            let mut messages = 0;
+            for op in &ops {
+                op.for_each_batch(&mut |batch| messages += batch.items.len());
+            }
+            self.record_growth(messages, ops.iter().map(|op| op.bytes()).sum());
         }
         if commit_result.is_ok() && ops.iter().any(|op| op.writes_acl()) {
             // SQLite silently ignores a lost or corrupt write-ahead log. Checkpoint now, so that

@@ -51,12 +51,9 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks for expired messages.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of messages that a large and a small cleanup pass delete.
-const LARGE_CLEANUP: usize = 2_000;
-const SMALL_CLEANUP: usize = 400;
-/// The same for a pass that has to keep up with publishers. See [`Writer::cleanup_limit`].
-const MAX_CLEANUP: usize = 8_000;
-/// Like [`PAUSE_FACTORS`], for the pause between two such passes. Cleanup has to keep up with the
+/// The most messages that a cleanup pass deletes beyond its batch, to keep up with publishers.
+const MAX_CLEANUP_ARREARS: usize = 8_000;
+/// Like [`PAUSE_FACTORS`], for the pause between two cleanup passes. Cleanup has to keep up with the
 /// write volume, so it may use half of the thread's time even on a busy server.
 const CLEANUP_PAUSE_FACTORS: [(f64, f64); 2] = [(1_000.0, 0.0), (f64::INFINITY, 1.0)];
 /// The pause between sweeps (scans of all channel sizes), as a multiple of a sweep's duration.
@@ -120,7 +117,9 @@ pub(super) struct Writer {
     /// When to delete expired messages next.
     pub(super) next_cleanup: Instant,
     cleanup_pacer: Pacer,
-    /// The bytes written since the last cleanup pass, or `None` if that pass has left no work.
+    /// The work of deleting what has been stored since the last cleanup pass, in short messages.
+    /// `None` if that pass has left no work. Otherwise the next makes up for it, or publishers could
+    /// outrun the cleanup.
     cleanup_arrears: Option<usize>,
     /// When to sync, or `None` if all flushed data is synced.
     next_sync: Option<Instant>,
@@ -252,11 +251,12 @@ impl Writer {
         }
     }
 
-    /// Records that the history may have grown by `bytes`, which brings the next sweep forward.
-    pub(super) fn record_growth(&mut self, bytes: usize) {
+    /// Records that the history may have grown by `messages` of `bytes` in total, which brings the
+    /// next sweep forward.
+    pub(super) fn record_growth(&mut self, messages: usize, bytes: usize) {
         *self.unswept_bytes.get_or_insert(0) += bytes;
         if let Some(arrears) = &mut self.cleanup_arrears {
-            *arrears += bytes;
+            *arrears += messages + bytes / retention::PAGE_BYTES as usize;
         }
     }
 
@@ -281,7 +281,8 @@ impl Writer {
             bytes: limits.history_disk_bytes as u64,
             channels: limits.max_channels,
         });
-        let limit = self.cleanup_limit();
+        let arrears = self.cleanup_arrears.unwrap_or(0).min(MAX_CLEANUP_ARREARS);
+        let limit = self.database.cleanup_batch(self.batch_size()) + arrears;
         let has_more = self.database.clean(expiry(&self.hub), sweep, limit);
         self.cleanup_arrears = matches!(has_more, Ok(true)).then_some(0);
         let now = clock::now();
@@ -309,20 +310,6 @@ impl Writer {
         if self.last_error == Some(ErrorKind::Full) {
             self.record_result(&Ok(()));
         }
-    }
-
-    /// Returns how many messages the next cleanup pass may delete. An unfinished cleanup also makes up
-    /// for what has been published since its last pass, or publishers could outrun it.
-    fn cleanup_limit(&self) -> usize {
-        let batch = match self.batch_size() {
-            BatchSize::Small => SMALL_CLEANUP,
-            BatchSize::Large => LARGE_CLEANUP,
-        };
-        let Some(bytes) = self.cleanup_arrears else {
-            return batch;
-        };
-        let published = self.cleanup_pacer.published_since(&self.hub);
-        (batch + published as usize + bytes / retention::PAGE_BYTES as usize).min(MAX_CLEANUP)
     }
 
     /// Flushes everything at shutdown. On error, the remaining changes are lost.
@@ -441,7 +428,8 @@ impl Writer {
         let disk_bytes = |records: &RecordBuffer| {
             records.memory() + records.len() * retention::MESSAGE_OVERHEAD_BYTES
         };
-        self.record_growth(saved.map(disk_bytes).sum());
+        let messages = saved.clone().map(RecordBuffer::len).sum();
+        self.record_growth(messages, saved.map(disk_bytes).sum());
         Ok(())
     }
 

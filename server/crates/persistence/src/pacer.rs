@@ -55,12 +55,6 @@ impl Pacer {
             .min(self.last_sample.0 + LOAD_CHECK_INTERVAL)
     }
 
-    /// Returns the number of messages published since the pause began or was last checked.
-    pub(super) fn published_since(&self, hub: &Hub) -> u64 {
-        let (_, previous) = self.last_sample;
-        hub.counters.messages_in.get().saturating_sub(previous)
-    }
-
     fn sample(&mut self, now: Instant, hub: &Hub) {
         let published = hub.counters.messages_in.get();
         let (previous_time, previous_published) =

@@ -114,6 +114,8 @@ pub trait Database: Send {
         budget: Option<Budget>,
         limit: usize,
     ) -> Result<bool, Error>;
+    /// Returns the `limit` of [`Database::clean`] for a batch of this size.
+    fn cleanup_batch(&self, size: BatchSize) -> usize;
     /// Returns `true` if, as of the last transaction, the disk had almost no space left for
     /// messages. Returns `false` if the backend cannot detect that.
     fn is_nearly_full(&self) -> bool {

@@ -23,7 +23,8 @@ pub use url::PostgresUrl;
 
 use crate::repository::retention::Cleaner;
 use crate::{
-    Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch, WriteIntent,
+    BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch,
+    WriteIntent,
 };
 use connection::PgConnection;
 use hubbub_shared::message::id::Hlc;
@@ -31,10 +32,6 @@ use reader::PostgresReader;
 use std::collections::HashMap;
 use transaction::PostgresTransaction;
 use watch::PostgresWatch;
-
-/// How many times more rows a cleanup batch deletes here than in SQLite. Deletes are cheaper in
-/// PostgreSQL, which only marks rows as dead.
-const CLEAN_BATCH_FACTOR: usize = 10;
 
 /// A server's write connection to a PostgreSQL database.
 pub struct Postgres {
@@ -265,8 +262,7 @@ impl Database for Postgres {
             let has_lock: bool = connection
                 .fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?
                 .get(0);
-            Ok(has_lock
-                && cleaner.clean(connection, expiry, limit.saturating_mul(CLEAN_BATCH_FACTOR))?)
+            Ok(has_lock && cleaner.clean(connection, expiry, limit)?)
         };
 
         let clean_result: Result<bool, Error> = clean();
@@ -278,6 +274,14 @@ impl Database for Postgres {
         let has_more = clean_result.and_then(|has_more| end_result.map(|()| has_more))?;
         self.cleaner = cleaner;
         Ok(has_more)
+    }
+
+    fn cleanup_batch(&self, size: BatchSize) -> usize {
+        // Deletes are cheaper than in SQLite, because they only mark rows as dead.
+        match size {
+            BatchSize::Small => 1_000,
+            BatchSize::Large => 20_000,
+        }
     }
 
     fn finish(&mut self) -> Result<(), Error> {

@@ -10,8 +10,8 @@ use super::{SqliteReader, SqliteTransaction, staging};
 use crate::migrations::{LATEST_VERSION, MIGRATIONS, check_version};
 use crate::repository::retention::Cleaner;
 use crate::{
-    Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Urgency, Watch,
-    WriteIntent,
+    BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction,
+    Urgency, Watch, WriteIntent,
 };
 use hubbub_shared::message::id::Hlc;
 use rusqlite::config::DbConfig;
@@ -367,6 +367,13 @@ impl Database for Sqlite {
             .connection
             .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()));
         result.map_err(|error| self.writer.files.convert_error(error))
+    }
+
+    fn cleanup_batch(&self, size: BatchSize) -> usize {
+        match size {
+            BatchSize::Small => 400,
+            BatchSize::Large => 2_000,
+        }
     }
 
     fn clean(
