@@ -239,7 +239,21 @@ fn staged_messages_are_trimmed() {
 }
 
 #[test]
-fn small_batches_merge_and_trim_a_backlog_in_steps() {
+fn small_batch_trims_a_tenth_of_the_slack() {
+    for (size, expected) in [(BatchSize::Small, 26), (BatchSize::Large, 251)] {
+        let mut database = Sqlite::in_memory(1 << 24).unwrap();
+        commit(&mut database, |transaction| {
+            for n in 1..=1_251 {
+                transaction.save("a", &record(n, n)).unwrap();
+            }
+            let trimmed = retention::trim(transaction, "a", (1_000, 4 << 20), size);
+            assert_eq!(trimmed.unwrap(), expected);
+        });
+    }
+}
+
+#[test]
+fn small_batches_merge_a_backlog_in_steps() {
     const LIMIT: u64 = 200;
     let dir = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();

@@ -44,6 +44,8 @@ const PAUSE_FACTORS: [(f64, f64); 3] = [(1_000.0, 0.25), (50_000.0, 19.0), (f64:
 /// The number of messages in a large and in a small batch. Writing them takes about 10 and 1 ms.
 const LARGE_FLUSH: usize = 2_000;
 const SMALL_FLUSH: usize = 200;
+/// Once a small batch has trimmed this many messages, other channels wait for their next flush.
+const SMALL_TRIM: usize = 2 * SMALL_FLUSH;
 /// Delay before retrying after an error.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum time between flushing data and syncing it to disk, after which it survives a power
@@ -456,6 +458,7 @@ impl Writer {
             let is_at_channel_limit = channels.iter().any(is_evicted)
                 && retention::exceeds_channel_limit(transaction, hub.limits.max_channels)?;
             let mut losses = Vec::new();
+            let mut trimmed = 0;
             for ((channel, unsaved), new) in channels.iter().zip(records) {
                 let name = &*channel.name;
                 if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
@@ -464,7 +467,12 @@ impl Writer {
                     continue;
                 }
                 if !unsaved.is_removed || channel.is_durable() {
-                    write_channel(transaction, channel, unsaved, new, may_stage, size, &hub)?;
+                    let is_staged =
+                        write_channel(transaction, channel, unsaved, new, may_stage, size, &hub)?;
+                    let may_trim = size == BatchSize::Large || trimmed < SMALL_TRIM;
+                    if may_trim && !is_staged && !channel.is_durable() {
+                        trimmed += retention::trim(transaction, name, history_limits(&hub), size)?;
+                    }
                     continue;
                 }
 
@@ -611,7 +619,13 @@ fn record_count(unsaved: &UnsavedState) -> usize {
     unsaved.records.as_deref().map_or(0, RecordBuffer::len)
 }
 
-/// Writes a channel's new messages and counters.
+/// Returns the limits of a non-durable channel's history, in messages and bytes.
+fn history_limits(hub: &Hub) -> (u64, u64) {
+    let limits = hub.channels.history.limits;
+    (limits.messages as u64, limits.bytes as u64)
+}
+
+/// Writes a channel's new messages and counters. Returns `true` if they were staged.
 fn write_channel(
     transaction: &mut dyn Transaction,
     channel: &Channel,
@@ -620,14 +634,13 @@ fn write_channel(
     may_stage: bool,
     size: BatchSize,
     hub: &Hub,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let name = &*channel.name;
-    let cache_limits = hub.channels.history.limits;
     let records: Vec<_> = new
         .iter()
         .map(|(seq, record)| to_stored_record(*seq, &hub.origin, record))
         .collect();
-    let limits = (cache_limits.messages as u64, cache_limits.bytes as u64);
+    let limits = history_limits(hub);
     let includes_latest = records
         .last()
         .is_some_and(|last| last.seq == unsaved.last_seq);
@@ -639,7 +652,7 @@ fn write_channel(
         && !channel.is_durable()
         && transaction.stage(name, &records, unsaved.message_count, limits, size)?
     {
-        return Ok(());
+        return Ok(true);
     }
 
     transaction.update_counters(
@@ -654,10 +667,7 @@ fn write_channel(
     if let Some(hlc) = unsaved.dropped_until {
         history::record_eviction(transaction, name, hlc)?;
     }
-    if channel.is_durable() {
-        return Ok(());
-    }
-    retention::trim(transaction, name, limits, size)
+    Ok(false)
 }
 
 /// Converts an in-memory record to its stored form.

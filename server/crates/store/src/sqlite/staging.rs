@@ -154,7 +154,7 @@ impl SqliteTransaction<'_> {
             );
             channels.push((row.get(0)?, limits));
         }
-        trim_now(self, channels)
+        trim_now(self, channels).map(drop)
     }
 
     fn insert_staged(

@@ -79,7 +79,7 @@ pub(super) struct Deleter<'a> {
     channels: BTreeMap<i64, LockedRow>,
     /// The remaining work budget. Each message costs 1, plus 1 for every [`PAGE_BYTES`] of its
     /// size.
-    remaining: usize,
+    pub(super) remaining: usize,
     /// The HLC values of the messages deleted so far.
     deleted: Vec<i64>,
 }

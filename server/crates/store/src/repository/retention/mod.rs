@@ -120,16 +120,16 @@ fn excess_channels(sql: &mut dyn Sql, max: usize) -> Result<usize, Error> {
 /// Deletes the oldest messages of a non-durable channel that exceeds `limits` (messages and bytes).
 ///
 /// Does nothing until a limit is exceeded by 25%, because deleting in batches modifies half as many
-/// pages as deleting one message at a time. A large batch deletes the whole excess, and a small one
-/// a tenth of it.
+/// pages as deleting one message at a time. A large batch trims down to the limits, and a small one
+/// to 122.5% of them. Returns the work done: one unit per message, and one per [`PAGE_BYTES`].
 pub fn trim(
     sql: &mut dyn Transaction,
     name: &str,
     limits: (u64, u64),
     size: BatchSize,
-) -> Result<(), Error> {
+) -> Result<usize, Error> {
     if !needs_trim(sql.channel_state(name)?, limits) {
-        return Ok(());
+        return Ok(0);
     }
     let target = |limit: u64| match size {
         BatchSize::Small => limit + limit / 4 - limit / 40,
@@ -152,7 +152,7 @@ pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -
 pub(crate) fn trim_now<'a>(
     sql: &mut dyn Sql,
     channels: impl IntoIterator<Item = (&'a str, (u64, u64))>,
-) -> Result<(), Error> {
+) -> Result<usize, Error> {
     let select = select_channel!("name = $1 AND NOT is_durable AND (messages > $2 OR bytes > $3)");
     let mut rows = Vec::new();
     let mut targets = Vec::new();
@@ -163,12 +163,14 @@ pub(crate) fn trim_now<'a>(
         }
     }
 
-    let mut deleter = Deleter::new(sql, &rows, MAX_TRIMMED * rows.len())?;
+    let budget = MAX_TRIMMED * rows.len();
+    let mut deleter = Deleter::new(sql, &rows, budget)?;
     for (id, messages, bytes) in targets {
         deleter.shrink(id, MESSAGES, messages as i64)?;
         deleter.shrink(id, BYTES, bytes as i64)?;
     }
-    deleter.finish()
+    let work = budget - deleter.remaining;
+    deleter.finish().map(|()| work)
 }
 
 /// The limit that an oversized channel is shrunk for.
