@@ -44,8 +44,9 @@ const PAUSE_FACTORS: [(f64, f64); 3] = [(1_000.0, 0.25), (50_000.0, 19.0), (f64:
 /// The number of messages in a large and in a small batch. Writing them takes about 10 and 1 ms.
 const LARGE_FLUSH: usize = 2_000;
 const SMALL_FLUSH: usize = 200;
-/// Once a small batch has trimmed this many messages, other channels wait for their next flush.
-const SMALL_TRIM: usize = 2 * SMALL_FLUSH;
+/// How much more a small batch may trim than it writes, in units of [`deletion_cost`]. The remaining
+/// channels wait for their next flush.
+const SMALL_TRIM: usize = SMALL_FLUSH;
 /// Delay before retrying after an error.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum time between flushing data and syncing it to disk, after which it survives a power
@@ -258,7 +259,7 @@ impl Writer {
     pub(super) fn record_growth(&mut self, messages: usize, bytes: usize) {
         *self.unswept_bytes.get_or_insert(0) += bytes;
         if let Some(arrears) = &mut self.cleanup_arrears {
-            *arrears += messages + bytes / retention::PAGE_BYTES as usize;
+            *arrears += deletion_cost(messages, bytes);
         }
     }
 
@@ -450,6 +451,12 @@ impl Writer {
             keys: Vec::new(),
         };
         let intents: Vec<WriteIntent> = channels.iter().map(name).map(to_intent).collect();
+        let new = records.iter().flatten();
+        let bytes = new.map(|(seq, record)| to_stored_record(*seq, "", record).bytes() as usize);
+        let max_trimmed = match size {
+            BatchSize::Small => SMALL_TRIM + bytes.map(|len| deletion_cost(1, len)).sum::<usize>(),
+            BatchSize::Large => usize::MAX,
+        };
         let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
             unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
         };
@@ -469,8 +476,7 @@ impl Writer {
                 if !unsaved.is_removed || channel.is_durable() {
                     let is_staged =
                         write_channel(transaction, channel, unsaved, new, may_stage, size, &hub)?;
-                    let may_trim = size == BatchSize::Large || trimmed < SMALL_TRIM;
-                    if may_trim && !is_staged && !channel.is_durable() {
+                    if trimmed < max_trimmed && !is_staged && !channel.is_durable() {
                         trimmed += retention::trim(transaction, name, history_limits(&hub), size)?;
                     }
                     continue;
@@ -605,6 +611,11 @@ pub(super) fn expiry(hub: &Hub) -> Expiry {
         now_ms: now.unix_ms,
         max_age_ms: hub.limits.history_age_s as i64 * 1000,
     }
+}
+
+/// Returns the work of deleting `messages` of `bytes` in total, in the units of [`retention::trim`].
+fn deletion_cost(messages: usize, bytes: usize) -> usize {
+    messages + bytes / retention::PAGE_BYTES as usize
 }
 
 /// Returns the number of messages in one transaction of a flush.

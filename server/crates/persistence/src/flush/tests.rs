@@ -80,7 +80,7 @@ struct Observer {
 
 impl WriteOp for Observer {
     fn bytes(&self) -> usize {
-        1
+        0
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
@@ -90,9 +90,7 @@ impl WriteOp for Observer {
             monotonic: clock::now() + self.commit_time,
             wall: clock::wall(),
         });
-        let mut queue = self.shared.queue.lock();
-        queue.bytes += self.bytes();
-        queue.ops.push(Box::new(self.clone()));
+        self.shared.queue.lock().ops.push(Box::new(self.clone()));
         Ok(())
     }
 
@@ -159,4 +157,41 @@ fn flush_uses_large_batches_between_occasional_commits() {
 fn flush_switches_to_large_batches_if_commits_are_slow() {
     let step = largest_flush_step(Duration::from_millis(30));
     assert!((201..1_500).contains(&step), "{step}");
+}
+
+#[test]
+fn small_batches_trim_all_channels_that_get_large_messages() {
+    const LIMIT: usize = 8;
+    let limits = Limits {
+        history_messages: LIMIT,
+        ..Limits::default()
+    };
+    let hub = Hub::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
+    let hub = Arc::new(hub);
+    hub.channels.history.resume(7, Hlc::ZERO);
+    let shared = Arc::<StoreShared>::default();
+    let database = Box::new(Sqlite::in_memory(1 << 28).unwrap());
+    let callbacks = async_channel::unbounded().0;
+    let mut writer = Writer::new(database, &hub, shared.clone(), None, callbacks);
+    let later = clock::now() + Duration::from_secs(600);
+    *shared.commits_paced_until.lock() = Some(later);
+    writer.background_started = later;
+
+    let publisher = Publisher::named("ann", DeliveryScope::Cluster);
+    let text = "x".repeat(32 << 10);
+    let items = vec![Item::new(Payload::Text(&text)); 3];
+    for _ in 0..8 {
+        for n in 0..40 {
+            let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
+            let mut turn = TurnContext::new(Now::read());
+            hub.publish(&channel, &publisher, &items, &mut turn)
+                .unwrap();
+        }
+        assert!(writer.flush_until(later).unwrap());
+    }
+
+    let mut reader = writer.database.reader().unwrap();
+    let largest = reader.query_one("SELECT max(messages) FROM channel", &[]);
+    let largest: usize = largest.unwrap().get(0).unwrap();
+    assert!((LIMIT..=LIMIT * 3 / 2).contains(&largest), "{largest}");
 }
