@@ -141,11 +141,12 @@ impl Writer {
             shared.record_commit();
         }
         if commit_result.is_ok() && !intents.is_empty() {
-            let mut messages = 0;
+            // Cleanup also has to delete the idempotency keys.
+            let mut rows = intents.iter().map(|intent| intent.keys.len()).sum();
             for op in &ops {
-                op.for_each_batch(&mut |batch| messages += batch.items.len());
+                op.for_each_batch(&mut |batch| rows += batch.items.len());
             }
-            self.record_growth(messages, ops.iter().map(|op| op.bytes()).sum());
+            self.record_growth(rows, ops.iter().map(|op| op.bytes()).sum());
         }
         if commit_result.is_ok() && ops.iter().any(|op| op.writes_acl()) {
             // SQLite silently ignores a lost or corrupt write-ahead log. Checkpoint now, so that

@@ -54,8 +54,8 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks for expired messages.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
-/// The most messages that a cleanup pass deletes beyond its batch, to keep up with publishers.
-const MAX_CLEANUP_ARREARS: usize = 8_000;
+/// The most that a cleanup pass adds to its batch to keep up with publishers, in large batches.
+const MAX_ARREARS_BATCHES: usize = 4;
 /// Like [`PAUSE_FACTORS`], for the pause between two cleanup passes. Cleanup has to keep up with the
 /// write volume, so it may use half of the thread's time even on a busy server.
 const CLEANUP_PAUSE_FACTORS: [(f64, f64); 2] = [(1_000.0, 0.0), (f64::INFINITY, 1.0)];
@@ -120,9 +120,8 @@ pub(super) struct Writer {
     /// When to delete expired messages next.
     pub(super) next_cleanup: Instant,
     cleanup_pacer: Pacer,
-    /// The work of deleting what has been stored since the last cleanup pass, in short messages.
-    /// `None` if that pass has left no work. Otherwise the next makes up for it, or publishers could
-    /// outrun the cleanup.
+    /// The [`deletion_cost`] of what has been stored since an unfinished cleanup pass. The next pass
+    /// adds it to its batch, so that publishers cannot outrun it. `None` if the last pass finished.
     cleanup_arrears: Option<usize>,
     /// When to sync, or `None` if all flushed data is synced.
     next_sync: Option<Instant>,
@@ -254,12 +253,12 @@ impl Writer {
         }
     }
 
-    /// Records that the history may have grown by `messages` of `bytes` in total, which brings the
+    /// Records that the history may have grown by `rows` of `bytes` in total, which brings the
     /// next sweep forward.
-    pub(super) fn record_growth(&mut self, messages: usize, bytes: usize) {
+    pub(super) fn record_growth(&mut self, rows: usize, bytes: usize) {
         *self.unswept_bytes.get_or_insert(0) += bytes;
         if let Some(arrears) = &mut self.cleanup_arrears {
-            *arrears += deletion_cost(messages, bytes);
+            *arrears += deletion_cost(rows, bytes);
         }
     }
 
@@ -284,7 +283,8 @@ impl Writer {
             bytes: limits.history_disk_bytes as u64,
             channels: limits.max_channels,
         });
-        let arrears = self.cleanup_arrears.unwrap_or(0).min(MAX_CLEANUP_ARREARS);
+        let max_arrears = MAX_ARREARS_BATCHES * self.database.cleanup_batch(BatchSize::Large);
+        let arrears = self.cleanup_arrears.unwrap_or(0).min(max_arrears);
         let limit = self.database.cleanup_batch(self.batch_size()) + arrears;
         let has_more = self.database.clean(expiry(&self.hub), sweep, limit);
         self.cleanup_arrears = matches!(has_more, Ok(true)).then_some(0);
