@@ -39,8 +39,8 @@ pub(super) struct Indexer {
     /// When to index the next batch.
     pub next_run: Instant,
     pacer: Pacer,
-    /// Whether the last attempt has failed.
-    is_failing: bool,
+    /// The number of consecutive failures.
+    failures: u64,
 }
 
 impl Indexer {
@@ -48,7 +48,7 @@ impl Indexer {
         Indexer {
             next_run: clock::now(),
             pacer: Pacer::new(&PAUSE_FACTORS),
-            is_failing: false,
+            failures: 0,
         }
     }
 
@@ -75,11 +75,11 @@ impl Indexer {
     /// Indexes a batch. Returns `true` if there may be another.
     fn index(&mut self, database: &mut dyn Database, shared: &StoreShared) -> bool {
         let result = search::index(database, shared.batch_size());
-        let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+        self.failures = if result.is_ok() { 0 } else { self.failures + 1 };
+        // The first failure may be an outage, which the writer is about to report.
         if let Err(error) = &result
-            && !was_failing
+            && self.failures == 2
         {
-            // Searches also find messages that are not indexed.
             log::warn!("cannot update the search index, so searches may be slower: {error}");
         }
         result.unwrap_or(false)
