@@ -41,10 +41,11 @@ const TIME_SLICE: Duration = Duration::from_millis(20);
 /// Flushing uses up to 80% of a core on a quiet server, 5% on a busy one, and 1% under extreme
 /// load, when most messages would soon be trimmed anyway.
 const PAUSE_FACTORS: [(f64, f64); 3] = [(1_000.0, 0.25), (50_000.0, 19.0), (f64::INFINITY, 99.0)];
-/// The number of messages in a large and in a small batch. Writing them takes about 10 and 1 ms.
+/// The [`cost`] of a large and of a small batch. Writing them takes about 10 and 1 ms, or four times
+/// as long if the messages are large.
 const LARGE_FLUSH: usize = 2_000;
 const SMALL_FLUSH: usize = 200;
-/// How much more a small batch may trim than it writes, in units of [`deletion_cost`]. The remaining
+/// How much more a small batch may trim than it writes, in units of [`cost`]. The remaining
 /// channels wait for their next flush.
 const SMALL_TRIM: usize = SMALL_FLUSH;
 /// Delay before retrying after an error.
@@ -120,7 +121,7 @@ pub(super) struct Writer {
     /// When to delete expired messages next.
     pub(super) next_cleanup: Instant,
     cleanup_pacer: Pacer,
-    /// The [`deletion_cost`] of what has been stored since an unfinished cleanup pass. The next pass
+    /// The [`cost`] of what has been stored since an unfinished cleanup pass. The next pass
     /// adds it to its batch, so that publishers cannot outrun it. `None` if the last pass finished.
     cleanup_arrears: Option<usize>,
     /// When to sync, or `None` if all flushed data is synced.
@@ -258,7 +259,7 @@ impl Writer {
     pub(super) fn record_growth(&mut self, rows: usize, bytes: usize) {
         *self.unswept_bytes.get_or_insert(0) += bytes;
         if let Some(arrears) = &mut self.cleanup_arrears {
-            *arrears += deletion_cost(rows, bytes);
+            *arrears += cost(rows, bytes);
         }
     }
 
@@ -354,14 +355,14 @@ impl Writer {
         source: &mut dyn Iterator<Item = Arc<Channel>>,
         may_stage: bool,
     ) -> Result<usize, Error> {
-        let max_messages = flush_limit(self.batch_size());
+        let max_cost = flush_limit(self.batch_size());
         let mut channels = Vec::new();
-        let mut messages = 0;
-        while messages < max_messages
+        let mut total = 0;
+        while total < max_cost
             && let Some(channel) = source.next()
         {
             let unsaved = channel.unsaved();
-            messages += 1 + record_count(&unsaved);
+            total += 1 + unsaved_cost(&unsaved);
             channels.push((channel, unsaved));
         }
         if channels.is_empty() {
@@ -378,7 +379,7 @@ impl Writer {
 
         // A channel with more messages than fit in a batch is the last, and is saved on its own.
         let mut result = Ok(());
-        for group in channels.chunk_by(|_, (_, next)| record_count(next) <= max_messages) {
+        for group in channels.chunk_by(|_, (_, next)| unsaved_cost(next) <= max_cost) {
             result = result.and_then(|()| self.write_in_parts(group, may_stage));
             self.mark_written(group, result.is_ok());
             if result.is_ok() {
@@ -416,7 +417,7 @@ impl Writer {
             let size = self.batch_size();
             let records = remaining
                 .iter_mut()
-                .map(|records| records.take(flush_limit(size)).collect());
+                .map(|records| take_part(records, flush_limit(size)));
             let records: Vec<Vec<_>> = records.collect();
             self.write(channels, &records, may_stage, size)?;
             if remaining.iter_mut().all(|records| records.peek().is_none()) {
@@ -451,10 +452,10 @@ impl Writer {
             keys: Vec::new(),
         };
         let intents: Vec<WriteIntent> = channels.iter().map(name).map(to_intent).collect();
-        let new = records.iter().flatten();
-        let bytes = new.map(|(seq, record)| to_stored_record(*seq, "", record).bytes() as usize);
         let max_trimmed = match size {
-            BatchSize::Small => SMALL_TRIM + bytes.map(|len| deletion_cost(1, len)).sum::<usize>(),
+            BatchSize::Small => {
+                SMALL_TRIM + records.iter().flatten().map(record_cost).sum::<usize>()
+            }
             BatchSize::Large => usize::MAX,
         };
         let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
@@ -613,21 +614,44 @@ pub(super) fn expiry(hub: &Hub) -> Expiry {
     }
 }
 
-/// Returns the work of deleting `messages` of `bytes` in total, in the units of [`retention::trim`].
-fn deletion_cost(messages: usize, bytes: usize) -> usize {
+/// Returns the work of writing or deleting `messages` of `bytes` in total, in the units of
+/// [`retention::trim`].
+fn cost(messages: usize, bytes: usize) -> usize {
     messages + bytes / retention::PAGE_BYTES as usize
 }
 
-/// Returns the number of messages in one transaction of a flush.
+fn record_cost((seq, record): &(Seq, CachedRecord<'_>)) -> usize {
+    cost(1, to_stored_record(*seq, "", record).bytes() as usize)
+}
+
+fn unsaved_cost(unsaved: &UnsavedState) -> usize {
+    let records = unsaved.records.as_deref();
+    records.map_or(0, |records| cost(records.len(), records.content_len()))
+}
+
+/// Takes records from `source` until their [`cost`] reaches `max_cost`.
+fn take_part<'a>(
+    source: impl Iterator<Item = (Seq, CachedRecord<'a>)>,
+    max_cost: usize,
+) -> Vec<(Seq, CachedRecord<'a>)> {
+    let mut part = Vec::new();
+    let mut total = 0;
+    for record in source {
+        total += record_cost(&record);
+        part.push(record);
+        if total >= max_cost {
+            break;
+        }
+    }
+    part
+}
+
+/// Returns the [`cost`] of one transaction of a flush.
 fn flush_limit(size: BatchSize) -> usize {
     match size {
         BatchSize::Small => SMALL_FLUSH,
         BatchSize::Large => LARGE_FLUSH,
     }
-}
-
-fn record_count(unsaved: &UnsavedState) -> usize {
-    unsaved.records.as_deref().map_or(0, RecordBuffer::len)
 }
 
 /// Returns the limits of a non-durable channel's history, in messages and bytes.
@@ -657,7 +681,7 @@ fn write_channel(
         .is_some_and(|last| last.seq == unsaved.last_seq);
     // A retry may include messages that an earlier part has stored, which staging would duplicate.
     if may_stage
-        && record_count(unsaved) <= SMALL_FLUSH
+        && unsaved_cost(unsaved) <= SMALL_FLUSH
         && includes_latest
         && unsaved.dropped_until.is_none()
         && !channel.is_durable()

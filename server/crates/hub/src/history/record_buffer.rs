@@ -95,6 +95,11 @@ impl RecordBuffer {
         self.count == 0
     }
 
+    /// Returns the total length of the payloads, headers, senders and reply channels, in bytes.
+    pub fn content_len(&self) -> usize {
+        self.content_len
+    }
+
     pub fn last_seq(&self) -> Seq {
         self.last_seq
     }

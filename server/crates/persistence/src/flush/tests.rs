@@ -160,7 +160,7 @@ fn flush_switches_to_large_batches_if_commits_are_slow() {
 }
 
 #[test]
-fn small_batches_trim_all_channels_that_get_large_messages() {
+fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
     const LIMIT: usize = 8;
     let limits = Limits {
         history_messages: LIMIT,
@@ -189,6 +189,10 @@ fn small_batches_trim_all_channels_that_get_large_messages() {
         }
         assert!(writer.flush_until(later).unwrap());
     }
+
+    // A message of 32 KiB costs nine times a short one, so 40 channels take five batches.
+    let commits = format!("{:?}", hub.counters.commit_latency.0);
+    assert!(commits.contains("count: 40,"), "{commits}");
 
     let mut reader = writer.database.reader().unwrap();
     let largest = reader.query_one("SELECT max(messages) FROM channel", &[]);
