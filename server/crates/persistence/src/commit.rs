@@ -10,7 +10,7 @@ use hubbub_store::{BatchSize, Durability, Error, ErrorKind, Replication, Urgency
 use std::time::{Duration, Instant};
 
 /// Background work uses small batches while synchronous commits are more frequent than this.
-const BUSY_INTERVAL: Duration = Duration::from_millis(50);
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of such commits in a burst that does not count as busy.
 const QUIET_BURST: u32 = 10;
 /// The time after which a flush stops using small batches. Slow commits between them would otherwise

@@ -149,7 +149,7 @@ fn flush_yields_to_frequent_commits_after_each_small_batch() {
 
 #[test]
 fn flush_uses_large_batches_between_occasional_commits() {
-    let step = largest_flush_step(Duration::from_millis(100));
+    let step = largest_flush_step(Duration::from_millis(400));
     assert!(step >= 1_500, "{step}");
 }
 
