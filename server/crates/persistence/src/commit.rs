@@ -141,11 +141,14 @@ impl Writer {
             shared.record_commit();
         }
         if commit_result.is_ok() && !intents.is_empty() {
-            // Cleanup also has to delete the idempotency keys.
-            let mut rows = intents.iter().map(|intent| intent.keys.len()).sum();
-            for op in &ops {
-                op.for_each_batch(&mut |batch| rows += batch.items.len());
-            }
+            let rows = || {
+                // Cleanup also has to delete the idempotency keys.
+                let mut rows = intents.iter().map(|intent| intent.keys.len()).sum();
+                for op in &ops {
+                    op.for_each_batch(&mut |batch| rows += batch.items.len());
+                }
+                rows
+            };
             self.record_growth(rows, ops.iter().map(|op| op.bytes()).sum());
         }
         if commit_result.is_ok() && ops.iter().any(|op| op.writes_acl()) {

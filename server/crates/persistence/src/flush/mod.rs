@@ -3,8 +3,12 @@
 //! The writer thread serves all waiting requests together, in one *round*. A pause after each round
 //! keeps clients from occupying the thread.
 
+mod batch;
+
+use self::batch::MAX_STAGED_CHANNELS;
+pub use self::batch::to_stored_record;
 use super::Store;
-use super::history_writer::{MAX_STAGED_CHANNELS, RETRY_DELAY, Writer};
+use super::history_writer::{RETRY_DELAY, Writer};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use hubbub_hub::Channel;

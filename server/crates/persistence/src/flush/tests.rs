@@ -1,10 +1,10 @@
-//! Tests one round of flush requests.
+//! Tests flushes on a database in memory.
 
 #![allow(clippy::unwrap_used)]
 
 use super::*;
 use crate::{StoreShared, WriteOp};
-use hubbub_hub::{DeliveryScope, Hub, Item, Now, Publisher, TurnContext};
+use hubbub_hub::{DeliveryScope, Hub, Item, Metadata, Now, Publisher, TurnContext};
 use hubbub_shared::clock::{self, Reading};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::Hlc;
@@ -13,24 +13,20 @@ use hubbub_shared::protocol::limits::Limits;
 use hubbub_store::{Sqlite, Transaction};
 use parking_lot::Mutex;
 
+/// Returns a hub with `limits`, and its writer on a database in memory.
+fn hub_and_writer(limits: Limits) -> (Arc<Hub>, Writer) {
+    let hub = Hub::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
+    let hub = Arc::new(hub);
+    hub.channels.history.resume(7, Hlc::ZERO);
+    let database = Box::new(Sqlite::in_memory(1 << 28).unwrap());
+    let callbacks = async_channel::unbounded().0;
+    let writer = Writer::new(database, &hub, Arc::default(), None, callbacks);
+    (hub, writer)
+}
+
 #[test]
 fn concurrent_requests_share_one_transaction() {
-    let hub = Arc::new(Hub::new(
-        "alpha",
-        "alpha-1",
-        Limits::default(),
-        Default::default(),
-        Vec::new(),
-    ));
-    hub.channels.history.resume(7, Hlc::ZERO);
-    let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
-    let mut writer = Writer::new(
-        database,
-        &hub,
-        Arc::default(),
-        None,
-        async_channel::unbounded().0,
-    );
+    let (hub, mut writer) = hub_and_writer(Limits::default());
     let channels = ["a", "b", "c"].map(|name| hub.channels.open(name, Now::read()).unwrap());
     let publisher = Publisher::named("ann", DeliveryScope::Cluster);
 
@@ -108,10 +104,7 @@ fn largest_flush_step(commit_time: Duration) -> u64 {
 }
 
 fn flush_between_commits(commit_time: Duration) -> u64 {
-    let limits = Limits::default();
-    let hub = Hub::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
-    let hub = Arc::new(hub);
-    hub.channels.history.resume(7, Hlc::ZERO);
+    let (hub, mut writer) = hub_and_writer(Limits::default());
     let publisher = Publisher::named("ann", DeliveryScope::Cluster);
     let sensors = (0..500).map(|n| (format!("sensor.{n}"), 1));
     for (name, count) in sensors.chain([("log".to_owned(), 1_500)]) {
@@ -123,13 +116,10 @@ fn flush_between_commits(commit_time: Duration) -> u64 {
     }
 
     let observer = Observer {
-        shared: Arc::default(),
+        shared: writer.shared.clone(),
         counts: Arc::default(),
         commit_time,
     };
-    let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
-    let callbacks = async_channel::unbounded().0;
-    let mut writer = Writer::new(database, &hub, observer.shared.clone(), None, callbacks);
     writer.commit(vec![Box::new(observer.clone())]);
     for _ in 1..60 {
         writer.yield_to_commits();
@@ -166,15 +156,9 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
         history_messages: LIMIT,
         ..Limits::default()
     };
-    let hub = Hub::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
-    let hub = Arc::new(hub);
-    hub.channels.history.resume(7, Hlc::ZERO);
-    let shared = Arc::<StoreShared>::default();
-    let database = Box::new(Sqlite::in_memory(1 << 28).unwrap());
-    let callbacks = async_channel::unbounded().0;
-    let mut writer = Writer::new(database, &hub, shared.clone(), None, callbacks);
+    let (hub, mut writer) = hub_and_writer(limits);
     let later = clock::now() + Duration::from_secs(600);
-    *shared.commits_paced_until.lock() = Some(later);
+    *writer.shared.commits_paced_until.lock() = Some(later);
     writer.background_started = later;
 
     let publisher = Publisher::named("ann", DeliveryScope::Cluster);
@@ -198,4 +182,32 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
     let largest = reader.query_one("SELECT max(messages) FROM channel", &[]);
     let largest: usize = largest.unwrap().get(0).unwrap();
     assert!((LIMIT..=LIMIT * 3 / 2).contains(&largest), "{largest}");
+}
+
+#[test]
+fn evicted_channels_stay_in_database_up_to_channel_limit() {
+    let (hub, mut writer) = hub_and_writer(Limits {
+        max_channels: 4,
+        ..Limits::default()
+    });
+    for n in 0..9 {
+        let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
+        hub.channels.history.mark_changed(&channel);
+        writer.flush_all().unwrap();
+        channel.try_evict(true, &Default::default());
+        hub.channels.history.mark_changed(&channel);
+        // Setting the metadata removes the evicted channel from the hub's in-memory table.
+        hub.channels
+            .set_metadata(&channel.name, Metadata::default(), 0, Now::read());
+        writer.flush_all().unwrap();
+    }
+
+    let mut names = Vec::new();
+    writer
+        .database
+        .reader()
+        .unwrap()
+        .for_each_channel(&mut |channel| names.push(channel.name.to_owned()))
+        .unwrap();
+    assert_eq!(names, ["c0", "c1", "c2", "c3"]);
 }

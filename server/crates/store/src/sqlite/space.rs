@@ -48,7 +48,8 @@ pub(super) enum Purpose {
     Deletion = 2,
 }
 
-/// The limit on the database size, as applied to one connection.
+/// The limits on the sizes of the database and of its log, as applied to one connection. Both depend
+/// on the free disk space.
 #[derive(Debug)]
 pub(super) struct SpaceLimit {
     /// The page size, which was fixed when the database was created.

@@ -11,9 +11,14 @@ use std::collections::BTreeMap;
 
 /// Must match the constant in the definition of `message_skewed`.
 const MAX_SKEW_MS: i64 = 2_000;
-/// The size of a database page. Deleting this many bytes costs as much as deleting one short
-/// message.
-pub const PAGE_BYTES: i64 = 4_096;
+/// The size of a database page.
+const PAGE_BYTES: usize = 4_096;
+
+/// Returns the work of writing or deleting `messages` of `bytes` in total: one unit per message, and
+/// one per 4 KiB.
+pub fn cost(messages: usize, bytes: usize) -> usize {
+    messages + bytes / PAGE_BYTES
+}
 
 /// A way to measure a channel's size: the weight of each byte, and the weight of each message.
 #[derive(Clone, Copy)]
@@ -77,8 +82,7 @@ struct Victim {
 pub(super) struct Deleter<'a> {
     sql: &'a mut dyn Sql,
     channels: BTreeMap<i64, LockedRow>,
-    /// The remaining work budget. Each message costs 1, plus 1 for every [`PAGE_BYTES`] of its
-    /// size.
+    /// The remaining work budget, in units of [`cost`].
     pub(super) remaining: usize,
     /// The HLC values of the messages deleted so far.
     deleted: Vec<i64>,
@@ -296,7 +300,7 @@ impl<'a> Deleter<'a> {
     fn charge(&mut self, victims: &mut Vec<Victim>) {
         victims.retain(|victim| {
             let is_covered = self.remaining > 0;
-            let cost = 1 + (victim.bytes / PAGE_BYTES) as usize;
+            let cost = cost(1, victim.bytes as usize);
             self.remaining = self.remaining.saturating_sub(cost);
             is_covered
         });

@@ -8,7 +8,7 @@
 
 mod deleter;
 
-pub use self::deleter::PAGE_BYTES;
+pub use self::deleter::cost;
 use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
 use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
@@ -121,7 +121,7 @@ fn excess_channels(sql: &mut dyn Sql, max: usize) -> Result<usize, Error> {
 ///
 /// Does nothing until a limit is exceeded by 25%, because deleting in batches modifies half as many
 /// pages as deleting one message at a time. A large batch trims down to the limits, and a small one
-/// to 122.5% of them. Returns the work done: one unit per message, and one per [`PAGE_BYTES`].
+/// to 122.5% of them. Returns the [`cost`] of the work done.
 pub fn trim(
     sql: &mut dyn Transaction,
     name: &str,

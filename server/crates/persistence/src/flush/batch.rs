@@ -1,0 +1,316 @@
+//! Writes the changes of channels in batches, one transaction each.
+
+use crate::history_writer::Writer;
+use hubbub_hub::{CachedRecord, Channel, Hub, RecordBuffer, UnsavedState};
+use hubbub_shared::message::Seq;
+use hubbub_shared::message::id::Hlc;
+use hubbub_store::repository::history;
+use hubbub_store::repository::retention::{self, cost};
+use hubbub_store::{BatchSize, Durability, Error, Record, Transaction, WriteIntent};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+/// A flush may use SQLite's staging table, which makes small writes cheaper, if at most this many
+/// channels have changed.
+pub(super) const MAX_STAGED_CHANNELS: usize = 256;
+/// The [`cost`] of a large and of a small batch. Writing them takes about 10 and 1 ms, or four times
+/// as long if the messages are large.
+const LARGE_FLUSH: usize = 2_000;
+const SMALL_FLUSH: usize = 200;
+/// How much more a small batch may trim than it writes, in units of [`cost`]. The remaining
+/// channels wait for their next flush.
+const SMALL_TRIM: usize = SMALL_FLUSH;
+
+impl Writer {
+    /// Flushes the channels that have changed so far, stopping when
+    /// [`Writer::background_time`] passes `deadline`. Returns `true` if all were flushed.
+    pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
+        let hub = self.hub.clone();
+        let history = &hub.channels.history;
+        let mut remaining = history.changed_count();
+        let may_stage = remaining <= MAX_STAGED_CHANNELS;
+        let mut changed = std::iter::from_fn(|| history.next_changed());
+        while remaining > 0 {
+            let count = self.flush_batch(&mut changed.by_ref().take(remaining), may_stage)?;
+            if count == 0 {
+                break;
+            }
+            remaining -= count;
+            if self.background_time() > deadline {
+                return Ok(remaining == 0);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Takes channels from `source` until their messages fill a batch, and saves them. Yields to
+    /// commits after each transaction. Returns the number of channels taken.
+    pub(super) fn flush_batch(
+        &mut self,
+        source: &mut dyn Iterator<Item = Arc<Channel>>,
+        may_stage: bool,
+    ) -> Result<usize, Error> {
+        let max_cost = flush_limit(self.batch_size());
+        let mut channels = Vec::new();
+        let mut total = 0;
+        while total < max_cost
+            && let Some(channel) = source.next()
+        {
+            let unsaved = channel.unsaved();
+            total += 1 + unsaved_cost(&unsaved);
+            channels.push((channel, unsaved));
+        }
+        if channels.is_empty() {
+            return Ok(0);
+        }
+
+        // `source` can repeat a channel, whose messages must not be staged twice. Its last state
+        // includes the earlier ones.
+        let count = channels.len();
+        let mut seen = HashSet::new();
+        channels.reverse();
+        channels.retain(|(channel, _)| seen.insert(Arc::as_ptr(channel)));
+        channels.reverse();
+
+        // A channel with more messages than fit in a batch is the last, and is saved on its own.
+        let mut result = Ok(());
+        for group in channels.chunk_by(|_, (_, next)| unsaved_cost(next) <= max_cost) {
+            result = result.and_then(|()| self.write_in_parts(group, may_stage));
+            self.mark_written(group, result.is_ok());
+            if result.is_ok() {
+                self.yield_to_commits();
+            }
+        }
+        result.map(|()| count)
+    }
+
+    fn mark_written(&self, channels: &[(Arc<Channel>, UnsavedState)], is_saved: bool) {
+        let history = &self.hub.channels.history;
+        for (channel, unsaved) in channels {
+            if !is_saved {
+                history.mark_changed(channel);
+            } else if unsaved.is_removed {
+                history.mark_eviction_saved(&channel.name, unsaved.last_seq);
+            } else {
+                let records = unsaved.records.as_deref();
+                history.mark_saved(channel, records.map_or(Seq::ZERO, RecordBuffer::last_seq));
+            }
+        }
+    }
+
+    /// Saves `channels`, with up to a batch of each one's messages in one transaction.
+    fn write_in_parts(
+        &mut self,
+        channels: &[(Arc<Channel>, UnsavedState)],
+        may_stage: bool,
+    ) -> Result<(), Error> {
+        let mut remaining: Vec<_> = channels
+            .iter()
+            .map(|(_, unsaved)| unsaved.records.iter().flat_map(|new| new.iter()).peekable())
+            .collect();
+        loop {
+            let size = self.batch_size();
+            let records = remaining
+                .iter_mut()
+                .map(|records| take_part(records, flush_limit(size)));
+            let records: Vec<Vec<_>> = records.collect();
+            self.write(channels, &records, may_stage, size)?;
+            if remaining.iter_mut().all(|records| records.peek().is_none()) {
+                break;
+            }
+            self.yield_to_commits();
+        }
+
+        let saved = channels
+            .iter()
+            .filter_map(|(_, unsaved)| unsaved.records.as_deref());
+        let disk_bytes = |records: &RecordBuffer| {
+            records.memory() + records.len() * retention::MESSAGE_OVERHEAD_BYTES
+        };
+        let messages = || saved.clone().map(RecordBuffer::len).sum();
+        self.record_growth(messages, saved.clone().map(disk_bytes).sum());
+        Ok(())
+    }
+
+    /// Saves `channels` in one transaction, each with its element of `records`.
+    fn write(
+        &mut self,
+        channels: &[(Arc<Channel>, UnsavedState)],
+        records: &[Vec<(Seq, CachedRecord<'_>)>],
+        may_stage: bool,
+        size: BatchSize,
+    ) -> Result<(), Error> {
+        let hub = self.hub.clone();
+        let name = |(channel, _): &(Arc<Channel>, UnsavedState)| channel.name.to_string();
+        let to_intent = |channel| WriteIntent {
+            channel,
+            keys: Vec::new(),
+        };
+        let intents: Vec<WriteIntent> = channels.iter().map(name).map(to_intent).collect();
+        let max_trimmed = match size {
+            BatchSize::Small => {
+                SMALL_TRIM + records.iter().flatten().map(record_cost).sum::<usize>()
+            }
+            BatchSize::Large => usize::MAX,
+        };
+        let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
+            unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
+        };
+
+        self.transact(Durability::Relaxed, &intents, |transaction| {
+            let is_at_channel_limit = channels.iter().any(is_evicted)
+                && retention::exceeds_channel_limit(transaction, hub.limits.max_channels)?;
+            let mut losses = Vec::new();
+            let mut trimmed = 0;
+            for ((channel, unsaved), new) in channels.iter().zip(records) {
+                let name = &*channel.name;
+                if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
+                    // The channel was deleted in the database after these messages were published,
+                    // and the in-memory channel does not reflect that yet.
+                    continue;
+                }
+                if !unsaved.is_removed || channel.is_durable() {
+                    let is_staged =
+                        write_channel(transaction, channel, unsaved, new, may_stage, size, &hub)?;
+                    if trimmed < max_trimmed && !is_staged && !channel.is_durable() {
+                        trimmed += retention::trim(transaction, name, history_limits(&hub), size)?;
+                    }
+                    continue;
+                }
+
+                // A channel that was evicted from memory keeps its stored history, unless the
+                // database is at its channel limit. If the channel has been reopened since the
+                // eviction, it keeps its history in any case.
+                channel
+                    .is_discarded
+                    .fetch_or(is_at_channel_limit, Ordering::Relaxed);
+                let is_discarded =
+                    channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
+                let last_stored_hlc = if is_discarded {
+                    transaction.evict_channel(name)?
+                } else {
+                    Hlc::ZERO
+                };
+                if last_stored_hlc > Hlc::ZERO || unsaved.dropped_until.is_some() {
+                    losses.push((
+                        name,
+                        unsaved.dropped_until.unwrap_or_default(),
+                        last_stored_hlc,
+                    ));
+                }
+            }
+            history::record_evicted_channels(transaction, &losses)
+        })?;
+
+        self.schedule_sync();
+        Ok(())
+    }
+}
+
+fn record_cost((_, record): &(Seq, CachedRecord<'_>)) -> usize {
+    cost(1, record.content_len())
+}
+
+fn unsaved_cost(unsaved: &UnsavedState) -> usize {
+    let records = unsaved.records.as_deref();
+    records.map_or(0, |records| cost(records.len(), records.content_len()))
+}
+
+/// Takes records from `source` until their [`cost`] reaches `max_cost`.
+fn take_part<'a>(
+    source: impl Iterator<Item = (Seq, CachedRecord<'a>)>,
+    max_cost: usize,
+) -> Vec<(Seq, CachedRecord<'a>)> {
+    let mut part = Vec::new();
+    let mut total = 0;
+    for record in source {
+        total += record_cost(&record);
+        part.push(record);
+        if total >= max_cost {
+            break;
+        }
+    }
+    part
+}
+
+/// Returns the [`cost`] of one transaction of a flush.
+fn flush_limit(size: BatchSize) -> usize {
+    match size {
+        BatchSize::Small => SMALL_FLUSH,
+        BatchSize::Large => LARGE_FLUSH,
+    }
+}
+
+/// Returns the limits of a non-durable channel's history, in messages and bytes.
+fn history_limits(hub: &Hub) -> (u64, u64) {
+    let limits = hub.channels.history.limits;
+    (limits.messages as u64, limits.bytes as u64)
+}
+
+/// Writes a channel's new messages and counters. Returns `true` if they were staged.
+fn write_channel(
+    transaction: &mut dyn Transaction,
+    channel: &Channel,
+    unsaved: &UnsavedState,
+    new: &[(Seq, CachedRecord<'_>)],
+    may_stage: bool,
+    size: BatchSize,
+    hub: &Hub,
+) -> Result<bool, Error> {
+    let name = &*channel.name;
+    let records: Vec<_> = new
+        .iter()
+        .map(|(seq, record)| to_stored_record(*seq, &hub.origin, record))
+        .collect();
+    let limits = history_limits(hub);
+    let includes_latest = records
+        .last()
+        .is_some_and(|last| last.seq == unsaved.last_seq);
+    // A retry may include messages that an earlier part has stored, which staging would duplicate.
+    if may_stage
+        && unsaved_cost(unsaved) <= SMALL_FLUSH
+        && includes_latest
+        && unsaved.dropped_until.is_none()
+        && !channel.is_durable()
+        && transaction.stage(name, &records, unsaved.message_count, limits, size)?
+    {
+        return Ok(true);
+    }
+
+    transaction.update_counters(
+        name,
+        unsaved.last_seq,
+        unsaved.message_count,
+        channel.created_ms,
+    )?;
+    records
+        .iter()
+        .try_for_each(|record| transaction.save(name, record))?;
+    if let Some(hlc) = unsaved.dropped_until {
+        history::record_eviction(transaction, name, hlc)?;
+    }
+    Ok(false)
+}
+
+/// Converts an in-memory record to its stored form.
+pub fn to_stored_record<'a>(seq: Seq, origin: &'a str, record: &'a CachedRecord<'_>) -> Record<'a> {
+    let CachedRecord {
+        hlc,
+        at_ms,
+        from,
+        item,
+    } = record;
+    Record {
+        hlc: *hlc,
+        seq,
+        origin,
+        server: None,
+        at_ms: *at_ms,
+        from,
+        payload: item.payload,
+        headers: item.headers,
+        reply: item.reply.as_deref(),
+    }
+}
