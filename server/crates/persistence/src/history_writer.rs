@@ -1,5 +1,5 @@
-//! Saves the history and counters of non-durable channels in the background (write-behind). Runs on
-//! the database writer thread.
+//! Schedules the background work of the database writer thread: flushing the history and counters of
+//! non-durable channels (write-behind), syncing, indexing and cleanup.
 //!
 //! Flushes are rate-limited. If publishers outrun the database, each channel is flushed less often,
 //! and its older messages may be evicted from memory without ever being written.
@@ -108,7 +108,8 @@ pub(super) struct Writer {
     pub(super) next_cleanup: Instant,
     cleanup_pacer: Pacer,
     /// The [`cost`] of what has been stored since an unfinished cleanup pass. The next pass
-    /// adds it to its batch, so that publishers cannot outrun it. `None` if the last pass finished.
+    /// adds it to its batch, up to [`MAX_ARREARS_BATCHES`], to keep up with publishers. `None` if the
+    /// last pass finished.
     cleanup_arrears: Option<usize>,
     /// When to sync, or `None` if all flushed data is synced.
     next_sync: Option<Instant>,

@@ -19,7 +19,8 @@ pub enum Durability {
 /// How much a transaction of background work may do, while other writes wait for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchSize {
-    /// A millisecond or two of work. Used while publishers are waiting for commits.
+    /// A millisecond or two of work, unless cleanup is behind. Used while publishers are waiting for
+    /// commits.
     Small,
     /// Enough work that many messages share each page that is written.
     Large,

@@ -19,9 +19,9 @@ pub(super) const MAX_STAGED_CHANNELS: usize = 256;
 /// as long if the messages are large.
 const LARGE_FLUSH: usize = 2_000;
 const SMALL_FLUSH: usize = 200;
-/// How much more a small batch may trim than it writes, in units of [`cost`]. The remaining
-/// channels wait for their next flush.
-const SMALL_TRIM: usize = SMALL_FLUSH;
+/// The [`cost`] after which a small batch trims no further channel. It is more than the batch
+/// writes, so the remaining channels catch up in later flushes.
+const SMALL_TRIM: usize = 2 * SMALL_FLUSH;
 
 impl Writer {
     /// Flushes the channels that have changed so far, stopping when
@@ -150,9 +150,7 @@ impl Writer {
         };
         let intents: Vec<WriteIntent> = channels.iter().map(name).map(to_intent).collect();
         let max_trimmed = match size {
-            BatchSize::Small => {
-                SMALL_TRIM + records.iter().flatten().map(record_cost).sum::<usize>()
-            }
+            BatchSize::Small => SMALL_TRIM,
             BatchSize::Large => usize::MAX,
         };
         let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
@@ -209,10 +207,6 @@ impl Writer {
     }
 }
 
-fn record_cost((_, record): &(Seq, CachedRecord<'_>)) -> usize {
-    cost(1, record.content_len())
-}
-
 fn unsaved_cost(unsaved: &UnsavedState) -> usize {
     let records = unsaved.records.as_deref();
     records.map_or(0, |records| cost(records.len(), records.content_len()))
@@ -224,11 +218,11 @@ fn take_part<'a>(
     max_cost: usize,
 ) -> Vec<(Seq, CachedRecord<'a>)> {
     let mut part = Vec::new();
-    let mut total = 0;
-    for record in source {
-        total += record_cost(&record);
-        part.push(record);
-        if total >= max_cost {
+    let mut bytes = 0;
+    for (seq, record) in source {
+        bytes += record.content_len();
+        part.push((seq, record));
+        if cost(part.len(), bytes) >= max_cost {
             break;
         }
     }

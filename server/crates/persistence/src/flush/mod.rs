@@ -1,4 +1,5 @@
-//! Flushes write-behind history on request, for commands that read it from the database.
+//! Flushes write-behind history. [`batch`] writes it, and this module serves the requests of commands
+//! that read it from the database.
 //!
 //! The writer thread serves all waiting requests together, in one *round*. A pause after each round
 //! keeps clients from occupying the thread.

@@ -10,7 +10,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::Limits;
-use hubbub_store::{Sqlite, Transaction};
+use hubbub_store::{BatchSize, Durability, Sqlite, Transaction};
 use parking_lot::Mutex;
 
 /// Returns a hub with `limits`, and its writer on a database in memory.
@@ -22,6 +22,37 @@ fn hub_and_writer(limits: Limits) -> (Arc<Hub>, Writer) {
     let callbacks = async_channel::unbounded().0;
     let writer = Writer::new(database, &hub, Arc::default(), None, callbacks);
     (hub, writer)
+}
+
+fn publish(hub: &Hub, name: &str, text: &str, count: usize) {
+    let channel = hub.channels.open(name, Now::read()).unwrap();
+    let items = vec![Item::new(Payload::Text(text)); count];
+    let publisher = Publisher::named("a", DeliveryScope::Cluster);
+    let mut turn = TurnContext::new(Now::read());
+    hub.publish(&channel, &publisher, &items, &mut turn)
+        .unwrap();
+}
+
+/// Returns the number of a channel's stored messages, including staged ones.
+fn stored(writer: &Writer, name: &str) -> u64 {
+    let select = "SELECT count(*) FROM history WHERE channel = $1";
+    let mut reader = writer.database.reader().unwrap();
+    reader.query_one(select, &[&name]).unwrap().get(0).unwrap()
+}
+
+/// Makes `writer` use small batches until the returned time.
+fn use_small_batches(writer: &mut Writer) -> Instant {
+    let later = clock::now() + Duration::from_secs(600);
+    *writer.shared.commits_paced_until.lock() = Some(later);
+    writer.background_started = later;
+    later
+}
+
+fn after(elapsed: Duration) -> Reading {
+    Reading {
+        monotonic: clock::now() + elapsed,
+        wall: clock::wall() + elapsed,
+    }
 }
 
 #[test]
@@ -74,6 +105,22 @@ struct Observer {
     commit_time: Duration,
 }
 
+impl Observer {
+    /// Makes 60 commits, and leaves the next one queued.
+    fn start(writer: &mut Writer, commit_time: Duration) -> Observer {
+        let observer = Observer {
+            shared: writer.shared.clone(),
+            counts: Arc::default(),
+            commit_time,
+        };
+        writer.commit(vec![Box::new(observer.clone())]);
+        for _ in 1..60 {
+            writer.yield_to_commits();
+        }
+        observer
+    }
+}
+
 impl WriteOp for Observer {
     fn bytes(&self) -> usize {
         0
@@ -82,10 +129,7 @@ impl WriteOp for Observer {
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
         let row = transaction.query_one("SELECT count(*) FROM history", &[])?;
         self.counts.lock().push(row.get(0)?);
-        clock::set(Reading {
-            monotonic: clock::now() + self.commit_time,
-            wall: clock::wall(),
-        });
+        clock::set(after(self.commit_time));
         self.shared.queue.lock().ops.push(Box::new(self.clone()));
         Ok(())
     }
@@ -96,34 +140,17 @@ impl WriteOp for Observer {
 /// Flushes 2,000 messages after 60 commits, while a publisher always has an operation queued. Only
 /// commits take time. Returns the most messages that were saved between two of them.
 fn largest_flush_step(commit_time: Duration) -> u64 {
-    let now = Reading {
-        monotonic: clock::now(),
-        wall: clock::wall(),
-    };
-    clock::scope(now, || flush_between_commits(commit_time))
+    clock::scope(after(Duration::ZERO), || flush_between_commits(commit_time))
 }
 
 fn flush_between_commits(commit_time: Duration) -> u64 {
     let (hub, mut writer) = hub_and_writer(Limits::default());
-    let publisher = Publisher::named("ann", DeliveryScope::Cluster);
-    let sensors = (0..500).map(|n| (format!("sensor.{n}"), 1));
-    for (name, count) in sensors.chain([("log".to_owned(), 1_500)]) {
-        let channel = hub.channels.open(&name, Now::read()).unwrap();
-        let items = vec![Item::new(Payload::Text("x")); count];
-        let mut turn = TurnContext::new(Now::read());
-        hub.publish(&channel, &publisher, &items, &mut turn)
-            .unwrap();
+    for n in 0..500 {
+        publish(&hub, &format!("sensor.{n}"), "x", 1);
     }
+    publish(&hub, "log", "x", 1_500);
 
-    let observer = Observer {
-        shared: writer.shared.clone(),
-        counts: Arc::default(),
-        commit_time,
-    };
-    writer.commit(vec![Box::new(observer.clone())]);
-    for _ in 1..60 {
-        writer.yield_to_commits();
-    }
+    let observer = Observer::start(&mut writer, commit_time);
     writer.tick();
 
     let counts = observer.counts.lock();
@@ -138,9 +165,14 @@ fn flush_yields_to_frequent_commits_after_each_small_batch() {
 }
 
 #[test]
-fn flush_uses_large_batches_between_occasional_commits() {
-    let step = largest_flush_step(Duration::from_millis(400));
-    assert!(step >= 1_500, "{step}");
+fn batches_are_small_above_five_commits_a_second() {
+    for (interval_ms, expected) in [(150, BatchSize::Small), (250, BatchSize::Large)] {
+        clock::scope(after(Duration::ZERO), || {
+            let (_, mut writer) = hub_and_writer(Limits::default());
+            Observer::start(&mut writer, Duration::from_millis(interval_ms));
+            assert_eq!(writer.shared.batch_size(), expected);
+        });
+    }
 }
 
 #[test]
@@ -157,19 +189,12 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
         ..Limits::default()
     };
     let (hub, mut writer) = hub_and_writer(limits);
-    let later = clock::now() + Duration::from_secs(600);
-    *writer.shared.commits_paced_until.lock() = Some(later);
-    writer.background_started = later;
+    let later = use_small_batches(&mut writer);
 
-    let publisher = Publisher::named("ann", DeliveryScope::Cluster);
     let text = "x".repeat(32 << 10);
-    let items = vec![Item::new(Payload::Text(&text)); 3];
     for _ in 0..8 {
         for n in 0..40 {
-            let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
-            let mut turn = TurnContext::new(Now::read());
-            hub.publish(&channel, &publisher, &items, &mut turn)
-                .unwrap();
+            publish(&hub, &format!("c{n}"), &text, 3);
         }
         assert!(writer.flush_until(later).unwrap());
     }
@@ -210,4 +235,64 @@ fn evicted_channels_stay_in_database_up_to_channel_limit() {
         .for_each_channel(&mut |channel| names.push(channel.name.to_owned()))
         .unwrap();
     assert_eq!(names, ["c0", "c1", "c2", "c3"]);
+}
+
+#[test]
+fn large_messages_of_one_channel_are_saved_in_parts() {
+    let (hub, mut writer) = hub_and_writer(Limits::default());
+    let later = use_small_batches(&mut writer);
+    // Each costs almost two short messages.
+    publish(&hub, "log", &"x".repeat(4_000), 150);
+    assert!(writer.flush_until(later).unwrap());
+
+    assert_eq!(stored(&writer, "log"), 150);
+    let commits = format!("{:?}", hub.counters.commit_latency.0);
+    assert!(commits.contains("count: 2,"), "{commits}");
+}
+
+#[test]
+fn retry_after_failure_between_parts_stores_each_message_once() {
+    let execute = |writer: &mut Writer, sql: &'static str| {
+        let result = writer.transact(Durability::Relaxed, &[], |transaction| {
+            transaction.execute(sql, &[]).map(drop)
+        });
+        result.unwrap();
+    };
+    let (hub, mut writer) = hub_and_writer(Limits::default());
+    let later = use_small_batches(&mut writer);
+    // More than a small batch, but few enough bytes to be staged.
+    publish(&hub, "log", "x", 250);
+
+    let fault = "CREATE TEMP TRIGGER fault BEFORE INSERT ON message
+        WHEN (SELECT count(*) FROM message) >= 200 BEGIN SELECT RAISE(ABORT, 'fault'); END";
+    execute(&mut writer, fault);
+    assert!(writer.flush_until(later).is_err());
+    assert_eq!(stored(&writer, "log"), 200);
+
+    // The retry is one large batch, which includes the stored part.
+    execute(&mut writer, "DROP TRIGGER fault");
+    *writer.shared.commits_paced_until.lock() = None;
+    assert!(writer.flush_until(later).unwrap());
+    assert_eq!(stored(&writer, "log"), 250);
+}
+
+#[test]
+fn unfinished_cleanup_makes_up_for_new_messages() {
+    clock::scope(after(Duration::ZERO), || {
+        let (hub, mut writer) = hub_and_writer(Limits {
+            history_age_s: 1,
+            ..Limits::default()
+        });
+        publish(&hub, "old", "x", 6_000);
+        writer.flush_until(clock::now()).unwrap();
+        clock::set(after(Duration::from_secs(10)));
+        writer.tick();
+        assert_eq!(stored(&writer, "old"), 4_000);
+
+        publish(&hub, "new", "x", 1_000);
+        writer.flush_until(clock::now()).unwrap();
+        writer.tick();
+        let left = stored(&writer, "old");
+        assert!((900..=1_000).contains(&left), "{left}");
+    });
 }

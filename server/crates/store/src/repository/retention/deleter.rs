@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 
 /// Must match the constant in the definition of `message_skewed`.
 const MAX_SKEW_MS: i64 = 2_000;
-/// The size of a database page.
-const PAGE_BYTES: usize = 4_096;
+/// Writing or deleting this many bytes is as much work as one short message.
+const UNIT_BYTES: usize = 4_096;
 
 /// Returns the work of writing or deleting `messages` of `bytes` in total: one unit per message, and
 /// one per 4 KiB.
 pub fn cost(messages: usize, bytes: usize) -> usize {
-    messages + bytes / PAGE_BYTES
+    messages + bytes / UNIT_BYTES
 }
 
 /// A way to measure a channel's size: the weight of each byte, and the weight of each message.
