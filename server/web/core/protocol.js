@@ -485,7 +485,7 @@
  *   {
  *     text: string, channel?: string, from?: string, since?: string, before?: string, limit: number
  *   },
- *   { messages: StoredMessage[], next?: string }
+ *   { messages: StoredMessage[], next?: string, incomplete?: boolean }
  * >} search
  * @property {Command<NoArgs, { servers: ServerInfo[] }>} servers
  * @property {Command<NoArgs, { services: { name: string }[] }>} services

@@ -106,12 +106,13 @@ export class SearchBar {
   #summary() {
     const { search } = this.#state;
     if (!search) return "";
-    const { items, older, isLoading, isPartial, isTruncated, error } = search;
+    const { items, older, isLoading, isPartial, isIncomplete, isTruncated, error } = search;
     if (error) return error;
     if (isLoading && !items.length) return "Searching";
 
     const count = items.length ? pluralize(items.length, "result") : "No results";
     if (isPartial) return `${count} on this device. The hub cannot search now.`;
+    if (isIncomplete) return `${count}. The newest messages may be missing.`;
     if (!older) return count;
     return isTruncated ? `${count}. Add a filter to see more.` : `${count} so far`;
   }

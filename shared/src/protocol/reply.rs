@@ -564,6 +564,10 @@ pub struct SearchReply {
     /// The `before` argument for the next page. Absent if there are no more matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<MessageId>,
+    /// Whether the newest non-durable messages may not have been searched, because a server could
+    /// not save them in time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
 }
 
 /// The reply to `import`.

@@ -223,10 +223,15 @@ fn commands_fail_rather_than_overlook_unsaved_messages() {
     assert_eq!(ann.call(&format!("redact ops {id}")).code(), "storage");
     assert_eq!(ann.call("history ops before=now").code(), "storage");
     assert_eq!(texts(ann.call("history ops").json()), ["unsaved"]);
+    let found = ann.call("search channel=ops unsaved");
+    assert_eq!(*found.json(), json!({"messages": [], "incomplete": true}));
 
     drop(database);
     let page = ann.call("history ops before=now");
     assert_eq!(texts(page.json()), ["unsaved"]);
+    let found = ann.call("search channel=ops unsaved");
+    assert_eq!(texts(found.json()), ["unsaved"]);
+    assert_eq!(found.json().get("incomplete"), None);
 }
 
 #[test]

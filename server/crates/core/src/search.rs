@@ -33,7 +33,7 @@ pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let channel = request.channel().unwrap_or(ALL_CHANNELS).to_owned();
     // Older matches remain useful if the newest messages cannot be saved.
-    let _ = server.conversations.flush_channels(vec![channel]).await;
+    let flushed = server.conversations.flush_channels(vec![channel]).await;
 
     // The reply must fit into the client's outbox.
     let max_bytes = server.hub.limits.max_queue / 4;
@@ -59,7 +59,11 @@ pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
             _ => break None,
         }
     };
-    Ok(Reply::Search(SearchReply { messages, next }))
+    Ok(Reply::Search(SearchReply {
+        messages,
+        next,
+        incomplete: flushed.is_err(),
+    }))
 }
 
 /// The arguments of a search.
@@ -135,6 +139,7 @@ impl SearchRequest {
                 })
                 .collect(),
             next: matches.next,
+            incomplete: false,
         })
     }
 }

@@ -26,6 +26,7 @@ import { messagesOf } from "../timeline.js";
  * @property {string} [older] The cursor of the next page, if there may be more results.
  * @property {boolean} [isLoading]
  * @property {boolean} [isPartial] Whether only the messages in memory could be searched.
+ * @property {boolean} [isIncomplete] Whether the hub could not search its newest messages.
  * @property {boolean} [isTruncated] Whether no more pages will be loaded.
  * @property {string} [error]
  */
@@ -163,6 +164,7 @@ export class SearchController {
           key: conversations.keyOf(message.channel),
         }));
         search.older = reply.next;
+        search.isIncomplete ||= reply.incomplete;
       } while (!found.length && search.older && search === state.search);
       search.items = [...found.filter(({ headers }) => !headers.deletedBy), ...search.items];
     } catch (error) {

@@ -376,7 +376,10 @@ fn search_rows(found: &SearchReply, rows: &mut RowWriter<'_>) -> String {
         let id = message.id.unwrap_or_default();
         rows.row(&format!("{id} {}", message_row(message)));
     }
-    let summary = pluralize(found.messages.len(), "message");
+    let mut summary = pluralize(found.messages.len(), "message");
+    if found.incomplete {
+        summary.push_str("; the newest messages may be missing");
+    }
     match found.next {
         Some(id) => format!("{summary}; continue with before={id}"),
         None => summary,

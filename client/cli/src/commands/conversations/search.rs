@@ -67,6 +67,7 @@ pub(crate) async fn run(globals: &Globals, args: SearchArgs) -> Result<(), Failu
     let mut out = Output::lock();
     let limit = args.limit.get();
     let mut count = 0;
+    let mut is_incomplete = false;
     loop {
         search = search.limit(limit - count);
         let page = search.fetch().await?;
@@ -76,6 +77,7 @@ pub(crate) async fn run(globals: &Globals, args: SearchArgs) -> Result<(), Failu
         out.flush()?;
 
         count += page.messages.len();
+        is_incomplete |= page.incomplete;
         let Some(next) = page.next else { break };
         if count >= limit {
             print_notice(&format!(
@@ -87,6 +89,9 @@ pub(crate) async fn run(globals: &Globals, args: SearchArgs) -> Result<(), Failu
     }
 
     let _ = client.close().await;
+    if is_incomplete {
+        print_notice("the newest messages may be missing, because the hub has not saved them yet");
+    }
     report_empty(count == 0, "no matches")?;
     if count == 0 {
         return Err(Failure::silent(Exit::Rejected));

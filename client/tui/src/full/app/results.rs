@@ -33,6 +33,8 @@ pub(crate) struct SearchResults {
     pub selected: usize,
     /// The id before which the search continues.
     pub next: Option<MessageId>,
+    /// Whether the hub could not search its newest messages.
+    pub incomplete: bool,
     pub loading: bool,
     pub error: Option<String>,
 }
@@ -85,6 +87,7 @@ impl App {
             hits: Vec::new(),
             selected: 0,
             next: None,
+            incomplete: false,
             loading: true,
             error: None,
         });
@@ -128,6 +131,7 @@ impl App {
                     .hits
                     .extend(hits.filter_map(|message| to_hit(message, &words, account)));
                 results.next = page.next;
+                results.incomplete |= page.incomplete;
                 self.load_more_results();
             }
             Err(error) => results.error = Some(error),

@@ -111,11 +111,19 @@ fn draw_results(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16, results
     } else {
         ""
     };
+    let warning = if results.incomplete {
+        " (the newest may be missing)"
+    } else {
+        ""
+    };
     let status = match (&results.error, results.hits.len()) {
         (Some(error), _) => error.clone(),
         (None, 0) if results.loading => "searching".to_owned(),
-        (None, 0) => "no results".to_owned(),
-        (None, n) => format!("{}{more}; Enter opens, Esc closes", pluralize(n, "result")),
+        (None, 0) => format!("no results{warning}"),
+        (None, n) => format!(
+            "{}{more}{warning}; Enter opens, Esc closes",
+            pluralize(n, "result")
+        ),
     };
     let title = sanitize_line(&format!("search: {}  {status}", results.words())).into_owned();
     // The padding makes the list as wide as the screen.
