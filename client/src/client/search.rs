@@ -33,7 +33,7 @@ pub struct SearchBuilder<'a> {
 impl Client {
     /// Returns a builder for finding the messages that contain all words of `text`, in any case, in
     /// their text, title or file name. The search covers the channels that the client may read, and
-    /// its account's direct conversations.
+    /// its account's direct conversations. `text` can have `"quoted phrases"` and `prefixes*`.
     pub fn search(&self, text: &str) -> SearchBuilder<'_> {
         SearchBuilder {
             client: self,

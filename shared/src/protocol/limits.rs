@@ -42,12 +42,12 @@ pub const MAX_COUNTED_CHANNELS: usize = 10_000;
 /// Maximum size in bytes of the stored messages of a direct conversation. Beyond it, the oldest
 /// messages are deleted.
 pub const MAX_DIRECT_HISTORY_BYTES: u64 = 16 << 20;
-/// Maximum number of different words in a search (`too-many`).
-pub const MAX_SEARCH_WORDS: usize = 64;
+/// Maximum number of words in a search (`too-many`).
+pub const MAX_SEARCH_WORDS: usize = 128;
 /// Maximum number of messages in a page of search results. A greater `limit` is lowered to this.
 pub const MAX_SEARCH_RESULTS: usize = 200;
 /// A search sees only this many leading bytes of a message's text, title and file name.
-pub const MAX_SEARCHED_BYTES: usize = 8 << 10;
+pub const MAX_SEARCHED_BYTES: usize = 64 << 10;
 /// Maximum bytes of direct messages that a non-admin account stores per day and server. Further
 /// messages are delivered without being stored.
 pub const MAX_DIRECT_BYTES_PER_DAY: u64 = 4 << 20;

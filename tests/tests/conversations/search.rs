@@ -2,7 +2,7 @@
 
 use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
-use hubbub_store::repository::search::{self, SearchQuery, Words};
+use hubbub_store::repository::search::{self, Phrases, SearchMatches, SearchQuery};
 use hubbub_store::repository::{channels, retention};
 use hubbub_store::{BatchSize, Database, Durability, Expiry, Payload, Reader, Record};
 use hubbub_tests::{Backend, Client, Storage, on_every_store, wait};
@@ -11,6 +11,8 @@ use serde_json::json;
 on_every_store!(
     search_finds_what_the_caller_may_read,
     results_do_not_depend_on_what_is_indexed,
+    queries_find_what_operators_type,
+    index_keeps_every_message_that_matches,
 );
 
 fn search_finds_what_the_caller_may_read(storage: &Storage) {
@@ -40,6 +42,13 @@ fn search_finds_what_the_caller_may_read(storage: &Storage) {
     let ops = ["EXPIRÉD: the cert 証明書", "see file"];
     assert_eq!(find(&mut eve, "cert expired"), ops);
     assert_eq!(find(&mut eve, r#"証明 -"cert*"#), ops[..1]);
+    assert_eq!(find(&mut eve, r#""the cert""#), ops[..1]);
+    assert_eq!(find(&mut eve, r#""cert the""#), [""; 0]);
+    assert_eq!(find(&mut eve, r#""file expired""#), [""; 0]);
+    assert_eq!(
+        eve.call(&format!("search {}", "a.".repeat(129))).code(),
+        "too-many"
+    );
     assert_eq!(find(&mut bob, "channel=o.> cert"), [""; 0]);
     assert_eq!(find(&mut bob, "channel=ops from=ANN since=1h cert"), ops);
     assert_eq!(find(&mut bob, "from=bob cert"), [""; 0]);
@@ -118,6 +127,148 @@ fn results_do_not_depend_on_what_is_indexed(storage: &Storage) {
         max_age_ms: 1,
     });
     assert_eq!(model.find("common", None, None, &|_| true), []);
+}
+
+/// Texts, each with queries that find it and queries that do not.
+#[rustfmt::skip]
+const EXAMPLES: &[(&str, &[&str], &[&str])] = &[
+    // Phrases
+    ("Error: disk\n  full on db1",
+        &["full disk", "\"error disk full\"", "“disk full” db1", "\"full disk", "(disk),"],
+        &["\"full disk\"", "\"disk on\"", "„full disk“", "\"disk full\" db2", "disk-full"]),
+    ("a a a b", &["\"a a b\""], &["\"a b a\"", "\"a a a a\""]),
+    (r#"{"a":"disk","b":"full \/var\/log C:\\Temp\\x"}"#,
+        &["disk full", "/var/log", r"c:\temp\x"], &["\"disk full\""]),
+    ("\x1b[31mlink\x1b[0m down, can’t re‑try", &["\"link down\"", "can't re-try"], &["31m"]),
+    // Addresses
+    ("no route to 10.0.0.1.", &["10.0.0.1", "\"10.0.0.1\"", "10.0.0.*"], &["10.1.0.0", "10.0.1"]),
+    ("10.1.0.0 10.0.0.15 110.0.0.1, 10 0 0 1", &["10.0.0.1*"], &["10.0.0.1", "\"10.0.0.1\""]),
+    ("[fe80::1]:443 10.0.0.2/24", &["fe80::1", "::1", "10.0.0.2", ":443"], &["fe80:1", "::2"]),
+    ("/var/log/syslog tmp", &["/var/log", "/var/log/", "log/sys*"], &["/log/var", "/var/lo", "/tmp"]),
+    ("ann@db1.example.org",
+        &["ann@db1.example.org", "*.example.org", "db*.example.org", "example"],
+        &["ann.db1", "db1.org", "org.example"]),
+    ("v1.2.3-rc1, 4.5", &["1.2.3", "v1.2", "V1", "1.2.3-RC1"], &["1.3.2", "1.2.30", "v4.5"]),
+    ("550e8400-e29b-41d4-a716-446655440000",
+        &["550E8400-E29B-41D4-A716-446655440000", "550e84*"], &["550e8400-41d4-e29b"]),
+    ("https://example.org/a?b=1&c=2*3", &["https://example.org/a?b=1&c=2*3"], &["a?c=2"]),
+    // Prefixes
+    ("Connection refused",
+        &["conn*", "c*", "con* ref*", "connection*", "conn* refu*", "\"conn* refused\""],
+        &["conn", "nect*", "connections*", "conns*", "\"refu* conn*\""]),
+    ("conn Donaudampfschifffahrtsgesellschaft", &["conn*", "donaudampf*"], &["conne*", "donau"]),
+    ("Ошибка подключения", &["подкл*", "ош*"], &["подкл"]),
+    // Scripts without spaces
+    ("TLS証明書の期限が切れた、あああ1",
+        &["証明書", "限", "tls証明", "\"tls 証明書\"", "期限*", "た、あ", "ああ1"],
+        &["証書", "明証", "期限か", "tls明書", "切れ、あ"]),
+    ("上海 海口 证书", &["上海", "海口 上海"], &["上海口", "海海"]),
+    ("서버가 중단되었습니다", &["서버", "중단"], &["서비"]),
+    ("ฉันไม่กินข้าว", &["กิน", "ไม่", "ข้าว"], &["กัน", "กน", "ไม", "ขาว"]),
+    ("ម៉ាស៊ីន\u{200b}មេ ເຊີບເວີລົ້ມ ဆာဗာပျက်", &["ម៉ាស៊ីនមេ", "ລົ້ມ", "ပျက်"], &["ລົມ"]),
+    // Optional marks
+    ("دَرَسَ أحمد إلى مدرسة كتـــاب ٱلله ١٢٣",
+        &["درس", "دُرِس", "احمد", "الي", "مدرسه", "کتاب", "الله", "123", "۱۲۳"], &["دس"]),
+    ("می\u{200c}خواهم", &["میخواهم"], &[]),
+    ("שָׁלוֹם בְּרֵאשִׁ֖ית בֵּית־סֵפֶר צה״ל", &["שלום", "בראשית", "ספר", "בית-ספר", "צה\"ל"], &["שלם"]),
+    ("ܫܠܵܡܵܐ за́мок Ver\u{ad}bindung", &["ܫܠܡܐ", "замок", "verbindung"], &[]),
+    ("काम ज़रूर", &["काम", "जरूर"], &["कम", "कीम"]),
+    ("ｶﾞｽ ハ\u{309a}ン", &["ガス", "パン"], &["カス", "ハン", "バン"]),
+    // Case and width
+    ("Straße GRÜẞE ΟΔΟΣ Œuvre", &["STRASSE", "grusse", "οδός", "οδοσ*", "oeuvre"], &["strase"]),
+    ("İSTANBUL ışık", &["istanbul", "ıstanbul", "IŞIK", "isik"], &[]),
+    ("ＥＲＲＯＲ　１０．９ cafe\u{301} \u{1112}\u{1161}\u{11ab}",
+        &["error 10.9", "ｅｒｒ＊", "café", "한"], &["하"]),
+];
+
+fn queries_find_what_operators_type(storage: &Storage) {
+    let mut examples = Vec::new();
+    for (text, hits, misses) in EXAMPLES {
+        examples.extend(hits.iter().map(|query| (*text, *query, true)));
+        examples.extend(misses.iter().map(|query| (*text, *query, false)));
+    }
+    let hash = "0123456789abcdef".repeat(300);
+    let chinese: String = ('\u{4e00}'..'\u{5200}').collect();
+    let thai = "เซิร์ฟเวอร์ไม่ตอบสนอง".repeat(20);
+    let late = format!("{} out of memory", "padding ".repeat(7_000));
+    examples.extend([
+        (&*hash, &*hash, true),
+        (&hash, &hash[..hash.len() - 1], false),
+        (&chinese, &chinese[30..3_000], true),
+        (&thai, &thai, true),
+        (&late, "\"out of memory\"", true),
+    ]);
+
+    let mut model = Model::new(storage.open("alpha"));
+    let mut texts: Vec<_> = examples.iter().map(|(text, ..)| *text).collect();
+    texts.dedup();
+    model.store_texts(texts);
+    for is_indexed in [false, true] {
+        if is_indexed {
+            model.index_all();
+        }
+        for (text, query, expected) in &examples {
+            let message = model.stored.iter().find(|message| message.text == *text);
+            let id = message.unwrap().id;
+            let is_found = model.finds(query, id);
+            assert_eq!(
+                is_found, *expected,
+                "{query} in {text}, indexed: {is_indexed}"
+            );
+        }
+    }
+}
+
+/// Until messages are indexed, a search checks all of them.
+fn index_keeps_every_message_that_matches(storage: &Storage) {
+    let pieces = [
+        "con", "conn", "E", "ß", "é", "v", "1", "10", "証", "明", "ก", "\u{e34}", "ｶ", "ﾞ", "د",
+        "\u{64e}", "\u{200b}", " ", " ", " ", ".", "/",
+    ];
+    let mut rng = fastrand::Rng::with_seed(1);
+    let texts: Vec<String> = (0..60)
+        .map(|_| (0..12).map(|_| rng.choice(pieces).unwrap()).collect())
+        .collect();
+    let mut queries = Vec::new();
+    for text in texts.iter().cycle().take(240) {
+        let start = rng.usize(..10);
+        let part: String = text.chars().skip(start).take(rng.usize(1..10)).collect();
+        let quote = rng.choice(["", "\""]).unwrap();
+        let star = rng.choice(["", "*"]).unwrap();
+        queries.push(format!("{quote}{part}{star}{quote}"));
+    }
+    queries.retain(|query| Phrases::parse(query).is_ok());
+
+    let mut model = Model::new(storage.open("alpha"));
+    model.store_texts(texts.iter().map(String::as_str));
+    let find = |model: &mut Model, query: &str| model.find(query, None, None, &|_| true);
+    let checked: Vec<_> = queries
+        .iter()
+        .map(|query| find(&mut model, query))
+        .collect();
+    assert!(checked.iter().filter(|ids| !ids.is_empty()).count() > 100);
+
+    model.index_all();
+    for (query, expected) in queries.iter().zip(checked) {
+        assert_eq!(find(&mut model, query), expected, "{query}");
+    }
+}
+
+#[test]
+fn search_continues_after_a_step_of_long_messages() {
+    let storage = Backend::Sqlite.storage();
+    let mut model = Model::new(storage.open("alpha"));
+    let long = "x".repeat(64 << 10);
+    model.store_texts(["needle"].into_iter().chain([&*long; 64]));
+
+    let step = model.step(
+        "needle",
+        MessageId::default(),
+        MessageId::durable(Position::MAX),
+    );
+    assert_eq!(step.page.iter().count(), 0);
+    let step = model.step("needle", MessageId::default(), step.next.unwrap());
+    assert_eq!(step.page.iter().count(), 1);
 }
 
 #[test]
@@ -202,7 +353,7 @@ impl Stored {
 
     fn has_word(&self, word: &str) -> bool {
         let mut words = self.text.split([' ', ',']);
-        words.any(|own| own.eq_ignore_ascii_case(word))
+        words.any(|own| own.eq_ignore_ascii_case(word.trim_end_matches('*')))
     }
 }
 
@@ -233,6 +384,28 @@ impl Model {
         transaction.commit().unwrap();
     }
 
+    /// Stores messages that are newer than all others.
+    fn store_texts<'a>(&mut self, texts: impl IntoIterator<Item = &'a str>) {
+        let mut transaction = self.database.begin(Durability::Relaxed, &[]).unwrap();
+        for text in texts {
+            let message = Stored {
+                text: text.to_owned(),
+                ..Stored::new(self.stored.len() as i64 * 4)
+            };
+            transaction
+                .save(message.channel, &message.record())
+                .unwrap();
+            self.stored.push(message);
+        }
+        transaction.commit().unwrap();
+    }
+
+    /// Indexes all messages so far, by filling their batch with messages that have no words.
+    fn index_all(&mut self) {
+        self.store_texts(["-"; 128]);
+        self.index();
+    }
+
     fn index(&mut self) {
         assert!(search::index(&mut *self.database, BatchSize::Small).unwrap());
         while search::index(&mut *self.database, BatchSize::Small).unwrap() {}
@@ -246,6 +419,7 @@ impl Model {
         for (text, from, channel, readable) in [
             ("rare common", None, None, None),
             ("old", None, None, None),
+            ("rare* common", None, None, None),
             ("common", Some("zoe"), None, None),
             ("common", None, Some("quiet"), None),
             ("common", None, None, Some("quiet")),
@@ -281,6 +455,27 @@ impl Model {
         assert_eq!(counts, expected);
     }
 
+    /// Returns whether a search for `text` finds the message with this id.
+    fn finds(&mut self, text: &str, id: MessageId) -> bool {
+        let [after, before] = [id.hlc - 1, id.hlc + 1].map(|hlc| MessageId { hlc, server: 0 });
+        self.step(text, after, before).page.iter().count() == 1
+    }
+
+    /// Runs one step of a search between two ids.
+    fn step(&mut self, text: &str, after: MessageId, before: MessageId) -> SearchMatches {
+        let query = SearchQuery {
+            phrases: &Phrases::parse(text).unwrap(),
+            from: None,
+            channel: None,
+            accept: &|_| true,
+            after,
+            before,
+            max_messages: 9,
+            max_bytes: 1 << 20,
+        };
+        search::find(&mut *self.reader, &query).unwrap()
+    }
+
     /// Returns the ids of the first [`COMPARED`] matches, which take several pages.
     fn find(
         &mut self,
@@ -295,7 +490,7 @@ impl Model {
             && ids.len() < COMPARED
         {
             let query = SearchQuery {
-                words: &Words::parse(text).unwrap(),
+                phrases: &Phrases::parse(text).unwrap(),
                 from,
                 channel,
                 accept,

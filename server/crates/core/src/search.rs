@@ -18,7 +18,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_SEARCH_RESULTS;
 use hubbub_shared::protocol::reply::{Reply, SearchReply};
 use hubbub_store::Reader;
-use hubbub_store::repository::search::{self, SearchQuery, Words};
+use hubbub_store::repository::search::{self, Phrases, SearchQuery};
 use std::sync::Arc;
 
 /// The number of messages in a page, unless the caller gives a `limit`.
@@ -68,7 +68,7 @@ pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// The arguments of a search.
 struct SearchRequest {
-    words: Words,
+    phrases: Phrases,
     pattern: Option<Pattern>,
     from: Option<String>,
     /// The exclusive bounds on message ids.
@@ -86,7 +86,7 @@ impl SearchRequest {
         };
         let pattern = command.text("channel")?;
         Ok(Self {
-            words: Words::parse(&command.required("text")?)?,
+            phrases: Phrases::parse(&command.required("text")?)?,
             pattern: pattern.map(|text| Pattern::parse(&text)).transpose()?,
             from: command.text("from")?.map(String::from),
             after: parse_bound(command, "since", now_ms, MessageId::last_before)?
@@ -120,7 +120,7 @@ impl SearchRequest {
         max_bytes: usize,
     ) -> SqlResult<SearchReply> {
         let query = SearchQuery {
-            words: &self.words,
+            phrases: &self.phrases,
             from: self.from.as_deref(),
             channel: self.channel(),
             accept: &|channel| self.covers(channel) && call.may(Permission::Read, channel),

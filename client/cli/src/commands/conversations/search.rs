@@ -17,6 +17,7 @@ use std::num::NonZeroUsize;
 #[command(after_help = "\
 Examples:
   hubbub search 'cert expired'
+  hubbub search '\"connection refused\" 10.0.0.1 postgr*'
   hubbub search timeout --channel 'builds.>' --since 7d
   hubbub search lunch --channel @bob --from bob
   hubbub search --json --limit 1000 panic | jq -r .channel
@@ -25,7 +26,7 @@ Searches the text, title and file name of the messages that you may read, ignori
 newest match first, with its ID. With --json, prints one message per line. Like grep, exits with 1 \
 if nothing matches.")]
 pub(crate) struct SearchArgs {
-    /// Words to find
+    /// Words, "quoted phrases" and prefixes* to find
     #[arg(required = true, allow_hyphen_values = true, value_parser = free_text())]
     words: Vec<String>,
     /// Search only a channel, a pattern, or your direct messages with a person

@@ -1,7 +1,7 @@
 //! The searchable parts of a stored message.
 
 use super::terms::Term;
-use super::words::{Words, for_each_word, json_text};
+use super::words::{self, FIELD_END, fold, json_text};
 use crate::page::from_columns;
 use crate::{Error, Payload, Row, Sql};
 use hubbub_shared::message::headers::Headers;
@@ -87,17 +87,12 @@ impl<'a> Document<'a> {
         self.payload.len() + self.headers.map_or(0, str::len)
     }
 
-    /// Returns `true` if the message contains all `words`.
-    pub(super) fn contains(&self, Words(words): &Words) -> bool {
-        let mut missing: Vec<&String> = words.iter().collect();
-        self.for_each_word(&mut |word| missing.retain(|wanted| *wanted != word));
-        missing.is_empty()
-    }
-
     /// Appends the terms of the message's words, sender and channel.
     pub(super) fn push_terms(&self, terms: &mut Vec<Term>) {
         let previous_len = terms.len();
-        self.for_each_word(&mut |word| terms.push(Term::word(word)));
+        for word in words::split(&self.folded_text()) {
+            Term::push_word(word.text, terms);
+        }
         // No query matches a message without words.
         if terms.len() > previous_len {
             terms.extend([Term::sender(self.sender), Term::channel(self.channel)]);
@@ -112,24 +107,27 @@ impl<'a> Document<'a> {
         names
     }
 
-    /// Visits the words of the payload, the title and the name of the attachment.
-    fn for_each_word(&self, visit: &mut dyn FnMut(&str)) {
+    /// Returns the [folded](fold) text of the payload, the title and the name of the attachment.
+    pub(super) fn folded_text(&self) -> String {
+        let mut folded = String::new();
         match self.payload {
             // Protocols such as MQTT publish JSON as text.
-            Payload::Text(text) if !is_json_object(text) => for_each_word(head(text), visit),
-            Payload::Text(json) | Payload::Json(json) => {
-                for_each_word(&json_text(head(json)), visit);
-            }
+            Payload::Text(text) if !is_json_object(text) => fold(head(text), &mut folded),
+            Payload::Text(json) | Payload::Json(json) => fold(&json_text(head(json)), &mut folded),
             Payload::Bytes(_) => {}
         }
 
-        let Some(headers) = self.headers else { return };
+        let Some(headers) = self.headers else {
+            return folded;
+        };
         let headers = Headers::trusted(Some(headers));
         let notification = Notification::from_headers(&headers);
         let file_name = notification.attachment.as_ref().map(|file| &*file.name);
         for text in [notification.title.as_deref(), file_name].iter().flatten() {
-            for_each_word(head(text), visit);
+            folded.push_str(FIELD_END);
+            fold(head(text), &mut folded);
         }
+        folded
     }
 }
 

@@ -98,10 +98,8 @@ impl Candidates {
 
 /// A backward scan of the index.
 pub(super) struct Scan {
-    /// An entry must have all of these terms.
-    required: Vec<Term>,
-    /// Unless this is empty, an entry must also have one of these terms.
-    pub any_of: Vec<Term>,
+    /// An entry must have a term of each of these groups. There is at least one.
+    pub required: Vec<Vec<Term>>,
     /// The width of the next window in HLC units, or `None` to read entries in HLC order instead.
     window: Option<u64>,
     /// The total time spent searching windows.
@@ -109,10 +107,9 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    pub(super) fn new(required: Vec<Term>) -> Scan {
+    pub(super) fn new(required: Vec<Vec<Term>>) -> Scan {
         Scan {
             required,
-            any_of: Vec::new(),
             window: None,
             elapsed: Duration::ZERO,
         }
@@ -149,11 +146,9 @@ impl Scan {
     }
 
     fn expression(&self, and: &str, or: &str) -> String {
-        let required = join(self.required.iter().copied(), and);
-        if self.any_of.is_empty() {
-            return required;
-        }
-        format!("{required}{and}({})", join(self.any_of.iter().copied(), or))
+        let groups = self.required.iter();
+        let groups = groups.map(|terms| format!("({})", join(terms.iter().copied(), or)));
+        groups.collect::<Vec<_>>().join(and)
     }
 
     /// Filters the newest entries in `range`. The time that they span sizes the first window.

@@ -1,4 +1,4 @@
-//! Finds the newest messages that contain a set of words.
+//! Finds the newest messages that contain a set of phrases.
 //!
 //! The backlog and the index are scanned one after the other, each from new to old. A scan stops
 //! where older matches would no longer fit in the page, or when it has used up its budget. The page
@@ -7,16 +7,17 @@
 use super::backlog::tail_start;
 use super::document::{self, Document, DocumentKey, select_documents};
 use super::inverted_index::{Candidates, Scan};
+use super::phrases::Phrases;
 use super::terms::Term;
-use super::words::Words;
 use crate::page::{is_live, select_messages};
 use crate::{Error, Expiry, HlcRange, Page, Reader, Row, Sql};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::collections::{BTreeMap, HashMap};
 
-/// The number of messages that are loaded at a time.
+/// The number of candidates that are looked up at a time, and the number that are loaded at a time.
 const STEP_MESSAGES: usize = 256;
+const LOADED_MESSAGES: usize = 64;
 /// The budget of one scan, in steps and in bytes of text.
 const MAX_STEPS: usize = 32;
 const MAX_SCAN_BYTES: usize = 4 << 20;
@@ -27,7 +28,7 @@ const MAX_LISTED_CHANNELS: usize = 20_000;
 
 /// The parameters of [`find`].
 pub struct SearchQuery<'a> {
-    pub words: &'a Words,
+    pub phrases: &'a Phrases,
     /// The sender's name, in any case.
     pub from: Option<&'a str>,
     /// The exact channel name, if known.
@@ -108,8 +109,12 @@ impl IndexSearch<'_> {
         }
 
         self.scan_staged(channel)?;
+        let terms = self.query.phrases.required_terms();
+        if terms.is_empty() {
+            return self.scan_messages(channel, Hlc::new(1));
+        }
         self.scan_backlog(channel)?;
-        self.scan_index(channel)
+        self.scan_index(channel, terms)
     }
 
     /// Scans SQLite's staging table, whose size is bounded. Its `id` is never less than `hlc`.
@@ -141,27 +146,7 @@ impl IndexSearch<'_> {
     fn scan_backlog(&mut self, channel: Option<i64>) -> Result<(), Error> {
         let start = tail_start(self.sql)?;
         if let Some(start) = start {
-            let select_all = "SELECT * FROM (
-                    SELECT hlc FROM message WHERE server = 0 AND hlc > $1 AND hlc < $2
-                    ORDER BY hlc DESC LIMIT $3) AS durable
-                UNION ALL SELECT * FROM (
-                    SELECT hlc FROM message WHERE server <> 0 AND hlc > $1 AND hlc < $2
-                    ORDER BY hlc DESC LIMIT $3) AS write_behind
-                ORDER BY hlc DESC LIMIT $3";
-            let select_channel = "SELECT hlc FROM message
-                WHERE hlc > $1 AND hlc < $2 AND channel = $4
-                ORDER BY hlc DESC LIMIT $3";
-            self.scan(|this, HlcRange { after, before }| {
-                let after = after.max(start - 1);
-                let limit = STEP_MESSAGES;
-                let rows = match channel {
-                    Some(id) => this
-                        .sql
-                        .query(select_channel, &[&after, &before, &limit, &id]),
-                    None => this.sql.query(select_all, &[&after, &before, &limit]),
-                };
-                Candidates::from_rows(&rows?, limit)
-            })?;
+            self.scan_messages(channel, start)?;
         }
 
         let select_queued = "SELECT hlc FROM search_queue
@@ -175,13 +160,39 @@ impl IndexSearch<'_> {
         })
     }
 
-    fn scan_index(&mut self, channel: Option<i64>) -> Result<(), Error> {
-        let words = self.query.words.0.iter().map(|word| Term::word(word));
+    /// Scans the messages from the HLC value `start` on, without the index.
+    fn scan_messages(&mut self, channel: Option<i64>, start: Hlc) -> Result<(), Error> {
+        let select_all = "SELECT * FROM (
+                SELECT hlc FROM message WHERE server = 0 AND hlc > $1 AND hlc < $2
+                ORDER BY hlc DESC LIMIT $3) AS durable
+            UNION ALL SELECT * FROM (
+                SELECT hlc FROM message WHERE server <> 0 AND hlc > $1 AND hlc < $2
+                ORDER BY hlc DESC LIMIT $3) AS write_behind
+            ORDER BY hlc DESC LIMIT $3";
+        let select_channel = "SELECT hlc FROM message
+            WHERE hlc > $1 AND hlc < $2 AND channel = $4
+            ORDER BY hlc DESC LIMIT $3";
+        self.scan(|this, HlcRange { after, before }| {
+            let after = after.max(start - 1);
+            let limit = STEP_MESSAGES;
+            let rows = match channel {
+                Some(id) => this
+                    .sql
+                    .query(select_channel, &[&after, &before, &limit, &id]),
+                None => this.sql.query(select_all, &[&after, &before, &limit]),
+            };
+            Candidates::from_rows(&rows?, limit)
+        })
+    }
+
+    fn scan_index(&mut self, channel: Option<i64>, terms: Vec<Vec<Term>>) -> Result<(), Error> {
+        let mut scan = Scan::new(terms);
         let filters = [
             self.query.from.map(Term::sender),
             channel.map(Term::channel),
         ];
-        let mut scan = Scan::new(words.chain(filters.into_iter().flatten()).collect());
+        scan.required
+            .extend(filters.into_iter().flatten().map(|term| vec![term]));
 
         // Listing the channels takes time, so do it only once a match has been rejected.
         let mut may_list = channel.is_none();
@@ -192,7 +203,9 @@ impl IndexSearch<'_> {
                     Some(ids) if ids.is_empty() => {
                         return Candidates::from_rows(&[], STEP_MESSAGES);
                     }
-                    Some(ids) => scan.any_of = ids.into_iter().map(Term::channel).collect(),
+                    Some(ids) => scan
+                        .required
+                        .push(ids.into_iter().map(Term::channel).collect()),
                     None => {}
                 }
             }
@@ -207,17 +220,27 @@ impl IndexSearch<'_> {
     ) -> Result<(), Error> {
         let mut before = self.range.before;
         let mut bytes = 0;
-        for _ in 0..MAX_STEPS {
+        'steps: for _ in 0..MAX_STEPS {
             let after = self.range.after;
             let candidates = step(self, HlcRange { after, before })?;
-            let rows = document::load(self.sql, &candidates.hlcs, MAX_SEARCHED_BYTES)?;
-            bytes += self.check(&rows)?;
+            for hlcs in candidates.hlcs.chunks(LOADED_MESSAGES) {
+                let rows = document::load(self.sql, hlcs, MAX_SEARCHED_BYTES)?;
+                bytes += self.check(&rows)?;
+
+                before = Hlc::new(hlcs[hlcs.len() - 1] as u64);
+                if before <= self.range.after + 1 {
+                    return Ok(());
+                }
+                if bytes >= MAX_SCAN_BYTES {
+                    break 'steps;
+                }
+            }
 
             match candidates.resume_before {
                 Some(hlc) if hlc > self.range.after + 1 => before = hlc,
                 _ => return Ok(()),
             }
-            if bytes > MAX_SCAN_BYTES || candidates.is_over_budget {
+            if candidates.is_over_budget {
                 break;
             }
         }
@@ -238,7 +261,7 @@ impl IndexSearch<'_> {
                 && query
                     .from
                     .is_none_or(|name| name.eq_ignore_ascii_case(document.sender))
-                && document.contains(query.words)
+                && query.phrases.are_in(&document.folded_text())
             {
                 documents.push(document);
             }

@@ -1,48 +1,56 @@
 //! The tokenizer, which splits messages and queries into words.
 //!
-//! A word is a run of letters and digits, without case and accents. Scripts that do not separate
-//! their words with spaces yield each character and each pair of adjacent characters (bigrams).
+//! A word is a run of letters and digits, without case and optional marks. In scripts that do not
+//! separate their words with spaces, such a run can be a whole sentence.
 
-use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::MAX_SEARCH_WORDS;
 use std::borrow::Cow;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 
-/// The distinct words of a query. There is at least one.
-#[derive(Debug, Clone)]
-pub struct Words(pub(super) Vec<String>);
+/// Separates the parts of a message that a phrase cannot span, such as its title and its text.
+pub(super) const FIELD_END: &str = "\0";
 
-impl Words {
-    /// Splits `text` into words. No character has a special meaning.
-    ///
-    /// # Errors
-    ///
-    /// `bad-argument` if there is no word, and `too-many` above [`MAX_SEARCH_WORDS`].
-    pub fn parse(text: &str) -> Result<Words, ProtocolError> {
-        let mut words: Vec<String> = Vec::new();
-        for_each_word(text, &mut |word| {
-            if words.len() <= MAX_SEARCH_WORDS && !words.iter().any(|known| known == word) {
-                words.push(word.to_owned());
-            }
-        });
-
-        if words.is_empty() {
-            return Err(ProtocolError::bad_argument(
-                "a search needs a word of letters or digits, as in: search cert expired",
-            ));
-        }
-        if words.len() > MAX_SEARCH_WORDS {
-            let message = format!("a search can have at most {MAX_SEARCH_WORDS} words");
-            return Err(ProtocolError::new(Code::TooMany, message));
-        }
-        Ok(Words(words))
-    }
+/// A word in a [folded](fold) text.
+pub(super) struct Word<'a> {
+    /// The text between the previous word and this one.
+    pub separator: &'a str,
+    pub text: &'a str,
+    /// All text after this word.
+    pub rest: &'a str,
 }
 
-/// Calls `visit` with each word of `text`. Skips ANSI control sequences, such as colors.
-pub(super) fn for_each_word(text: &str, visit: &mut dyn FnMut(&str)) {
-    let mut folded = String::with_capacity(text.len());
+/// Returns the words of a [folded](fold) text.
+pub(super) fn split(folded: &str) -> impl Iterator<Item = Word<'_>> {
+    let is_letter = |c: char| c.is_alphanumeric() || !c.is_ascii() && is_combining_mark(c);
+    let mut rest = folded;
+    std::iter::from_fn(move || {
+        let mut start = rest.find(is_letter)?;
+        // The `v` of a version is a separator, so that `1.2` finds `v1.2`.
+        if matches!(rest.as_bytes()[start..], [b'v', b'0'..=b'9', ..]) {
+            start += 1;
+        }
+        let (separator, tail) = rest.split_at(start);
+
+        let starts_unspaced = is_unspaced(tail);
+        let end = tail.find(|c| !is_letter(c) || is_unspaced_letter(c) != starts_unspaced);
+        let text;
+        (text, rest) = tail.split_at(end.unwrap_or(tail.len()));
+        Some(Word {
+            separator,
+            text,
+            rest,
+        })
+    })
+}
+
+/// Returns `true` if `word` is in a script that does not separate its words with spaces.
+pub(super) fn is_unspaced(word: &str) -> bool {
+    word.starts_with(is_unspaced_letter)
+}
+
+/// Appends `text` to `folded` in lowercase, without optional marks and ANSI control sequences, and
+/// with variants such as ligatures and full-width forms replaced.
+pub(super) fn fold(text: &str, folded: &mut String) {
     for (index, mut part) in text.split('\x1b').enumerate() {
         if index > 0
             && let Some(sequence) = part.strip_prefix('[')
@@ -51,34 +59,7 @@ pub(super) fn for_each_word(text: &str, visit: &mut dyn FnMut(&str)) {
             let rest = sequence.trim_start_matches(|c| matches!(c, ' '..='?'));
             part = rest.get(1..).unwrap_or(rest);
         }
-        fold(part, &mut folded);
-    }
-
-    // The offsets of the current word, and of the previous character if it starts a bigram.
-    let mut word = None;
-    let mut bigram = None;
-    for (at, c) in folded.char_indices() {
-        let is_letter = c.is_alphanumeric() || !c.is_ascii() && is_combining_mark(c);
-        if is_letter && !is_unspaced(c) {
-            word.get_or_insert(at);
-            bigram = None;
-            continue;
-        }
-
-        if let Some(start) = word.take() {
-            visit(&folded[start..at]);
-        }
-        if is_letter {
-            let end = at + c.len_utf8();
-            visit(&folded[at..end]);
-            if let Some(start) = bigram {
-                visit(&folded[start..end]);
-            }
-        }
-        bigram = is_letter.then_some(at);
-    }
-    if let Some(start) = word {
-        visit(&folded[start..]);
+        fold_characters(part, folded);
     }
 }
 
@@ -92,7 +73,7 @@ pub(super) fn json_text(json: &str) -> String {
     let mut depth = 0_usize;
     while let Some(at) = rest.bytes().position(|byte| b"\"{}[]".contains(&byte)) {
         if depth == 0 {
-            text.extend([&rest[..at], " "]);
+            text.extend([&rest[..at], FIELD_END]);
         }
         let delimiter = rest.as_bytes()[at];
         rest = &rest[at + 1..];
@@ -103,7 +84,7 @@ pub(super) fn json_text(json: &str) -> String {
                 let string;
                 (string, rest) = split_string(rest);
                 if depth == 0 || !rest.trim_start().starts_with(':') {
-                    text.extend([&unescape(string), " "]);
+                    text.extend([&unescape(string), FIELD_END]);
                 }
             }
         }
@@ -142,17 +123,16 @@ fn unescape(json: &str) -> Cow<'_, str> {
         let length = text.len();
         text.extend(char::decode_utf16(units).map(|c| c.unwrap_or(' ')));
         if text.len() == length {
-            // All other escapes stand for characters that separate words.
-            text.push(' ');
+            // An escape stands for its punctuation, or else for a control character.
+            let punctuation = rest.chars().nth(1).filter(char::is_ascii_punctuation);
+            text.push(punctuation.unwrap_or(' '));
             rest = rest.get(2..).unwrap_or(&rest[1..]);
         }
     }
     (text + rest).into()
 }
 
-/// Appends `text` to `folded` in lowercase, without accents, and with compatibility characters such
-/// as ligatures replaced.
-fn fold(text: &str, folded: &mut String) {
+fn fold_characters(text: &str, folded: &mut String) {
     if text.is_ascii() {
         let start = folded.len();
         folded.push_str(text);
@@ -160,34 +140,67 @@ fn fold(text: &str, folded: &mut String) {
         return;
     }
 
-    // Combining diacritical marks, and variation selectors.
-    let is_ignored = |c: &char| matches!(c, '\u{300}'..='\u{36f}' | '\u{fe00}'..='\u{fe0f}');
     let lowercase = text.nfkd().flat_map(char::to_lowercase);
-    for c in lowercase.filter(|c| !is_ignored(c)).nfc() {
-        // Unicode does not decompose these letters.
+    for c in lowercase.filter(|c| !is_optional(*c)).nfc() {
+        // Unicode does not decompose these characters.
         match c {
             'ß' => folded.push_str("ss"),
+            'æ' => folded.push_str("ae"),
+            'œ' => folded.push_str("oe"),
             'ς' => folded.push('σ'),
             'ø' => folded.push('o'),
             'ł' => folded.push('l'),
             'đ' => folded.push('d'),
             'ı' => folded.push('i'),
+            // Alef wasla, teh marbuta, alef maksura, and the Persian yeh and kaf.
+            '\u{671}' => folded.push('\u{627}'),
+            '\u{629}' => folded.push('\u{647}'),
+            '\u{649}' | '\u{6cc}' => folded.push('\u{64a}'),
+            '\u{6a9}' => folded.push('\u{643}'),
+            // Arabic and Persian digits.
+            '\u{660}'..='\u{669}' | '\u{6f0}'..='\u{6f9}' => {
+                folded.extend(char::from_digit(u32::from(c) % 16, 10));
+            }
+            // Typographic punctuation, and the Hebrew geresh and maqaf.
+            '‘' | '’' | '\u{5f3}' => folded.push('\''),
+            '“' | '”' | '„' | '«' | '»' => folded.push('"'),
+            '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{5be}' => folded.push('-'),
             _ => folded.push(c),
         }
     }
 }
 
-/// Returns `true` for Thai, Lao, Myanmar, Khmer, Chinese and Japanese, and for Korean, which joins
-/// particles to its words.
-fn is_unspaced(c: char) -> bool {
-    matches!(c,
-        '\u{e00}'..='\u{eff}'
-        | '\u{1000}'..='\u{109f}'
-        | '\u{1780}'..='\u{17ff}'
-        | '\u{3005}'..='\u{9fff}'
-        | '\u{ac00}'..='\u{d7af}'
-        | '\u{f900}'..='\u{faff}'
-        | '\u{20000}'..='\u{3ffff}')
+/// Returns `true` for a character that people leave out when they type a word. The vowel signs of
+/// Indic and Southeast Asian scripts and the Japanese voicing marks are not optional.
+fn is_optional(c: char) -> bool {
+    match c {
+        // The marks of Latin, Greek, Cyrillic, Hebrew, Arabic, Syriac, Samaritan and Mandaic.
+        '\u{300}'..='\u{74f}' | '\u{800}'..='\u{8ff}' if is_combining_mark(c) => true,
+        // Further diacritical marks, Devanagari's nukta and accents, and the Arabic tatweel.
+        '\u{1ab0}'..='\u{1aff}' | '\u{1dc0}'..='\u{1dff}' | '\u{20d0}'..='\u{20ff}' => true,
+        '\u{fe20}'..='\u{fe2f}' | '\u{93c}' | '\u{951}'..='\u{954}' | '\u{640}' => true,
+        // Variation selectors.
+        '\u{180b}'..='\u{180f}' | '\u{fe00}'..='\u{fe0f}' | '\u{e0100}'..='\u{e01ef}' => true,
+        // The soft hyphen, zero-width characters and directional controls.
+        '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' => true,
+        '\u{2060}'..='\u{2069}' | '\u{feff}' => true,
+        _ => false,
+    }
+}
+
+/// Returns `true` for Thai, Lao, Myanmar, Khmer, the Tai scripts, Chinese, Japanese and Yi, and for
+/// Korean, which joins particles to its words.
+fn is_unspaced_letter(c: char) -> bool {
+    !c.is_ascii()
+        && matches!(c,
+            '\u{e00}'..='\u{eff}'
+            | '\u{1000}'..='\u{109f}'
+            | '\u{1780}'..='\u{17ff}'
+            | '\u{1950}'..='\u{1aaf}'
+            | '\u{3005}'..='\u{a4cf}'
+            | '\u{ac00}'..='\u{d7af}'
+            | '\u{f900}'..='\u{faff}'
+            | '\u{20000}'..='\u{3ffff}')
 }
 
 #[cfg(test)]
@@ -204,7 +217,7 @@ mod tests {
             ),
             ("ΟΔΟΣ οδός", "οδοσ οδοσ"),
             ("नमस्ते ⚠️ok", "नमस्ते ok"),
-            ("TLS証明書。が", "tls 証 明 証明 書 明書 が"),
+            ("TLS証明書。が", "tls 証明書 が"),
             (r#""\u001b[1;31mfail\u001b[0med""#, "failed"),
             (
                 r#"{"a":"x\ny\\n \u00e9\ud840\udc00\ud840z"}"#,
@@ -214,8 +227,9 @@ mod tests {
             (r#"["cut \u00"#, "cut 00"),
             (r#""\é\"#, "e"),
         ] {
-            let mut words = Vec::new();
-            for_each_word(&json_text(json), &mut |word| words.push(word.to_owned()));
+            let mut folded = String::new();
+            fold(&json_text(json), &mut folded);
+            let words: Vec<_> = split(&folded).map(|word| word.text).collect();
             assert_eq!(words.join(" "), expected);
         }
     }

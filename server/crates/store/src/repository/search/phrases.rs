@@ -1,0 +1,151 @@
+//! The query language, and the check that decides whether a text matches.
+
+use super::terms::Term;
+use super::words::{self, FIELD_END, Word};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_SEARCH_WORDS;
+use unicode_normalization::char::is_combining_mark;
+
+/// The maximum number of terms of whole words that are looked up. More would hardly reduce the
+/// candidates.
+const MAX_REQUIRED_TERMS: usize = 64;
+
+/// A parsed query. A text matches if it contains every phrase, which is a sequence of adjacent
+/// words. There is at least one.
+#[derive(Debug, Clone)]
+pub struct Phrases(Vec<Vec<QueryWord>>);
+
+impl Phrases {
+    /// Splits `text` into phrases at whitespace, except between a pair of double quotes. A word
+    /// that is followed by `*` is a prefix.
+    ///
+    /// # Errors
+    ///
+    /// `bad-argument` if there is no word, and `too-many` above [`MAX_SEARCH_WORDS`].
+    pub fn parse(text: &str) -> Result<Phrases, ProtocolError> {
+        let mut folded = String::new();
+        words::fold(text, &mut folded);
+        if words::split(&folded).count() > MAX_SEARCH_WORDS {
+            let message = format!("a search can have at most {MAX_SEARCH_WORDS} words");
+            return Err(ProtocolError::new(Code::TooMany, message));
+        }
+
+        let quotes = folded.matches('"').count();
+        let mut phrases = Vec::new();
+        for (index, part) in folded.split('"').enumerate() {
+            let is_quoted = index % 2 == 1 && index < quotes;
+            let texts = part.split(|c: char| c.is_whitespace() && !is_quoted);
+            phrases.extend(texts.map(parse_phrase).filter(|words| !words.is_empty()));
+        }
+
+        if phrases.is_empty() {
+            return Err(ProtocolError::bad_argument(
+                "a search needs a word of letters or digits, as in: search cert expired",
+            ));
+        }
+        Ok(Phrases(phrases))
+    }
+
+    /// Returns `true` if a [folded](words::fold) text contains all phrases.
+    pub(super) fn are_in(&self, folded: &str) -> bool {
+        let words: Vec<Word<'_>> = words::split(folded).collect();
+        self.0.iter().all(|phrase| {
+            words.windows(phrase.len()).any(|window| {
+                let mut pairs = phrase.iter().zip(window);
+                pairs.all(|(wanted, word)| wanted.matches(word))
+            })
+        })
+    }
+
+    /// Returns groups of terms, such that every matching text has a term of each group. There are
+    /// none if all words are short prefixes.
+    pub(super) fn required_terms(&self) -> Vec<Vec<Term>> {
+        let mut terms = Vec::new();
+        let mut prefix = None;
+        for word in self.0.iter().flatten() {
+            if word.is_prefix && !words::is_unspaced(&word.text) {
+                // A prefix has many terms, so only one is looked up.
+                prefix = prefix.or_else(|| Term::with_prefix(&word.text));
+            } else {
+                Term::push_word(&word.text, &mut terms);
+            }
+        }
+
+        terms.sort_unstable();
+        terms.dedup();
+        terms.truncate(MAX_REQUIRED_TERMS);
+        let groups = terms.into_iter().map(|term| vec![term]);
+        groups.chain(prefix).collect()
+    }
+}
+
+/// A word of a phrase.
+#[derive(Debug, Clone)]
+struct QueryWord {
+    separator: Separator,
+    text: String,
+    is_prefix: bool,
+    is_first: bool,
+    is_last: bool,
+}
+
+/// What must precede a [`QueryWord`].
+#[derive(Debug, Clone)]
+enum Separator {
+    /// The punctuation within an address or a path.
+    Exactly(String),
+    /// Anything that ends with this text, which is usually empty.
+    EndingWith(String),
+}
+
+impl QueryWord {
+    fn matches(&self, word: &Word<'_>) -> bool {
+        word.text.len() >= self.text.len()
+            && self.matches_text(word.text)
+            && (self.is_first || !word.separator.contains(FIELD_END))
+            && match &self.separator {
+                Separator::Exactly(text) => word.separator.trim_start_matches('*') == text,
+                Separator::EndingWith(text) => word.separator.ends_with(text),
+            }
+    }
+
+    fn matches_text(&self, text: &str) -> bool {
+        // Where words are not spaced, a phrase can start anywhere, and end after any letter that
+        // has no further marks.
+        let is_unspaced = words::is_unspaced(&self.text);
+        let may_end_before = |rest: &str| {
+            rest.is_empty()
+                || self.is_prefix
+                || is_unspaced && self.is_last && !rest.starts_with(is_combining_mark)
+        };
+        if is_unspaced && self.is_first {
+            let mut occurrences = text.match_indices(&self.text);
+            return text.ends_with(&self.text)
+                || occurrences.any(|(at, found)| may_end_before(&text[at + found.len()..]));
+        }
+        text.strip_prefix(&self.text).is_some_and(may_end_before)
+    }
+}
+
+fn parse_phrase(folded: &str) -> Vec<QueryWord> {
+    let mut phrase = Vec::new();
+    for word in words::split(folded) {
+        let is_first = phrase.is_empty();
+        let before = word.separator.trim_start_matches('*');
+        let separator = if is_first || before.is_empty() || before.contains(char::is_whitespace) {
+            // Punctuation around a word is ignored, but `/tmp`, `::1` and `v2` need their start.
+            let ignored = before.trim_end_matches(['/', ':', 'v']);
+            Separator::EndingWith(before[ignored.len()..].to_owned())
+        } else {
+            Separator::Exactly(before.to_owned())
+        };
+        phrase.push(QueryWord {
+            separator,
+            text: word.text.to_owned(),
+            is_prefix: word.rest.starts_with('*'),
+            is_first,
+            is_last: words::split(word.rest).next().is_none(),
+        });
+    }
+    phrase
+}
