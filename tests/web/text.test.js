@@ -93,6 +93,23 @@ test("highlighting matches mentions or substrings", () => {
   assert.deepEqual(highlight("bobbin", substringPattern("BIN")), ["bob", ["mark", {}, "bin"]]);
 });
 
+test("highlighting follows the syntax of a search", () => {
+  for (const [query, expected] of [
+    ['"disk full"', "disk <Disk: full> full"],
+    ["“disk full” a", "<disk full>, <a> disk"],
+    ['"disk full', "<full> <disk>"],
+    ["conn*", "<connection> lost"],
+    ["10.0.0.1", "110.0.0.1 <10.0.0.1> 10.0.0.15 10a0b0c1"],
+    ["(f(x)-[y]\\z),", "<f(x)-[y]\\z>"],
+    ["درس", "<دَرَسَ>"],
+    ['"" *', "a * b"],
+  ]) {
+    const parts = highlight(expected.replace(/[<>]/g, ""), substringPattern(query));
+    const marked = parts.map((part) => (Array.isArray(part) ? `<${part[2]}>` : part));
+    assert.equal(marked.join(""), expected);
+  }
+});
+
 test("Markdown parses to known elements only", () => {
   assert.deepEqual(
     parseMarkdown("Then, in **this** order:\n1. `deploy`\n2. [more](https://a.example)"),

@@ -11,7 +11,7 @@
 
 import { ESCAPE, parseAnsi, stripAnsi } from "./ansi.js";
 import { parseUrl } from "./sanitize.js";
-import { escapeControls } from "./text.js";
+import { escapeControls, escapeRegExp, phrasePatterns } from "./text.js";
 
 /** The element limit for one text. A text that exceeds it is displayed without formatting. */
 export const MAX_ELEMENTS = 500;
@@ -105,9 +105,6 @@ function autolink(text) {
   return parseUrl(url) ? [link(url, {}, url), text.slice(end)].filter(Boolean) : [text];
 }
 
-/** @param {string} text */
-const escapeRegExp = (text) => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
-
 /**
  * Returns a {@link highlight} pattern that matches `name` where `text` mentions it: in `@name`, or
  * in `name:` at the start. See `mentions` in core/unread.js.
@@ -124,11 +121,11 @@ export function mentionPattern(name, text) {
 }
 
 /**
- * Returns a {@link highlight} pattern that matches each word of `text` anywhere.
+ * Returns a {@link highlight} pattern that matches each phrase of the search query `text`.
  * @param {string} text
  */
 export const substringPattern = (text) =>
-  new RegExp(`(${text.trim().split(/\s+/).map(escapeRegExp).join("|")})`, "i");
+  new RegExp(`(${phrasePatterns(text).join("|") || "(?!)"})`, "iu");
 
 /**
  * Wraps the first {@link MAX_HIGHLIGHTS} matches of `pattern` in `<mark>`.

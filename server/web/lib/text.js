@@ -88,6 +88,35 @@ export const searchForm = (text) =>
     .normalize("NFKD")
     .replace(/[\u0300-\u036f]/g, "");
 
+/** @param {string} text */
+export const escapeRegExp = (text) => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+
+/**
+ * Returns the source of a regular expression, for the flags `iu`, for each word or quoted phrase of
+ * a search query. It approximates the hub's rules, and also matches within words.
+ * @param {string} query
+ */
+export function phrasePatterns(query) {
+  const phrases = query.replace(/[“”„«»]/g, '"').match(/"[^"]*"|[^\s"]+/g) ?? [];
+  return phrases
+    .map((phrase) => phrase.split(/\s+/).flatMap(wordPattern).join("[^\\p{L}\\p{N}]+"))
+    .filter(Boolean);
+}
+
+/**
+ * Returns a pattern for a word or an address, without the punctuation around it. The pattern allows
+ * additional marks, but no additional digits at either end.
+ * @param {string} text
+ */
+function wordPattern(text) {
+  const [, word, star] = /([\p{L}\p{N}](?:.*[\p{L}\p{N}\p{M}])?)(\*?)/u.exec(text) ?? [];
+  if (!word) return [];
+  const letters = word.replace(/\P{M}\p{M}*/gu, (letter) => `${escapeRegExp(letter)}\\p{M}*`);
+  const start = /^\d/.test(word) ? "(?<!\\d)" : "";
+  const end = /\d$/.test(word) ? "(?!\\d)" : "";
+  return start + letters + (star ? "[\\p{L}\\p{N}\\p{M}]{0,64}" : end);
+}
+
 /** The results of {@link matchRank}. Among matches, a lower rank is better. */
 export const Rank = Object.freeze({ NONE: -1, WORD_START: 0, SUBSTRING: 1, SUBSEQUENCE: 2 });
 

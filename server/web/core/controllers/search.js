@@ -6,7 +6,7 @@
 /** @import { Store } from "../store.js" */
 
 import { errorMessage } from "../../lib/format.js";
-import { singleLine } from "../../lib/text.js";
+import { phrasePatterns, singleLine } from "../../lib/text.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { messagesOf } from "../timeline.js";
 
@@ -185,13 +185,13 @@ export class SearchController {
    * @returns {SearchResult[]}
    */
   #findInMemory({ text, key, from, since, before }, isCandidate = () => true) {
-    const words = text.toLowerCase().split(/\s+/);
+    const phrases = phrasePatterns(text).map((pattern) => new RegExp(pattern, "iu"));
     /** @param {Message} message */
     const matches = ({ at, data, headers, from: sender }) => {
       if (from && from.toLowerCase() !== sender.toLowerCase()) return false;
       if ((since && at < since) || (before && at >= before)) return false;
-      const content = `${headers.title} ${singleLine(data)}`.toLowerCase();
-      return words.every((word) => content.includes(word));
+      const content = `${headers.title} ${singleLine(data)}`;
+      return phrases.length > 0 && phrases.every((phrase) => phrase.test(content));
     };
 
     // A message is in several conversations if a pattern matches its channel.

@@ -234,6 +234,7 @@ fn to_hit(message: Message, words: &str, account: Option<&str>) -> Option<Hit> {
     let text = format!("{}{}{}", message.prefix, message.text(), message.suffix);
     let matches = words
         .split_whitespace()
+        .map(|word| word.trim_matches(|c: char| !c.is_alphanumeric()))
         .filter_map(|word| find_ignore_case(&text, word, 0));
     let first = matches.min().unwrap_or(0);
     let start = text.floor_char_boundary(first.saturating_sub(SNIPPET_LEAD_BYTES));
