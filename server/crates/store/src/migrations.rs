@@ -7,7 +7,7 @@ use crate::{Error, ErrorKind};
 
 /// The version of the baseline. A database with a lower version is refused, and 0 means an empty
 /// one. The numbers below 100 belong to the schemas that preceded the baseline.
-const BASELINE_VERSION: u32 = 105;
+const BASELINE_VERSION: u32 = 106;
 
 /// The version after all [`MIGRATIONS`].
 pub(crate) const LATEST_VERSION: u32 = BASELINE_VERSION + MIGRATIONS.len() as u32 - 1;
