@@ -93,13 +93,15 @@ export const escapeRegExp = (text) => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"
 
 /**
  * Returns the source of a regular expression, for the flags `iu`, for each word or quoted phrase of
- * a search query. It approximates the hub's rules, and also matches within words.
+ * a search query. It approximates the hub's rules, and also matches within words. Only one
+ * part of an expression can match a given mark, or backtracking would take exponential time.
  * @param {string} query
  */
 export function phrasePatterns(query) {
   const phrases = query.replace(/[“”„«»]/g, '"').match(/"[^"]*"|[^\s"]+/g) ?? [];
   return phrases
-    .map((phrase) => phrase.split(/\s+/).flatMap(wordPattern).join("[^\\p{L}\\p{N}]+"))
+    .map((phrase) => phrase.split(/\s+|\*{2,}|(?<=\*)/).flatMap(wordPattern))
+    .map((words) => words.join("(?:[^\\p{L}\\p{N}\\p{M}]\\p{M}*)+"))
     .filter(Boolean);
 }
 
@@ -114,7 +116,7 @@ function wordPattern(text) {
   const letters = word.replace(/\P{M}\p{M}*/gu, (letter) => `${escapeRegExp(letter)}\\p{M}*`);
   const start = /^\d/.test(word) ? "(?<!\\d)" : "";
   const end = /\d$/.test(word) ? "(?!\\d)" : "";
-  return start + letters + (star ? "[\\p{L}\\p{N}\\p{M}]{0,64}" : end);
+  return start + letters + (star ? "(?:[\\p{L}\\p{N}]\\p{M}*){0,64}" : end);
 }
 
 /** The results of {@link matchRank}. Among matches, a lower rank is better. */
