@@ -140,9 +140,25 @@ const EXAMPLES: &[(&str, &[&str], &[&str])] = &[
     (r#"{"a":"disk","b":"full \/var\/log C:\\Temp\\x"}"#,
         &["disk full", "/var/log", r"c:\temp\x"], &["\"disk full\""]),
     ("\x1b[31mlink\x1b[0m down, can’t re‑try", &["\"link down\"", "can't re-try"], &["31m"]),
+    ("\x1b[1mdis\x1b(B\x1b[mk \x1b]8;;http://x\x1b\\is\x1b]8;;\x07 full \x1b]cut off",
+        &["\"disk is full\"", "\"cut off\""], &["http", "8"]),
+    ("ℹ️Backup of Docker™ Desktop 1️⃣start ②stop №7 25℃",
+        &["backup", "\"docker desktop\"", "ℹ️of", "start", "2 stop", "7", "25°C"], &["dockertm"]),
+    // Times, and ids that resemble them
+    ("at 2026-05-01T09:30:00Z",
+        &["2026-05-01", "09:30", "09:30:00", "2026-05-01T09:30:00Z", "2026-05-01T*", "2026-05-01T0*",
+            "\"2026-05-01 09:30\""],
+        &["2026-05-01T09:31", "2026-05-01Z", "30:09"]),
+    ("1234t56z 7890zone ab3t9z",
+        &["1234t56z", "1234*", "1234t*", "1234t5*", "1234t56z*", "7890z*", "ab3t9z", "ab3t*"],
+        &["1234z56z", "1234t56t", "123t*", "7890", "7890z", "7890t*", "ab3", "ab3t9"]),
     // Addresses
-    ("no route to 10.0.0.1.", &["10.0.0.1", "\"10.0.0.1\"", "10.0.0.*"], &["10.1.0.0", "10.0.1"]),
-    ("10.1.0.0 10.0.0.15 110.0.0.1, 10 0 0 1", &["10.0.0.1*"], &["10.0.0.1", "\"10.0.0.1\""]),
+    ("`db2`:5432 磁盘 /var Error: timeout **host**='a'",
+        &["db2:5432", "`db2`:5432", "磁盘/var", "error:timeout", "host=a"], &["db2.5432", "var/error"]),
+    ("10.1.2.3 lib.so.4.5 var log", &["10.1.2", "*.2.3", "3", "4.5"], &["1.2.3", "/var/log"]),
+    ("no route to 10.0.0.1.", &["10.0.0.1", "\"10.0.0.1\"", "10.0.0.*", "**10.0.0.1**"], &["10.1.0.0", "10.0.1"]),
+    ("10.1.0.0 10.0.0.15 110.0.0.1, 10 0 0 1", &["10.0.0.1*"],
+        &["10.0.0.1", "**10.0.0.1**", "\"10.0.0.1\""]),
     ("[fe80::1]:443 10.0.0.2/24", &["fe80::1", "::1", "10.0.0.2", ":443"], &["fe80:1", "::2"]),
     ("/var/log/syslog tmp", &["/var/log", "/var/log/", "log/sys*"], &["/log/var", "/var/lo", "/tmp"]),
     ("ann@db1.example.org",
@@ -169,7 +185,8 @@ const EXAMPLES: &[(&str, &[&str], &[&str])] = &[
     // Optional marks
     ("دَرَسَ أحمد إلى مدرسة كتـــاب ٱلله ١٢٣",
         &["درس", "دُرِس", "احمد", "الي", "مدرسه", "کتاب", "الله", "123", "۱۲۳"], &["دس"]),
-    ("می\u{200c}خواهم", &["میخواهم"], &[]),
+    ("سرور\u{200c}ها foo\u{200b}bar",
+        &["سرور", "سرور\u{200c}ها", "\"سرور ها\"", "foo", "bar"], &["bar\u{200b}foo"]),
     ("שָׁלוֹם בְּרֵאשִׁ֖ית בֵּית־סֵפֶר צה״ל", &["שלום", "בראשית", "ספר", "בית-ספר", "צה\"ל"], &["שלם"]),
     ("ܫܠܵܡܵܐ за́мок Ver\u{ad}bindung", &["ܫܠܡܐ", "замок", "verbindung"], &[]),
     ("काम ज़रूर", &["काम", "जरूर"], &["कम", "कीम"]),
@@ -223,7 +240,7 @@ fn queries_find_what_operators_type(storage: &Storage) {
 fn index_keeps_every_message_that_matches(storage: &Storage) {
     let pieces = [
         "con", "conn", "E", "ß", "é", "v", "1", "10", "証", "明", "ก", "\u{e34}", "ｶ", "ﾞ", "د",
-        "\u{64e}", "\u{200b}", " ", " ", " ", ".", "/",
+        "\u{64e}", "\u{200b}", " ", " ", " ", ".", "/", "t", "z", "2026", "™",
     ];
     let mut rng = fastrand::Rng::with_seed(1);
     let texts: Vec<String> = (0..60)
@@ -259,7 +276,7 @@ fn search_continues_after_a_step_of_long_messages() {
     let storage = Backend::Sqlite.storage();
     let mut model = Model::new(storage.open("alpha"));
     let long = "x".repeat(64 << 10);
-    model.store_texts(["needle"].into_iter().chain([&*long; 64]));
+    model.store_texts(["needle"].into_iter().chain([&*long; 48]));
 
     let step = model.step(
         "needle",
@@ -269,6 +286,39 @@ fn search_continues_after_a_step_of_long_messages() {
     assert_eq!(step.page.iter().count(), 0);
     let step = model.step("needle", MessageId::default(), step.next.unwrap());
     assert_eq!(step.page.iter().count(), 1);
+}
+
+#[test]
+fn search_continues_after_a_step_of_costly_comparisons() {
+    let needle = format!("{}/a", "a ".repeat(126));
+    let query = format!("\"{needle}\"");
+    for is_staged in [false, true] {
+        let storage = Backend::Sqlite.storage();
+        let mut model = Model::new(storage.open("alpha"));
+        model.store_texts([&*needle]);
+        let mut transaction = model.database.begin(Durability::Relaxed, &[]).unwrap();
+        for n in 1..80 {
+            let message = Stored {
+                text: "a ".repeat(400),
+                ..Stored::new(n * 4)
+            };
+            let records = [message.record()];
+            if is_staged {
+                let limits = (10_000, 4 << 20);
+                let staged = transaction.stage("quiet", &records, 1, limits, BatchSize::Large);
+                assert!(staged.unwrap());
+            } else {
+                transaction.save("quiet", &records[0]).unwrap();
+            }
+        }
+        transaction.commit().unwrap();
+
+        let first = MessageId::default();
+        let step = model.step(&query, first, MessageId::durable(Position::MAX));
+        assert_eq!(step.page.iter().count(), 0);
+        let step = model.step(&query, first, step.next.unwrap());
+        assert_eq!(step.page.iter().count(), 1);
+    }
 }
 
 #[test]
@@ -423,6 +473,8 @@ impl Model {
             ("common", Some("zoe"), None, None),
             ("common", None, Some("quiet"), None),
             ("common", None, None, Some("quiet")),
+            ("old*", Some("zoe"), None, None),
+            ("old*", None, None, Some("quiet")),
         ] {
             let accept = |name: &str| readable.is_none_or(|readable| readable == name);
             let expected = self.stored.iter().filter(|message| {

@@ -1,7 +1,7 @@
 //! The query language, and the check that decides whether a text matches.
 
 use super::terms::Term;
-use super::words::{self, FIELD_END, Word};
+use super::words::{self, FIELD_END, Word, ZERO_WIDTH_SPACE};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_SEARCH_WORDS;
 use unicode_normalization::char::is_combining_mark;
@@ -17,7 +17,7 @@ pub struct Phrases(Vec<Vec<QueryWord>>);
 
 impl Phrases {
     /// Splits `text` into phrases at whitespace, except between a pair of double quotes. A word
-    /// that is followed by `*` is a prefix.
+    /// that is followed by a single `*` is a prefix.
     ///
     /// # Errors
     ///
@@ -46,13 +46,17 @@ impl Phrases {
         Ok(Phrases(phrases))
     }
 
-    /// Returns `true` if a [folded](words::fold) text contains all phrases.
-    pub(super) fn are_in(&self, folded: &str) -> bool {
+    /// Returns `true` if a [folded](words::fold) text contains all phrases. Adds the number of
+    /// bytes that were compared to `work`: at most the text's length for each word of the query.
+    pub(super) fn are_in(&self, folded: &str, work: &mut usize) -> bool {
         let words: Vec<Word<'_>> = words::split(folded).collect();
         self.0.iter().all(|phrase| {
             words.windows(phrase.len()).any(|window| {
                 let mut pairs = phrase.iter().zip(window);
-                pairs.all(|(wanted, word)| wanted.matches(word))
+                pairs.all(|(wanted, word)| {
+                    *work += word.separator.len() + word.text.len() + word.suffix.len();
+                    wanted.matches(word)
+                })
             })
         })
     }
@@ -84,6 +88,7 @@ impl Phrases {
 struct QueryWord {
     separator: Separator,
     text: String,
+    suffix: String,
     is_prefix: bool,
     is_first: bool,
     is_last: bool,
@@ -92,21 +97,33 @@ struct QueryWord {
 /// What must precede a [`QueryWord`].
 #[derive(Debug, Clone)]
 enum Separator {
-    /// The punctuation within an address or a path.
+    /// The [`punctuation`] within an address or a path.
     Exactly(String),
     /// Anything that ends with this text, which is usually empty.
     EndingWith(String),
+    /// Anything but a number and a dot, so that `1.2.3` does not find `10.1.2.3`.
+    StartOfNumber,
 }
 
 impl QueryWord {
     fn matches(&self, word: &Word<'_>) -> bool {
         word.text.len() >= self.text.len()
             && self.matches_text(word.text)
+            && self.matches_suffix(word)
             && (self.is_first || !word.separator.contains(FIELD_END))
             && match &self.separator {
-                Separator::Exactly(text) => word.separator.trim_start_matches('*') == text,
+                Separator::Exactly(text) => punctuation(word.separator).eq(text.chars()),
                 Separator::EndingWith(text) => word.separator.ends_with(text),
+                Separator::StartOfNumber => !word.continues_number,
             }
+    }
+
+    /// A suffix is part of a longer word, such as `4tb` for the prefix `4t*`.
+    fn matches_suffix(&self, word: &Word<'_>) -> bool {
+        match word.text.strip_prefix(&self.text) {
+            Some("") => word.suffix.starts_with(&self.suffix),
+            rest => rest.unwrap_or_default().starts_with(&self.suffix),
+        }
     }
 
     fn matches_text(&self, text: &str) -> bool {
@@ -127,22 +144,35 @@ impl QueryWord {
     }
 }
 
+/// Returns the characters of a separator, without spaces, quotes and emphasis.
+fn punctuation(separator: &str) -> impl Iterator<Item = char> {
+    let is_ignored = |c: char| c.is_whitespace() || "`'\"*".contains(c) || c == ZERO_WIDTH_SPACE;
+    separator.chars().filter(move |c| !is_ignored(*c))
+}
+
 fn parse_phrase(folded: &str) -> Vec<QueryWord> {
     let mut phrase = Vec::new();
     for word in words::split(folded) {
         let is_first = phrase.is_empty();
-        let before = word.separator.trim_start_matches('*');
-        let separator = if is_first || before.is_empty() || before.contains(char::is_whitespace) {
+        let before = word.separator;
+        let joint: String = punctuation(before).collect();
+        let is_dotted_number = word.text.bytes().all(|byte| byte.is_ascii_digit())
+            && word.rest.starts_with('.')
+            && word.rest[1..].starts_with(|c: char| c.is_ascii_digit());
+        let separator = if !is_first && !joint.is_empty() && !before.contains(char::is_whitespace) {
+            Separator::Exactly(joint)
+        } else if is_dotted_number && !before.ends_with(['/', ':', 'v', '.']) {
+            Separator::StartOfNumber
+        } else {
             // Punctuation around a word is ignored, but `/tmp`, `::1` and `v2` need their start.
             let ignored = before.trim_end_matches(['/', ':', 'v']);
             Separator::EndingWith(before[ignored.len()..].to_owned())
-        } else {
-            Separator::Exactly(before.to_owned())
         };
         phrase.push(QueryWord {
             separator,
             text: word.text.to_owned(),
-            is_prefix: word.rest.starts_with('*'),
+            suffix: word.suffix.to_owned(),
+            is_prefix: word.rest.starts_with('*') && !word.rest.starts_with("**"),
             is_first,
             is_last: words::split(word.rest).next().is_none(),
         });

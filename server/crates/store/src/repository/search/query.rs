@@ -13,12 +13,13 @@ use crate::page::{is_live, select_messages};
 use crate::{Error, Expiry, HlcRange, Page, Reader, Row, Sql};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 /// The number of candidates that are looked up at a time, and the number that are loaded at a time.
 const STEP_MESSAGES: usize = 256;
 const LOADED_MESSAGES: usize = 64;
-/// The budget of one scan, in steps and in bytes of text.
+/// The budget of one scan, in steps and in bytes of text that are loaded or compared.
 const MAX_STEPS: usize = 32;
 const MAX_SCAN_BYTES: usize = 4 << 20;
 /// If a query accepts at most this many channels, the index filters by channel.
@@ -109,7 +110,14 @@ impl IndexSearch<'_> {
         }
 
         self.scan_staged(channel)?;
-        let terms = self.query.phrases.required_terms();
+        let mut terms = self.query.phrases.required_terms();
+        terms.extend(self.query.from.map(|name| vec![Term::sender(name)]));
+        if terms.is_empty() && channel.is_none() {
+            match self.accepted_channels()? {
+                Some(channels) if channels.is_empty() => return Ok(()),
+                channels => terms.extend(channels),
+            }
+        }
         if terms.is_empty() {
             return self.scan_messages(channel, Hlc::new(1));
         }
@@ -117,7 +125,7 @@ impl IndexSearch<'_> {
         self.scan_index(channel, terms)
     }
 
-    /// Scans SQLite's staging table, whose size is bounded. Its `id` is never less than `hlc`.
+    /// Scans SQLite's staging table. Its `id` is never less than `hlc`.
     fn scan_staged(&mut self, channel: Option<i64>) -> Result<(), Error> {
         let select = concat!(
             select_documents!("id"),
@@ -126,6 +134,7 @@ impl IndexSearch<'_> {
             ORDER BY id DESC LIMIT $6"
         );
         let mut before_id = i64::MAX;
+        let mut work = 0;
         loop {
             let HlcRange { after, before } = self.range;
             let max_chars = MAX_SEARCHED_BYTES;
@@ -134,7 +143,7 @@ impl IndexSearch<'_> {
                 select,
                 &[&max_chars, &after, &before_id, &before, &channel, &limit],
             )?;
-            self.check(&rows)?;
+            self.check(&rows, &mut work)?;
             match rows.get(limit - 1) {
                 Some(last) => before_id = last.get(9)?,
                 None => return Ok(()),
@@ -187,26 +196,20 @@ impl IndexSearch<'_> {
 
     fn scan_index(&mut self, channel: Option<i64>, terms: Vec<Vec<Term>>) -> Result<(), Error> {
         let mut scan = Scan::new(terms);
-        let filters = [
-            self.query.from.map(Term::sender),
-            channel.map(Term::channel),
-        ];
         scan.required
-            .extend(filters.into_iter().flatten().map(|term| vec![term]));
+            .extend(channel.map(|id| vec![Term::channel(id)]));
 
-        // Listing the channels takes time, so do it only once a match has been rejected.
+        // Listing the channels takes time, so do it only once the index yields a rejected one.
+        self.channels.retain(|_, cutoff| cutoff.is_some());
         let mut may_list = channel.is_none();
         self.scan(|this, range| {
             if may_list && this.channels.values().any(Option::is_none) {
                 may_list = false;
                 match this.accepted_channels()? {
-                    Some(ids) if ids.is_empty() => {
+                    Some(channels) if channels.is_empty() => {
                         return Candidates::from_rows(&[], STEP_MESSAGES);
                     }
-                    Some(ids) => scan
-                        .required
-                        .push(ids.into_iter().map(Term::channel).collect()),
-                    None => {}
+                    channels => scan.required.extend(channels),
                 }
             }
             scan.next(this.sql, range, STEP_MESSAGES)
@@ -219,20 +222,17 @@ impl IndexSearch<'_> {
         mut step: impl FnMut(&mut Self, HlcRange) -> Result<Candidates, Error>,
     ) -> Result<(), Error> {
         let mut before = self.range.before;
-        let mut bytes = 0;
-        'steps: for _ in 0..MAX_STEPS {
+        let mut work = 0;
+        for _ in 0..MAX_STEPS {
             let after = self.range.after;
             let candidates = step(self, HlcRange { after, before })?;
             for hlcs in candidates.hlcs.chunks(LOADED_MESSAGES) {
                 let rows = document::load(self.sql, hlcs, MAX_SEARCHED_BYTES)?;
-                bytes += self.check(&rows)?;
+                self.check(&rows, &mut work)?;
 
                 before = Hlc::new(hlcs[hlcs.len() - 1] as u64);
                 if before <= self.range.after + 1 {
                     return Ok(());
-                }
-                if bytes >= MAX_SCAN_BYTES {
-                    break 'steps;
                 }
             }
 
@@ -249,29 +249,33 @@ impl IndexSearch<'_> {
         Ok(())
     }
 
-    /// Adds the matching messages among `rows` to the result. Returns the size of their text.
-    fn check(&mut self, rows: &[Row]) -> Result<usize, Error> {
+    /// Adds the matching messages among `rows` to the result, and their cost to the `work` of the
+    /// scan. Ends the page at the message that uses up the budget.
+    fn check(&mut self, rows: &[Row], work: &mut usize) -> Result<(), Error> {
         let query = self.query;
-        let mut documents = Vec::new();
-        let mut bytes = 0;
-        for row in rows {
-            let document = Document::decode(row)?;
-            bytes += document.text_bytes();
-            if (query.after < document.id && document.id < query.before)
+        let documents: Result<Vec<_>, _> = rows.iter().map(Document::decode).collect();
+        let mut documents = documents?;
+        documents.sort_unstable_by_key(|document| Reverse(document.id));
+        self.load_channels(&documents)?;
+
+        for document in documents {
+            if document.id.hlc <= self.range.after {
+                break;
+            }
+            *work += document.text_bytes();
+            if self.channels[&document.channel].is_some_and(|cutoff| document.at_ms >= cutoff)
+                && (query.after < document.id && document.id < query.before)
                 && query
                     .from
                     .is_none_or(|name| name.eq_ignore_ascii_case(document.sender))
-                && query.phrases.are_in(&document.folded_text())
+                && query.phrases.are_in(&document.folded_text(), work)
             {
-                documents.push(document);
-            }
-        }
-
-        self.load_channels(&documents)?;
-        for document in documents {
-            if self.channels[&document.channel].is_some_and(|cutoff| document.at_ms >= cutoff) {
                 self.found
                     .insert((document.id, document.channel), document.bytes);
+            }
+            if *work >= MAX_SCAN_BYTES {
+                self.range.after = document.id.hlc - 1;
+                self.is_cut_short = true;
             }
         }
 
@@ -283,7 +287,7 @@ impl IndexSearch<'_> {
         {
             self.range.after = self.range.after.max(oldest.hlc.saturating_sub(1));
         }
-        Ok(bytes)
+        Ok(())
     }
 
     /// Adds the channels of `documents` to [`IndexSearch::channels`].
@@ -314,9 +318,9 @@ impl IndexSearch<'_> {
         self.query.channel.is_none_or(|name| name == channel) && (self.query.accept)(channel)
     }
 
-    /// Returns the ids of the accepted channels that have messages, or `None` if filtering by them
-    /// would not pay: they are too many, or hold most of the messages.
-    fn accepted_channels(&mut self) -> Result<Option<Vec<i64>>, Error> {
+    /// Returns the terms of the accepted channels that have messages, or `None` if filtering by
+    /// them would not pay: they are too many, or hold most of the messages.
+    fn accepted_channels(&mut self) -> Result<Option<Vec<Term>>, Error> {
         let select =
             "SELECT id, name, messages FROM channel WHERE messages > 0 ORDER BY id LIMIT $1";
         let rows = self.sql.query(select, &[&MAX_LISTED_CHANNELS])?;
@@ -324,7 +328,7 @@ impl IndexSearch<'_> {
             return Ok(None);
         }
 
-        let mut ids = Vec::new();
+        let mut terms = Vec::new();
         let mut accepted = 0;
         let mut total = 0;
         for row in rows {
@@ -334,14 +338,14 @@ impl IndexSearch<'_> {
                 .get::<Option<&str>>(1)?
                 .is_some_and(|name| self.accepts(name))
             {
-                ids.push(row.get(0)?);
+                terms.push(Term::channel(row.get(0)?));
                 accepted += messages;
             }
-            if ids.len() > MAX_CHANNEL_TERMS {
+            if terms.len() > MAX_CHANNEL_TERMS {
                 return Ok(None);
             }
         }
-        Ok((accepted <= total - total / 4).then_some(ids))
+        Ok((accepted <= total - total / 4).then_some(terms))
     }
 
     /// Fetches the newest matches, as many as fit in a page.

@@ -9,20 +9,29 @@ use unicode_normalization::char::is_combining_mark;
 
 /// Separates the parts of a message that a phrase cannot span, such as its title and its text.
 pub(super) const FIELD_END: &str = "\0";
+/// Stands for every invisible boundary between words in a [folded](fold) text.
+pub(super) const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 /// A word in a [folded](fold) text.
 pub(super) struct Word<'a> {
     /// The text between the previous word and this one.
     pub separator: &'a str,
     pub text: &'a str,
-    /// All text after this word.
+    /// The `t` or `z` after a number, as in `2026-05-01t09:30z`, or else empty.
+    pub suffix: &'a str,
+    /// Whether a number and a dot precede this word.
+    pub continues_number: bool,
+    /// All text after the suffix.
     pub rest: &'a str,
 }
 
 /// Returns the words of a [folded](fold) text.
 pub(super) fn split(folded: &str) -> impl Iterator<Item = Word<'_>> {
     let is_letter = |c: char| c.is_alphanumeric() || !c.is_ascii() && is_combining_mark(c);
+    let is_digit = |c: char| c.is_ascii_digit();
+    let continues_word = move |c| is_letter(c) && !is_digit(c) && !is_unspaced_letter(c);
     let mut rest = folded;
+    let mut follows_number = false;
     std::iter::from_fn(move || {
         let mut start = rest.find(is_letter)?;
         // The `v` of a version is a separator, so that `1.2` finds `v1.2`.
@@ -31,13 +40,26 @@ pub(super) fn split(folded: &str) -> impl Iterator<Item = Word<'_>> {
         }
         let (separator, tail) = rest.split_at(start);
 
-        let starts_unspaced = is_unspaced(tail);
-        let end = tail.find(|c| !is_letter(c) || is_unspaced_letter(c) != starts_unspaced);
-        let text;
-        (text, rest) = tail.split_at(end.unwrap_or(tail.len()));
+        let digits = tail.find(|c| !is_digit(c)).unwrap_or(tail.len());
+        let after_suffix = tail[digits..].strip_prefix(['t', 'z']);
+        let has_suffix =
+            digits > 0 && after_suffix.is_some_and(|after| !after.starts_with(continues_word));
+        let end = if has_suffix {
+            digits
+        } else {
+            let starts_unspaced = is_unspaced(tail);
+            tail.find(|c| !is_letter(c) || is_unspaced_letter(c) != starts_unspaced)
+                .unwrap_or(tail.len())
+        };
+        let suffix;
+        (suffix, rest) = tail[end..].split_at(usize::from(has_suffix));
+        let continues_number = follows_number && separator == ".";
+        follows_number = end == digits && !has_suffix;
         Some(Word {
             separator,
-            text,
+            text: &tail[..end],
+            suffix,
+            continues_number,
             rest,
         })
     })
@@ -48,19 +70,29 @@ pub(super) fn is_unspaced(word: &str) -> bool {
     word.starts_with(is_unspaced_letter)
 }
 
-/// Appends `text` to `folded` in lowercase, without optional marks and ANSI control sequences, and
-/// with variants such as ligatures and full-width forms replaced.
-pub(super) fn fold(text: &str, folded: &mut String) {
-    for (index, mut part) in text.split('\x1b').enumerate() {
-        if index > 0
-            && let Some(sequence) = part.strip_prefix('[')
-        {
-            // ECMA-48, section 5.4: parameter and intermediate bytes, then one final byte.
-            let rest = sequence.trim_start_matches(|c| matches!(c, ' '..='?'));
-            part = rest.get(1..).unwrap_or(rest);
-        }
-        fold_characters(part, folded);
+/// Appends `text` to `folded` in lowercase, without optional marks and terminal escape sequences,
+/// and with variants such as ligatures and full-width forms replaced.
+pub(super) fn fold(mut text: &str, folded: &mut String) {
+    while let Some((before, after)) = text.split_once('\x1b') {
+        fold_characters(before, folded);
+        text = skip_escape_sequence(after);
     }
+    fold_characters(text, folded);
+}
+
+/// Skips the sequence (ECMA-48, section 5) that an ESC before `text` has started.
+fn skip_escape_sequence(text: &str) -> &str {
+    if let Some(string) = text.strip_prefix([']', 'P', 'X', '^', '_', 'k']) {
+        // A link or a window title. Without a terminator, it is ordinary text.
+        let end = string.trim_start_matches(|c: char| !c.is_control());
+        let rest = end.strip_prefix('\x07').or(end.strip_prefix("\x1b\\"));
+        return rest.unwrap_or(string);
+    }
+    let end = match text.strip_prefix('[') {
+        Some(parameters) => parameters.trim_start_matches(|c| matches!(c, ' '..='?')),
+        None => text.trim_start_matches(|c| matches!(c, ' '..='/')),
+    };
+    end.strip_prefix(|c| matches!(c, '0'..='~')).unwrap_or(end)
 }
 
 /// Returns the searchable text of a JSON value, which may be truncated or followed by other text.
@@ -140,7 +172,11 @@ fn fold_characters(text: &str, folded: &mut String) {
         return;
     }
 
-    let lowercase = text.nfkd().flat_map(char::to_lowercase);
+    let lowercase = text
+        .chars()
+        .flat_map(detach_symbol)
+        .nfkd()
+        .flat_map(char::to_lowercase);
     for c in lowercase.filter(|c| !is_optional(*c)).nfc() {
         // Unicode does not decompose these characters.
         match c {
@@ -165,9 +201,23 @@ fn fold_characters(text: &str, folded: &mut String) {
             '‘' | '’' | '\u{5f3}' => folded.push('\''),
             '“' | '”' | '„' | '«' | '»' => folded.push('"'),
             '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{5be}' => folded.push('-'),
+            // The zero-width space and non-joiner. Unspaced scripts use them inconsistently.
+            ZERO_WIDTH_SPACE | '\u{200c}' if folded.ends_with(is_unspaced_letter) => {}
+            '\u{200c}' => folded.push(ZERO_WIDTH_SPACE),
             _ => folded.push(c),
         }
     }
+}
+
+/// Keeps a symbol that decomposes into letters or digits, such as `№` or `①`, from joining the
+/// adjacent words. Trademark signs and the emoji among such symbols only separate words.
+fn detach_symbol(c: char) -> impl Iterator<Item = char> {
+    let is_emoji = matches!(c, '™' | '℠' | 'ℹ' | 'Ⓜ' | '\u{20e3}' | '🅰'..='🆉');
+    let is_symbol = matches!(c, '①'..='⓿')
+        || !c.is_ascii() && !c.is_alphanumeric() && c.nfkd().any(char::is_alphanumeric);
+    let edge = is_symbol.then_some(ZERO_WIDTH_SPACE);
+    let c = if is_emoji { ZERO_WIDTH_SPACE } else { c };
+    edge.into_iter().chain([c]).chain(edge)
 }
 
 /// Returns `true` for a character that people leave out when they type a word. The vowel signs of
@@ -181,8 +231,8 @@ fn is_optional(c: char) -> bool {
         '\u{fe20}'..='\u{fe2f}' | '\u{93c}' | '\u{951}'..='\u{954}' | '\u{640}' => true,
         // Variation selectors.
         '\u{180b}'..='\u{180f}' | '\u{fe00}'..='\u{fe0f}' | '\u{e0100}'..='\u{e01ef}' => true,
-        // The soft hyphen, zero-width characters and directional controls.
-        '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' => true,
+        // The soft hyphen, joiners and directional controls.
+        '\u{ad}' | '\u{61c}' | '\u{200d}'..='\u{200f}' | '\u{202a}'..='\u{202e}' => true,
         '\u{2060}'..='\u{2069}' | '\u{feff}' => true,
         _ => false,
     }
