@@ -206,6 +206,7 @@ fn crate_roots() -> Vec<PathBuf> {
     let server_crates = std::fs::read_dir(workspace_root().join("server/crates")).unwrap();
     let others = [
         "shared/src/lib.rs",
+        "shared/tls/src/lib.rs",
         "server/src/lib.rs",
         "client/src/lib.rs",
         "client/cli/src/main.rs",

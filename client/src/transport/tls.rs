@@ -7,8 +7,8 @@ use crate::transport::addresses::{HTTP, HTTPS, MAX_ADDRESSES, TLS};
 use crate::transport::websocket::WebSocket;
 use futures::{AsyncRead, AsyncWrite, FutureExt};
 use hubbub_shared::{Fingerprint, ProtocolError};
+use hubbub_tls::{ServerVerifier, Verification};
 use parking_lot::Mutex;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
@@ -101,9 +101,8 @@ fn bad_argument(error: rustls::Error) -> Error {
 /// Process-wide TLS state.
 struct TlsDefaults {
     provider: Arc<CryptoProvider>,
-    /// The verifier for the system's root certificates, loaded lazily. `None` if there are no
-    /// roots.
-    system_verifier: OnceLock<Option<Arc<WebPkiServerVerifier>>>,
+    /// The verifier for the system's root certificates, loaded lazily.
+    system_verifier: OnceLock<ServerVerifier>,
 }
 
 fn globals() -> &'static TlsDefaults {
@@ -116,12 +115,8 @@ fn globals() -> &'static TlsDefaults {
 }
 
 /// Builds a verifier from the system's root certificates. Performs blocking I/O.
-fn load_system_verifier() -> Option<Arc<WebPkiServerVerifier>> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), globals().provider.clone())
-        .build()
-        .ok()
+fn load_system_verifier() -> ServerVerifier {
+    ServerVerifier::new(Verification::Curl, &hubbub_tls::system_certificates())
 }
 
 /// Verifies the certificate of one connection.
@@ -131,6 +126,7 @@ struct Verifier {
     /// name. The dialed address comes first. The configured addresses follow, because a hub
     /// advertises its peers by IP address, and certificates rarely list IP addresses.
     servers: Vec<(String, ServerName<'static>)>,
+    system: &'static ServerVerifier,
     settings: TlsSettings,
     /// The fingerprint of the rejected certificate, for error reporting.
     rejected_fingerprint: OnceLock<Fingerprint>,
@@ -175,8 +171,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify_with_roots = |(_, name): &(_, ServerName<'static>)| {
-            let verifier = globals().system_verifier.get()?.as_ref()?;
-            verifier
+            self.system
                 .verify_server_cert(certificate, intermediates, name, ocsp, now)
                 .ok()
         };
@@ -210,8 +205,8 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &globals().provider.signature_verification_algorithms;
-        crypto::verify_tls12_signature(message, certificate, signature, algorithms)
+        self.system
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -220,15 +215,12 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &globals().provider.signature_verification_algorithms;
-        crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+        self.system
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        globals()
-            .provider
-            .signature_verification_algorithms
-            .supported_schemes()
+        self.system.supported_verify_schemes()
     }
 }
 
@@ -270,16 +262,20 @@ pub(crate) async fn connect_socket(
     let server = with_server_name(addr)
         .ok_or_else(|| Error::BadArgument(format!("invalid host name in {addr}")))?;
     let name = server.1.clone();
-    if globals().system_verifier.get().is_none() {
-        let verifier = rt::spawn_blocking(load_system_verifier).await;
-        globals().system_verifier.get_or_init(|| verifier);
-    }
+    let system = match globals().system_verifier.get() {
+        Some(verifier) => verifier,
+        None => {
+            let verifier = rt::spawn_blocking(load_system_verifier).await;
+            globals().system_verifier.get_or_init(|| verifier)
+        }
+    };
 
     let configured_names = configured
         .iter()
         .filter_map(|other| with_server_name(tls_authority(other)?));
     let verifier = Arc::new(Verifier {
         servers: std::iter::once(server).chain(configured_names).collect(),
+        system,
         settings: settings.clone(),
         rejected_fingerprint: OnceLock::new(),
     });

@@ -3,12 +3,14 @@
 use crate::address::{Network, is_public};
 use crate::endpoint::PostUrl;
 use crate::outcome::{SendOutcome, Verdict, redact};
+use crate::tls::HttpsConnector;
 use crate::transport::TransportOptions;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::HOPS_HTTP_HEADER;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
+use rustls::ClientConfig;
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
@@ -17,9 +19,8 @@ use std::time::{Duration, Instant};
 use ureq::config::Config;
 use ureq::http::{self, StatusCode, Uri};
 use ureq::middleware::MiddlewareNext;
-use ureq::tls::{Certificate, TlsConfig};
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
-use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
+use ureq::unversioned::transport::{Connector, NextTimeout, TcpConnector};
 use ureq::{Agent, Body, SendBody};
 
 const USER_AGENT: &str = concat!("Hubbub/", env!("CARGO_PKG_VERSION"));
@@ -67,7 +68,7 @@ pub fn http_agent(http_override: Option<HttpOverride>) -> Agent {
 /// never reuses an unrestricted connection.
 pub(crate) struct HttpClient {
     options: TransportOptions,
-    tls: OnceLock<TlsConfig>,
+    tls: OnceLock<Arc<ClientConfig>>,
     public: OnceLock<Agent>,
     any: OnceLock<Agent>,
 }
@@ -180,7 +181,6 @@ impl HttpClient {
         };
         agent.get_or_init(|| {
             let config = Config::builder()
-                .tls_config(self.tls.get_or_init(|| self.load_tls_config()).clone())
                 .https_only(network == Network::Public)
                 .proxy(None)
                 .max_redirects(0)
@@ -198,24 +198,10 @@ impl HttpClient {
                 network,
                 cache: Mutex::default(),
             };
-            Agent::with_parts(config, DefaultConnector::new(), resolver)
+            let tls = self.tls.get_or_init(|| self.options.load_tls_config());
+            let connector = ().chain(TcpConnector::default()).chain(HttpsConnector(tls.clone()));
+            Agent::with_parts(config, connector, resolver)
         })
-    }
-
-    /// Loads the system's root certificates, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-    fn load_tls_config(&self) -> TlsConfig {
-        let system = rustls_native_certs::load_native_certs().certs;
-        let roots = system.iter().chain(&self.options.extra_roots);
-        TlsConfig::builder()
-            .root_certs(
-                roots
-                    .map(|der| Certificate::from_der(der).to_owned())
-                    .into(),
-            )
-            .unversioned_rustls_crypto_provider(Arc::new(
-                rustls::crypto::aws_lc_rs::default_provider(),
-            ))
-            .build()
     }
 
     fn failure(&self, error: &ureq::Error, secrets: &[String]) -> SendOutcome {

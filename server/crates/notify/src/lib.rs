@@ -17,6 +17,7 @@ mod smtp;
 mod targets;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod transport;
 
 pub use address::Network;

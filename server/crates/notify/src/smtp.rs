@@ -6,9 +6,11 @@
 
 use crate::endpoint::percent_decode;
 use crate::outcome::redact;
+use crate::tls::SmtpStream;
 use crate::transport::TransportOptions;
 use crate::{Invalid, SendOutcome, Verdict};
 use async_std::future::timeout;
+use async_std::net::TcpStream;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::executor::block_on;
 use hubbub_shared::clock;
@@ -16,14 +18,16 @@ use lettre::Address;
 use lettre::message::Mailbox;
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
-use lettre::transport::smtp::client::{AsyncSmtpConnection, Certificate, TlsParameters};
-use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
-use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::client::AsyncSmtpConnection;
+use lettre::transport::smtp::commands::{Data, Mail, Rcpt, Starttls};
+use lettre::transport::smtp::extension::{ClientId, Extension};
 use parking_lot::{Condvar, Mutex};
+use rustls::ClientConfig;
+use std::error::Error;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use url::Url;
 
@@ -170,7 +174,7 @@ pub(crate) struct Relay {
     pub(crate) url: SmtpUrl,
     pub(crate) from: Mailbox,
     options: TransportOptions,
-    tls: OnceLock<TlsParameters>,
+    tls: OnceLock<Arc<ClientConfig>>,
     connections: Mutex<usize>,
     connection_closed: Condvar,
 }
@@ -207,7 +211,7 @@ impl Relay {
 
         let mut connection = match block_on(timeout(time_left(), self.connect())) {
             Ok(Ok(connection)) => connection,
-            Ok(Err(error)) => return self.failure("connecting", &error, Verdict::Retry(None)),
+            Ok(Err(error)) => return self.failure("connecting", &*error, Verdict::Retry(None)),
             Err(_) => return self.timed_out(),
         };
         let submission = self.submit(&mut connection, to, message);
@@ -232,26 +236,33 @@ impl Relay {
     }
 
     /// Opens a connection, with as much encryption as the URL asks for.
-    async fn connect(&self) -> Result<AsyncSmtpConnection, SmtpError> {
-        let SmtpUrl {
-            host, port, tls, ..
-        } = &self.url;
+    async fn connect(&self) -> Result<AsyncSmtpConnection, Box<dyn Error>> {
+        let url = &self.url;
         let name = ClientId::Domain(self.from.email.domain().to_owned());
-        let implicit_tls = (*tls == TlsMode::Implicit)
-            .then(|| self.tls_parameters())
-            .transpose()?;
-        let mut connection = AsyncSmtpConnection::connect_asyncstd1(
-            (host.as_str(), *port),
-            Some(self.options.timeout),
-            &name,
-            implicit_tls,
-        )
-        .await?;
+        let greet = |stream| AsyncSmtpConnection::connect_with_transport(Box::new(stream), &name);
+        let encrypt = |tcp| {
+            let config = self.tls.get_or_init(|| self.options.load_tls_config());
+            SmtpStream::encrypted(tcp, &url.host, config.clone())
+        };
 
-        if matches!(tls, TlsMode::Required | TlsMode::Opportunistic) && connection.can_starttls() {
-            connection.starttls(self.tls_parameters()?, &name).await?;
+        let tcp = TcpStream::connect((url.host.as_str(), url.port)).await?;
+        if url.tls == TlsMode::Implicit {
+            return Ok(greet(encrypt(tcp).await?).await?);
         }
-        Ok(connection)
+
+        let mut plain = greet(SmtpStream::plain(tcp.clone())).await?;
+        if url.tls != TlsMode::None && plain.server_info().supports_feature(Extension::StartTls) {
+            plain.command(Starttls).await?;
+            // The session starts over, which discards anything that was injected before the
+            // handshake. lettre expects a greeting, but the relay does not repeat it.
+            let mut stream = encrypt(tcp).await?;
+            stream.prefix = b"220 ready\r\n";
+            return Ok(greet(stream).await?);
+        }
+        if url.tls == TlsMode::Required || (url.login.is_some() && !is_loopback(&url.host)) {
+            return Err("it does not offer STARTTLS, which its settings require".into());
+        }
+        Ok(plain)
     }
 
     /// Logs in and runs one mail transaction.
@@ -261,16 +272,7 @@ impl Relay {
         to: Address,
         message: &[u8],
     ) -> Result<SendOutcome, SendOutcome> {
-        let url = &self.url;
-        let needs_tls =
-            url.tls == TlsMode::Required || (url.login.is_some() && !is_loopback(&url.host));
-        if needs_tls && !connection.is_encrypted() {
-            return Err(retry(
-                "the mail relay does not offer STARTTLS, which its settings require",
-            ));
-        }
-
-        if let Some((user, password)) = url.login.clone() {
+        if let Some((user, password)) = self.url.login.clone() {
             connection
                 .auth(
                     &[Mechanism::Plain, Mechanism::Login],
@@ -315,20 +317,7 @@ impl Relay {
         ))
     }
 
-    fn tls_parameters(&self) -> Result<TlsParameters, SmtpError> {
-        if let Some(parameters) = self.tls.get() {
-            return Ok(parameters.clone());
-        }
-
-        let mut builder = TlsParameters::builder(self.url.host.clone());
-        for root in &self.options.extra_roots {
-            builder = builder.add_root_certificate(Certificate::from_der(root.to_vec())?);
-        }
-        let parameters = builder.build_rustls()?;
-        Ok(self.tls.get_or_init(|| parameters).clone())
-    }
-
-    fn failure(&self, step: &str, error: &SmtpError, verdict: Verdict) -> SendOutcome {
+    fn failure(&self, step: &str, error: &dyn Error, verdict: Verdict) -> SendOutcome {
         SendOutcome::new(
             verdict,
             &format!("mail relay, {step}: {}", self.redact(&error.to_string())),

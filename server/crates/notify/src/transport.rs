@@ -1,6 +1,9 @@
 //! Options for connecting to other services.
 
+use hubbub_tls::{ServerVerifier, Verification};
+use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The options that the HTTP and SMTP clients share.
@@ -10,4 +13,22 @@ pub(crate) struct TransportOptions {
     pub(crate) timeout: Duration,
     /// Root certificates to trust in addition to the system's.
     pub(crate) extra_roots: Vec<CertificateDer<'static>>,
+}
+
+impl TransportOptions {
+    /// Returns the TLS settings of a client. Blocks while it loads the system's certificates.
+    pub(crate) fn load_tls_config(&self) -> Arc<ClientConfig> {
+        let mut trusted = hubbub_tls::system_certificates();
+        trusted.extend_from_slice(&self.extra_roots);
+        let verifier = ServerVerifier::new(Verification::Curl, &trusted);
+
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports the default versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_no_client_auth();
+        Arc::new(config)
+    }
 }

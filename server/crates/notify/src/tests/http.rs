@@ -123,7 +123,7 @@ fn untrusted_certificate_is_refused_without_quoting_the_url() {
     let outcome = send(&Sender::new(SenderConfig::default()), &url, &message("hi"));
     assert_eq!(outcome.verdict, Verdict::Retry(None));
     assert!(
-        outcome.response.contains("certificate") && !outcome.response.contains("s3cr3t"),
+        outcome.response.contains("SSL_CERT_FILE") && !outcome.response.contains("s3cr3t"),
         "{outcome:?}"
     );
 }

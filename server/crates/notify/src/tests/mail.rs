@@ -145,6 +145,13 @@ fn login_follows_encryption() {
 }
 
 #[test]
+fn replies_that_precede_the_handshake_are_discarded() {
+    let injected = ("STARTTLS", "220 go ahead\r\n554 injected");
+    let (outcome, _) = submit("smtp://RELAY?tls=required", injected, &message("hi"));
+    assert_eq!(outcome, SendOutcome::new(Verdict::Accepted, "250 fine"));
+}
+
+#[test]
 fn only_refusals_of_the_recipient_or_the_message_are_permanent() {
     for (script, verdict) in [
         (("EHLO", "554 go away"), Verdict::Retry(None)),
