@@ -3,9 +3,10 @@
 //! Every operation has a timeout, so an unresponsive server is treated like an unreachable one. A
 //! connection that is lost or times out is never reused.
 
+use super::dialect;
 use super::socket::PgSocket;
+use super::tls::Connector;
 use super::url::{Host, PostgresUrl};
-use super::{dialect, tls};
 use crate::sql::SqlDialect;
 use crate::{Error, ErrorKind, Param, Sql, ToParam};
 use futures::future::poll_fn;
@@ -22,7 +23,7 @@ use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Error as PgError, Row, SimpleQueryMessage, Statement};
 
-/// The connect timeout per host. Allows for several round trips on a slow network.
+/// The default connect timeout per host. Allows for several round trips on a slow network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout per statement. Allows for a lagging replica, or a large page from a slow disk.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,26 +106,39 @@ impl PgConnection {
     }
 
     fn connect_host(url: &PostgresUrl, host: &Host) -> Result<PgConnection, Error> {
-        let tls =
-            tls::connector(url, host).map_err(|message| Error::new(ErrorKind::Other, message))?;
-        let socket = PgSocket::connect(host, CONNECT_TIMEOUT)
-            .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+        let timeout = *url.config.get_connect_timeout().unwrap_or(&CONNECT_TIMEOUT);
+        // Returns the inner error if the host was reached, but the handshake failed.
+        let attempt = |mode| {
+            let (mode, tls) = match host {
+                Host::Tcp(name, ..) if mode != SslMode::Disable => (mode, url.tls.connector(name)),
+                _ => (SslMode::Disable, Ok(Connector::default())),
+            };
+            let tls = tls.map_err(|message| Error::new(ErrorKind::Other, message))?;
+            let socket = PgSocket::connect(host, timeout)
+                .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
 
-        let handshake = async {
             let mut config = url.config.clone();
-            if let Host::Unix(..) = host {
-                config.ssl_mode(SslMode::Disable);
+            let handshake = config.ssl_mode(mode).connect_raw(socket.clone(), tls);
+            match socket.block_on(timeout, handshake) {
+                Some(result) => Ok(result.map(|session| (socket, session))),
+                None => Err(Error::new(ErrorKind::Unavailable, "connection timed out")),
             }
-            let (client, mut connection) = config
-                .connect_raw(socket.clone(), tls)
-                .await
-                .map_err(|error| Error::new(convert_error(&error).kind, error_message(&error)))?;
-            let driver: PgDriver = Box::new(move |context| connection.poll_message(context));
-            Ok((client, driver))
         };
-        let (client, driver) = socket
-            .block_on(CONNECT_TIMEOUT, handshake)
-            .unwrap_or_else(|| Err(Error::new(ErrorKind::Unavailable, "connection timed out")))?;
+
+        let describe = |error| Error::new(convert_error(&error).kind, error_message(&error));
+        // Unlike psql, give up encryption only if the server rejects it, not after any failure.
+        let may_retry = |error: &PgError| match error.code() {
+            Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) => true,
+            code => code.is_some() && url.tls.mode == SslMode::Disable,
+        };
+        let (socket, (client, mut connection)) = match (attempt(url.tls.mode)?, url.tls.fallback) {
+            (Err(first), Some(mode)) if may_retry(&first) => attempt(mode)?.map_err(|second| {
+                let first = describe(first);
+                Error::new(first.kind, format!("{first}; then: {}", describe(second)))
+            })?,
+            (result, _) => result.map_err(describe)?,
+        };
+        let driver: PgDriver = Box::new(move |context| connection.poll_message(context));
 
         let mut connection = Self {
             socket,
@@ -138,7 +152,7 @@ impl PgConnection {
 
         let select =
             "SELECT current_setting('transaction_read_only'), current_setting('server_encoding')";
-        let response = connection.run(CONNECT_TIMEOUT, |client| client.simple_query(select))?;
+        let response = connection.run(timeout, |client| client.simple_query(select))?;
         let state = response.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0).zip(row.get(1)),
             _ => None,

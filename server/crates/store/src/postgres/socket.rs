@@ -53,7 +53,8 @@ impl PgSocket {
                 socket.connect(&SockAddr::unix(dir.join(format!(".s.PGSQL.{port}")))?)?;
                 socket
             }
-            Host::Tcp(name, port) => connect_tcp(name, *port, timeout)?,
+            Host::Tcp(name, port, None) => connect_tcp((name.as_str(), *port), timeout)?,
+            Host::Tcp(_, port, Some(address)) => connect_tcp((*address, *port), timeout)?,
         };
         let [wants_read, wants_write, is_woken] = [false; 3].map(AtomicBool::new);
         Ok(Self(Arc::new(SocketState {
@@ -110,12 +111,12 @@ impl PgSocket {
     }
 }
 
-fn connect_tcp(name: &str, port: u16, timeout: Duration) -> io::Result<socket2::Socket> {
+fn connect_tcp(host: impl ToSocketAddrs, timeout: Duration) -> io::Result<socket2::Socket> {
     let mut connected = Err(io::Error::new(
         io::ErrorKind::NotFound,
         "the host has no address",
     ));
-    let addrs: Vec<_> = (name, port).to_socket_addrs()?.collect();
+    let addrs: Vec<_> = host.to_socket_addrs()?.collect();
     for addr in &addrs {
         connected =
             connected.or_else(|_| TcpStream::connect_timeout(addr, timeout / addrs.len() as u32));

@@ -1,39 +1,53 @@
 //! PostgreSQL connection URLs: `postgres://USER@HOST:PORT/DATABASE`, with the same parameters as
 //! `psql`.
 
+use super::tls::TlsOptions;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use std::collections::HashMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host as ConfigHost, SslMode};
+use tokio_postgres::config::Host as ConfigHost;
 
 const DEFAULT_PORT: u16 = 5432;
+
+/// The parameters of libpq that `tokio_postgres` lacks, but which are accepted with these values.
+/// Another value asks for a protection that is not implemented.
+const RESTRICTED_PARAMETERS: [(&str, &[&str]); 9] = [
+    ("gssencmode", &["disable", "prefer"]),
+    ("require_auth", &[]),
+    ("requirepeer", &[]),
+    ("requiressl", &["0"]),
+    ("sslcertmode", &["allow"]),
+    ("sslcompression", &["0", "1"]),
+    ("sslcrl", &[]),
+    ("sslcrldir", &[]),
+    ("sslpassword", &[]),
+];
+
+/// The parameters of libpq that are ignored, because the hub has its own settings.
+const IGNORED_PARAMETERS: [&str; 3] = [
+    "client_encoding",
+    "fallback_application_name",
+    "keepalives_count",
+];
 
 /// A parsed connection URL, which names one database on one or more hosts.
 #[derive(Debug, Clone)]
 pub struct PostgresUrl {
     /// The connection parameters for `tokio_postgres`.
     pub config: Config,
-    /// How the server's TLS certificate is verified.
-    pub verification: TlsVerification,
+    pub(super) tls: TlsOptions,
     redacted: String,
-}
-
-/// How a server's certificate is verified, following the `sslmode` values of `psql`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TlsVerification {
-    /// Accept any certificate (`sslmode=prefer` or `require`).
-    Disabled,
-    /// Verify the host name and the certificate chain (`verify-full`). The path names a file of
-    /// root certificates. If it is `None`, the system's root certificates are used.
-    Full(Option<PathBuf>),
 }
 
 /// The address of a PostgreSQL server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Host {
-    /// A host name or IP address, and a port.
-    Tcp(String, u16),
+    /// A host name or IP address, a port, and the `hostaddr` that replaces a lookup of the name.
+    Tcp(String, u16, Option<IpAddr>),
     /// The directory of a Unix socket, and the port number in the socket's name.
     Unix(PathBuf, u16),
 }
@@ -41,7 +55,7 @@ pub enum Host {
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Host::Tcp(name, port) => write!(f, "{name}:{port}"),
+            Host::Tcp(name, port, _) => write!(f, "{name}:{port}"),
             Host::Unix(dir, _) => write!(f, "{}", dir.display()),
         }
     }
@@ -63,8 +77,9 @@ impl PostgresUrl {
                 .copied()
                 .unwrap_or(DEFAULT_PORT)
         };
+        let addresses = self.config.get_hostaddrs();
         let host = |(n, config_host): (usize, &ConfigHost)| match config_host {
-            ConfigHost::Tcp(name) => Host::Tcp(name.clone(), port(n)),
+            ConfigHost::Tcp(name) => Host::Tcp(name.clone(), port(n), addresses.get(n).copied()),
             ConfigHost::Unix(dir) => Host::Unix(dir.clone(), port(n)),
         };
         let hosts: Vec<Host> = self
@@ -75,7 +90,7 @@ impl PostgresUrl {
             .map(host)
             .collect();
         if hosts.is_empty() {
-            return vec![Host::Tcp("localhost".to_owned(), port(0))];
+            return vec![Host::Tcp("localhost".to_owned(), port(0), None)];
         }
         hosts
     }
@@ -99,31 +114,52 @@ impl FromStr for PostgresUrl {
         }
 
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
-        let mut verification = TlsVerification::Disabled;
-        let mut root_cert = None;
-        let mut params = Vec::new();
+        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        // The last value of a parameter counts.
+        let mut given = HashMap::new();
+        let mut remaining = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            match pair {
-                "sslmode=verify-full" | "sslmode=verify-ca" => {
-                    verification = TlsVerification::Full(None);
-                    params.push("sslmode=require");
-                }
-                pair => match pair.strip_prefix("sslrootcert=") {
-                    Some(path) => root_cert = Some(PathBuf::from(path.replace("%2F", "/"))),
-                    None => params.push(pair),
-                },
+            let (name, value) = match pair.split_once('=') {
+                // JDBC's spelling, which libpq accepts.
+                Some(("ssl", "true")) => ("sslmode", "require"),
+                Some(parts) => parts,
+                None => return Err("expected parameters of the form NAME=VALUE".to_owned()),
+            };
+            given.insert(decode(name), decode(value));
+            remaining.push((decode(name), pair));
+        }
+        // Takes a parameter from the URL, or else from its environment variable, such as PGSSLMODE.
+        let mut take = |name: &str| {
+            let variable = format!("PG{}", name.replace('_', "").to_uppercase());
+            given.remove(name).or_else(|| std::env::var(variable).ok())
+        };
+
+        for (name, accepted) in RESTRICTED_PARAMETERS {
+            let value = take(name).unwrap_or_default();
+            if !value.is_empty() && !accepted.contains(&value.as_str()) {
+                return Err(format!(
+                    "{name} asks for something that is not supported; remove it from the URL or \
+                     the environment"
+                ));
             }
         }
-        if let Some(root_cert) = root_cert {
-            verification =
-                TlsVerification::Full(Some(root_cert).filter(|file| file.as_os_str() != "system"));
+        let tls = TlsOptions::parse(&mut take)?;
+        let mut params = Vec::new();
+        for name in ["channel_binding", "sslnegotiation"] {
+            if let Some(value) = take(name) {
+                params.push(format!(
+                    "{name}={}",
+                    utf8_percent_encode(&value, NON_ALPHANUMERIC)
+                ));
+            }
+        }
+        for (name, pair) in remaining {
+            if given.contains_key(&name) && !IGNORED_PARAMETERS.contains(&name.as_str()) {
+                params.push(pair.to_owned());
+            }
         }
 
-        let url = if params.is_empty() {
-            base.to_owned()
-        } else {
-            format!("{base}?{}", params.join("&"))
-        };
+        let url = format!("{base}?{}", params.join("&"));
         let mut config: Config = url.parse().map_err(|error: tokio_postgres::Error| {
             std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
         })?;
@@ -136,12 +172,14 @@ impl FromStr for PostgresUrl {
         {
             config.password(password);
         }
-        if config.get_ssl_mode() == SslMode::Disable {
-            verification = TlsVerification::Disabled;
+        if config.get_hosts().is_empty() {
+            for address in config.get_hostaddrs().to_vec() {
+                config.host(address.to_string());
+            }
         }
         Ok(PostgresUrl {
             config,
-            verification,
+            tls,
             redacted: redact_password(text),
         })
     }
@@ -225,13 +263,6 @@ mod tests {
                 (hosts, displayed)
             );
         }
-        let url: PostgresUrl = "postgres://h/x?sslmode=verify-full&sslrootcert=/ca.pem"
-            .parse()
-            .unwrap();
-        assert_eq!(
-            url.verification,
-            TlsVerification::Full(Some("/ca.pem".into()))
-        );
         assert!(
             "postgres://hub:s@3@db/x"
                 .parse::<PostgresUrl>()
