@@ -177,8 +177,12 @@ impl Postgres {
         let ready = wait::within(3 * wait::DEFAULT_TIMEOUT, || {
             self.try_sql("postgres", "SELECT 1").ok()
         });
-        let log = || fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
-        assert!(ready.is_some(), "PostgreSQL did not start:\n{}", log());
+        assert!(ready.is_some(), "PostgreSQL did not start:\n{}", self.log());
+    }
+
+    /// Returns the server's log so far.
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
     /// Starts a streaming replica of this server.

@@ -6,6 +6,8 @@ mod authority;
 mod certificates;
 mod cli;
 mod cluster;
+#[cfg(feature = "system")]
+mod outgoing;
 mod protocols;
 mod stress;
 
