@@ -6,6 +6,7 @@
 
 mod address;
 mod endpoint;
+mod escape;
 mod http;
 mod jwt_cache;
 mod keys;

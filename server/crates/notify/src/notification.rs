@@ -1,5 +1,6 @@
 //! The content of a delivery, and its rendering as plain text.
 
+use crate::escape::strip_terminal_sequences;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
 use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY, parse_priority, shorten};
@@ -277,12 +278,12 @@ impl OutboundMessage {
         }
     }
 
-    /// Returns the payload as text, or a description of it if it is binary.
+    /// Returns the payload as plain text, or a description of it if it is binary.
     fn text(&self) -> String {
         let bytes = self.message.to_bytes();
         match str::from_utf8(&bytes) {
             Ok(text) if !self.message.headers.is_base64() && !text.contains('\0') => {
-                text.trim().to_owned()
+                strip_terminal_sequences(text).trim().to_owned()
             }
             _ => format!("Binary message ({} bytes)", bytes.len()),
         }
@@ -339,7 +340,8 @@ pub(crate) fn single_line(text: &str) -> String {
 }
 
 fn first_line(text: &str) -> String {
-    let line = text.trim().lines().next().unwrap_or_default();
+    let plain = strip_terminal_sequences(text);
+    let line = plain.trim().lines().next().unwrap_or_default();
     let line = single_line(&truncate(line, MAX_HEADLINE_BYTES));
     if line.is_empty() && !text.is_empty() {
         ELLIPSIS.to_owned()
@@ -397,6 +399,17 @@ mod tests {
             assert!(body.len() <= max_bytes);
             assert!(max_bytes < 11 || body.ends_with("and 40 more"), "{body}");
         }
+    }
+
+    #[test]
+    fn terminal_sequences_reach_neither_title_nor_body() {
+        let mut notification = message("\x1b[31mFAILED\x1b[0m backup\x1b[K");
+        notification
+            .message
+            .headers
+            .set("title", "\x1b]0;x\x07\x1b[1mdb1");
+        assert_eq!(notification.title(), "db1 (ops)");
+        assert_eq!(notification.body().fit(100), "FAILED backup");
     }
 
     #[test]
