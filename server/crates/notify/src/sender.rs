@@ -138,9 +138,18 @@ impl SendAttempt<'_> {
         self.post(endpoint, &[FORM_HEADER], encode_form(fields).as_bytes())
     }
 
-    /// Renders the notification for a chat service, in at most `max_bytes`.
-    pub(crate) fn chat_text(&self, max_bytes: usize) -> String {
-        self.notification
-            .chat_text(self.sender.hub_url(), max_bytes)
+    /// Renders the notification for a chat service, and applies `escape`. The body is shortened until
+    /// the result fits into `max_bytes`.
+    pub(crate) fn chat_text(&self, max_bytes: usize, escape: fn(&str) -> String) -> String {
+        let mut budget = max_bytes;
+        loop {
+            let text = self.notification.chat_text(self.sender.hub_url(), budget);
+            let escaped = escape(&text);
+            // The title and the link are never shortened, so they alone can exceed the budget.
+            if escaped.len() <= max_bytes || text.len() > budget {
+                return escaped;
+            }
+            budget = text.len() * max_bytes / escaped.len();
+        }
     }
 }

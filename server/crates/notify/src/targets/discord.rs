@@ -1,9 +1,9 @@
 //! Discord's webhooks.
 
 use super::notifier::{Notifier, Parsed};
-use crate::SendOutcome;
 use crate::endpoint::PostUrl;
 use crate::sender::SendAttempt;
+use crate::{SendOutcome, escape};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
 impl Notifier for Discord {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let body = json!({
-            "content": attempt.chat_text(MAX_CONTENT_BYTES),
+            "content": attempt.chat_text(MAX_CONTENT_BYTES, |text| escape::markdown(text, &[])),
             // Otherwise a publisher could mention everybody.
             "allowed_mentions": { "parse": [] },
             "flags": SUPPRESS_EMBEDS,

@@ -1,9 +1,9 @@
 //! Incoming webhooks of Slack, and of compatible services such as Mattermost.
 
 use super::notifier::{Notifier, Parsed};
-use crate::SendOutcome;
 use crate::endpoint::PostUrl;
 use crate::sender::SendAttempt;
+use crate::{SendOutcome, escape};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -18,8 +18,18 @@ pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
 
 impl Notifier for Slack {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
-        let body =
-            json!({ "text": escape(&attempt.chat_text(MAX_TEXT_BYTES)), "unfurl_links": false });
+        // Mattermost and Rocket.Chat have their webhooks below `/hooks/`. They always render
+        // Markdown, whose escapes Slack would show.
+        let escape = if self.0.url().path().contains("/hooks/") {
+            escape_for_mattermost
+        } else {
+            escape_for_slack
+        };
+        let body = json!({
+            "text": attempt.chat_text(MAX_TEXT_BYTES, escape),
+            "mrkdwn": false,
+            "unfurl_links": false,
+        });
         Ok(attempt.post_json(&self.0, &body)?.outcome())
     }
 
@@ -32,23 +42,15 @@ impl Notifier for Slack {
     }
 }
 
-/// Escapes Slack's control characters, with which a publisher could mention everybody. Mattermost
-/// needs none for that, so a zero-width space also breaks up words such as `@channel`.
-fn escape(text: &str) -> String {
-    let mut text = text
+/// Escapes Slack's control characters, which start mentions and links even without `mrkdwn`.
+fn escape_for_slack(text: &str) -> String {
+    escape::mentions(text)
         .replace('&', "&amp;")
         .replace('<', "&lt;")
-        .replace('>', "&gt;");
+        .replace('>', "&gt;")
+}
 
-    let lowercase = text.to_ascii_lowercase();
-    for (index, _) in lowercase.rmatch_indices('@') {
-        let name = &lowercase[index + 1..];
-        if ["all", "channel", "everyone", "here"]
-            .iter()
-            .any(|group| name.starts_with(group))
-        {
-            text.insert(index + 1, '\u{200b}');
-        }
-    }
-    text
+/// Escapes Markdown. Mattermost translates Slack's `<!channel>` even after a backslash.
+fn escape_for_mattermost(text: &str) -> String {
+    escape::markdown(&escape::mentions(text), &[('&', "&amp;"), ('<', "&lt;")])
 }

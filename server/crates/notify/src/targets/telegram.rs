@@ -6,7 +6,7 @@
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::sender::SendAttempt;
-use crate::{Invalid, SendOutcome, Verdict};
+use crate::{Invalid, SendOutcome, Verdict, escape};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -68,10 +68,10 @@ impl Notifier for Telegram {
             Some(endpoint) => endpoint,
             None => &attempt.context.providers.api("telegram")?.endpoint,
         };
-        // Without a `parse_mode`, the text needs no escaping.
+        // Without a `parse_mode`, Telegram interprets only mentions and visible URLs.
         let body = json!({
             "chat_id": self.chat.parse::<i64>().map_or_else(|_| json!(self.chat), |id| json!(id)),
-            "text": attempt.chat_text(MAX_TEXT_BYTES),
+            "text": attempt.chat_text(MAX_TEXT_BYTES, escape::mentions),
             "disable_notification": attempt.notification.is_silent(),
             "link_preview_options": { "is_disabled": true },
         });

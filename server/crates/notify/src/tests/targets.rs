@@ -188,16 +188,50 @@ fn shared_targets_link_to_the_alert_without_its_token() {
 }
 
 #[test]
-fn slack_cannot_mention_everybody() {
+fn markup_is_escaped_for_each_service() {
+    let sender = sender();
     let server = HttpServer::start("200 OK", "ok");
-    send(
-        &sender(),
-        &format!("slack:{}", server.url),
-        &message("<!channel> & @All @ann"),
-    );
-    let expected =
-        "bob in ops\n&lt;!channel&gt; &amp; @\u{200b}All @ann\nhttps://hub.example.org/ops";
-    assert_eq!(server.request().json()["text"], expected);
+    for (target, field, expected) in [
+        (
+            "slack:URL/services/x",
+            "text",
+            "&lt;!here&gt; &amp; @^All *a* [b](c)",
+        ),
+        (
+            "slack:URL/hooks/x",
+            "text",
+            r"&lt;!here> &amp; @^All \*a\* \[b](c)",
+        ),
+        ("discord:URL", "content", r"\<!here> & @All \*a\* \[b](c)"),
+        (
+            "telegram:1:a/1?api=URL",
+            "text",
+            "<!here> & @^All *a* [b](c)",
+        ),
+        ("apprise:URL/notify", "body", "<^!here> & @^All *a* [b]^(c)"),
+    ] {
+        let notification = message("<!here> & @All *a* [b](c)");
+        send(&sender, &target.replace("URL", &server.url), &notification);
+        let body = server.request().json();
+        let text = body[field].as_str().expect("the field is a string");
+        assert_eq!(
+            text.replace('\u{200b}', "^")
+                .trim_start_matches("bob in ops\n"),
+            format!("{expected}\nhttps://hub.example.org/ops")
+        );
+        assert_eq!(body["mrkdwn"] == false, target.starts_with("slack"));
+    }
+}
+
+#[test]
+fn escaped_text_still_fits() {
+    let server = HttpServer::start("200 OK", "");
+    let target = format!("discord:{}", server.url);
+    send(&sender(), &target, &message(&"*".repeat(1900)));
+    let body = server.request().json();
+    let text = body["content"].as_str().expect("the content is a string");
+    assert!((1900..=2000).contains(&text.len()), "{}", text.len());
+    assert!(text.ends_with("\\*\nhttps://hub.example.org/ops"), "{text}");
 }
 
 #[test]
