@@ -246,7 +246,7 @@ const TARGETS = {
     name: "Telegram",
     prefix: "telegram:",
     field: "Chat ID",
-    pattern: /^(-?\d+|@\w+)$/,
+    pattern: /^(-?\d+|@\w+)(:\d+)?$/,
     advice: "Start a chat with the bot, and enter the chat's number, such as 123456789.",
   },
   slack: { name: "Slack", prefix: "slack:", ...WEB_ADDRESS },

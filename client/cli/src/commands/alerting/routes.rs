@@ -57,7 +57,7 @@ Targets:
   https://HOST/PATH            a signed webhook; its secret is printed once
   mailto:ADDRESS               e-mail; see hubbub provider
   slack:URL, discord:URL       an incoming webhook of that service
-  telegram:BOT_TOKEN/CHAT_ID   a Telegram chat
+  telegram:BOT_TOKEN/CHAT_ID   a Telegram chat; append :TOPIC_ID for a topic
   apprise:URL                  an Apprise API server
   ntfy-ios, ntfy-ios:URL       instant notifications in ntfy's iOS app
 

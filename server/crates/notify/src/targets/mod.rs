@@ -63,7 +63,7 @@ static TARGET_TYPES: [TargetType; 11] = [
         kind: "telegram",
         schemes: &["telegram"],
         parse: telegram::parse,
-        form: "telegram:[BOT_TOKEN/]CHAT_ID",
+        form: "telegram:[BOT_TOKEN/]CHAT_ID[:TOPIC_ID]",
         example: "telegram:123456789 or telegram:123456:ABC-DEF/-1001234567890",
     },
     TargetType {

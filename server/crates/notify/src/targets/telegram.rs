@@ -1,19 +1,24 @@
 //! Telegram's Bot API.
 //!
 //! The target is `telegram:BOT_TOKEN/CHAT_ID`, optionally followed by `?api=URL` for a self-hosted
-//! Bot API server. `telegram:CHAT_ID` uses the hub's own bot.
+//! Bot API server. `telegram:CHAT_ID` uses the hub's own bot. `CHAT_ID:TOPIC_ID` selects a topic of
+//! a group.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::sender::SendAttempt;
 use crate::{Invalid, SendOutcome, Verdict, escape};
 use serde_json::json;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 const DEFAULT_API: &str = "https://api.telegram.org";
 
 /// Telegram accepts 4,096 characters.
 const MAX_TEXT_BYTES: usize = 4096;
+
+/// The id of the topic "General", which the API accepts only as the absence of a topic.
+const GENERAL_TOPIC: u32 = 1;
 
 struct Telegram {
     /// `None` for the hub's bot.
@@ -22,13 +27,21 @@ struct Telegram {
     prefix: String,
     /// A number, or `@` and the name of a public chat.
     chat: String,
-    /// What follows the chat id in the target's text.
+    topic: Option<NonZeroU32>,
+    /// What follows the chat id and the topic in the target's text.
     options: String,
 }
 
 pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     let (address, options) = text.split_at(text.find('?').unwrap_or(text.len()));
     let (prefix, chat) = address.split_at(address.find('/').map_or(0, |slash| slash + 1));
+    let (chat, topic) = match chat.split_once(':') {
+        Some((chat, topic)) => (chat, Some(topic.parse())),
+        None => (chat, None),
+    };
+    let topic = topic
+        .transpose()
+        .map_err(|_| Invalid::new("the topic in CHAT_ID:TOPIC_ID must be a positive number"))?;
     if chat.parse::<i64>().is_err() && !chat.strip_prefix('@').is_some_and(is_word) {
         return Err(Invalid::new("the chat id must be a number or @NAME"));
     }
@@ -39,13 +52,18 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
         Some(url) if url.contains("://") => url.to_owned(),
         Some(encoded) => percent_decode(encoded),
         None if options.is_empty() => DEFAULT_API.to_owned(),
-        None => return Err(Invalid::new("the only option is ?api=URL")),
+        None => {
+            return Err(Invalid::new(
+                "the only option is ?api=URL, and a topic is written CHAT_ID:TOPIC_ID",
+            ));
+        }
     };
 
     Ok(Arc::new(Telegram {
         endpoint: token.map(|token| bot_endpoint(&api, token)).transpose()?,
         prefix: prefix.to_owned(),
         chat: chat.to_owned(),
+        topic: topic.filter(|id: &NonZeroU32| id.get() != GENERAL_TOPIC),
         options: options.to_owned(),
     }))
 }
@@ -62,6 +80,16 @@ pub(crate) fn bot_endpoint(api: &str, token: &str) -> Result<PostUrl, Invalid> {
     Ok(endpoint.with_secret(secret))
 }
 
+impl Telegram {
+    /// Appends the topic, if there is one, to a chat id.
+    fn address(&self, chat: &str) -> String {
+        match self.topic {
+            Some(topic) => format!("{chat}:{topic}"),
+            None => chat.to_owned(),
+        }
+    }
+}
+
 impl Notifier for Telegram {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let endpoint = match &self.endpoint {
@@ -69,12 +97,15 @@ impl Notifier for Telegram {
             None => &attempt.context.providers.api("telegram")?.endpoint,
         };
         // Without a `parse_mode`, Telegram interprets only mentions and visible URLs.
-        let body = json!({
+        let mut body = json!({
             "chat_id": self.chat.parse::<i64>().map_or_else(|_| json!(self.chat), |id| json!(id)),
             "text": attempt.chat_text(MAX_TEXT_BYTES, escape::mentions),
             "disable_notification": attempt.notification.is_silent(),
             "link_preview_options": { "is_disabled": true },
         });
+        if let Some(topic) = self.topic {
+            body["message_thread_id"] = json!(topic);
+        }
         let mut response = attempt.post_json(endpoint, &body)?;
 
         // A group gets a new id when it becomes a supergroup.
@@ -84,8 +115,9 @@ impl Notifier for Telegram {
         if let Some(chat) = new_chat
             && response.status.is_client_error()
         {
+            let address = self.address(&chat.to_string());
             return Ok(SendOutcome {
-                moved_to: Some(format!("telegram:{}{chat}{}", self.prefix, self.options)),
+                moved_to: Some(format!("telegram:{}{address}{}", self.prefix, self.options)),
                 ..response.with_verdict(Verdict::Retry(None))
             });
         }
@@ -96,7 +128,7 @@ impl Notifier for Telegram {
 
     fn masked(&self) -> String {
         let bot = if self.endpoint.is_some() { "…/" } else { "" };
-        format!("telegram:{bot}{}", self.chat)
+        format!("telegram:{bot}{}", self.address(&self.chat))
     }
 
     fn endpoint(&self) -> Option<&PostUrl> {
@@ -105,7 +137,7 @@ impl Notifier for Telegram {
 
     fn identity(&self) -> String {
         let bot = self.endpoint().map(PostUrl::identity).unwrap_or_default();
-        format!("{bot} {}", self.chat.to_ascii_lowercase())
+        format!("{bot} {}", self.address(&self.chat.to_ascii_lowercase()))
     }
 
     fn provider(&self) -> Option<&'static str> {

@@ -33,6 +33,8 @@ fn targets_are_masked() {
         ),
         ("telegram:1:SECRET/-100", "telegram:…/-100"),
         ("telegram:-100", "telegram:-100"),
+        ("telegram:-100:78", "telegram:-100:78"),
+        ("telegram:1:SECRET/@ops:78", "telegram:…/@ops:78"),
         ("pushover:u123456789abcdefghijklmnopqrst", "pushover:u123…"),
         ("sms:+1 (202) 555-01.42", "sms:+12025550142"),
         ("call:+44 (0)20 7946 0958", "call:+442079460958"),
@@ -65,6 +67,7 @@ fn errors_give_an_example_and_never_quote_the_target() {
         "mailto:ann@example.org?subject=SECRET",
         "telegram:1:SECRET",
         "telegram:SECRET/1",
+        "telegram:1:SECRET/1:0",
         "telegram:1:SECRET/1?x=y",
         "telegram:1?api=https://SECRET",
         "pushover:SECRET",
@@ -98,6 +101,8 @@ fn fingerprints_identify_the_destination() {
     assert!(same("mailto:Ann@Example.org", "mailto:ann@example.org"));
     assert!(same("https://example.org:443", "https://EXAMPLE.org/#x"));
     assert!(!same(&phone, &device("https://example.org/b")));
+    assert!(!same("telegram:-5:7", "telegram:-5:8"));
+    assert!(same("telegram:-5:1", "telegram:-5"));
     assert!(!same("telegram:1:a/1", "telegram:1:a/2"));
     assert!(!same("https://a@example.org", "https://b@example.org"));
 }
@@ -259,7 +264,7 @@ fn telegram_reports_migrations_and_rate_limits() {
         "400 Bad Request",
         r#"{"parameters":{"migrate_to_chat_id":-1002},"token":"1:s3cr3t"}"#,
     );
-    let text = format!("telegram:1:s3cr3t/-5?api={}", server.url);
+    let text = format!("telegram:1:s3cr3t/-5:78?api={}", server.url);
     let outcome = send(&sender, &text, &message("*hi*"));
     assert_eq!(outcome.verdict, Verdict::Retry(None));
     assert_eq!(outcome.moved_to, Some(text.replace("/-5", "/-1002")));
@@ -268,6 +273,7 @@ fn telegram_reports_migrations_and_rate_limits() {
     let request = server.request();
     assert_eq!(request.path, "/bot1:s3cr3t/sendMessage");
     assert_eq!(request.json()["chat_id"], -5);
+    assert_eq!(request.json()["message_thread_id"], 78);
     assert_eq!(
         request.json()["text"],
         "bob in ops\n*hi*\nhttps://hub.example.org/ops"
