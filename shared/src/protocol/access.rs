@@ -6,6 +6,18 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
+/// The subject that stands for the topics of UnifiedPush, spelled as in ntfy's access rules. It is
+/// not a pattern: only rules can name it, and it matches only what [`is_push_topic`] accepts.
+const PUSH_TOPICS: &str = "up*";
+
+/// Returns `true` if `channel` has the form of the UnifiedPush topics that ntfy's app generates:
+/// `up` and 12 letters or digits.
+pub fn is_push_topic(channel: &str) -> bool {
+    channel
+        .strip_prefix("up")
+        .is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+}
+
 /// A permission on a [`Subject`], which is a set of channels, services or users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Permission {
@@ -151,24 +163,37 @@ impl Subject {
         self.kind == SubjectKind::Channel && &*self.pattern == ">"
     }
 
+    /// Returns `true` for `up*`, which matches the [topics of UnifiedPush](is_push_topic).
+    pub fn is_push_topics(&self) -> bool {
+        self.kind == SubjectKind::Channel && &*self.pattern == PUSH_TOPICS
+    }
+
+    /// Returns `true` if this subject is `up*`, and `other` is one of its topics.
+    fn has_push_topic(&self, other: &Subject) -> bool {
+        self.is_push_topics() && other.kind == self.kind && is_push_topic(&other.pattern)
+    }
+
     /// Returns `true` if this subject matches everything that `other` matches.
     pub fn covers(&self, other: &Subject) -> bool {
         let covers = || overlap(&self.pattern, &other.pattern) == Some(true);
-        (self.kind == other.kind || self.is_universal()) && covers()
+        (self.kind == other.kind || self.is_universal()) && covers() || self.has_push_topic(other)
     }
 
     /// Returns `true` if at least one resource matches both subjects.
     pub fn overlaps(&self, other: &Subject) -> bool {
         let kinds_match = self.kind == other.kind || self.is_universal() || other.is_universal();
         kinds_match && overlap(&self.pattern, &other.pattern).is_some()
+            || self.has_push_topic(other)
+            || other.has_push_topic(self)
     }
 
     /// Returns a key that sorts more specific subjects first. Tokens are compared from the left,
-    /// and a literal precedes `*`, which precedes `>`.
+    /// and the order is a literal, `up*`, `*`, `>`.
     pub fn sort_key(&self) -> (bool, Vec<u8>) {
         let rank = |token| match token {
-            ">" => 2,
-            "*" => 1,
+            ">" => 3,
+            "*" => 2,
+            PUSH_TOPICS => 1,
             _ => 0,
         };
         // If the ranks of one pattern are a prefix of another's, the shorter pattern sorts first.
@@ -190,6 +215,10 @@ impl FromStr for Subject {
 
     fn from_str(text: &str) -> Result<Subject, ProtocolError> {
         let (kind, pattern) = SubjectKind::split(text);
+        if text == PUSH_TOPICS {
+            let pattern = pattern.into();
+            return Ok(Subject { kind, pattern });
+        }
         Subject::new(kind, pattern)
     }
 }
@@ -254,6 +283,9 @@ pub fn describe_change(account: &str, subject: &Subject, access: Option<Access>)
         Some(Access::None) => format!("denied access to {subject} for {account}"),
         Some(access) => format!("{account} has {access} on {subject}"),
     };
+    if subject.is_push_topics() {
+        return text + ", which stands for UnifiedPush topics: up and 12 letters or digits";
+    }
     if subject.pattern.contains('/') {
         return text + "; note that MQTT topic levels map to dots, so write a/+/# as a.*.>";
     }
@@ -308,6 +340,20 @@ mod tests {
         assert!(subject("person:ANN").covers(&subject("person:ann")));
         assert!(subject("person:HR.*").covers(&subject("person:HR.ann")));
         assert!(!subject(">").covers(&subject("$sys.client.opened")));
+    }
+
+    #[test]
+    fn push_subject_matches_only_push_topics() {
+        let push = subject("up*");
+        let topic = subject("upQ3rTz8LmW2xa");
+        assert!(push.covers(&topic) && topic.overlaps(&push) && !topic.covers(&push));
+        assert!(subject("*").covers(&push) && push.overlaps(&subject(">")));
+        for other in ["uptime", "upQ3rTz8LmW2xa.x", "service:upQ3rTz8LmW2xa"] {
+            assert!(!push.overlaps(&subject(other)), "{other}");
+        }
+        assert!(topic.sort_key() < push.sort_key() && push.sort_key() < subject("*").sort_key());
+        assert!(Subject::new(SubjectKind::Channel, "up*").is_err());
+        assert!("ops*".parse::<Subject>().is_err());
     }
 
     #[test]

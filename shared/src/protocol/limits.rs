@@ -278,6 +278,9 @@ pub const MAX_ALERT_SENDERS: usize = 64;
 /// The maximum size in bytes of an HTTP body that may open an alert, unless [`Limits::max_frame`] is
 /// higher (status 413). It holds about 30,000 of Alertmanager's alerts.
 pub const MAX_ALERT_BODY_BYTES: usize = 32 << 20;
+/// The maximum size in bytes of a message under a rule for `up*`, from the UnifiedPush specification
+/// (status 413).
+pub const MAX_PUSH_BYTES: usize = 4096;
 /// The size in bytes to which the HTTP API and the `hubbub` command shorten an alert's text.
 pub const MAX_ALERT_TEXT_BYTES: usize = 32 << 10;
 /// How long a resolved alert is retained.

@@ -1,6 +1,7 @@
 //! Routes from channels to webhooks: retries, failures, backlogs and loops.
 
 use crate::delivery::fixture::{Fixture, NOTHING, summary, text};
+use hubbub_tests::client::http::request_on;
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::json;
@@ -11,6 +12,60 @@ on_every_store!(
     routing_loop_ends,
     cache_reads_only_changed_routes_unless_the_log_has_a_gap,
 );
+
+#[test]
+fn strangers_can_push_but_do_nothing_else() {
+    const TOPIC: &str = "upQ3rTz8LmW2xa";
+    let mut f = Fixture::with_accounts(hubbub_tests::hub::builder());
+    f.run("allow everyone up* write");
+    f.run("account add phone can=read=up*");
+    let phone = format!("Authorization: Bearer {}", f.token("phone"));
+    let hook = f.webhook(">", "hook", "");
+    let mut stream = f.hub.stream(&format!("/{TOPIC}/json"), &[&phone]);
+    stream.expect_line();
+    let mut next = || serde_json::from_str::<serde_json::Value>(&stream.expect_line()).unwrap();
+
+    let push = format!("POST /{TOPIC}?up=1");
+    let options = ["Alert: open", "Title: x", "Filename: x", "At: 1h"];
+    f.hub.http(&push, &options, b"\xff\x00").ok();
+    let message = next();
+    assert_eq!(
+        (&message["message"], &message["title"]),
+        (&json!("/wA="), &json!(null))
+    );
+
+    let matrix = |topic: &str| {
+        let pushkey = format!("http://localhost:7411/{topic}?up=1");
+        let body = json!({"notification": {"devices": [{"pushkey": pushkey}]}});
+        f.hub
+            .http("POST /_matrix/push/v1/notify", &[], body.to_string())
+    };
+    assert_eq!(matrix(TOPIC).ok()["rejected"], json!([]));
+    assert!(text(&next()["message"]).contains("pushkey"));
+    assert_eq!(matrix("ops").code(), 40301);
+
+    assert_eq!(f.hub.http(&push, &[], "x".repeat(4097)).code(), 41301);
+    let mut socket = f.hub.socket();
+    for request in [
+        "POST /uptime?up=1",
+        "POST /TOPIC/key?alert=open",
+        "GET /TOPIC/json?poll=1",
+        "PUT /v1/file?for=TOPIC",
+        "POST /v1/publish?channel=TOPIC&data=x",
+        "POST /v1/create?channel=TOPIC",
+        "GET /v1/stats",
+    ] {
+        request_on(&mut socket, &push, &[], "x").ok();
+        let response = request_on(&mut socket, &request.replace("TOPIC", TOPIC), &[], "");
+        assert_eq!(response.code(), 40301, "{request}");
+    }
+    assert_eq!(
+        f.hub.http("GET /ops/json?poll=1", &[&phone], "").code(),
+        40301
+    );
+    assert_eq!(f.run("alerts")["alerts"], json!([]));
+    assert_eq!(f.sent(&hook), NOTHING);
+}
 
 fn permanent_failures_become_dead_letters(storage: &Storage) {
     let mut f = Fixture::start(storage.hub());

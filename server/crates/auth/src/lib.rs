@@ -35,7 +35,7 @@ use hubbub_shared::names::{
     ClientName, fold_case, has_prefix, is_dead_letter_channel, is_system_channel, quote, strip_hash,
 };
 use hubbub_shared::protocol::access::{
-    Access as AccessLevel, Permission, Rule, Subject, SubjectKind,
+    Access as AccessLevel, Permission, Rule, Subject, SubjectKind, is_push_topic,
 };
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use operator::OperatorToken;
@@ -323,9 +323,36 @@ impl AccessControl {
             ))
     }
 
+    /// Returns `true` if a rule for `up*` lets the caller send UnifiedPush messages to `channel`.
+    ///
+    /// That is all that write access to `up*` allows, because it is meant for strangers. Every other
+    /// check denies it, so that they cannot open alerts, store files or create monitors.
+    pub fn may_only_push(&self, login: Option<&Login>, channel: &str) -> bool {
+        is_push_topic(channel)
+            && Subject::new(SubjectKind::Channel, channel).is_ok_and(|subject| {
+                self.find_rule(&self.cache(), login, Permission::Write, &subject)
+                    .is_ok_and(|rule| rule.subject.is_push_topics())
+            })
+    }
+
+    /// Like [`AccessControl::find_rule`], but denies what [`AccessControl::may_only_push`] allows.
+    fn evaluate<'a>(
+        &self,
+        cache: &'a AclCache,
+        login: Option<&Login>,
+        permission: Permission,
+        subject: &Subject,
+    ) -> Result<&'a Rule, Option<&'a Rule>> {
+        let rule = self.find_rule(cache, login, permission, subject)?;
+        if permission == Permission::Write && rule.subject.is_push_topics() {
+            return Err(Some(rule));
+        }
+        Ok(rule)
+    }
+
     /// Returns `Ok` with the rule that allows the access. Otherwise returns `Err` with the rule
     /// that denies it, or `Err(None)` if no rule applies or the channel is private to others.
-    fn evaluate<'a>(
+    fn find_rule<'a>(
         &self,
         cache: &'a AclCache,
         login: Option<&Login>,
@@ -543,7 +570,7 @@ impl AccessControl {
     }
 
     /// Returns `true` if some rule grants the caller `permission`, or any permission at all if it
-    /// is `None`.
+    /// is `None`. The permission to [push](AccessControl::may_only_push) does not count.
     pub fn has_any_permission(
         &self,
         login: Option<&Login>,
@@ -557,10 +584,15 @@ impl AccessControl {
             Some(permission) => rule.access.grants(permission),
             None => rule.access != AccessLevel::None,
         };
+        let only_pushes = |rule: &Rule| {
+            rule.subject.is_push_topics()
+                && (rule.access == AccessLevel::Write || permission == Some(Permission::Write))
+        };
+        let mut rules = self.effective_rules(&cache, login);
         cache
             .token_restrictions(login)
             .is_none_or(|token_rules| token_rules.iter().any(grants))
-            && (cache.has_admin_role(login) || self.effective_rules(&cache, login).any(grants))
+            && (cache.has_admin_role(login) || rules.any(|rule| grants(rule) && !only_pushes(rule)))
     }
 
     /// Checks that at least one rule grants the caller a permission. Fails with `not-allowed`
@@ -664,7 +696,7 @@ impl AccessControl {
         if permission == Permission::Read && cache.spans_foreign_inboxes(login.as_ref(), subject) {
             return (false, "only admins can read all inboxes".to_owned());
         }
-        let decision = self.evaluate(&cache, login.as_ref(), permission, subject);
+        let decision = self.find_rule(&cache, login.as_ref(), permission, subject);
         let is_allowed = decision.is_ok();
         let Some(rule) = decision.map_or_else(|rule| rule, Some) else {
             return (false, "no rule matches".to_owned());

@@ -157,7 +157,7 @@ pub(crate) fn widest_allowed<'a>(
         .filter(|rule| rule.access.grants(permission) && subject.covers(&rule.subject));
     let mut candidates: Vec<Subject> = granted.map(|rule| rule.subject.clone()).collect();
     candidates.extend(shallower.into_iter().flatten().map(to_subject));
-    candidates.retain(|candidate| candidate.kind == subject.kind);
+    candidates.retain(|candidate| candidate.kind == subject.kind && !candidate.is_push_topics());
     candidates.sort_by_cached_key(|candidate| std::cmp::Reverse(candidate.sort_key()));
 
     candidates

@@ -429,6 +429,9 @@ pub struct Caller {
     pub pipeline_receipt: Option<CommitReceipt>,
     /// The number of routes that the current HTTP request has passed through, if a route sent it.
     pub hops: Option<u8>,
+    /// Whether the caller is sending a UnifiedPush message, for which
+    /// [`AccessControl::may_only_push`] is sufficient.
+    pub is_pushing: bool,
     /// The current command's place in the [`ReadQueue`], if it runs in [`run_bulk_read`].
     read_ticket: Option<Arc<ReadTicket>>,
 }
@@ -443,6 +446,7 @@ impl Caller {
             client: Some(client),
             pipeline_receipt: None,
             hops: None,
+            is_pushing: false,
             read_ticket: None,
         }
     }
@@ -473,6 +477,7 @@ impl Caller {
             rate: None,
             pipeline_receipt: None,
             hops: None,
+            is_pushing: false,
             read_ticket: None,
         })
     }

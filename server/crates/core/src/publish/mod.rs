@@ -164,7 +164,8 @@ impl Server {
             SubjectKind::Channel,
             bare_name,
             &self.access,
-        ) {
+        ) && !(caller.is_pushing && self.access.may_only_push(caller.login.as_deref(), name))
+        {
             // An invalid name takes precedence over the permission error.
             validate_channel_name(name)?;
             return Err(error);

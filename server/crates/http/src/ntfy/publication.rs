@@ -43,6 +43,16 @@ pub(crate) struct Publication<'a> {
     pub filename: Option<Cow<'a, str>>,
 }
 
+impl<'a> Publication<'a> {
+    /// Sets the text to exactly `body`, in Base64 if it is not UTF-8.
+    pub(crate) fn set_verbatim(&mut self, body: Cow<'a, [u8]>) {
+        self.text = into_text(body).unwrap_or_else(|bytes| {
+            self.headers.set(BASE64.0, BASE64.1);
+            BASE64_STANDARD.encode(bytes).into()
+        });
+    }
+}
+
 /// Declares each field's JSON key together with its header and query parameter names.
 macro_rules! names {
     ($($field:literal: $($name:literal)+;)*) => {
@@ -418,13 +428,7 @@ fn build<'a>(
 
     let message = get("message").map(Cow::into_owned);
     if draft.is_unified_push() && !body.is_empty() {
-        publication.text = match into_text(body) {
-            Ok(text) => text,
-            Err(bytes) => {
-                set(BASE64.0, BASE64.1);
-                BASE64_STANDARD.encode(bytes).into()
-            }
-        };
+        publication.set_verbatim(body);
         return Ok(publication);
     }
 

@@ -11,6 +11,7 @@ mod inbound;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
 mod ping;
+mod push;
 mod redirect;
 mod sso;
 pub(crate) mod websocket;
@@ -155,6 +156,11 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
+        if let ("PUT" | "POST", [topic]) = (request.method, &request.path[..])
+            && self.may_only_push(topic)
+        {
+            return Box::pin(self.push(topic, None, request, body)).await;
+        }
         self.authorize_path(request)?;
         let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
         let (topic, sequence_id) = match (request.method, &path[..]) {
@@ -309,6 +315,9 @@ impl HttpSession {
             }
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
                 match publication::from_matrix(body, &self.base_url(request))? {
+                    Ok(Publication { channel, reply, .. }) if self.may_only_push(&channel) => {
+                        return Box::pin(self.push(&channel, reply, request, raw_body)).await;
+                    }
                     Ok(publication) => publication,
                     Err(pushkey) => return Ok(response::json(&json!({"rejected": [pushkey]}))),
                 }

@@ -12,7 +12,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Item};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, shorten};
-use hubbub_shared::message::{Headers, ItemBuf, Seq, alert, mentions};
+use hubbub_shared::message::{Headers, ItemBuf, PUSH_HEADER, Seq, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
@@ -67,12 +67,14 @@ pub struct DirectMessage {
     pub stored: Option<StoredDirect>,
 }
 
-/// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping, or it
-/// is caught in a routing loop.
+/// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping or a
+/// stranger's push, or it is caught in a routing loop.
 #[inline]
 pub(super) fn routed_priority(item: &Item<'_>) -> Option<u8> {
     let headers = Headers::trusted(item.headers);
-    let is_routed = headers.get(alert::HEARTBEAT).is_none() && job::hops(&headers) < MAX_HOPS;
+    let is_routed = headers.get(alert::HEARTBEAT).is_none()
+        && headers.get(PUSH_HEADER).is_none()
+        && job::hops(&headers) < MAX_HOPS;
     is_routed.then(|| job::priority(&headers))
 }
 

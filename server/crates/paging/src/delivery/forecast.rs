@@ -283,6 +283,7 @@ fn sample_channels(
     {
         let subject = &rule.subject;
         if subject.kind == SubjectKind::Channel
+            && !subject.is_push_topics()
             && !rule.access.grants(Permission::Read)
             && patterns
                 .iter()

@@ -1,0 +1,47 @@
+//! UnifiedPush messages from senders that a rule for `up*` allows to push, and nothing else.
+
+use crate::body::RequestBody;
+use crate::error::HttpError;
+use crate::ntfy::publication::Publication;
+use crate::request::HttpRequest;
+use crate::response::Response;
+use crate::session::HttpSession;
+use hubbub_shared::clock;
+use hubbub_shared::message::PUSH_HEADER;
+use hubbub_shared::protocol::limits::MAX_PUSH_BYTES;
+
+impl HttpSession {
+    /// Returns `true` if the caller can publish to `channel` only with [`HttpSession::push`].
+    pub(super) fn may_only_push(&self, channel: &str) -> bool {
+        let login = self.caller.login.as_deref();
+        self.shared.server.access.may_only_push(login, channel)
+    }
+
+    /// Publishes the body verbatim, and ignores the request's options. `reply` is as in
+    /// [`Publication::reply`]. Fails with 413 above [`MAX_PUSH_BYTES`].
+    pub(super) async fn push(
+        &mut self,
+        channel: &str,
+        reply: Option<&'static str>,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
+    ) -> Result<Response, HttpError> {
+        self.shared
+            .server
+            .admit_public(&self.client, clock::now())?;
+        let bytes = body.peek_all(MAX_PUSH_BYTES).await;
+        let bytes = self.after_read(bytes).await?;
+        let mut publication = Publication {
+            channel: channel.into(),
+            reply,
+            ..Publication::default()
+        };
+        publication.set_verbatim(bytes[..].into());
+        publication.headers.set(PUSH_HEADER, "1");
+
+        self.caller.is_pushing = true;
+        let result = self.publish(publication, request, body).await;
+        self.caller.is_pushing = false;
+        result
+    }
+}
