@@ -107,8 +107,6 @@ for names, text, key, value in [
     ("x-delay delay x-at at x-in in", "2h", "delay", None),
     ("x-sequence-id sequence-id sid", "door-1", "sequence_id", None),
     ("x-attach attach a", "https://example.org/a%20b.png?c", "attach", None),
-    ("x-email x-e-mail email e-mail mail e", "ann@example.org", "email", None),
-    ("x-call call", "+12025550100", "call", None),
     ("x-firebase firebase", "no", "firebase", None),
 ]:
     body = "" if key in ("message", "attach") else "hi"
@@ -331,6 +329,9 @@ publish(body="x" * 5000, difference=("long text", {"message": "x" * 5000}))
 publish(body=b"caf\xe9 au lait", difference=("Latin-1", {"message": "café au lait"}))
 publish(headers={"Click": "door"}, difference=("`Click`", {"click": None, "message": "hi"}))
 check("poll id", lambda server, topic: request(server, "POST", f"/{topic}?poll-id=a"), ("`Poll-ID`", {"event": "message"}))
+for name in "x-email x-e-mail email e-mail mail e x-call call".split():
+    publish(headers={name: "yes"}, difference=("`Email`, `Call`", {"message": "hi"}))
+publish(fields={"message": "hi", "email": "", "call": None})
 publish(headers={"In": "30d"}, difference=("`At`", {"scheduled": True}))
 publish(headers={"At": f"{DAY:%Y-%m-%dT%H:%M:%SZ}"}, difference=("`At`", {"scheduled": True}))
 publish(headers={"At": "yesterday"}, difference=("`At`", {"code": 40004}))

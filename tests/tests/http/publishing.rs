@@ -128,13 +128,33 @@ fn message_comes_from_body_header_query_or_json() {
 }
 
 #[test]
+fn email_and_call_publish_with_a_warning() {
+    let hub = Hub::start();
+    for (request_line, headers, body) in [
+        ("POST /a", &["Email: a@b"][..], "x"),
+        ("POST /a?call=yes", &[], "x"),
+        (
+            "POST /",
+            &[],
+            r#"{"topic":"a","message":"x","email":"a@b"}"#,
+        ),
+    ] {
+        let reply = hub.http(request_line, headers, body).ok();
+        assert!(reply["warning"].as_str().unwrap().contains("no mail"));
+    }
+    assert_eq!(hub.http("POST /a", &[], "x").ok().get("warning"), None);
+    let stored = hub.stream("/a/json?poll=1", &[]).read_lines_to_end();
+    assert_eq!(stored.len(), 4);
+    assert!(!stored.concat().contains("warning"));
+}
+
+#[test]
 fn invalid_requests_are_rejected_with_ntfy_codes() {
     let hub = Hub::start();
     for (request_line, headers, body, code) in [
         ("POST /a", &["Priority: 9"][..], "x", 40007),
         ("POST /a", &["Actions: jump"], "x", 40018),
         ("POST /a", &["Icon: me.png"], "x", 40021),
-        ("POST /a", &["Email: a@b"], "x", 40001),
         ("POST /a", &["Delay: soon"], "x", 40004),
         ("POST /a", &["Delay: 8d", "Filename: a"], "x", 40015),
         ("POST /a", &["Attach: door.jpg"], "x", 40013),

@@ -85,6 +85,9 @@ struct Content<'a> {
     /// The attached file.
     #[serde(skip_serializing_if = "Option::is_none")]
     attachment: Option<Attachment>,
+    /// Only in the response to a publish: which of its options had no effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'a str>,
 }
 
 impl<'a> Content<'a> {
@@ -121,7 +124,7 @@ pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     let at = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default();
     push_id_and_time(message.id.unwrap_or_default(), at.timestamp_millis(), out);
     let headers = Headers::trusted(message.headers);
-    push_remaining_fields(message.channel, &headers, message.payload, out);
+    push_remaining_fields(message.channel, &headers, message.payload, None, out);
 }
 
 /// Returns the timestamp embedded in `id`, in Unix milliseconds. It is capped at the current time,
@@ -191,10 +194,13 @@ pub(crate) fn push_remaining_fields(
     topic: &str,
     headers: &Headers<'_>,
     payload: Payload<'_>,
+    warning: Option<&str>,
     out: &mut Vec<u8>,
 ) {
     let opening_brace = out.len();
-    push_json(&Content::from_message(topic, headers, payload), out);
+    let mut content = Content::from_message(topic, headers, payload);
+    content.warning = warning;
+    push_json(&content, out);
     out[opening_brace] = b',';
 }
 

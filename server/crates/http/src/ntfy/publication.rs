@@ -26,6 +26,11 @@ pub(crate) const MAX_TITLE: usize = 1024;
 /// The maximum length of the comma-separated tags in bytes.
 const MAX_TAGS_BYTES: usize = 512;
 
+/// The warning for `Email` and `Call`. Honoring them would let every publisher send mail to any
+/// address, and calls at the operator's expense.
+const NO_EMAIL_OR_CALL: &str = "no mail was sent and no call was made, because Email and Call are \
+                                not supported; add a route or a contact method";
+
 /// A validated message, ready to be published.
 #[derive(Debug, Default)]
 pub(crate) struct Publication<'a> {
@@ -39,6 +44,8 @@ pub(crate) struct Publication<'a> {
     /// Pre-encoded fields to respond with, instead of echoing the message. Used by the Matrix
     /// gateway.
     pub reply: Option<&'static str>,
+    /// Tells the sender about an option that had no effect.
+    pub warning: Option<&'static str>,
     /// The file name, if the request body is an attachment. The name may be empty.
     pub filename: Option<Cow<'a, str>>,
 }
@@ -304,17 +311,11 @@ fn build<'a>(
     body: Cow<'a, [u8]>,
 ) -> Result<Publication<'a>, HttpError> {
     let get = |field: &str| draft.get(field);
-    for (field, code) in [("email", 40001), ("call", 40032)] {
-        if get(field).is_some() {
-            return Err(HttpError::new(
-                code,
-                format!("{field}s are not supported by this server"),
-            ));
-        }
-    }
-
     let mut publication = Publication {
         channel,
+        warning: get("email")
+            .or_else(|| get("call"))
+            .and(Some(NO_EMAIL_OR_CALL)),
         ..Publication::default()
     };
     let mut set = |name: &str, value: &str| publication.headers.set(name, value);

@@ -616,6 +616,7 @@ impl HttpSession {
             mut headers,
             due,
             is_transient,
+            warning,
             filename,
             reply,
         } = publication;
@@ -657,7 +658,7 @@ impl HttpSession {
 
         let sequence_id = headers.get("sequence");
         let response_fields = reply.map_or_else(
-            || encode_response_fields(&channel, &headers, &text),
+            || encode_response_fields(&channel, &headers, &text, warning),
             str::to_owned,
         );
 
@@ -719,7 +720,7 @@ impl HttpSession {
             headers,
             ..
         } = publication::control_message(topic, "message_delete", sequence_id)?;
-        let response_fields = encode_response_fields(&channel, &headers, &text);
+        let response_fields = encode_response_fields(&channel, &headers, &text, None);
         let publish = move |context: RequestContext<'_>, was_never_published| {
             if was_never_published {
                 return hubbub_core::reply_done("");
@@ -871,8 +872,19 @@ fn build_command<'a>(
 }
 
 /// Encodes the fields of an ntfy response that follow `id` and `time`.
-fn encode_response_fields(channel: &str, headers: &Headers<'_>, text: &str) -> String {
+fn encode_response_fields(
+    channel: &str,
+    headers: &Headers<'_>,
+    text: &str,
+    warning: Option<&str>,
+) -> String {
     let mut response_fields = Vec::new();
-    message::push_remaining_fields(channel, headers, Payload::Text(text), &mut response_fields);
+    message::push_remaining_fields(
+        channel,
+        headers,
+        Payload::Text(text),
+        warning,
+        &mut response_fields,
+    );
     String::from_utf8(response_fields).unwrap_or_default()
 }
