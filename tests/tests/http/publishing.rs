@@ -149,6 +149,23 @@ fn email_and_call_publish_with_a_warning() {
 }
 
 #[test]
+fn token_needs_no_body() {
+    let hub = Hub::start();
+    hub.operator()
+        .call("account add ann role=admin correct-horse")
+        .ok();
+    // The password of `ann` in Base64, once as a header and once more for the query.
+    let header = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
+    let query = "?authorization=QmFzaWMgWVc1dU9tTnZjbkpsWTNRdGFHOXljMlU9";
+    for (query, headers) in [("", &[header][..]), (query, &[])] {
+        let reply = hub
+            .http(&format!("POST /v1/account/token{query}"), headers, "")
+            .ok();
+        assert!(reply["token"].as_str().unwrap().starts_with("tk_"));
+    }
+}
+
+#[test]
 fn invalid_requests_are_rejected_with_ntfy_codes() {
     let hub = Hub::start();
     for (request_line, headers, body, code) in [

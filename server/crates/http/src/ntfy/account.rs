@@ -140,8 +140,13 @@ pub(crate) fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, Ht
     let account = account.ok_or_else(|| {
         HttpError::new(40101, "creating a token requires an account; log in first")
     })?;
-    let request: TokenRequest = serde_json::from_slice(body)
-        .map_err(|error| HttpError::new(40024, format!("invalid token request: {error}")))?;
+    let request: Option<TokenRequest> = if body.trim_ascii().is_empty() {
+        None
+    } else {
+        serde_json::from_slice(body)
+            .map_err(|error| HttpError::new(40024, format!("invalid token request: {error}")))?
+    };
+    let request = request.unwrap_or_default();
 
     // `of` is the account that will own the token.
     let mut arguments =

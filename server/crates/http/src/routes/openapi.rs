@@ -198,11 +198,13 @@ impl Builder {
             "auth",
             "check that you may read channels",
         );
+        let mut token_request = json_request_body("`label`, and `expires` in Unix seconds.");
+        token_request["required"] = false.into();
         self.add_json::<reply::TokenReply>(
             "POST /v1/account/token",
             "account_token",
             "create a token for your account",
-        )["requestBody"] = json_request_body("Optionally `label`, and `expires` in Unix seconds.");
+        )["requestBody"] = token_request;
     }
 
     fn add_publishing(&mut self) {

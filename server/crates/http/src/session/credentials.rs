@@ -27,12 +27,14 @@ impl Credentials {
     /// Unknown authorization schemes are ignored, because UnifiedPush application servers send a
     /// scheme of their own, such as `vapid`.
     pub(crate) fn from_request(request: &HttpRequest<'_>) -> Option<Credentials> {
-        let from_query = request.query_parameter(&["auth"]).and_then(|text| {
-            let bytes = BASE64_URL_SAFE_NO_PAD
-                .decode(text.trim_end_matches('='))
-                .ok()?;
-            String::from_utf8(bytes).ok()
-        });
+        let from_query = request
+            .query_parameter(&["auth", "authorization"])
+            .and_then(|text| {
+                let bytes = BASE64_URL_SAFE_NO_PAD
+                    .decode(text.trim_end_matches('='))
+                    .ok()?;
+                String::from_utf8(bytes).ok()
+            });
         let text = from_query.or_else(|| request.header("authorization").map(str::to_owned))?;
         let (scheme, value) = text.trim().split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") {
