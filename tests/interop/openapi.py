@@ -214,7 +214,7 @@ def inbound_webhooks():
     for id in ("pagerduty", "pagerduty_enqueue"):
         call(id, status=202, json={"event_action": "trigger", "payload": {"summary": "disk full"}})
         call(id, status=400, json={})
-    for id in ("slack", "slack_token"):
+    for id in ("slack", "slack_token", "mattermost"):
         assert call(id, path={"token": TOKEN}, json={"text": "hi"}) == "ok"
 
 

@@ -217,6 +217,43 @@ fn slack_payloads_become_plain_text() {
     }
 }
 
+/// The header for the bodies of [`multipart`].
+const MULTIPART: &str = "Content-Type: multipart/form-data; boundary=\"--b\"";
+
+fn multipart(fields: &[(&str, &str)]) -> String {
+    let part = |(name, value): &(&str, &str)| {
+        format!("----b\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n{value}\r\n")
+    };
+    fields.iter().map(part).collect::<String>() + "----b--\r\n"
+}
+
+#[test]
+fn slack_accepts_what_scripts_send() {
+    let hub = Hub::start();
+    let path = format!("POST /v1/slack/ops/hooks/{}", add_ann(&hub));
+    let form = multipart(&[("other", "x"), ("payload", "[{\"text\":\"e\nf\"}]")]);
+    for (headers, body, text) in [
+        (&[][..], "{\"text\": \"a\n\tb\"}", "a\n\tb"),
+        (&[], r#"[{"text":"c"},{"Text":7}]"#, "c\n7"),
+        (&[], "\u{feff}{text: 'it\\'s C:\\Users',}", r"it's C:\Users"),
+        (
+            &[],
+            r#"{"attachments":[{"image_url":"https://i"}]}"#,
+            "https://i",
+        ),
+        (&[MULTIPART], &form, "e\nf"),
+    ] {
+        let response = hub.http(&path, headers, body);
+        assert_eq!((response.status, response.body.as_str()), (200, "ok"));
+        assert_eq!(last_message(&hub, "ops")["data"], text);
+    }
+    assert_eq!(
+        hub.http(&path, &[MULTIPART], &form[..form.len() - 12])
+            .status,
+        400
+    );
+}
+
 #[test]
 fn invalid_or_cross_site_webhooks_are_rejected() {
     let hub = Hub::start();

@@ -69,7 +69,10 @@ impl<'r> Endpoint<'r> {
                 webhook(WebhookFormat::PagerDuty, channel, None)
             }
             ["slack", channel] => webhook(WebhookFormat::Slack, channel, None),
-            ["slack", channel, token] => webhook(WebhookFormat::Slack, channel, Some(token)),
+            // Mattermost's senders insert `hooks` between the base URL and the token.
+            ["slack", channel, token] | ["slack", channel, "hooks", token] => {
+                webhook(WebhookFormat::Slack, channel, Some(token))
+            }
             ["ping", secret, channel] | ["ping", secret, channel, _] => Endpoint::Ping {
                 credential: if secret.starts_with(PING_KEY_PREFIX) {
                     PingCredential::Key(secret)

@@ -338,6 +338,12 @@ impl Builder {
             ),
             ("slack/{channel}", "slack", "Slack", &ok),
             ("slack/{channel}/{token}", "slack_token", "Slack", &ok),
+            (
+                "slack/{channel}/hooks/{token}",
+                "mattermost",
+                "Mattermost",
+                &ok,
+            ),
         ] {
             let summary = format!("publish a webhook in the format of {sender}");
             let operation = self.add(&format!("POST /v1/{path}"), id, &summary, responses.clone());

@@ -5,6 +5,7 @@
 
 mod alertmanager;
 mod grafana;
+mod lenient;
 pub(super) mod pagerduty;
 mod slack;
 
@@ -82,22 +83,25 @@ impl HttpSession {
         let priority = priority.map(|text| publication::parse_priority(&text));
         let priority = priority.transpose()?;
 
-        let converted = self.convert(format, body).await.inspect_err(|error| {
-            let format = format!("{format:?}").to_ascii_lowercase();
-            REJECTED_WEBHOOKS
-                .get_or_create(&[("format", format.clone())])
-                .inc();
-            if let Some(suppressed) = LOG_LIMIT.lock().try_acquire(clock::now()) {
-                log::warn!(
-                    addr:% = self.client.ip(),
-                    channel,
-                    format = format.as_str(),
-                    reason = &*error.message,
-                    suppressed;
-                    "webhook rejected"
-                );
-            }
-        })?;
+        let converted = self
+            .convert(format, request, body)
+            .await
+            .inspect_err(|error| {
+                let format = format!("{format:?}").to_ascii_lowercase();
+                REJECTED_WEBHOOKS
+                    .get_or_create(&[("format", format.clone())])
+                    .inc();
+                if let Some(suppressed) = LOG_LIMIT.lock().try_acquire(clock::now()) {
+                    log::warn!(
+                        addr:% = self.client.ip(),
+                        channel,
+                        format = format.as_str(),
+                        reason = &*error.message,
+                        suppressed;
+                        "webhook rejected"
+                    );
+                }
+            })?;
 
         let Some(mut message) = converted.message else {
             return Ok(response::json(&serde_json::json!({})));
@@ -113,14 +117,19 @@ impl HttpSession {
     async fn convert(
         &mut self,
         format: WebhookFormat,
+        request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Converted, HttpError> {
         let bytes = self.read_alert_body(body).await?;
+        let content_type = request
+            .header("content-type")
+            .unwrap_or_default()
+            .to_owned();
         let convert = move || match format {
             WebhookFormat::Alertmanager => alertmanager::convert(&bytes),
             WebhookFormat::Grafana => grafana::convert(&bytes),
             WebhookFormat::PagerDuty => pagerduty::convert(&bytes),
-            WebhookFormat::Slack => slack::convert(&bytes),
+            WebhookFormat::Slack => slack::convert(&bytes, &content_type),
         };
         if self.has_large_body {
             self.render(convert).await

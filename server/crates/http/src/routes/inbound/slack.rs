@@ -1,34 +1,25 @@
 //! Slack's incoming webhooks, which Mattermost and Rocket.Chat also accept. A payload becomes an
 //! ordinary plain-text message.
 
-use super::{Converted, InboundMessage, parse_object};
+use super::lenient::{self, to_text};
+use super::{Converted, InboundMessage};
 use crate::error::HttpError;
 use crate::ntfy::template::webhooks::{list, text};
 use crate::response::{self, TEXT};
+use bytes::Bytes;
 use serde_json::Value;
 
-/// Converts a JSON body, or a form with the JSON in its `payload` field. Fails with 400 if it is
-/// neither, or contains no text.
-pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
-    // `Content-Type` is no guide, because `curl -d` labels JSON as a form.
-    let is_json = body.trim_ascii_start().starts_with(b"{");
-    let form_field = (!is_json)
-        .then(|| form_urlencoded::parse(body).find(|(name, _)| name == "payload"))
-        .flatten();
-    let payload = parse_object(
-        form_field
-            .as_ref()
-            .map_or(body, |(_, json)| json.as_bytes()),
-    )?;
+/// Converts a JSON body, or a form with the JSON in `payload` or the text in `text`. The payloads of
+/// an array become one message. Fails with 400 if the body is malformed or contains no text.
+pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, HttpError> {
+    let mut payload = lenient::parse(body, content_type, &["payload", "text"])?;
+    if let Some(json) = payload["payload"].as_str() {
+        payload = lenient::parse_json(json.as_bytes())?;
+    }
 
     let mut message = InboundMessage::default();
-    push_blocks(&payload["blocks"], &mut message);
-    // Next to blocks, `text` is only a fallback.
-    if message.text.is_empty() {
-        push_line(text(&payload["text"]), &mut message);
-    }
-    for attachment in list(&payload["attachments"]) {
-        push_attachment(attachment, &mut message);
+    for payload in one_or_many(&payload) {
+        push_payload(payload, &mut message);
     }
     if message.title.is_empty() && message.text.is_empty() {
         let example = r#"{"text":"disk full"}"#;
@@ -43,6 +34,34 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     })
 }
 
+/// Returns the elements of an array, or else the value itself.
+fn one_or_many(value: &Value) -> &[Value] {
+    value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn push_payload(payload: &Value, message: &mut InboundMessage) {
+    let length_before = message.text.len();
+    push_blocks(&payload["blocks"], message);
+    // Next to blocks, `text` is only a fallback.
+    if message.text.len() == length_before {
+        push_line(&to_text(&payload["text"]), message);
+    }
+    for attachment in one_or_many(&payload["attachments"]) {
+        push_attachment(attachment, message);
+    }
+    // A payload may consist of nothing but images.
+    if message.text.is_empty() {
+        let parts = list(&payload["blocks"])
+            .iter()
+            .chain(list(&payload["attachments"]));
+        for part in parts {
+            push_line(text(&part["image_url"]), message);
+        }
+    }
+}
+
 fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
     let length = |message: &InboundMessage| message.title.len() + message.text.len();
     let length_before = length(message);
@@ -51,10 +70,7 @@ fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
     push_heading(text(&attachment["title"]), message);
     push_line(text(&attachment["text"]), message);
     for field in list(&attachment["fields"]) {
-        let value = match &field["value"] {
-            Value::Number(number) => number.to_string(),
-            value => text(value).to_owned(),
-        };
+        let value = to_text(&field["value"]);
         match text(&field["title"]) {
             "" => push_line(&value, message),
             title => push_line(&format!("{title}: {value}"), message),

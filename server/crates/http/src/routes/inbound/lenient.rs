@@ -1,0 +1,174 @@
+//! Reads the bodies that shell scripts produce: forms, and JSON that was assembled by hand.
+
+use crate::error::HttpError;
+use crate::ntfy::json;
+use crate::request::check_json_size;
+use bytes::Bytes;
+use futures::FutureExt;
+use hubbub_shared::encoding::lossy;
+use serde_json::{Map, Value};
+use std::convert::Infallible;
+use std::iter::Peekable;
+use std::str::Chars;
+
+/// The largest body that is repaired, in bytes. Escaping can make it six times as long.
+const MAX_REPAIR_BYTES: usize = 1 << 20;
+
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Parses a JSON body, or returns an object with the fields of a form that are in `names`. Fails like
+/// [`parse_json`], and with 400 if a multipart form is malformed.
+pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<Value, HttpError> {
+    if let Ok(boundary) = multer::parse_boundary(content_type) {
+        // The whole body is in memory, so the parser never has to wait.
+        let fields = multipart_fields(body.clone(), boundary, names).now_or_never();
+        return fields
+            .and_then(Result::ok)
+            .ok_or_else(|| HttpError::new(40000, "the body is not a complete multipart form"));
+    }
+
+    // Otherwise `Content-Type` is no guide, because `curl -d` labels JSON as a form.
+    let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
+    if matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) {
+        return parse_json(body);
+    }
+    let fields = form_urlencoded::parse(body).filter(|(name, _)| names.contains(&&**name));
+    let mut object = Map::new();
+    object.extend(fields.map(|(name, value)| (name.into_owned(), value.into())));
+    Ok(object.into())
+}
+
+/// Parses JSON, [repairing](repair) it if necessary. Fails with 400 if that does not help, and with
+/// 413 if it has too many values.
+pub(super) fn parse_json(body: &[u8]) -> Result<Value, HttpError> {
+    check_json_size(body)?;
+    let mut parsed = json::parse(body);
+    if parsed.is_err() && body.len() <= MAX_REPAIR_BYTES {
+        let repaired = repair(&lossy::decode(body));
+        check_json_size(repaired.as_bytes())?;
+        parsed = json::parse(repaired.as_bytes()).or(parsed);
+    }
+    parsed
+        .map(lowercase_keys)
+        .map_err(|error| HttpError::new(40024, format!("the body is not JSON: {error}")))
+}
+
+/// Returns a string as it is, nothing for `null`, and any other value as JSON.
+pub(super) fn to_text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+async fn multipart_fields(body: Bytes, boundary: String, names: &[&str]) -> multer::Result<Value> {
+    let stream = futures::stream::iter([Ok::<_, Infallible>(body)]);
+    let mut form = multer::Multipart::new(stream, boundary);
+    let mut object = Map::new();
+    while let Some(field) = form.next_field().await? {
+        if let Some(name) = names.iter().find(|name| field.name() == Some(name)) {
+            let bytes = field.bytes().await?;
+            object.insert((*name).to_owned(), lossy::decode(&bytes).into());
+        }
+    }
+    Ok(object.into())
+}
+
+/// Gotify and Mattermost use Go's decoder, which ignores the case of keys. The parser's nesting limit
+/// bounds the recursion.
+fn lowercase_keys(value: Value) -> Value {
+    match value {
+        Value::Array(items) => items.into_iter().map(lowercase_keys).collect(),
+        Value::Object(members) => members
+            .into_iter()
+            .map(|(key, value)| (key.to_ascii_lowercase(), lowercase_keys(value)))
+            .collect(),
+        other => other,
+    }
+}
+
+/// Converts to JSON what Slack has tolerated: control characters and stray backslashes in strings,
+/// single quotes, keys without quotes, and trailing commas.
+fn repair(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            '"' | '\'' => repair_string(c, &mut chars, &mut out),
+            ':' if !out.ends_with('"') => {
+                let key = out
+                    .trim_end_matches(|c: char| c.is_alphanumeric() || c == '_')
+                    .len();
+                out.insert(key, '"');
+                out.push_str("\":");
+            }
+            '}' | ']' if out.ends_with(',') => {
+                out.pop();
+                out.push(c);
+            }
+            _ if c.is_ascii_whitespace() => {}
+            _ => out.push(c),
+        }
+    }
+    out
+}
+
+/// Appends the string that `quote` has opened, and consumes it from `chars`.
+fn repair_string(quote: char, chars: &mut Peekable<Chars<'_>>, out: &mut String) {
+    let starts_escape = |mut rest: Peekable<Chars<'_>>| match rest.next() {
+        Some('u') => rest.take(4).all(|c| c.is_ascii_hexdigit()),
+        next => next.is_some_and(|c| r#""\/bfnrt"#.contains(c)),
+    };
+    out.push('"');
+    while let Some(c) = chars.next() {
+        match c {
+            _ if c == quote => return out.push('"'),
+            '\\' if chars.next_if_eq(&'\'').is_some() => out.push('\''),
+            '\\' if starts_escape(chars.clone()) => {
+                out.push(c);
+                out.extend(chars.next());
+            }
+            '\\' | '"' => out.extend(['\\', c]),
+            ..' ' => out.push_str(&format!("\\u{:04x}", u32::from(c))),
+            _ => out.push(c),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    #[test]
+    fn hand_written_json_is_repaired() {
+        for (body, text) in [
+            ("{\"text\": \"a\r\n\tb\x1b\"}", "a\r\n\tb\x1b"),
+            (r#"{'text': 'it\'s "a": b,]'}"#, r#"it's "a": b,]"#),
+            (
+                r#"{ Text : "C:\Users\usr\\x\n\u00e9", }"#,
+                "C:\\Users\\usr\\x\né",
+            ),
+        ] {
+            assert_eq!(
+                parse_json(body.as_bytes()),
+                Ok(json!({"text": text})),
+                "{body}"
+            );
+        }
+        for body in [r#"{"text": "cut"#, r#"{"text": disk full}"#] {
+            assert!(parse_json(body.as_bytes()).is_err(), "{body}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn repair_keeps_the_meaning_of_valid_json(key: String, text: String) {
+            let value = json!({key: [text, 1.5, null, {}]});
+            let repaired = repair(&format!("{value:#}"));
+            prop_assert_eq!(serde_json::from_str::<Value>(&repaired).ok(), Some(value));
+        }
+    }
+}
