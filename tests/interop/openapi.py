@@ -214,6 +214,8 @@ def inbound_webhooks():
     for id in ("pagerduty", "pagerduty_enqueue"):
         call(id, status=202, json={"event_action": "trigger", "payload": {"summary": "disk full"}})
         call(id, status=400, json={})
+    call("gotify", json={"message": "hi"})
+    call("gotify", status=400, json={})
     for id in ("slack", "slack_token", "mattermost"):
         assert call(id, path={"token": TOKEN}, json={"text": "hi"}) == "ok"
 

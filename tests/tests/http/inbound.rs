@@ -1,4 +1,4 @@
-//! Inbound webhooks in the formats of Alertmanager, Grafana, PagerDuty and Slack.
+//! Inbound webhooks in the formats of Alertmanager, Gotify, Grafana, PagerDuty and Slack.
 
 use crate::http::alerts::{FOREIGN_HOST, add_ann, alerts, last_message};
 use hubbub_tests::client::http::request_on;
@@ -255,9 +255,126 @@ fn slack_accepts_what_scripts_send() {
 }
 
 #[test]
+fn gotify_fields_come_from_json_forms_or_the_query() {
+    let hub = Hub::start();
+    let extras = json!({"message": "a", "title": "t", "priority": 8, "extras": {
+        "client::display": {"contentType": "text/markdown"},
+        "client::notification": {"click": {"url": "https://c"}, "bigImageUrl": "https://i/p.png"},
+    }});
+    let extras = extras.to_string();
+    let all_headers = json!({
+        "title": "t", "priority": "4", "click": "https://c", "content-type": "text/markdown",
+        "attachment": r#"{"name":"p.png","url":"https://i/p.png"}"#,
+    });
+    let form = multipart(&[("message", "c"), ("priority", "10")]);
+    for (query, headers, body, text, expected) in [
+        ("", &[][..], extras.as_str(), "a", all_headers),
+        (
+            "",
+            &[],
+            "message=b+%26&priority=0",
+            "b &",
+            json!({"priority": "1"}),
+        ),
+        ("", &[MULTIPART], &form, "c", json!({"priority": "5"})),
+        (
+            "?message=d&priority=3",
+            &[],
+            "",
+            "d",
+            json!({"priority": "2"}),
+        ),
+        (
+            "?message=unused",
+            &[],
+            r#"{"message":"e"}"#,
+            "e",
+            Value::Null,
+        ),
+    ] {
+        let reply = hub
+            .http(
+                &format!("POST /v1/gotify/ops/message{query}"),
+                headers,
+                body,
+            )
+            .ok();
+        assert!(reply["id"].is_u64() && reply["message"] == text, "{reply}");
+        let message = last_message(&hub, "ops");
+        assert_eq!(
+            (&message["data"], &message["headers"]),
+            (&json!(text), &expected)
+        );
+    }
+
+    let error = hub
+        .http("POST /v1/gotify/ops/message", &[], "message=a&priority=x")
+        .json();
+    assert_eq!(
+        (&error["error"], &error["errorCode"]),
+        (&json!("Bad Request"), &json!(400))
+    );
+}
+
+#[test]
+fn path_or_token_selects_the_channel() {
+    let hub = Hub::start();
+    let ann = add_ann(&hub);
+    let token = |arguments: &str| {
+        let reply = hub.operator().call(&format!("token create {arguments}"));
+        reply.json()["token"].as_str().unwrap().to_owned()
+    };
+    let root = token("root");
+    let db = token("ann can=write=ops.db");
+    let key = format!("X-Gotify-Key: {db}");
+    let bearer = format!("Authorization: Bearer {root}");
+
+    for (path, headers, channel) in [
+        (
+            format!("/v1/gotify/ops/message?token={ann}"),
+            &[][..],
+            "ops",
+        ),
+        (
+            format!("/v1/gotify/ops/{ann}/message?token=A00000000000000"),
+            &[],
+            "ops",
+        ),
+        (format!("/message?token={db}"), &[], "ops.db"),
+        ("/message".to_owned(), &[key.as_str()], "ops.db"),
+        ("/message".to_owned(), &[bearer.as_str()], "gotify"),
+        (format!("/hooks/{db}"), &[], "ops.db"),
+        (format!("/hooks/{root}"), &[], "slack"),
+    ] {
+        let body = json!({"message": path, "text": path}).to_string();
+        assert_eq!(
+            hub.http(&format!("POST {path}"), headers, body).status,
+            200,
+            "{path}"
+        );
+        assert_eq!(last_message(&hub, channel)["data"], path);
+    }
+    for (token, status) in [("tk_wrong", 401), (&ann, 403)] {
+        let response = hub.http(&format!("POST /message?token={token}"), &[], "message=x");
+        assert_eq!(response.json()["errorCode"], status);
+    }
+
+    // These are ntfy's requests.
+    for (path, body, channel) in [
+        ("/message", "disk full", "message"),
+        ("/message", r#"{"free":0}"#, "message"),
+        ("/message?title=x", r#"{"message":"x"}"#, "message"),
+        ("/hooks/build-7", "done", "hooks"),
+    ] {
+        let reply = hub.http(&format!("POST {path}"), &[&bearer], body).ok();
+        assert_eq!([&reply["topic"], &reply["message"]], [channel, body]);
+    }
+}
+
+#[test]
 fn invalid_or_cross_site_webhooks_are_rejected() {
     let hub = Hub::start();
-    for format in ["alertmanager", "grafana", "pagerduty", "slack"] {
+    for format in ["alertmanager", "gotify", "grafana", "pagerduty", "slack"] {
         let path = format!("/v1/{format}/ops");
         for body in ["", "[]", "{}"] {
             assert_eq!(

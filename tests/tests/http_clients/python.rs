@@ -2,17 +2,18 @@
 //! httpx-sse.
 
 use super::{hub_with_accounts, program, python, url};
+use crate::http::alerts::last_message;
 use hubbub_tests::process::program::Finished;
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{Value, json};
 
-/// Sends a notification with the Apprise CLI. `target` is a URL without its scheme.
+/// Sends a notification with the Apprise CLI.
 fn apprise(target: &str, args: &[&str]) -> Finished {
     let mut apprise = program("python/bin/apprise");
     apprise
         .args(["-v", "--storage-mode=memory", "--body", "disk full"])
         .args(args)
-        .arg(format!("ntfy://{target}"));
+        .arg(target);
     Program::start(apprise).finish()
 }
 
@@ -32,7 +33,7 @@ fn apprise_sends_notification_and_attachment() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("df.txt");
     std::fs::write(&log, "/dev/sda1 100%\n").unwrap();
-    let target = format!("{}/ops?priority=high&tags=warning,disk", hub.addr());
+    let target = format!("ntfy://{}/ops?priority=high&tags=warning,disk", hub.addr());
     for attach_args in [&[][..], &["--attach", log.to_str().unwrap()]] {
         let sent = apprise(&target, &[&["--title", "Küche"], attach_args].concat());
         sent.ok();
@@ -63,7 +64,7 @@ fn apprise_sends_notification_and_attachment() {
 #[test]
 fn apprise_authenticates_with_password_or_token() {
     let (hub, token) = hub_with_accounts();
-    let send = |login: &str| apprise(&format!("{login}{}/ops", hub.addr()), &[]);
+    let send = |login: &str| apprise(&format!("ntfy://{login}{}/ops", hub.addr()), &[]);
     let anonymous = send("");
     assert_eq!(anonymous.code, Some(1), "{anonymous:?}");
     send("ann:correct-horse@").ok();
@@ -73,6 +74,33 @@ fn apprise_authenticates_with_password_or_token() {
             .stdout
             .contains("wrong name or password")
     );
+}
+
+#[test]
+fn apprise_delivers_as_to_gotify_and_mattermost() {
+    let (hub, token) = hub_with_accounts();
+    let addr = hub.addr();
+    let send = |target: String, channel: &str| {
+        apprise(&target, &["--title", "Küche"]).ok();
+        last_message(&hub, channel)
+    };
+
+    let options = "priority=high&format=markdown";
+    let message = send(
+        format!("gotify://{addr}/v1/gotify/a/{token}?{options}"),
+        "a",
+    );
+    assert_eq!([&message["from"], &message["data"]], ["ann", "disk full"]);
+    assert_eq!(
+        message["headers"],
+        json!({"title": "Küche", "priority": "4", "content-type": "text/markdown"})
+    );
+    let message = send(format!("gotify://{addr}/{token}"), "gotify");
+    assert_eq!(message["data"], "disk full");
+    for (path, channel) in [("/v1/slack/b", "b"), ("", "slack")] {
+        let message = send(format!("mmost://{addr}{path}/{token}"), channel);
+        assert_eq!(message["data"], "Küche\r\ndisk full");
+    }
 }
 
 #[test]

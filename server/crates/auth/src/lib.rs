@@ -634,6 +634,16 @@ impl AccessControl {
         self.cache().token_restrictions(login).is_some()
     }
 
+    /// Returns the channel to which the caller's token is restricted for writing, if it is exactly one.
+    pub fn token_channel(&self, login: Option<&Login>) -> Option<String> {
+        let cache = self.cache();
+        let rules = cache.token_restrictions(login)?.iter();
+        let mut writable = rules.filter(|rule| rule.access.grants(Permission::Write));
+        let subject = &writable.next()?.subject;
+        let is_channel = subject.kind == SubjectKind::Channel && !rules::has_wildcard(subject);
+        (is_channel && writable.next().is_none()).then(|| subject.pattern.to_string())
+    }
+
     /// Returns a string that identifies the restrictions of the caller's token. Tokens with the
     /// same restrictions yield the same string.
     pub fn token_scope(&self, login: Option<&Login>) -> String {

@@ -11,7 +11,7 @@ use std::collections::HashSet;
 /// rules.
 const MAX_SUGGESTIONS: usize = 8;
 
-fn has_wildcard(subject: &Subject) -> bool {
+pub(crate) fn has_wildcard(subject: &Subject) -> bool {
     subject.pattern.contains(['*', '>'])
 }
 

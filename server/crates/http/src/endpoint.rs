@@ -8,13 +8,24 @@ use super::request::HttpRequest;
 /// The prefix of a monitor's own key.
 const PING_KEY_PREFIX: &str = "hb_";
 
+/// The prefix of an account's token.
+const TOKEN_PREFIX: &str = "tk_";
+
 /// The format of an inbound webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WebhookFormat {
     Alertmanager,
+    Gotify,
     Grafana,
     PagerDuty,
     Slack,
+}
+
+impl WebhookFormat {
+    /// Returns the format's segment in the path, such as `slack`.
+    pub(super) fn name(self) -> String {
+        format!("{self:?}").to_ascii_lowercase()
+    }
 }
 
 /// The credential in a ping URL.
@@ -29,10 +40,10 @@ pub(super) enum PingCredential<'r> {
 /// An endpoint with the parameters from its path.
 #[derive(Clone, Copy)]
 pub(super) enum Endpoint<'r> {
-    /// `/v1/FORMAT/CHANNEL`.
+    /// `/v1/FORMAT/CHANNEL`, or the original service's path, which has no channel.
     Webhook {
         format: WebhookFormat,
-        channel: &'r str,
+        channel: Option<&'r str>,
         token: Option<&'r str>,
     },
     /// `/v1/ping/TOKEN/CHANNEL[/SIGNAL]`.
@@ -51,18 +62,35 @@ impl<'r> Endpoint<'r> {
     /// Returns the endpoint that a request addresses, or `None` for any other request.
     pub(super) fn parse(request: &'r HttpRequest<'_>) -> Option<Endpoint<'r>> {
         let (prefix, rest) = request.path.split_first()?;
+        // With anything but a token, this is ntfy's path for a sequence id in the channel `hooks`.
+        if let ("POST", "hooks", [token]) = (request.method, &**prefix, rest)
+            && token.starts_with(TOKEN_PREFIX)
+        {
+            return Some(Endpoint::Webhook {
+                format: WebhookFormat::Slack,
+                channel: None,
+                token: Some(token),
+            });
+        }
         if prefix != "v1" || rest.len() < 2 || !matches!(request.method, "GET" | "POST" | "PUT") {
             return None;
         }
 
         let webhook = |format, channel, token| Endpoint::Webhook {
             format,
-            channel,
+            channel: Some(channel),
             token,
         };
         let path: Vec<&str> = rest.iter().map(|segment| &**segment).collect();
         Some(match path[..] {
             ["alertmanager", channel] => webhook(WebhookFormat::Alertmanager, channel, None),
+            ["gotify", channel] | ["gotify", channel, "message"] => {
+                webhook(WebhookFormat::Gotify, channel, None)
+            }
+            // For senders that accept only tokens of Gotify's length.
+            ["gotify", channel, token, "message"] => {
+                webhook(WebhookFormat::Gotify, channel, Some(token))
+            }
             ["grafana", channel] => webhook(WebhookFormat::Grafana, channel, None),
             // Some senders accept only a base URL, to which they append PagerDuty's path.
             ["pagerduty", channel] | ["pagerduty", channel, "v2", "enqueue"] => {

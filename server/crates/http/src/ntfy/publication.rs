@@ -102,6 +102,11 @@ pub(crate) fn parameter_names(field: &str) -> &'static [&'static str] {
         .map_or(&[], |(_, aliases)| aliases)
 }
 
+/// Returns `true` if a request has a query string, or a header that is one of ntfy's fields.
+pub(crate) fn has_parameters(request: &HttpRequest<'_>) -> bool {
+    request.query_pairs().next().is_some() || request.header_names().any(is_field)
+}
+
 /// A publish request before template rendering and validation.
 pub(crate) struct PublishDraft<'r, 'a> {
     pub channel: Cow<'a, str>,
@@ -123,8 +128,7 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
         PublishDraft {
             channel: channel.into(),
             request,
-            has_parameters: request.query_pairs().next().is_some()
-                || request.header_names().any(is_field),
+            has_parameters: has_parameters(request),
             overrides: FieldValues::new(),
             body: Cow::default(),
             exceeds_max_text: false,
@@ -354,17 +358,7 @@ fn build<'a>(
         }
         let name = get("filename").map_or_else(|| file_name(&url), Cow::into_owned);
         linked_file = Some(name.clone());
-        let file = Attachment {
-            name,
-            url: url.into_owned(),
-            media_type: None,
-            size: None,
-            expires: None,
-        };
-        set(
-            "attachment",
-            &serde_json::to_string(&file).unwrap_or_default(),
-        );
+        set("attachment", &linked_attachment(name, &url));
     }
 
     if let Some(text) = get("actions") {
@@ -473,8 +467,20 @@ pub(crate) fn parse_priority(text: &str) -> Result<u8, HttpError> {
         .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
 }
 
+/// Returns the value of the `attachment` header for an external file.
+pub(crate) fn linked_attachment(name: String, url: &str) -> String {
+    let file = Attachment {
+        name,
+        url: url.to_owned(),
+        media_type: None,
+        size: None,
+        expires: None,
+    };
+    serde_json::to_string(&file).unwrap_or_default()
+}
+
 /// Returns the decoded last segment of a URL's path.
-fn file_name(url: &str) -> String {
+pub(crate) fn file_name(url: &str) -> String {
     let segments = url
         .split(['?', '#'])
         .next()

@@ -18,7 +18,7 @@ pub(crate) mod websocket;
 
 use self::attachments::NewFile;
 use self::commands::Arguments;
-use self::inbound::pagerduty;
+use self::inbound::{gotify, pagerduty};
 use self::websocket::{WebSocketTunnel, handshake_response};
 use super::body::RequestBody;
 use super::endpoint::{Endpoint, PingCredential, WebhookFormat};
@@ -71,7 +71,16 @@ impl HttpSession {
         let result = async {
             let request = HttpRequest::new(&parts)?;
             self.caller.hops = request.hops()?;
-            let result = if let Some(endpoint) = Endpoint::parse(&request) {
+            let endpoint = if gotify::is_message(&request, &mut body).await? {
+                Some(Endpoint::Webhook {
+                    format: WebhookFormat::Gotify,
+                    channel: None,
+                    token: None,
+                })
+            } else {
+                Endpoint::parse(&request)
+            };
+            let result = if let Some(endpoint) = endpoint {
                 error_response = error_format(endpoint);
                 has_secret = endpoint.has_secret();
                 let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
@@ -826,6 +835,10 @@ async fn credentials_for(
             credential: PingCredential::Token(token),
             ..
         } => Some(Credentials::token(token)),
+        Endpoint::Webhook {
+            format: WebhookFormat::Gotify,
+            ..
+        } => gotify::token(request).or_else(|| Credentials::from_request(request)),
         Endpoint::Webhook { format, .. } => match Credentials::from_request(request) {
             None if format == WebhookFormat::PagerDuty => pagerduty::peek_routing_key(body)
                 .await?
@@ -843,6 +856,10 @@ fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
             format: WebhookFormat::PagerDuty,
             ..
         } => pagerduty::error_response,
+        Endpoint::Webhook {
+            format: WebhookFormat::Gotify,
+            ..
+        } => gotify::error_response,
         Endpoint::Webhook { .. } | Endpoint::Calendar { .. } => response::error,
         Endpoint::Ping { .. } => ping::error_response,
         Endpoint::Ack { .. } => ack::error_response,

@@ -5,7 +5,7 @@
 
 use super::attachments::UploadResponse;
 use super::commands::supported_commands;
-use super::inbound::pagerduty;
+use super::inbound::{gotify, pagerduty};
 use crate::error::ErrorBody;
 use crate::ntfy::account::{
     AccountResponse, Authorized, Health, PagingHealth, Stats, VersionResponse,
@@ -354,6 +354,18 @@ impl Builder {
                 "Overrides the sender's severity."
             )]);
         }
+
+        let mut responses = success(self.schema::<gotify::Created<'_>>());
+        responses["default"] = json!({
+            "description": "The request failed.",
+            "content": {JSON: {"schema": self.schema::<gotify::Failed<'_>>()}},
+        });
+        self.add(
+            "POST /v1/gotify/{channel}/message",
+            "gotify",
+            "publish a message in the format of Gotify",
+            responses,
+        )["requestBody"] = json_request_body("As defined by Gotify.");
     }
 
     fn add_pings(&mut self) {

@@ -4,6 +4,7 @@
 //! the ordinary publish path, on which its `alert` header changes an alert.
 
 mod alertmanager;
+pub(super) mod gotify;
 mod grafana;
 mod lenient;
 pub(super) mod pagerduty;
@@ -34,9 +35,9 @@ use std::sync::LazyLock;
 /// Limits the log lines about bodies that could not be converted.
 static LOG_LIMIT: LazyLock<Mutex<LogLimit>> = LazyLock::new(|| LogLimit::with_burst(10).into());
 
-/// The maximum length of a click URL in bytes. Longer URLs are dropped, because Web Push could not
+/// The maximum length of a click or image URL in bytes. Longer URLs are dropped, because Web Push could not
 /// carry them along with the text.
-const MAX_CLICK_BYTES: usize = 2048;
+const MAX_URL_BYTES: usize = 2048;
 
 /// The result of converting a webhook.
 #[derive(Debug, Default)]
@@ -53,6 +54,9 @@ struct InboundMessage {
     title: String,
     text: String,
     click: String,
+    /// The URL of an attached image.
+    image: String,
+    is_markdown: bool,
     priority: Option<u8>,
     /// The alert's requested state and its key.
     alert: Option<(AlertState, String)>,
@@ -61,25 +65,27 @@ struct InboundMessage {
 }
 
 impl HttpSession {
-    /// Publishes an inbound webhook to `channel`.
+    /// Publishes an inbound webhook to `channel`, if its path has one.
     ///
     /// The response is sent after the commit. A storage failure has a 5xx status, which makes the
     /// sender retry.
     pub(super) async fn receive_webhook(
         &mut self,
         format: WebhookFormat,
-        channel: &str,
+        channel: Option<&str>,
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         if request.method == "GET" {
             return Err(HttpError::new(40500, "send webhooks as POST requests"));
         }
-        let channel = validate_channel_name(channel)?;
-        let access = &self.shared.server.access;
-        self.caller
-            .authorize(Permission::Write, SubjectKind::Channel, channel, access)?;
-        let priority = request.priority();
+        let channel = &self.authorize_webhook(format, channel)?;
+        // Gotify has a priority parameter of its own.
+        let priority = if format == WebhookFormat::Gotify {
+            None
+        } else {
+            request.priority()
+        };
         let priority = priority.map(|text| publication::parse_priority(&text));
         let priority = priority.transpose()?;
 
@@ -87,14 +93,14 @@ impl HttpSession {
             .convert(format, request, body)
             .await
             .inspect_err(|error| {
-                let format = format!("{format:?}").to_ascii_lowercase();
+                let format = format.name();
                 REJECTED_WEBHOOKS
                     .get_or_create(&[("format", format.clone())])
                     .inc();
                 if let Some(suppressed) = LOG_LIMIT.lock().try_acquire(clock::now()) {
                     log::warn!(
                         addr:% = self.client.ip(),
-                        channel,
+                        channel = channel.as_str(),
                         format = format.as_str(),
                         reason = &*error.message,
                         suppressed;
@@ -114,6 +120,36 @@ impl HttpSession {
         Ok(converted.response.unwrap_or(echo))
     }
 
+    /// Returns the channel of a webhook, if the caller may publish to it. Without one in the path,
+    /// it is the only channel of a restricted token, or else the one named after the format.
+    fn authorize_webhook(
+        &self,
+        format: WebhookFormat,
+        in_path: Option<&str>,
+    ) -> Result<String, HttpError> {
+        let access = &self.shared.server.access;
+        let format = format.name();
+        let channel = match in_path {
+            Some(channel) => validate_channel_name(channel)?.to_owned(),
+            None => access
+                .token_channel(self.caller.login.as_deref())
+                .unwrap_or_else(|| format.clone()),
+        };
+        let result =
+            self.caller
+                .authorize(Permission::Write, SubjectKind::Channel, &channel, access);
+        result.map(|()| channel).map_err(|denial| {
+            let mut error = HttpError::from(denial);
+            if in_path.is_none() {
+                let hint = format!(
+                    "; to choose the channel, add /v1/{format}/CHANNEL to the server's URL"
+                );
+                error.message.to_mut().push_str(&hint);
+            }
+            error
+        })
+    }
+
     async fn convert(
         &mut self,
         format: WebhookFormat,
@@ -125,8 +161,10 @@ impl HttpSession {
             .header("content-type")
             .unwrap_or_default()
             .to_owned();
+        let query = gotify::query_fields(request);
         let convert = move || match format {
             WebhookFormat::Alertmanager => alertmanager::convert(&bytes),
+            WebhookFormat::Gotify => gotify::convert(&bytes, &content_type, &query),
             WebhookFormat::Grafana => grafana::convert(&bytes),
             WebhookFormat::PagerDuty => pagerduty::convert(&bytes),
             WebhookFormat::Slack => slack::convert(&bytes, &content_type),
@@ -156,7 +194,7 @@ impl InboundMessage {
         if self.text.trim().is_empty() {
             self.text = std::mem::take(&mut self.title);
         }
-        if self.click.len() > MAX_CLICK_BYTES {
+        if self.click.len() > MAX_URL_BYTES {
             self.click.clear();
         }
 
@@ -178,6 +216,16 @@ impl InboundMessage {
             if !value.is_empty() {
                 headers.append(name, value);
             }
+        }
+        if self.is_markdown {
+            headers.append("content-type", "text/markdown");
+        }
+        let image = &self.image;
+        if (image.starts_with("https://") || image.starts_with("http://"))
+            && image.len() <= MAX_URL_BYTES
+        {
+            let name = publication::file_name(image);
+            headers.append("attachment", &publication::linked_attachment(name, image));
         }
 
         Publication {

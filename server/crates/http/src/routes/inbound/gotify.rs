@@ -1,0 +1,166 @@
+//! Gotify's `POST /message`. The application token is a Hubbub token.
+
+use super::lenient::{self, to_text};
+use super::{Converted, InboundMessage};
+use crate::body::RequestBody;
+use crate::error::HttpError;
+use crate::ntfy::publication::{self, MAX_TEXT};
+use crate::ntfy::template::webhooks::text;
+use crate::request::HttpRequest;
+use crate::response::{self, Response};
+use crate::session::credentials::Credentials;
+use bytes::Bytes;
+use hubbub_hub::Timestamp;
+use hubbub_shared::clock;
+use hubbub_shared::message::notification::is_markdown;
+use hyper::StatusCode;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
+
+/// The fields that a form or the query string can have.
+const FIELDS: [&str; 3] = ["message", "title", "priority"];
+
+/// The priority of a message that has none. It maps to the hub's default.
+const DEFAULT_PRIORITY: i64 = 5;
+
+/// The response to a Gotify message.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "GotifyMessage")]
+pub(crate) struct Created<'a> {
+    /// The time in Unix milliseconds, because Gotify's clients expect a number.
+    id: i64,
+    /// Always 1.
+    appid: u8,
+    /// The text.
+    message: &'a str,
+    /// The title, which may be empty.
+    title: &'a str,
+    /// The priority on Gotify's scale.
+    priority: i64,
+    /// The time in the format of RFC 3339.
+    date: String,
+}
+
+/// The response to a Gotify message that has failed.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "GotifyError")]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Failed<'a> {
+    /// The name of the HTTP status.
+    error: &'a str,
+    /// The HTTP status.
+    error_code: u32,
+    /// A human-readable explanation.
+    error_description: &'a str,
+}
+
+/// Returns the token from the places that only Gotify's senders use.
+pub(crate) fn token(request: &HttpRequest<'_>) -> Option<Credentials> {
+    let key = request.header("x-gotify-key").map(Into::into);
+    request
+        .query_parameter(&["token"])
+        .or(key)
+        .map(Credentials::token)
+}
+
+/// Tells Gotify's `POST /message` from an ntfy request for the channel `message`. Both can have a
+/// bearer token, and then the body decides.
+pub(crate) async fn is_message(
+    request: &HttpRequest<'_>,
+    body: &mut RequestBody,
+) -> Result<bool, HttpError> {
+    if request.method != "POST" || request.path[..] != ["message"] {
+        return Ok(false);
+    }
+    if token(request).is_some() {
+        return Ok(true);
+    }
+    let has_bearer = Credentials::from_request(request).is_some_and(|it| it.name.is_none());
+    if !has_bearer || publication::has_parameters(request) {
+        return Ok(false);
+    }
+
+    let start = body.peek(MAX_TEXT).await?;
+    let content_type = request.header("content-type").unwrap_or_default();
+    let fields = lenient::parse(&start, content_type, &FIELDS);
+    Ok(fields.is_ok_and(|fields| fields["message"].is_string()))
+}
+
+/// Returns an error response with the fields that Gotify's clients expect.
+pub(crate) fn error_response(error: &HttpError) -> Response {
+    let status = StatusCode::from_u16(error.status() as u16).ok();
+    let body = Failed {
+        error: status
+            .and_then(|it| it.canonical_reason())
+            .unwrap_or_default(),
+        error_code: error.status(),
+        error_description: &error.message,
+    };
+    response::error_with_body(error, response::json(&body))
+}
+
+/// Returns an object with the fields that are in the query string.
+pub(super) fn query_fields(request: &HttpRequest<'_>) -> Value {
+    let field = |name: &'static str| Some((name, request.query_parameter(&[name])?));
+    FIELDS.into_iter().filter_map(field).collect()
+}
+
+/// Converts a JSON body or a form, whose fields take precedence over those of `query`. Fails with 400
+/// if there is no text, or the priority is not an integer.
+pub(super) fn convert(
+    body: &Bytes,
+    content_type: &str,
+    query: &Value,
+) -> Result<Converted, HttpError> {
+    let fields = lenient::parse(body, content_type, &FIELDS)?;
+    let [message, title, priority] =
+        FIELDS.map(|name| to_text(fields.get(name).unwrap_or(&query[name])));
+    if message.trim().is_empty() && title.trim().is_empty() {
+        let reason = r#"the field message is required, as in {"message":"disk full"}"#;
+        return Err(HttpError::new(40000, reason));
+    }
+    let priority = match priority.trim() {
+        "" => DEFAULT_PRIORITY,
+        number => number
+            .parse()
+            .map_err(|_| HttpError::new(40007, "priority must be an integer from 0 to 10"))?,
+    };
+
+    let now_ms = clock::unix_ms();
+    let response = response::json(&Created {
+        id: now_ms,
+        appid: 1,
+        message: &message,
+        title: &title,
+        priority,
+        date: Timestamp::from_unix_ms(now_ms).to_string(),
+    });
+    let display = &fields["extras"]["client::display"];
+    let notification = &fields["extras"]["client::notification"];
+    let message = InboundMessage {
+        title,
+        text: message,
+        click: text(&notification["click"]["url"]).to_owned(),
+        image: text(&notification["bigimageurl"]).to_owned(),
+        is_markdown: is_markdown(text(&display["contenttype"])),
+        priority: to_priority(priority),
+        ..InboundMessage::default()
+    };
+    Ok(Converted {
+        message: Some(message),
+        response: Some(response),
+    })
+}
+
+/// Maps the ranges of Gotify's Android app to the hub's priorities, and returns `None` for the
+/// default. Only 10, which Apprise calls an emergency, ignores quiet hours.
+fn to_priority(priority: i64) -> Option<u8> {
+    match priority {
+        ..=0 => Some(1),
+        1..=3 => Some(2),
+        4..=7 => None,
+        8..=9 => Some(4),
+        10.. => Some(5),
+    }
+}
