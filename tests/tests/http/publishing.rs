@@ -149,6 +149,17 @@ fn email_and_call_publish_with_a_warning() {
 }
 
 #[test]
+fn long_title_and_tags_are_shortened() {
+    let hub = Hub::start();
+    let long = "x".repeat(2000);
+    let reply = hub
+        .http(&format!("POST /a?title={long}&tags={long}"), &[], "x")
+        .ok();
+    let lengths = [&reply["title"], &reply["tags"][0]].map(|text| text.as_str().unwrap().len());
+    assert_eq!(lengths, [1024, 512]);
+}
+
+#[test]
 fn token_needs_no_body() {
     let hub = Hub::start();
     hub.operator()

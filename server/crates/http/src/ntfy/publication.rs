@@ -323,14 +323,8 @@ fn build<'a>(
         ..Publication::default()
     };
     let mut set = |name: &str, value: &str| publication.headers.set(name, value);
-    for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS_BYTES, 40058)] {
+    for (name, max) in [("title", MAX_TITLE), ("tags", MAX_TAGS_BYTES)] {
         if let Some(value) = get(name) {
-            if value.len() > max && get("alert").is_none() {
-                return Err(HttpError::new(
-                    code,
-                    format!("{name} may have at most {max} bytes"),
-                ));
-            }
             set(name, &shorten(&value, max));
         }
     }
