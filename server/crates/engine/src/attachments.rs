@@ -4,11 +4,13 @@
 
 use super::Engine;
 use bytes::Bytes;
+use hubbub_auth::random_secret;
 use hubbub_hub::quota::{self, Tenant};
 use hubbub_hub::{ClockMonitor, Now};
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
+use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_INCOMPLETE_UPLOAD_BYTES;
 use hubbub_store::repository::attachment::{self, NewAttachment};
@@ -29,6 +31,10 @@ const MIN_CHARGE: usize = 4 << 10;
 pub const UPLOAD_IDLE_TIMEOUT_MS: i64 = 10 * 60_000;
 /// Interval between scans for expired attachments.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum length of a stored file name, matching common file systems.
+const MAX_FILENAME_BYTES: usize = 255;
+/// The media type of a file whose content is not recognized.
+pub const UNKNOWN_TYPE: &str = "application/octet-stream";
 
 /// The hub's attachment store. All methods fail with `storage` if the database is unavailable.
 pub struct Attachments {
@@ -42,6 +48,17 @@ pub struct Attachments {
     in_flight_bytes: Mutex<HashMap<u64, usize>>,
 }
 
+/// Where a new attachment belongs.
+#[derive(Clone, Copy)]
+pub struct UploadTarget<'a> {
+    /// The channel whose deletion also deletes the file. `None` for a file that is sent to a user.
+    pub channel: Option<&'a str>,
+    /// Whose quota the file is charged to.
+    pub tenant: Tenant,
+    /// The start of the download URL, without a trailing slash.
+    pub base_url: &'a str,
+}
+
 /// An upload in progress. Its data is deleted if it is dropped before [`Upload::accept`], and
 /// expires if the server crashes.
 ///
@@ -50,6 +67,8 @@ pub struct Attachments {
 pub struct Upload {
     attachments: Arc<Attachments>,
     name: String,
+    /// The description for a message, without the size and the expiry time.
+    description: Attachment,
     tenant: Tenant,
     id: i64,
     /// Bytes reserved in [`Attachments::in_flight_bytes`].
@@ -81,18 +100,40 @@ impl Attachments {
         fits.await?.then_some(()).ok_or_else(over_quota_error)
     }
 
-    /// Starts an upload. `name` must be unique.
+    /// Starts an upload. `given_name` is the sender's name for the file, and may be empty.
+    /// `first_chunk` determines the media type, and must still be written.
     pub async fn begin(
         self: &Arc<Self>,
-        name: String,
-        filename: Option<String>,
-        channel: Option<String>,
-        tenant: Tenant,
+        given_name: &str,
+        first_chunk: Bytes,
+        target: UploadTarget<'_>,
     ) -> Result<Upload, ProtocolError> {
+        let (media_type, extension) = rt::unblock(move || sniff(&first_chunk)).await;
+        let name = format!("{}.{extension}", random_secret()?);
+        let filename = (!given_name.is_empty()).then(|| {
+            // Keep the end of an overlong name, which has the extension.
+            let start = given_name.len().saturating_sub(MAX_FILENAME_BYTES);
+            given_name[given_name.ceil_char_boundary(start)..].replace(char::is_control, "")
+        });
+        let description = Attachment {
+            name: if given_name.is_empty() {
+                format!("attachment.{extension}")
+            } else {
+                given_name.to_owned()
+            },
+            url: format!("{}/file/{name}", target.base_url),
+            media_type: Some(media_type.to_owned()),
+            size: None,
+            expires: None,
+        };
+        let channel = target.channel.map(str::to_owned);
+        let tenant = target.tenant;
+
         // Create the `Upload` first. Its `Drop` deletes the row even if this future is canceled.
         let mut upload = Upload {
             attachments: self.clone(),
             name: name.clone(),
+            description,
             tenant,
             id: 0,
             written: 0,
@@ -268,12 +309,12 @@ impl Upload {
     }
 
     /// Appends the final chunk of at most [`CHUNK_BYTES`] bytes and makes the attachment visible.
-    /// Returns the expiry time in Unix milliseconds.
+    /// Returns the value for a message's `attachment` header.
     ///
     /// # Errors
     ///
     /// Fails with `too-large` if the attachment exceeds the tenant's quota.
-    pub async fn finish(&mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
+    pub async fn finish(&mut self, last_chunk: Bytes) -> Result<Attachment, ProtocolError> {
         let Upload {
             id,
             tenant,
@@ -311,7 +352,12 @@ impl Upload {
             Ok(attachment::complete(sql, id, size)?.ok_or_else(upload_deleted_error))
         });
         self.size = size;
-        Ok(complete.await?? + RETENTION_MS)
+        let expires_ms = complete.await?? + RETENTION_MS;
+        Ok(Attachment {
+            size: Some(size as u64),
+            expires: u64::try_from(expires_ms / 1000).ok(),
+            ..self.description.clone()
+        })
     }
 
     /// Keeps a finished attachment and charges it to the tenant, evicting the tenant's oldest
@@ -387,6 +433,21 @@ impl Drop for Upload {
         if !self.is_accepted {
             self.attachments.discard(std::mem::take(&mut self.name));
         }
+    }
+}
+
+/// Detects the media type and the file extension of a file from its first chunk.
+fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
+    // The chunk may end in the middle of a UTF-8 sequence.
+    let is_text = || {
+        std::str::from_utf8(first_chunk)
+            .err()
+            .is_none_or(|error| error.error_len().is_none() && first_chunk.len() == CHUNK_BYTES)
+    };
+    match infer::get(first_chunk) {
+        Some(kind) => (kind.mime_type(), kind.extension()),
+        None if is_text() => ("text/plain", "txt"),
+        None => (UNKNOWN_TYPE, "bin"),
     }
 }
 

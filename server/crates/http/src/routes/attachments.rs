@@ -8,9 +8,9 @@ use crate::error::HttpError;
 use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
-use hubbub_auth::random_secret;
 use hubbub_engine::attachments::{
-    Attachments, CHUNK_BYTES, StoredAttachment, UPLOAD_IDLE_TIMEOUT_MS, Upload,
+    Attachments, CHUNK_BYTES, StoredAttachment, UNKNOWN_TYPE, UPLOAD_IDLE_TIMEOUT_MS, Upload,
+    UploadTarget,
 };
 use hubbub_hub::Now;
 use hubbub_net::connection_handler::wait_until;
@@ -35,10 +35,6 @@ pub(crate) struct UploadResponse {
     /// JSON.
     pub attachment: Attachment,
 }
-
-/// The maximum length of a stored file name, matching common file systems.
-const MAX_FILENAME_BYTES: usize = 255;
-const UNKNOWN_TYPE: &str = "application/octet-stream";
 
 /// The metadata of a file about to be uploaded.
 pub(crate) struct NewFile<'a> {
@@ -115,21 +111,17 @@ impl HttpSession {
             .await?;
 
         let first_chunk = body.peek(CHUNK_BYTES).await?;
-        let (media_type, extension) = rt::unblock(move || sniff(&first_chunk)).await;
-        let stored_name = format!("{}.{extension}", random_secret()?);
-        let url = format!("{}/file/{stored_name}", self.base_url(request));
-        let filename = (!name.is_empty()).then(|| {
-            // Keep the end of an overlong name, which has the extension.
-            name[name.ceil_char_boundary(name.len().saturating_sub(MAX_FILENAME_BYTES))..]
-                .replace(char::is_control, "")
-        });
-        let channel = (kind == SubjectKind::Channel).then(|| subject.to_owned());
+        let target = UploadTarget {
+            channel: (kind == SubjectKind::Channel).then_some(subject),
+            tenant,
+            base_url: &self.base_url(request),
+        };
         let mut upload = self
-            .wait_for(files.begin(stored_name, filename, channel, tenant))
+            .wait_for(files.begin(name, first_chunk, target))
             .await?;
 
         let mut size = 0;
-        let expires_ms = loop {
+        let attachment = loop {
             // The number of unfinished uploads is limited. Without a deadline, a slow sender could
             // hold one of those slots indefinitely.
             let deadline =
@@ -153,17 +145,6 @@ impl HttpSession {
             self.wait_for(upload.write(chunk)).await?;
         };
 
-        let attachment = Attachment {
-            name: if name.is_empty() {
-                format!("attachment.{extension}")
-            } else {
-                name.to_owned()
-            },
-            url,
-            media_type: Some(media_type.to_owned()),
-            size: Some(size as u64),
-            expires: u64::try_from(expires_ms / 1000).ok(),
-        };
         Ok((attachment, upload))
     }
 
@@ -179,21 +160,6 @@ impl HttpSession {
             self.require_open()?;
         }
         Ok(())
-    }
-}
-
-/// Detects the media type and the file extension of a file from its first chunk.
-fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
-    // The chunk may end in the middle of a UTF-8 sequence.
-    let is_text = || {
-        std::str::from_utf8(first_chunk)
-            .err()
-            .is_none_or(|error| error.error_len().is_none() && first_chunk.len() == CHUNK_BYTES)
-    };
-    match infer::get(first_chunk) {
-        Some(kind) => (kind.mime_type(), kind.extension()),
-        None if is_text() => ("text/plain", "txt"),
-        None => (UNKNOWN_TYPE, "bin"),
     }
 }
 
