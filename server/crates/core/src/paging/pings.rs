@@ -5,15 +5,77 @@
 
 use super::monitors::check_reuse;
 use crate::channels::team::CHAT_AGENTS;
-use crate::context::{Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then};
+use crate::context::{Caller, Result, Server};
+use crate::publish::PublishFuture;
 use hubbub_auth::records::Role;
-use hubbub_hub::{AccountId, Login, Principal};
+use hubbub_hub::{AccountId, Login, Now, Principal, TurnContext};
 use hubbub_paging::alerts::monitor::Source;
-use hubbub_shared::message::ItemBuf;
+use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::monitors::{self, Monitor};
 use sha2::{Digest, Sha256};
+
+/// How much of a job's output a ping publishes, in bytes. The rest is discarded.
+pub const MAX_PING_BYTES: usize = 10 << 10;
+
+/// The event in a job that a ping reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PingSignal {
+    Success,
+    Start,
+    Fail,
+    Log,
+    /// A non-zero exit status.
+    Exit(u8),
+}
+
+impl PingSignal {
+    /// Parses `start`, `fail`, `log` or an exit status from 0 to 255.
+    pub fn parse(word: &str) -> Option<PingSignal> {
+        Some(match word {
+            "start" => PingSignal::Start,
+            "fail" => PingSignal::Fail,
+            "log" => PingSignal::Log,
+            status => match status.parse().ok()? {
+                0 => PingSignal::Success,
+                status => PingSignal::Exit(status),
+            },
+        })
+    }
+
+    /// Returns `true` if the ping opens the monitor's alert.
+    pub fn is_failure(self) -> bool {
+        matches!(self, PingSignal::Fail | PingSignal::Exit(_))
+    }
+
+    /// Returns the headers that make a message this ping.
+    pub fn headers(self) -> Headers<'static> {
+        let signal = match self {
+            PingSignal::Success => "success",
+            PingSignal::Start => "start",
+            PingSignal::Fail | PingSignal::Exit(_) => "fail",
+            PingSignal::Log => "log",
+        };
+        let mut headers = Headers::default();
+        headers.append(alert::HEARTBEAT, signal);
+        headers.append("priority", "1");
+        headers
+    }
+
+    /// Returns the message text for a ping with the job's `output`.
+    pub fn text(self, output: &str) -> String {
+        match (self, output) {
+            (PingSignal::Exit(status), "") => format!("exit status {status}"),
+            (PingSignal::Exit(status), _) => format!("exit status {status}\n{output}"),
+            (PingSignal::Success, "") => "succeeded".to_owned(),
+            (PingSignal::Start, "") => "started".to_owned(),
+            (PingSignal::Fail, "") => "failed".to_owned(),
+            (PingSignal::Log, "") => "no output".to_owned(),
+            _ => output.to_owned(),
+        }
+    }
+}
 
 impl Server {
     /// Returns the owner of a channel's monitor, if it has one. The query counts against the quota
@@ -75,6 +137,52 @@ impl Server {
         }
     }
 
+    /// Publishes a ping on behalf of the monitor's `owner` if the request `has_key`, and otherwise of
+    /// `caller`. The future resolves once the ping is committed.
+    ///
+    /// A job's output is not what its owner says, so the owner's pings come from [`ClientName::relay`].
+    ///
+    /// # Errors
+    /// `not-allowed` if the sender was revoked or may not write to the channel, `rate-limited` if the
+    /// sender's rate limit is exceeded, and `storage` if the commit fails.
+    pub fn publish_ping(
+        &self,
+        caller: &Caller,
+        channel: &str,
+        owner: Principal,
+        has_key: bool,
+        message: &ItemBuf<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
+        let from = if has_key || caller.principal().without_credential() == owner {
+            ClientName::relay()
+        } else {
+            caller.name.clone()
+        };
+        let owner = has_key
+            .then(|| self.act_as(caller, owner, turn.now))
+            .transpose()?;
+        let sender = owner.as_ref().unwrap_or(caller);
+        sender.charge_rate_limit(1, || message.byte_len(), turn.now)?;
+        self.commit_ping(sender, channel, &from, message.item(), turn)
+    }
+
+    /// Creates a caller with the permissions and the rate limit of `owner`, for a ping of `pinger`.
+    fn act_as(&self, pinger: &Caller, owner: Principal, now: Now) -> Result<Caller> {
+        let name = ClientName::parse(owner.account().map_or("ping", |id| &id.name))?;
+        let login = self.access.login(owner);
+        let mut caller = Caller::deferred(name, login.into(), &self.access, now.unix_ms)?;
+
+        // Anonymous clients are limited by address, so use the address of the ping.
+        caller.rate = if *caller.principal() == Principal::Anonymous {
+            pinger.rate.clone()
+        } else {
+            let tenant = self.tenant_of(&caller);
+            self.quotas.for_tenant(tenant, now.instant).rate
+        };
+        Ok(caller)
+    }
+
     async fn load_monitor(&self, channel: &str, tenant: u64) -> Result<Option<Monitor>> {
         let channel = channel.to_owned();
         self.require_shared_database()?;
@@ -84,57 +192,7 @@ impl Server {
     }
 }
 
-/// Publishes a ping on behalf of the monitor's `owner` if the request `has_key`, and otherwise of the
-/// caller. Replies once the ping is committed.
-///
-/// A job's output is not what its owner says, so the owner's pings come from [`ClientName::relay`].
-///
-/// # Errors
-/// `not-allowed` if the sender was revoked or may not write to the channel, `rate-limited` if the
-/// sender's rate limit is exceeded, and `storage` if the commit fails.
-pub fn publish_ping(
-    ctx: RequestContext<'_>,
-    channel: &str,
-    owner: Principal,
-    has_key: bool,
-    message: &ItemBuf<'_>,
-) -> Result<Outcome> {
-    let from = if has_key || ctx.caller.principal().without_credential() == owner {
-        ClientName::relay()
-    } else {
-        ctx.caller.name.clone()
-    };
-    let owner = has_key.then(|| act_as(&ctx, owner)).transpose()?;
-    let sender = owner.as_ref().unwrap_or(ctx.caller);
-    sender.charge_rate_limit(1, || message.byte_len(), ctx.turn.now)?;
-
-    let published = ctx
-        .server
-        .commit_ping(sender, channel, &from, message.item(), ctx.turn)?;
-    spawn_then(ctx, published, |_, result| {
-        result.and_then(|_| reply_done(""))
-    })
-}
-
 fn parse_owner(monitor: &Monitor) -> Result<Principal> {
     serde_json::from_str(&monitor.owner)
         .map_err(|_| ProtocolError::new(Code::Internal, "the monitor's owner is corrupt"))
-}
-
-/// Creates a caller with the permissions and the rate limit of `owner`.
-fn act_as(ctx: &RequestContext<'_>, owner: Principal) -> Result<Caller> {
-    let server = ctx.server;
-    let now = ctx.turn.now;
-    let name = ClientName::parse(owner.account().map_or("ping", |id| &id.name))?;
-    let login = server.access.login(owner);
-    let mut caller = Caller::deferred(name, login.into(), &server.access, now.unix_ms)?;
-
-    // Anonymous clients are limited by address, so use the address of the ping.
-    caller.rate = if *caller.principal() == Principal::Anonymous {
-        ctx.caller.rate.clone()
-    } else {
-        let tenant = server.tenant_of(&caller);
-        server.quotas.for_tenant(tenant, now.instant).rate
-    };
-    Ok(caller)
 }

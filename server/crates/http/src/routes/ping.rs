@@ -7,75 +7,27 @@ use crate::error::HttpError;
 use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
-use hubbub_core::{Call, RequestContext};
+use hubbub_core::{Call, MAX_PING_BYTES, PingSignal, RequestContext, reply_done, spawn_then};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::{Headers, ItemBuf, alert};
+use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::{Op, clock};
 use hyper::{StatusCode, header};
 
-/// How much of the end of a ping's body is published, in bytes. The rest is discarded.
-const MAX_BODY_BYTES: usize = 10 << 10;
 /// The maximum length of a run ID. Healthchecks requires a UUID, which takes 36 bytes.
 const MAX_RUN_ID_BYTES: usize = 64;
 /// The options of a monitor that a ping creates. The schedule is that of Healthchecks.
 const DEFAULT_OPTIONS: [(&str, &str); 3] = [("kind", "ping"), ("every", "1d"), ("grace", "1h")];
 
-/// The event in a job that a ping reports.
-#[derive(Debug, Clone, Copy)]
-enum Signal {
-    Success,
-    Start,
-    Fail,
-    Log,
-    /// A non-zero exit status.
-    Exit(u8),
-}
-
-impl Signal {
-    /// Parses the path segment after the channel.
-    fn parse(segment: Option<&str>) -> Result<Signal, HttpError> {
-        match segment {
-            None => Ok(Signal::Success),
-            Some("start") => Ok(Signal::Start),
-            Some("fail") => Ok(Signal::Fail),
-            Some("log") => Ok(Signal::Log),
-            Some(status) => match status.parse() {
-                Ok(0) => Ok(Signal::Success),
-                Ok(status) => Ok(Signal::Exit(status)),
-                Err(_) => Err(HttpError::new(
-                    40000,
-                    "a ping URL ends with the channel, /start, /fail, /log or an exit status from \
-                     /0 to /255",
-                )),
-            },
-        }
-    }
-
-    /// Returns the value of the [`alert::HEARTBEAT`] header.
-    fn header(self) -> &'static str {
-        match self {
-            Signal::Success => "success",
-            Signal::Start => "start",
-            Signal::Fail | Signal::Exit(_) => "fail",
-            Signal::Log => "log",
-        }
-    }
-
-    /// Returns the message text for a ping whose body is `output`.
-    fn text(self, output: &str) -> String {
-        match (self, output) {
-            (Signal::Exit(status), "") => format!("exit status {status}"),
-            (Signal::Exit(status), _) => format!("exit status {status}\n{output}"),
-            (Signal::Success, "") => "succeeded".to_owned(),
-            (Signal::Start, "") => "started".to_owned(),
-            (Signal::Fail, "") => "failed".to_owned(),
-            (Signal::Log, "") => "no output".to_owned(),
-            _ => output.to_owned(),
-        }
-    }
+/// Parses the path segment after the channel.
+fn parse_signal(segment: Option<&str>) -> Result<PingSignal, HttpError> {
+    let message = "a ping URL ends with the channel, /start, /fail, /log or an exit status from \
+                   /0 to /255";
+    segment
+        .map_or(Some(PingSignal::Success), PingSignal::parse)
+        .ok_or_else(|| HttpError::new(40000, message))
 }
 
 /// The query parameters of a ping.
@@ -136,16 +88,14 @@ impl HttpSession {
     ) -> Result<Response, HttpError> {
         let server = self.shared.server.clone();
         let channel = validate_channel_name(channel)?;
-        let signal = Signal::parse(signal)?;
+        let signal = parse_signal(signal)?;
         // A failure must be noticed even if its query is wrong or its output is incomplete.
-        let is_failure = matches!(signal, Signal::Fail | Signal::Exit(_));
+        let is_failure = signal.is_failure();
         let query = PingQuery::parse(request, is_failure)?;
-        let mut headers = Headers::default();
-        headers.append(alert::HEARTBEAT, signal.header());
+        let mut headers = signal.headers();
         if let Some(id) = &query.run_id {
             headers.append(alert::RUN_ID, id);
         }
-        headers.append("priority", "1");
         self.caller.add_hops(&mut headers);
 
         let tenant = self.client.tenant().id;
@@ -178,7 +128,7 @@ impl HttpSession {
         };
 
         // Escaping can expand a byte to six, and the message must fit a small `--max-frame` too.
-        let max_bytes = MAX_BODY_BYTES.min(server.hub.limits.max_message() / 8);
+        let max_bytes = MAX_PING_BYTES.min(server.hub.limits.max_message() / 8);
         let (output, upload) = read_end(body, max_bytes).await;
         if !is_failure {
             upload.clone()?;
@@ -191,13 +141,16 @@ impl HttpSession {
             reply: None,
         };
         let published = self.execute(None, |server, caller, turn| {
+            let published = server.publish_ping(caller, channel, owner, has_key, &message, turn)?;
             let ctx = RequestContext {
                 server,
                 caller,
                 id: None,
                 turn,
             };
-            hubbub_core::publish_ping(ctx, channel, owner, has_key, &message)
+            spawn_then(ctx, published, |_, result| {
+                result.and_then(|_| reply_done(""))
+            })
         });
         response::into_result(published.await?).await?;
 
@@ -242,7 +195,7 @@ impl HttpSession {
 async fn read_end(body: &mut RequestBody, max_bytes: usize) -> (String, Result<(), HttpError>) {
     let mut end = Vec::new();
     let upload = loop {
-        match body.read(MAX_BODY_BYTES).await {
+        match body.read(MAX_PING_BYTES).await {
             Ok(chunk) if !chunk.is_empty() => {
                 // Keep enough to see that something is missing, and to skip a split character.
                 end.drain(..end.len().saturating_sub(max_bytes + char::MAX.len_utf8()));
