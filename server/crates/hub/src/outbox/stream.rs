@@ -54,6 +54,11 @@ pub trait Stream: Send + Sync {
         false
     }
 
+    /// Sets whether the next byte may begin a TLS handshake, as the first byte does by default. A
+    /// protocol with STARTTLS disables this until the client asks, and must then enforce
+    /// `--tls required` itself. Has no effect without a certificate, or once TLS has begun.
+    fn set_detects_tls(&self, _is_enabled: bool) {}
+
     /// Returns `true` if a TLS handshake has completed.
     fn is_encrypted(&self) -> bool {
         false

@@ -22,6 +22,7 @@ use std::cell::RefCell;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
@@ -82,6 +83,11 @@ impl TlsAcceptor {
         })
     }
 
+    /// Returns `true` if a client at `addr` must use TLS.
+    pub fn is_required_for(&self, addr: SocketAddr) -> bool {
+        self.is_required && !addr.ip().to_canonical().is_loopback()
+    }
+
     /// Returns the fingerprint of the current certificate.
     pub fn fingerprint(&self) -> Fingerprint {
         self.current.lock().1
@@ -139,6 +145,7 @@ impl TlsAcceptor {
             tcp,
             addr,
             tls: self.clone(),
+            detects_tls: AtomicBool::new(true),
             session: OnceLock::new(),
         })
     }
@@ -149,20 +156,23 @@ struct MaybeTlsStream {
     tcp: Tcp,
     addr: SocketAddr,
     tls: Arc<TlsAcceptor>,
-    /// Initialized when the first byte arrives. Contains `None` for a plaintext connection.
-    session: OnceLock<Option<Box<Mutex<ServerTls>>>>,
+    /// Whether the next byte decides between plaintext and TLS.
+    detects_tls: AtomicBool,
+    /// Initialized when a handshake begins.
+    session: OnceLock<Box<Mutex<ServerTls>>>,
 }
 
 impl MaybeTlsStream {
     /// Returns the TLS session, if the connection uses TLS.
     fn session(&self) -> Option<&Mutex<ServerTls>> {
-        self.session.get()?.as_deref()
+        self.session.get().map(Box::as_ref)
     }
 
     /// Peeks at the first byte and starts a TLS session if it begins a handshake. Rejects plaintext
     /// where TLS is required.
     fn detect(&self) -> io::Result<()> {
         let first = self.tcp.peek()?;
+        self.set_detects_tls(false);
         if first == Some(HANDSHAKE_RECORD) {
             let config = self.tls.current.lock().0.clone();
             let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
@@ -173,13 +183,12 @@ impl MaybeTlsStream {
                 read_closed: None,
                 bytes_sent: 0,
             };
-            let _ = self.session.set(Some(Box::new(Mutex::new(session))));
+            let _ = self.session.set(Box::new(Mutex::new(session)));
             // Defer the handshake to the next read, so that it is throttled by `poll_readable`.
             return Err(ErrorKind::WouldBlock.into());
         }
 
-        let _ = self.session.set(None);
-        if first.is_some() && self.tls.is_required && !self.addr.ip().to_canonical().is_loopback() {
+        if first.is_some() && self.tls.is_required_for(self.addr) {
             self.reject_plaintext();
             // `classify_read_error` reports this error kind as "not encrypted".
             return Err(ErrorKind::PermissionDenied.into());
@@ -217,7 +226,7 @@ impl MaybeTlsStream {
 
 impl Stream for MaybeTlsStream {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        if self.session.get().is_none() {
+        if self.detects_tls.load(Ordering::Relaxed) && self.session().is_none() {
             self.detect()?;
         }
         match self.session() {
@@ -277,6 +286,10 @@ impl Stream for MaybeTlsStream {
 
     fn is_proxied(&self) -> bool {
         self.tcp.is_proxied()
+    }
+
+    fn set_detects_tls(&self, is_enabled: bool) {
+        self.detects_tls.store(is_enabled, Ordering::Relaxed);
     }
 
     fn is_encrypted(&self) -> bool {
