@@ -5,6 +5,7 @@ use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
 use crate::{Invalid, OutboundMessage, SendOutcome, Verdict};
+use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, MultiPart};
 use lettre::{Address, Message};
@@ -80,7 +81,11 @@ fn compose(
         .from(from.clone())
         .to(to.clone().into())
         .subject(notification.title())
-        .message_id(Some(format!("<{}@{domain}>", notification.id)))
+        .message_id(Some(format!("<{}{MAIL_ID_MARK}{domain}>", notification.id)))
+        .raw_header(HeaderValue::new(
+            HeaderName::new_from_ascii_str(HOPS_HTTP_HEADER),
+            notification.hops.to_string(),
+        ))
         // Suppresses vacation replies (RFC 3834).
         .raw_header(HeaderValue::new(
             HeaderName::new_from_ascii_str("Auto-Submitted"),

@@ -92,7 +92,8 @@ fn page_has_an_acknowledgment_link_and_a_thread() {
     for expected in [
         "\nRCPT TO:<ann@example.org>\n",
         "\nSubject: Alert: Disk (ops)\n",
-        "\nMessage-ID: <n_1@example.org>\n",
+        "\nMessage-ID: <n_1.hubbub@example.org>\n",
+        "\nhubbub-hops: 2\n",
         "\nAuto-Submitted: auto-generated\n",
         "\nhttps://hub.example.org/v1/ack/ACKTOKEN\n",
         "&lt;b&gt;full",
