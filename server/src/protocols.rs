@@ -23,6 +23,7 @@ pub struct Protocols {
     http_context: Arc<HttpContext>,
     mqtt: Arc<hubbub_mqtt::Mqtt>,
     nats: Arc<hubbub_nats::Nats>,
+    smtp: Arc<hubbub_smtp::Smtp>,
 }
 
 impl Protocols {
@@ -44,6 +45,7 @@ impl Protocols {
 
         let mqtt = hubbub_mqtt::Mqtt::start(server).await?;
         let nats = hubbub_nats::Nats::start(server);
+        let smtp = hubbub_smtp::Smtp::new(server, web.host(), files.clone());
         let websocket_protocols = vec![
             ("mqtt", hubbub_mqtt::factory(&mqtt, true)),
             ("nats", hubbub_nats::factory(&nats, true)),
@@ -65,6 +67,7 @@ impl Protocols {
             http_context: http_context.into(),
             mqtt,
             nats,
+            smtp: smtp.into(),
         })
     }
 
@@ -128,6 +131,7 @@ impl Protocols {
                 &hubbub_nats::FORMAT,
                 hubbub_nats::factory(&self.nats, false),
             ),
+            "smtp" => (&hubbub_smtp::FORMAT, hubbub_smtp::factory(&self.smtp)),
             _ => return legacy_port(name, &self.server, &self.data_dir),
         };
         Some(Port {

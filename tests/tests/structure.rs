@@ -314,7 +314,7 @@ fn public_type_names_are_unique() {
 
 #[test]
 fn protocols_do_not_depend_on_each_other() {
-    let protocols = ["http", "legacy", "mqtt", "native", "nats"];
+    let protocols = ["http", "legacy", "mqtt", "native", "nats", "smtp"];
     for protocol in protocols {
         let path = workspace_root().join(format!("server/crates/{protocol}/Cargo.toml"));
         let manifest = std::fs::read_to_string(path).unwrap();

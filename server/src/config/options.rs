@@ -152,6 +152,8 @@ options! {
         "Additional MQTT listener, such as 127.0.0.1:1883. The client port also accepts MQTT";
     "nats" "ADDR" ["none"] (many)
         "NATS listener, such as 127.0.0.1:4222";
+    "smtp" "ADDR" ["none"] (many)
+        "Listener for inbound mail, such as 127.0.0.1:2525. It offers STARTTLS if TLS is enabled";
 
     # "Retention";
     "keep" "CHANNEL=TIME" ["none"] (many)

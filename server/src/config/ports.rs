@@ -1,11 +1,11 @@
-//! Options for additional listeners that each serve only HTTP, MQTT or NATS.
+//! Options for additional listeners that each serve only HTTP, MQTT, NATS or SMTP.
 
 use super::web::{format_list, split_list};
 use super::{Resolver, is_external, values};
 use std::net::SocketAddr;
 
 /// Each protocol's option name and well-known port.
-const PROTOCOLS: &[(&str, u16)] = &[("http", 80), ("mqtt", 1883), ("nats", 4222)];
+const PROTOCOLS: &[(&str, u16)] = &[("http", 80), ("mqtt", 1883), ("nats", 4222), ("smtp", 25)];
 
 impl Resolver {
     /// Resolves the dedicated listeners. Non-loopback addresses are rejected unless

@@ -196,6 +196,22 @@ pub const MAX_ATTACHMENT_BYTES: usize = 16 << 20;
 /// Maximum total size of a server's incomplete uploads in the database (`too-many`). If the
 /// `--files` limit is lower, it applies instead.
 pub const MAX_INCOMPLETE_UPLOAD_BYTES: usize = 256 << 20;
+/// Maximum size of an inbound mail (reply 552). It holds [`MAX_ATTACHMENT_BYTES`] in Base64.
+pub const MAX_MAIL_BYTES: usize = 24 << 20;
+/// Maximum size of the headers of an inbound mail, or of one of its parts (reply 552).
+pub const MAX_MAIL_HEADER_BYTES: usize = 256 << 10;
+/// Maximum number of MIME parts in an inbound mail (reply 552).
+pub const MAX_MAIL_PARTS: usize = 100;
+/// Maximum nesting depth of those parts (reply 552).
+pub const MAX_MAIL_DEPTH: usize = 16;
+/// Maximum number of recipients of an inbound mail (reply 452), each of which stores its files.
+pub const MAX_MAIL_RECIPIENTS: usize = 20;
+/// The size in bytes to which the text of an inbound mail is shortened.
+pub const MAX_MAIL_TEXT_BYTES: usize = 32 << 10;
+/// Maximum length of an SMTP command in bytes. A longer one closes the connection.
+pub const MAX_SMTP_LINE_BYTES: usize = 4 << 10;
+/// How long an SMTP connection may take for each mail before it is closed with `timeout`.
+pub const MAX_MAIL_TIME: Duration = Duration::from_secs(600);
 /// How far in the future a message may be scheduled (`bad-argument`).
 pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
 /// Maximum length of a schedule key (`bad-argument`). Equal to ntfy's limit for sequence ids.

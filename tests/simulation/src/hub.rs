@@ -172,13 +172,16 @@ impl Builder<'_> {
 impl Hub {
     /// Connects to the client port, for use in a [task](World::spawn).
     pub fn connect(&self) -> Pipe {
+        self.connect_to(self.port.clone())
+    }
+
+    fn connect_to(&self, port: Arc<Port>) -> Pipe {
         let host = &self.guard.host;
         let client_end = Pipe::default();
         let mut server_end = client_end.opposite();
         host.connections.borrow_mut().push(client_end.opposite());
 
         let writer = host.writer.clone();
-        let port = self.port.clone();
         host.process.spawn(async move {
             server_end.guard = Some(writer.sockets.register());
             connection_handler::start(&writer, &port, Box::new(server_end), ADDR);
@@ -189,6 +192,12 @@ impl Hub {
     /// Opens a blocking connection to the client port.
     pub fn socket(&self) -> Socket {
         Socket::new(self.connect())
+    }
+
+    /// Opens a blocking connection to the dedicated port of `protocol`.
+    pub fn protocol_socket(&self, protocol: &str) -> Socket {
+        let port = self.instance.protocols.port(protocol);
+        Socket::new(self.connect_to(port.expect("unknown protocol").into()))
     }
 
     /// Connects an anonymous client.

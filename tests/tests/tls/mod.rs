@@ -9,6 +9,7 @@ mod cluster;
 #[cfg(feature = "system")]
 mod outgoing;
 mod protocols;
+mod starttls;
 mod stress;
 
 use hubbub_tests::{Hub, hub};

@@ -12,7 +12,7 @@ use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::MAX_INCOMPLETE_UPLOAD_BYTES;
+use hubbub_shared::protocol::limits::{MAX_ATTACHMENT_BYTES, MAX_INCOMPLETE_UPLOAD_BYTES};
 use hubbub_store::repository::attachment::{self, NewAttachment};
 use hubbub_store::{Error, Sql, Transaction, repository};
 use parking_lot::Mutex;
@@ -164,6 +164,28 @@ impl Attachments {
             self.purge().await?;
         }
         Ok(upload)
+    }
+
+    /// Stores a file that is in memory. Call [`Upload::accept`] to keep it. Fails like
+    /// [`Upload::write`], and with `too-large` above [`MAX_ATTACHMENT_BYTES`].
+    pub async fn store(
+        self: &Arc<Self>,
+        given_name: &str,
+        mut content: Bytes,
+        target: UploadTarget<'_>,
+    ) -> Result<(Attachment, Upload), ProtocolError> {
+        if content.len() > MAX_ATTACHMENT_BYTES {
+            let message = format!("a file may have at most {MAX_ATTACHMENT_BYTES} bytes");
+            return Err(ProtocolError::new(Code::TooLarge, message));
+        }
+        self.check_quota(target.tenant, content.len()).await?;
+
+        let first_chunk = content.slice(..content.len().min(CHUNK_BYTES));
+        let mut upload = self.begin(given_name, first_chunk, target).await?;
+        while content.len() > CHUNK_BYTES {
+            upload.write(content.split_to(CHUNK_BYTES)).await?;
+        }
+        Ok((upload.finish(content).await?, upload))
     }
 
     /// Deletes an attachment in the background. If that fails, the attachment remains until it

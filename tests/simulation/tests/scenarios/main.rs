@@ -6,6 +6,7 @@ mod access;
 mod attachments;
 mod fixture;
 mod history;
+mod mail;
 mod mqtt;
 mod paging;
 mod queues;

@@ -190,7 +190,7 @@ impl Server {
     }
 
     /// Returns the tenant of `login`, or that of `addr` if the login is anonymous.
-    pub(crate) fn tenant(&self, login: Option<&Login>, addr: IpAddr) -> Tenant {
+    pub fn tenant(&self, login: Option<&Login>, addr: IpAddr) -> Tenant {
         let access = &self.access;
         let (key, tier) = match login.map(|login| &login.principal) {
             Some(Principal::Operator) => return Tenant::default(),

@@ -4,7 +4,7 @@ use super::passwords::Verification;
 use crate::context::{Call, Caller, Outcome, Result, Server, default_name, run_incrementally};
 use hubbub_auth::records::Account;
 use hubbub_hub::{
-    ANONYMOUS_PREFIX, Client, Credential, Login, Principal, Stream, TurnContext, random_name,
+    ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
 };
 use hubbub_runtime::logging::audit;
 use hubbub_shared::names::ClientName;
@@ -76,6 +76,24 @@ impl Server {
         let error = ProtocolError::denied(DenialReason::InvalidToken, message);
         audit::login_failed(client, "token", None, &error);
         Err(error)
+    }
+
+    /// Returns a caller with the permissions and the rate limit of a token, without logging its
+    /// connection in. Returns `None` if the token is unknown, revoked or expired.
+    pub fn token_caller(&self, client: &Arc<Client>, token: &str, now: Now) -> Option<Caller> {
+        let login = self.access.authenticate_token(token)?;
+        self.access.validate_login(&login, None, now.unix_ms).ok()?;
+        if let Some(id) = login.principal.token() {
+            self.acl.record_token_use(id, now.unix_ms);
+        }
+        audit::login_succeeded("token");
+
+        let tenant = self.tenant(Some(&login), client.ip());
+        let mut caller = Caller::new(client.clone());
+        caller.name = default_name(&login.principal)?;
+        caller.rate = self.quotas.for_tenant(tenant, now.instant).rate;
+        caller.login = Some(login.into());
+        Some(caller)
     }
 
     /// Accepts a login whose credential has been verified, and records the outcome in the audit

@@ -13,6 +13,7 @@ use hubbub_paging::alerts::monitor::Source;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_HOPS;
 use hubbub_store::repository::monitors::{self, Monitor};
 use sha2::{Digest, Sha256};
 
@@ -117,13 +118,16 @@ impl Server {
     /// Returns whether a caller's messages are those of a program or of a person.
     ///
     /// A person uses a chat client, or has the role of a member or an admin. People also lend their
-    /// accounts to devices and scripts, which use a broker's protocol or a restricted token.
+    /// accounts to devices and scripts, which use mail, a broker's protocol or a restricted token.
     pub(crate) fn source_of(&self, caller: &Caller) -> Source {
         let Some(client) = &caller.client else {
             return Source::Other;
         };
-        if matches!(client.format().name, "mqtt" | "nats") {
-            return Source::Program;
+        match client.format().name {
+            // A bounce or a vacation notice is no sign of life.
+            "smtp" if caller.hops == Some(MAX_HOPS) => return Source::Other,
+            "mqtt" | "nats" | "smtp" => return Source::Program,
+            _ => {}
         }
 
         let role = |id: &AccountId| self.access.cache().account(&id.name).map(|own| own.role);

@@ -1,0 +1,189 @@
+//! Addresses of the form `CHANNEL[+SECRET][+SIGNAL]@DOMAIN`, and their authorization.
+
+use crate::Smtp;
+use hubbub_core::{Caller, PingSignal, Result};
+use hubbub_hub::{Client, Now, Principal};
+use hubbub_shared::names::{is_system_channel, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+const TOKEN_PREFIX: &str = "tk_";
+const PING_KEY_PREFIX: &str = "hb_";
+/// Top-level domains that have no mailboxes on the internet.
+const PRIVATE_DOMAINS: [&str; 6] = [
+    "arpa",
+    "internal",
+    "lan",
+    "local",
+    "localdomain",
+    "localhost",
+];
+
+/// A parsed address. It has no `Debug`, because it can contain a secret.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub channel: String,
+    /// A token, or a monitor's ping key.
+    pub secret: Option<String>,
+    signal: Option<PingSignal>,
+    /// In lower case. Empty if the address has none, as with cron's `MAILTO=ops`.
+    domain: String,
+}
+
+/// An address to which the sender may publish.
+pub(crate) struct Recipient {
+    pub address: Address,
+    /// The holder of the address's token, or else the connection.
+    pub caller: Caller,
+    /// For a ping, the signal and the monitor's owner.
+    pub ping: Option<(PingSignal, Principal)>,
+}
+
+impl Address {
+    /// Fails with `bad-argument` or `bad-channel`. What is not understood is never ignored, because
+    /// it could be a mistyped `+fail`.
+    pub(crate) fn parse(text: &str) -> Result<Address> {
+        let (local_part, domain) = text.rsplit_once('@').unwrap_or((text, ""));
+        let (channel, suffix) = local_part.split_once('+').unwrap_or((local_part, ""));
+        // Some mail programs change the case of an address.
+        let suffix = suffix.to_ascii_lowercase();
+        let mut words = suffix.split_terminator('+').peekable();
+        let secret = words.next_if(|word| is_secret(word));
+        let signal = match words.next() {
+            Some("ping") => Some(PingSignal::Success),
+            Some(word) => Some(PingSignal::parse(word).ok_or_else(malformed)?),
+            None => None,
+        };
+
+        // `user@host@hub`, `user%host@hub` and `host!user@hub` are requests to relay.
+        let is_malformed = words.next().is_some()
+            || local_part.ends_with('+')
+            || channel.contains(['@', '%', '!'])
+            || is_secret(&channel.to_ascii_lowercase());
+        if is_malformed {
+            return Err(malformed());
+        }
+        let channel = validate_channel_name(channel)?;
+        if is_system_channel(channel) {
+            return Err(malformed());
+        }
+        Ok(Address {
+            channel: channel.to_owned(),
+            secret: secret.map(str::to_owned),
+            signal,
+            domain: domain.to_ascii_lowercase(),
+        })
+    }
+
+    /// Returns the address that a login selects, if `user` is an address of this hub. The password
+    /// is then its secret.
+    pub(crate) fn from_login(user: &str, password: &str, smtp: &Smtp) -> Option<Address> {
+        let mut address = Address::parse(user).ok()?;
+        if is_secret(password) {
+            address.secret = Some(password.to_owned());
+        }
+        (user.contains('@') && smtp.is_own_domain(&address.domain)).then_some(address)
+    }
+
+    pub(crate) fn has_ping_key(&self) -> bool {
+        let secret = self.secret.as_deref();
+        secret.is_some_and(|secret| secret.starts_with(PING_KEY_PREFIX))
+    }
+}
+
+impl Smtp {
+    /// Checks that `client` may send mail to `address`.
+    ///
+    /// # Errors
+    /// `not-allowed`, with the same text whatever the channel, the monitor or the secret.
+    /// `rate-limited` after many wrong secrets, `too-many` if the client is over quota, and
+    /// `storage` if a monitor cannot be read.
+    pub(crate) async fn authorize(
+        &self,
+        client: &Arc<Client>,
+        address: Address,
+    ) -> Result<Recipient> {
+        let server = &self.server;
+        let now = Now::read();
+        let tenant = client.tenant().id;
+        let channel = &address.channel;
+        let secret = address.secret.as_deref().unwrap_or_default();
+        // Only failures are throttled, so that nobody can block the mail of a shared relay.
+        let wrong_secret = || {
+            let throttled = server.passwords.throttle_wrong_url(client, secret);
+            throttled.err().unwrap_or_else(unknown_recipient)
+        };
+
+        let mut caller = Caller::new(client.clone());
+        let mut ping = None;
+        if address.has_ping_key() {
+            let owner = server.ping_key_owner(channel, secret, tenant).await?;
+            let signal = address.signal.unwrap_or(PingSignal::Success);
+            ping = Some((signal, owner.ok_or_else(wrong_secret)?));
+        } else {
+            if !secret.is_empty() {
+                match server.token_caller(client, secret, now) {
+                    Some(holder) => caller = holder,
+                    None if server.access.has_accounts() => return Err(wrong_secret()),
+                    // As in HTTP, a hub without accounts ignores invalid credentials.
+                    None => {}
+                }
+            }
+            if *caller.principal() == Principal::Anonymous && !self.is_own_domain(&address.domain) {
+                let message = "this hub does not relay; send to CHANNEL@localhost";
+                return Err(ProtocolError::new(Code::NotAllowed, message));
+            }
+            caller
+                .authorize(
+                    Permission::Write,
+                    SubjectKind::Channel,
+                    channel,
+                    &server.access,
+                )
+                .map_err(|_| unknown_recipient())?;
+            if let Some(signal) = address.signal {
+                let owner = server.monitor_owner(channel, None, tenant).await?;
+                ping = Some((signal, owner.ok_or_else(unknown_recipient)?));
+            }
+        }
+
+        server.admit_public(client, now.instant)?;
+        Ok(Recipient {
+            address,
+            caller,
+            ping,
+        })
+    }
+
+    /// Returns `true` if `domain` names this hub, or cannot be that of a mailbox on the internet.
+    fn is_own_domain(&self, domain: &str) -> bool {
+        let Some((_, top_level)) = domain.rsplit_once('.') else {
+            return true;
+        };
+        let host_name = format!("{}.", self.server.hub.name.to_ascii_lowercase());
+        PRIVATE_DOMAINS.contains(&top_level)
+            || self.public_host.as_deref() == Some(domain)
+            || format!("{domain}.").starts_with(&host_name)
+            || domain.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    }
+}
+
+fn is_secret(text: &str) -> bool {
+    text.starts_with(TOKEN_PREFIX) || text.starts_with(PING_KEY_PREFIX)
+}
+
+fn malformed() -> ProtocolError {
+    ProtocolError::bad_argument(
+        "expected CHANNEL@HOST or CHANNEL+TOKEN@HOST; for a monitor, CHANNEL+KEY@HOST, optionally \
+         with +ping, +start, +fail, +log or +STATUS before the @",
+    )
+}
+
+fn unknown_recipient() -> ProtocolError {
+    ProtocolError::new(
+        Code::NotAllowed,
+        "no such recipient, or no permission; log in, or send to CHANNEL+TOKEN@HOST",
+    )
+}

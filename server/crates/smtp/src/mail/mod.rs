@@ -1,0 +1,256 @@
+//! Turns a mail (RFC 5322 and MIME) into a title, a text and files.
+//!
+//! A malformed mail is read as far as possible, because its sender cannot be fixed. Only the limits
+//! refuse one.
+
+mod html;
+mod part;
+
+use bytes::Bytes;
+use hubbub_core::Result;
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
+use hubbub_shared::message::notification::shorten;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_HOPS, MAX_MAIL_DEPTH, MAX_MAIL_PARTS};
+use mailparse::{DispositionType, parse_content_disposition};
+use part::Part;
+use std::borrow::Cow;
+
+/// The size in bytes to which the subject and the sender are shortened, like ntfy's titles.
+const MAX_TITLE_BYTES: usize = 1024;
+/// The size in bytes to which a file name is shortened.
+const MAX_NAME_BYTES: usize = 255;
+/// HTML of more bytes than this stays a file. Its tokens can take 30 times as much memory.
+const MAX_HTML_BYTES: usize = 1 << 20;
+
+/// The content of a received mail.
+#[derive(Debug)]
+pub struct InboundMail {
+    /// The subject on one line, or an empty string.
+    pub subject: String,
+    /// The text, with LF as its line ending. If it was shortened, one of the files has all of it.
+    pub text: String,
+    pub(crate) from: String,
+    pub(crate) priority: Option<u8>,
+    /// Explicit attachments come first, and embedded images such as logos last.
+    pub(crate) files: Vec<MailFile>,
+    /// The hop count of a mail that a hub has sent.
+    pub(crate) hops: Option<u8>,
+    /// Whether this is a bounce, an automatic reply, or any reply to a hub's mail.
+    pub(crate) is_response: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct MailFile {
+    /// The sender's name for the file, or an empty string.
+    pub name: String,
+    pub content: Bytes,
+    is_embedded: bool,
+}
+
+impl InboundMail {
+    /// Parses a mail, overwrites `secrets` wherever they occur, and shortens the text to
+    /// `max_text_bytes`. This can take seconds, so call it off the executor thread.
+    ///
+    /// # Errors
+    /// `too-deep` or `too-large` if the parts or their headers exceed the limits.
+    pub fn parse(raw: &[u8], secrets: &[String], max_text_bytes: usize) -> Result<InboundMail> {
+        let mut root = Part::parse(raw)?;
+        let has_header = |name| root.header(name).is_some();
+        if root.body.is_empty() && !["subject", "from", "to"].into_iter().any(has_header) {
+            // A script has sent only a line such as "error: disk full".
+            root.body = raw;
+        }
+        let mut reader = PartReader {
+            secrets,
+            part_count: 0,
+            files: Vec::new(),
+        };
+        let mut text = reader.read(&root, 0)?;
+        if text.len() > max_text_bytes {
+            let short = shorten(&text, max_text_bytes).into_owned();
+            reader.files.push(MailFile {
+                name: "message.txt".to_owned(),
+                content: std::mem::replace(&mut text, short).into(),
+                is_embedded: false,
+            });
+        }
+        reader.files.sort_by_key(|file| file.is_embedded);
+
+        let line = |name| reader.one_line(&root.header(name).unwrap_or_default(), MAX_TITLE_BYTES);
+        let hops = root.header(HOPS_HTTP_HEADER);
+        Ok(InboundMail {
+            subject: line("subject"),
+            from: line("from"),
+            text,
+            priority: priority(&root),
+            files: reader.files,
+            hops: hops.map(|hops| hops.parse().unwrap_or(MAX_HOPS)),
+            is_response: is_response(&root),
+        })
+    }
+
+    /// Returns the message's text, which is never empty.
+    pub(crate) fn text_or_subject(&self) -> &str {
+        match (self.text.as_str(), self.subject.as_str()) {
+            ("", "") => "(no text)",
+            ("", text) | (text, _) => text,
+        }
+    }
+
+    /// Returns the message's headers, except for the attachment.
+    pub(crate) fn headers(&self) -> Headers<'static> {
+        let mut headers = Headers::default();
+        for (name, value) in [("title", &self.subject), ("mail-from", &self.from)] {
+            if !value.is_empty() {
+                headers.append(name, value);
+            }
+        }
+        if let Some(priority) = self.priority {
+            headers.append("priority", &priority.to_string());
+        }
+        headers
+    }
+
+    /// Returns the size that counts toward the rate limit.
+    pub(crate) fn byte_len(&self) -> usize {
+        let files: usize = self.files.iter().map(|file| file.content.len()).sum();
+        self.subject.len() + self.text.len() + files
+    }
+}
+
+/// Walks the parts of a mail, and collects its files.
+struct PartReader<'a> {
+    secrets: &'a [String],
+    part_count: usize,
+    files: Vec<MailFile>,
+}
+
+impl PartReader<'_> {
+    /// Returns the text of a part and its descendants.
+    fn read(&mut self, part: &Part<'_>, depth: usize) -> Result<String> {
+        self.part_count += 1;
+        if depth > MAX_MAIL_DEPTH || self.part_count > MAX_MAIL_PARTS {
+            let message = format!(
+                "a mail may have at most {MAX_MAIL_PARTS} parts, nested {MAX_MAIL_DEPTH} deep"
+            );
+            return Err(ProtocolError::new(Code::TooDeep, message));
+        }
+
+        let media_type = part.content_type.mimetype.as_str();
+        let children = part.children(MAX_MAIL_PARTS);
+        if !children.is_empty() {
+            let mut texts = Vec::new();
+            for child in children {
+                texts.push(self.read(&Part::parse(child)?, depth + 1)?);
+            }
+            texts.retain(|text| !text.is_empty());
+            if media_type == "multipart/alternative" {
+                // The plainest version comes first.
+                texts.truncate(1);
+            }
+            return Ok(texts.join("\n\n"));
+        }
+
+        match part.content() {
+            // An encoded one stays a file, so that each level cannot hold another copy.
+            Cow::Borrowed(content) if media_type == "message/rfc822" => {
+                let forwarded = Part::parse(content)?;
+                let subject = forwarded.header("subject").unwrap_or_default();
+                let subject = self.one_line(&subject, MAX_TITLE_BYTES);
+                let text = self.read(&forwarded, depth + 1)?;
+                Ok(format!("{subject}\n{text}").trim().to_owned())
+            }
+            content => Ok(self.read_leaf(part, content.into_owned())),
+        }
+    }
+
+    /// Returns the text of a part without children, or adds it to the files.
+    fn read_leaf(&mut self, part: &Part<'_>, mut content: Vec<u8>) -> String {
+        let disposition = part.header("content-disposition");
+        let disposition = parse_content_disposition(disposition.as_deref().unwrap_or("inline"));
+        let name = disposition.params.get("filename");
+        let name = name.or(part.content_type.params.get("name"));
+        let is_attached = disposition.disposition == DispositionType::Attachment;
+        let media_type = part.content_type.mimetype.as_str();
+        let is_html = media_type == "text/html";
+        // That includes an invalid type, and a multipart whose boundary is missing.
+        let is_plain = matches!(media_type, "text/plain" | "message/delivery-status")
+            || media_type.starts_with("multipart/")
+            || !media_type.contains('/');
+
+        let is_text = is_plain || is_html && content.len() <= MAX_HTML_BYTES;
+        if is_text && !is_attached && name.is_none() {
+            let mut text = part.decode_text(&content).replace("\r\n", "\n");
+            if is_html {
+                text = html::to_text(&text);
+            }
+            return self.mask(text.trim_start_matches('\n').trim_end());
+        }
+
+        self.mask_bytes(&mut content);
+        let default_name = if is_html { "message.html" } else { "" };
+        self.files.push(MailFile {
+            name: self.one_line(name.map_or(default_name, String::as_str), MAX_NAME_BYTES),
+            content: content.into(),
+            is_embedded: !is_attached && part.header("content-id").is_some(),
+        });
+        String::new()
+    }
+
+    fn one_line(&self, text: &str, max_bytes: usize) -> String {
+        let line = self.mask(text).replace(char::is_control, " ");
+        shorten(line.trim(), max_bytes).into_owned()
+    }
+
+    fn mask(&self, text: &str) -> String {
+        let mut bytes = text.as_bytes().to_vec();
+        self.mask_bytes(&mut bytes);
+        String::from_utf8(bytes).expect("a match in UTF-8 consists of whole characters")
+    }
+
+    /// Overwrites the secrets. Test mails and bounces quote the address that they were sent to.
+    fn mask_bytes(&self, bytes: &mut [u8]) {
+        for secret in self.secrets.iter().filter(|secret| !secret.is_empty()) {
+            let finder = memchr::memmem::Finder::new(secret);
+            let mut end = 0;
+            while let Some(offset) = finder.find(&bytes[end..]) {
+                let start = end + offset;
+                end = start + secret.len();
+                bytes[start..end].fill(b'*');
+            }
+        }
+    }
+}
+
+/// Returns the priority from `Importance` (RFC 2156), or from `X-Priority`, where 1 is the highest.
+fn priority(mail: &Part<'_>) -> Option<u8> {
+    match mail.keyword("importance").as_deref() {
+        Some("high") => Some(4),
+        Some("low") => Some(2),
+        _ => match mail.keyword("x-priority")?.parse::<u8>() {
+            Ok(level @ 1..=5) => Some(6 - level),
+            _ => None,
+        },
+    }
+}
+
+/// See [`InboundMail::is_response`]. `auto-generated` (RFC 3834) is no response: cron sends it.
+fn is_response(mail: &Part<'_>) -> bool {
+    let refers_to_hub = |name| {
+        mail.header(name)
+            .is_some_and(|ids| ids.contains(MAIL_ID_MARK))
+    };
+    mail.content_type.mimetype == "multipart/report"
+        || !matches!(
+            mail.keyword("auto-submitted").as_deref(),
+            None | Some("no" | "auto-generated")
+        )
+        || mail.keyword("precedence").as_deref() == Some("auto_reply")
+        || ["x-autoreply", "x-autorespond", "x-failed-recipients"]
+            .iter()
+            .any(|name| mail.header(name).is_some())
+        || refers_to_hub("in-reply-to")
+        || refers_to_hub("references")
+}

@@ -1,0 +1,124 @@
+//! One MIME part (RFC 2045).
+//!
+//! `mailparse` decodes the headers and the body. Its own tree is not used, because it limits neither
+//! the number of parts nor that of headers, and so can take a hundred times the size of the mail.
+
+use charset::{Charset, decode_latin1};
+use hubbub_core::Result;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_MAIL_HEADER_BYTES;
+use mailparse::body::Body;
+use mailparse::{MailHeader, MailHeaderMap, ParsedContentType, parse_content_type, parse_header};
+use std::borrow::Cow;
+
+/// How many bytes of a header are decoded. That can take quadratic time.
+const MAX_DECODED_HEADER_BYTES: usize = 2 << 10;
+
+pub(super) struct Part<'a> {
+    headers: Vec<MailHeader<'a>>,
+    pub content_type: ParsedContentType,
+    /// The body in its transfer encoding.
+    pub body: &'a [u8],
+}
+
+impl<'a> Part<'a> {
+    /// Splits `raw` at the first line that is no header, even if it is not empty. Fails with
+    /// `too-large` if the headers are.
+    pub(super) fn parse(raw: &'a [u8]) -> Result<Part<'a>> {
+        let mut headers = Vec::new();
+        let mut rest = raw;
+        while starts_with_header(rest)
+            && let Ok((_, length)) = parse_header(rest)
+        {
+            if let Ok((header, _)) = parse_header(&rest[..length.min(MAX_DECODED_HEADER_BYTES)]) {
+                headers.push(header);
+            }
+            rest = &rest[length..];
+            if raw.len() - rest.len() > MAX_MAIL_HEADER_BYTES {
+                let message = format!("headers may have at most {MAX_MAIL_HEADER_BYTES} bytes");
+                return Err(ProtocolError::new(Code::TooLarge, message));
+            }
+        }
+
+        let content_type = headers.get_first_value("content-type");
+        Ok(Part {
+            headers,
+            content_type: parse_content_type(content_type.as_deref().unwrap_or("text/plain")),
+            body: match rest {
+                [b'\r', b'\n', body @ ..] | [b'\n', body @ ..] | body => body,
+            },
+        })
+    }
+
+    /// Returns the first header with this name, decoded (RFC 2047).
+    pub(super) fn header(&self, name: &str) -> Option<String> {
+        let value = self.headers.get_first_value(name)?;
+        Some(value.trim().to_owned())
+    }
+
+    /// Returns the first word of a header in lower case, without comments or parameters.
+    pub(super) fn keyword(&self, name: &str) -> Option<String> {
+        let value = self.header(name)?;
+        let word = value.split([' ', '\t', ';', '(']).next()?;
+        Some(word.to_ascii_lowercase())
+    }
+
+    /// Returns the first `max` parts of a multipart (RFC 2046 §5.1.1). Other types have none.
+    pub(super) fn children(&self, max: usize) -> Vec<&'a [u8]> {
+        let mut children = Vec::new();
+        let is_multipart = self.content_type.mimetype.starts_with("multipart/");
+        let boundary = match self.content_type.params.get("boundary") {
+            Some(boundary) if is_multipart => format!("--{boundary}"),
+            _ => return children,
+        };
+
+        let mut start = None;
+        let mut offset = 0;
+        for line in self.body.split_inclusive(|byte| *byte == b'\n') {
+            let suffix = line.trim_ascii_end().strip_prefix(boundary.as_bytes());
+            if let Some(suffix @ (b"" | b"--")) = suffix {
+                // The preceding line ending belongs to the boundary.
+                children.extend(start.map(|start| match &self.body[start..offset] {
+                    [child @ .., b'\r', b'\n'] | [child @ .., b'\n'] | child => child,
+                }));
+                if !suffix.is_empty() || children.len() == max {
+                    return children;
+                }
+                start = Some(offset + line.len());
+            }
+            offset += line.len();
+        }
+        children.extend(start.map(|start| &self.body[start..]));
+        children
+    }
+
+    /// Returns the body without its transfer encoding, or as it is if that is invalid.
+    pub(super) fn content(&self) -> Cow<'a, [u8]> {
+        let encoding = self.keyword("content-transfer-encoding");
+        match Body::new(self.body, &self.content_type, &encoding) {
+            Body::Base64(body) | Body::QuotedPrintable(body) => {
+                body.get_decoded().map_or(self.body.into(), Cow::Owned)
+            }
+            _ => self.body.into(),
+        }
+    }
+
+    /// Converts `content` from the part's character set. UTF-8 is recognized whatever the label,
+    /// because cron and scripts often get that wrong.
+    pub(super) fn decode_text<'b>(&self, content: &'b [u8]) -> Cow<'b, str> {
+        let charset = Charset::for_label_no_replacement(self.content_type.charset.as_bytes());
+        match (str::from_utf8(content), charset) {
+            // ISO-2022-JP consists of ASCII bytes.
+            (Ok(text), _) if !text.is_ascii() => text.trim_start_matches('\u{feff}').into(),
+            (_, Some(charset)) => charset.decode(content).0,
+            (_, None) => decode_latin1(content),
+        }
+    }
+}
+
+/// Returns `true` if `bytes` starts with a header's name and a colon.
+fn starts_with_header(bytes: &[u8]) -> bool {
+    let is_name = |byte: &&u8| byte.is_ascii_graphic() && **byte != b':';
+    let length = bytes.iter().take_while(is_name).count();
+    length > 0 && bytes.get(length) == Some(&b':')
+}

@@ -1,0 +1,230 @@
+//! Publishes a received mail to its recipients.
+
+use crate::Smtp;
+use crate::address::Recipient;
+use crate::data::RawMail;
+use crate::mail::InboundMail;
+use crate::reply::is_temporary;
+use futures::channel::oneshot;
+use hubbub_core::{BlockingTask, Caller, MAX_PING_BYTES, Messages, PingSignal, Result};
+use hubbub_engine::attachments::UploadTarget;
+use hubbub_hub::{Client, CommitCallback, CommitReceipt, Now, Principal, TurnContext};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::notification::shorten;
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_HOPS, MAX_MAIL_TEXT_BYTES};
+use std::sync::Arc;
+
+/// The envelope of a mail.
+pub(crate) struct Transaction {
+    /// Whether the reverse path is not empty, as it is in a bounce.
+    pub has_sender: bool,
+    pub recipients: Vec<Recipient>,
+}
+
+/// Passes on the outcome of a publish's commits.
+struct CommitSender(oneshot::Sender<Result<()>>);
+
+impl CommitCallback for CommitSender {
+    fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
+        let _ = self.0.send(failure.cloned().map_or(Ok(()), Err));
+    }
+}
+
+impl Smtp {
+    /// Parses a mail and publishes it. Succeeds only if every recipient has accepted it. Otherwise,
+    /// the error is temporary if that of any recipient is.
+    pub(crate) async fn publish(
+        &self,
+        client: &Arc<Client>,
+        transaction: Transaction,
+        raw: RawMail,
+    ) -> Result<()> {
+        // The parsed mail takes over the charge for the raw one.
+        let RawMail {
+            bytes,
+            memory: _memory,
+        } = raw;
+        let recipients = transaction.recipients;
+        let secrets = recipients.iter().filter_map(|to| to.address.secret.clone());
+        let mut mail = self.parse(client, bytes, secrets.collect()).await?;
+        mail.is_response |= !transaction.has_sender;
+
+        let total = recipients.len();
+        let mut errors = Vec::new();
+        for mut recipient in recipients {
+            // A response has lost the hop count of what it responds to, so assume the worst.
+            recipient.caller.hops = if mail.is_response {
+                Some(MAX_HOPS)
+            } else {
+                mail.hops
+            };
+            let published = match recipient.ping.take() {
+                Some((signal, owner)) => self.publish_ping(&recipient, signal, owner, &mail).await,
+                None => self.publish_message(client, recipient, &mail).await,
+            };
+            errors.extend(published.err());
+        }
+
+        let accepted = total - errors.len();
+        let Some(mut error) = errors.into_iter().max_by_key(is_temporary) else {
+            return Ok(());
+        };
+        if accepted > 0 {
+            let cause = error.message;
+            error.message =
+                format!("reached only {accepted} of {total} recipients: {cause}").into();
+        }
+        Err(error)
+    }
+
+    async fn parse(
+        &self,
+        client: &Arc<Client>,
+        raw: Vec<u8>,
+        secrets: Vec<String>,
+    ) -> Result<InboundMail> {
+        let max_text_bytes = self.max_text_bytes(MAX_MAIL_TEXT_BYTES);
+        let (sender, parsed) = oneshot::channel();
+        let _task = BlockingTask::start(&self.parser_pool, client, move || {
+            let _ = sender.send(InboundMail::parse(&raw, &secrets, max_text_bytes));
+        })?;
+        parsed.await.map_err(canceled)?
+    }
+
+    /// Lowers `bytes` so that a text fits a small `--max-queue`. Escaping can expand a byte to six.
+    fn max_text_bytes(&self, bytes: usize) -> usize {
+        bytes.min(self.server.hub.limits.max_message() / 8)
+    }
+
+    /// Publishes a mail as a ping. That stores no files, because a ping key permits nothing else.
+    async fn publish_ping(
+        &self,
+        recipient: &Recipient,
+        mut signal: PingSignal,
+        owner: Principal,
+        mail: &InboundMail,
+    ) -> Result<()> {
+        let Recipient {
+            address, caller, ..
+        } = recipient;
+        // A bounce or a vacation notice is no evidence that the job has run.
+        if mail.is_response && !signal.is_failure() {
+            signal = PingSignal::Log;
+        }
+        let mut output = format!("{}\n{}", mail.subject, mail.text);
+        for file in &mail.files {
+            output += &format!("\n{}: not stored, because a ping has no files", file.name);
+        }
+        let max_bytes = self.max_text_bytes(MAX_PING_BYTES);
+        let text = signal.text(&shorten(output.trim(), max_bytes));
+        let message = message(caller, &text, signal.headers());
+
+        let has_key = address.has_ping_key();
+        let published = self.run_turn(caller, |turn| {
+            let server = &self.server;
+            server.publish_ping(caller, &address.channel, owner, has_key, &message, turn)
+        });
+        published.await?.await.map(drop)
+    }
+
+    async fn publish_message(
+        &self,
+        client: &Client,
+        recipient: Recipient,
+        mail: &InboundMail,
+    ) -> Result<()> {
+        let server = &self.server;
+        let channel = &recipient.address.channel;
+        let mut caller = recipient.caller;
+        let grant = self.run_turn(&caller, |turn| {
+            let grant = server.authorize_publish(&caller, channel, turn.now)?;
+            caller.charge_rate_limit(1, || mail.byte_len(), turn.now)?;
+            Ok(grant)
+        });
+        let grant = grant.await?;
+        // Otherwise, the charge for a large file would reject its own message.
+        caller.rate = None;
+
+        let target = UploadTarget {
+            channel: Some(channel),
+            tenant: server.tenant(caller.login.as_deref(), client.ip()),
+            base_url: server.delivery.sender.hub_url(),
+        };
+        let mut headers = mail.headers();
+        let mut notes = String::new();
+        let mut uploads = Vec::new();
+        for file in &mail.files {
+            let stored = match &self.files {
+                Some(files) => files.store(&file.name, file.content.clone(), target).await,
+                None => Err(ProtocolError::bad_argument("attachments are disabled")),
+            };
+            match stored {
+                Ok((attachment, upload)) => {
+                    // A message has only one attachment.
+                    if uploads.is_empty() {
+                        let json = serde_json::to_string(&attachment).unwrap_or_default();
+                        headers.append("attachment", &json);
+                    } else {
+                        notes += &format!("\n{}: {}", attachment.name, attachment.url);
+                    }
+                    uploads.push(upload);
+                }
+                Err(error) if is_temporary(&error) => return Err(error),
+                Err(error) => notes += &format!("\n{}: not stored: {}", file.name, error.message),
+            }
+        }
+
+        let text = format!("{}\n{notes}", mail.text_or_subject());
+        let message = message(&caller, text.trim_end(), headers);
+        let (sender, committed) = oneshot::channel();
+        let published = self.run_turn(&caller, |turn| {
+            let receipt = CommitReceipt::with_completion(CommitSender(sender));
+            let items = [message.item()];
+            let messages = Messages {
+                receipt: Some(&receipt),
+                ..Messages::new(&items)
+            };
+            server.publish(&caller, &grant, messages, Vec::new, turn)
+        });
+        published.await?;
+
+        // Even after a failed commit, the message may have been delivered.
+        let result = committed.await.map_err(canceled)?;
+        for upload in uploads {
+            upload.accept().await;
+        }
+        result
+    }
+
+    /// Runs `work` in a turn, unless the caller's login has become invalid since `RCPT`.
+    async fn run_turn<T>(
+        &self,
+        caller: &Caller,
+        work: impl FnOnce(&mut TurnContext) -> Result<T>,
+    ) -> Result<T> {
+        let server = &self.server;
+        server.writer.input_gate.wait().await;
+        let now = Now::read();
+        if let Some(login) = &caller.login {
+            server.access.validate_login(login, None, now.unix_ms)?;
+        }
+        let (result, flush) = server.writer.run_turn(TurnContext::new(now), work);
+        flush.wait(&server.writer).await;
+        result
+    }
+}
+
+fn message<'a>(caller: &Caller, text: &'a str, mut headers: Headers<'a>) -> ItemBuf<'a> {
+    caller.add_hops(&mut headers);
+    ItemBuf {
+        payload: Payload::Text(text).into(),
+        headers,
+        reply: None,
+    }
+}
+
+fn canceled(_: oneshot::Canceled) -> ProtocolError {
+    ProtocolError::new(Code::Internal, "the mail could not be processed")
+}

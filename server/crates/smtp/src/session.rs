@@ -1,0 +1,483 @@
+//! The commands of one SMTP connection.
+
+use crate::Smtp;
+use crate::address::{Address, Recipient};
+use crate::data::{self, DataReader, RawMail};
+use crate::publish::Transaction;
+use crate::reply::{login_refusal, refusal};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures::FutureExt;
+use hubbub_core::{ClientTask, PendingLogin, Result};
+use hubbub_hub::{Client, CloseReason, PendingCommand, TurnContext};
+use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
+use hubbub_runtime::supervisor;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_FAILED_LOGINS, MAX_MAIL_BYTES, MAX_MAIL_RECIPIENTS, MAX_MAIL_TIME, MAX_SMTP_LINE_BYTES,
+};
+use smtp_proto::{AUTH_LOGIN, AUTH_PLAIN, MailFrom, RcptTo, Request};
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const OK: &str = "250 2.0.0 OK";
+
+/// The protocol state of one SMTP connection.
+pub(crate) struct SmtpSession {
+    smtp: Arc<Smtp>,
+    client: Arc<Client>,
+    state: State,
+    is_greeted: bool,
+    /// The address that the login has selected. It replaces every recipient.
+    login_address: Option<Address>,
+    failed_logins: u8,
+    /// The mail that `MAIL` has begun.
+    transaction: Option<Transaction>,
+    last_input: Instant,
+    /// When the next mail must be complete.
+    mail_deadline: Instant,
+}
+
+/// What the session is waiting for.
+enum State {
+    Command,
+    /// The TLS handshake that follows `STARTTLS`.
+    Handshake,
+    /// The client's answer in an `AUTH` exchange.
+    Credentials(Challenge),
+    Password(PendingLogin),
+    Data(DataReader),
+    Task {
+        /// Yields `None` if it panics.
+        task: ClientTask<Option<Completion>>,
+        /// Makes a drain wait for the reply too.
+        _pending: PendingCommand,
+    },
+}
+
+/// What an `AUTH` exchange asks for next.
+enum Challenge {
+    /// The only message of PLAIN (RFC 4616).
+    Plain,
+    /// The first message of LOGIN.
+    User,
+    /// The second message of LOGIN, after this user name.
+    Password(String),
+}
+
+/// The result of a command's task.
+enum Completion {
+    Login(Result<Recipient>),
+    Recipient(Result<Recipient>),
+    Mail(Result<()>),
+}
+
+impl SmtpSession {
+    /// Greets a new client.
+    pub(crate) fn start(smtp: &Arc<Smtp>, client: &Arc<Client>, turn: &mut TurnContext) -> Self {
+        let session = SmtpSession {
+            smtp: smtp.clone(),
+            client: client.clone(),
+            state: State::Command,
+            is_greeted: false,
+            login_address: None,
+            failed_logins: 0,
+            transaction: None,
+            last_input: turn.now.instant,
+            mail_deadline: turn.now.instant + MAX_MAIL_TIME,
+        };
+        session.set_detects_tls(false);
+        session.reply(&format!("220 {} ESMTP Hubbub", session.host()), turn);
+        session
+    }
+
+    fn host(&self) -> &str {
+        let public_host = self.smtp.public_host.as_deref();
+        public_host.unwrap_or(&self.smtp.server.hub.name)
+    }
+
+    fn reply(&self, reply: &str, turn: &mut TurnContext) {
+        if reply.starts_with(['4', '5']) {
+            self.smtp.server.hub.counters.errors.add(1);
+        }
+        turn.write(&self.client, 0, |out| {
+            out.extend_from_slice(reply.as_bytes());
+            out.extend_from_slice(b"\r\n");
+        });
+    }
+
+    fn close(&self, code: Code, message: impl Into<Cow<'static, str>>, turn: &mut TurnContext) {
+        let reason = CloseReason::Error(ProtocolError::new(code, message));
+        self.smtp.server.hub.close(&self.client, reason, turn);
+    }
+
+    fn set_detects_tls(&self, is_enabled: bool) {
+        if let Some(stream) = self.client.stream() {
+            stream.set_detects_tls(is_enabled);
+        }
+    }
+
+    fn is_encrypted(&self) -> bool {
+        let stream = self.client.stream();
+        stream.is_some_and(|stream| stream.is_encrypted())
+    }
+
+    fn offers_tls(&self) -> bool {
+        self.smtp.server.cluster.tls.is_some() && !self.is_encrypted()
+    }
+
+    /// Returns `true` if `--tls required` forbids logins and mail until `STARTTLS`.
+    fn needs_tls(&self) -> bool {
+        let tls = self.smtp.server.cluster.tls.as_ref();
+        !self.is_encrypted() && tls.is_some_and(|tls| tls.is_required_for(self.client.addr))
+    }
+
+    /// Takes one step, consuming the start of `input`. Returns `None` if the session has to wait.
+    fn advance(&mut self, input: &mut &[u8], turn: &mut TurnContext) -> Option<()> {
+        let is_encrypted = self.is_encrypted();
+        let server = &self.smtp.server;
+        match &mut self.state {
+            State::Command => {
+                let line = self.take_line(input, turn)?;
+                self.execute(line, turn);
+            }
+            State::Handshake if input.is_empty() => return None,
+            State::Handshake if is_encrypted => {
+                server.log_in_with_certificate(&self.client, turn);
+                self.state = State::Command;
+            }
+            State::Handshake => self.close(Code::NotAllowed, "expected a TLS handshake", turn),
+            State::Credentials(_) => {
+                let line = self.take_line(input, turn)?;
+                self.continue_login(line, turn);
+            }
+            State::Password(login) => {
+                let result = login.poll(server, &self.client, turn)?;
+                self.finish_login(result, turn);
+            }
+            State::Data(reader) => {
+                let mail = reader.read(input, &self.client)?;
+                self.publish(mail);
+            }
+            State::Task { task, .. } => match task.take()? {
+                Some(completion) => self.complete(completion, turn),
+                None => self.close(
+                    Code::Internal,
+                    "the command failed; see the hub's log",
+                    turn,
+                ),
+            },
+        }
+        Some(())
+    }
+
+    /// Consumes a line with its ending. Closes the connection if it is too long.
+    fn take_line<'a>(&self, input: &mut &'a [u8], turn: &mut TurnContext) -> Option<&'a [u8]> {
+        let end = memchr::memchr(b'\n', input);
+        if end.unwrap_or(input.len()) > MAX_SMTP_LINE_BYTES {
+            let message = format!("a command may have at most {MAX_SMTP_LINE_BYTES} bytes");
+            self.close(Code::TooLarge, message, turn);
+            return None;
+        }
+        input.split_off(..=end?)
+    }
+
+    fn execute(&mut self, line: &[u8], turn: &mut TurnContext) {
+        let Some(request) = parse_command(line) else {
+            if self.is_greeted {
+                return self.reply("500 5.5.2 unknown command, or invalid syntax", turn);
+            }
+            // A web page can send an HTTP request whose body consists of commands.
+            return self.close(Code::BadCommand, "this port speaks SMTP; send EHLO", turn);
+        };
+
+        match request {
+            Request::Ehlo { .. } | Request::Helo { .. } => {
+                self.reset();
+                self.is_greeted = true;
+                self.greet(matches!(request, Request::Ehlo { .. }), turn);
+            }
+            Request::Noop { .. } => self.reply(OK, turn),
+            Request::Rset => {
+                self.reset();
+                self.reply(OK, turn);
+            }
+            Request::Quit => {
+                self.reply("221 2.0.0 bye", turn);
+                let reason = CloseReason::Silent(CLOSED_BY_CLIENT);
+                self.smtp.server.hub.close(&self.client, reason, turn);
+            }
+            Request::Vrfy { .. } => self.reply("252 2.5.0 send the mail to find out", turn),
+            Request::StartTls if self.offers_tls() => self.start_tls(turn),
+            _ if !self.is_greeted => self.reply("503 5.5.1 send EHLO first", turn),
+            _ if self.needs_tls() => self.reply("530 5.7.0 send STARTTLS first", turn),
+            Request::Auth { .. } | Request::Mail { .. } if self.transaction.is_some() => {
+                self.reply("503 5.5.1 a mail is in progress; send RSET first", turn);
+            }
+            Request::Auth {
+                mechanism,
+                initial_response,
+            } => self.begin_login(mechanism, &initial_response, turn),
+            Request::Mail { from } => match data::check_size(from.size) {
+                Ok(()) => {
+                    self.transaction = Some(Transaction {
+                        has_sender: !from.address.is_empty(),
+                        recipients: Vec::new(),
+                    });
+                    self.reply(OK, turn);
+                }
+                Err(error) => self.reply(&refusal(&error), turn),
+            },
+            Request::Rcpt { to } => self.add_recipient(&to.address, turn),
+            Request::Data => match &self.transaction {
+                Some(transaction) if !transaction.recipients.is_empty() => {
+                    self.state = State::Data(DataReader::new(line));
+                    self.reply("354 end the mail with a line that has only a dot", turn);
+                }
+                _ => self.reply("554 5.5.1 no valid recipients", turn),
+            },
+            _ => self.reply("502 5.5.1 this command is not available", turn),
+        }
+    }
+
+    /// Abandons the transaction, if there is one.
+    fn reset(&mut self) {
+        self.transaction = None;
+        self.smtp.server.revoke_public_admission(&self.client);
+    }
+
+    fn greet(&self, is_extended: bool, turn: &mut TurnContext) {
+        if !is_extended {
+            return self.reply(&format!("250 {}", self.host()), turn);
+        }
+        self.reply(&format!("250-{}", self.host()), turn);
+        if self.offers_tls() {
+            self.reply("250-STARTTLS", turn);
+        }
+        if !self.needs_tls() {
+            self.reply("250-AUTH PLAIN LOGIN", turn);
+        }
+        self.reply(&format!("250-SIZE {MAX_MAIL_BYTES}"), turn);
+        self.reply("250-8BITMIME\r\n250-SMTPUTF8\r\n250-PIPELINING", turn);
+        self.reply("250 ENHANCEDSTATUSCODES", turn);
+    }
+
+    /// Forgets whatever was said in plaintext (RFC 3207 §4.2), and expects a handshake.
+    fn start_tls(&mut self, turn: &mut TurnContext) {
+        self.reset();
+        self.is_greeted = false;
+        self.login_address = None;
+        self.smtp.server.log_out(&self.client, turn);
+        self.reply("220 2.0.0 start the handshake", turn);
+        self.set_detects_tls(true);
+        self.state = State::Handshake;
+    }
+
+    fn begin_login(&mut self, mechanism: u64, response: &str, turn: &mut TurnContext) {
+        let (challenge, prompt) = match mechanism {
+            AUTH_PLAIN => (Challenge::Plain, "334 "),
+            // "Username:"
+            AUTH_LOGIN => (Challenge::User, "334 VXNlcm5hbWU6"),
+            _ => return self.reply("504 5.5.4 use AUTH PLAIN or AUTH LOGIN", turn),
+        };
+        self.state = State::Credentials(challenge);
+        if response.is_empty() {
+            self.reply(prompt, turn);
+        } else {
+            self.continue_login(response.as_bytes(), turn);
+        }
+    }
+
+    fn continue_login(&mut self, response: &[u8], turn: &mut TurnContext) {
+        let state = std::mem::replace(&mut self.state, State::Command);
+        let Ok(response) = BASE64_STANDARD.decode(response.trim_ascii()) else {
+            return self.reply("501 5.5.2 the login is canceled; expected Base64", turn);
+        };
+        let response = String::from_utf8_lossy(&response);
+        match state {
+            State::Credentials(Challenge::User) => {
+                self.state = State::Credentials(Challenge::Password(response.into_owned()));
+                // "Password:"
+                self.reply("334 UGFzc3dvcmQ6", turn);
+            }
+            State::Credentials(Challenge::Password(user)) => self.log_in(&user, &response, turn),
+            _ => match response.split('\0').collect::<Vec<_>>()[..] {
+                [_, user, password] => self.log_in(user, password, turn),
+                _ => self.reply("501 5.5.2 expected a user name and a password", turn),
+            },
+        }
+    }
+
+    fn log_in(&mut self, user: &str, password: &str, turn: &mut TurnContext) {
+        self.login_address = None;
+        if let Some(address) = Address::from_login(user, password, &self.smtp) {
+            return self.authorize(address, Completion::Login);
+        }
+        match self
+            .smtp
+            .server
+            .authenticate(&self.client, user, password, turn)
+        {
+            Ok(Some(login)) => self.state = State::Password(login),
+            result => self.finish_login(result.map(drop), turn),
+        }
+    }
+
+    fn finish_login(&mut self, result: Result<()>, turn: &mut TurnContext) {
+        self.state = State::Command;
+        let Err(error) = result else {
+            return self.reply("235 2.7.0 logged in", turn);
+        };
+        self.reply(&login_refusal(&error), turn);
+        self.failed_logins += 1;
+        if self.failed_logins >= MAX_FAILED_LOGINS {
+            self.close(Code::NotAllowed, "too many failed logins", turn);
+        }
+    }
+
+    fn add_recipient(&mut self, address: &str, turn: &mut TurnContext) {
+        let Some(transaction) = &self.transaction else {
+            return self.reply("503 5.5.1 send MAIL first", turn);
+        };
+        let selected = self.login_address.clone();
+        let recipients = &transaction.recipients;
+        match selected.map_or_else(|| Address::parse(address), Ok) {
+            Err(error) => self.reply(&refusal(&error), turn),
+            Ok(address) if recipients.iter().any(|other| other.address == address) => {
+                self.reply(OK, turn);
+            }
+            Ok(_) if recipients.len() == MAX_MAIL_RECIPIENTS => {
+                self.reply("452 4.5.3 too many recipients; send another mail", turn);
+            }
+            Ok(address) => self.authorize(address, Completion::Recipient),
+        }
+    }
+
+    fn authorize(&mut self, address: Address, completion: fn(Result<Recipient>) -> Completion) {
+        let smtp = self.smtp.clone();
+        let client = self.client.clone();
+        self.spawn(async move { completion(smtp.authorize(&client, address).await) });
+    }
+
+    fn publish(&mut self, mail: Result<RawMail>) {
+        let smtp = self.smtp.clone();
+        let client = self.client.clone();
+        let transaction = self.transaction.take().expect("DATA needs a transaction");
+        let published = async move { smtp.publish(&client, transaction, mail?).await };
+        self.spawn(published.map(Completion::Mail));
+    }
+
+    fn spawn(&mut self, work: impl Future<Output = Completion> + Send + 'static) {
+        let task = ClientTask::spawn(&self.client, supervisor::isolate_task(work.map(Some)));
+        let _pending = PendingCommand::new(&self.client);
+        self.state = State::Task { task, _pending };
+    }
+
+    fn complete(&mut self, completion: Completion, turn: &mut TurnContext) {
+        match completion {
+            Completion::Login(result) => {
+                let result = result.map(|recipient| self.login_address = Some(recipient.address));
+                self.finish_login(result, turn);
+            }
+            Completion::Recipient(Ok(recipient)) => {
+                let transaction = self.transaction.as_mut().expect("RCPT needs a transaction");
+                transaction.recipients.push(recipient);
+                self.reply(OK, turn);
+            }
+            Completion::Recipient(Err(error)) => self.reply(&refusal(&error), turn),
+            Completion::Mail(result) => {
+                self.reset();
+                self.mail_deadline = turn.now.instant + MAX_MAIL_TIME;
+                match result {
+                    Ok(()) => self.reply("250 2.0.0 published", turn),
+                    Err(error) => self.reply(&refusal(&error), turn),
+                }
+            }
+        }
+        self.state = State::Command;
+        // A draining server watches this counter to detect that a reply has been sent.
+        self.smtp.server.hub.counters.deferred_replies.add(1);
+    }
+}
+
+impl Protocol for SmtpSession {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
+        self.last_input = turn.now.instant;
+        if turn.now.instant >= self.mail_deadline && !self.has_work() {
+            self.on_deadline(turn);
+        }
+
+        let mut rest = input.unread();
+        while self.client.outbox.is_open()
+            && !turn.should_yield()
+            && self.advance(&mut rest, turn).is_some()
+        {
+            turn.record_command();
+            if matches!(self.state, State::Handshake) {
+                // Anybody on the path could have appended this plaintext.
+                rest = &[];
+            }
+        }
+        let consumed = input.unread().len() - rest.len();
+        turn.consume_budget(consumed);
+        consumed
+    }
+
+    fn is_finished(&self) -> bool {
+        false
+    }
+
+    fn is_blocked(&self) -> bool {
+        match &self.state {
+            State::Password(_) => self.client.is_waiting(),
+            State::Task { task, .. } => !task.is_ready(),
+            _ => false,
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        matches!(self.state, State::Password(_) | State::Task { .. })
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let idle_timeout = Duration::from_secs(self.smtp.server.hub.limits.idle_timeout_s);
+        Some(self.mail_deadline.min(self.last_input + idle_timeout))
+    }
+
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
+        self.close(Code::Timeout, "the mail took too long to arrive", turn);
+    }
+}
+
+/// Parses a command. Also accepts what RFC 5321 forbids but devices and cron send: a greeting
+/// without a name, and an address without brackets or without a domain.
+fn parse_command(line: &[u8]) -> Option<Request<Cow<'_, str>>> {
+    if let Ok(request) = Request::parse(&mut line.iter()) {
+        return Some(request);
+    }
+
+    let line = str::from_utf8(line).ok()?.trim();
+    let (verb, path) = line.split_once(':').unwrap_or((line, ""));
+    let address = match path.split_once('<') {
+        Some((_, bracketed)) => bracketed.split_once('>')?.0,
+        None => path.split_whitespace().next().unwrap_or_default(),
+    };
+    let address = Cow::Borrowed(address);
+    match verb.to_ascii_uppercase().as_str() {
+        "EHLO" => Some(Request::Ehlo { host: address }),
+        "HELO" => Some(Request::Helo { host: address }),
+        "MAIL FROM" => Some(Request::Mail {
+            from: MailFrom {
+                address,
+                ..MailFrom::default()
+            },
+        }),
+        "RCPT TO" => Some(Request::Rcpt {
+            to: RcptTo {
+                address,
+                ..RcptTo::default()
+            },
+        }),
+        _ => None,
+    }
+}
