@@ -20,6 +20,8 @@ mod http_clients;
 mod jobs;
 mod legacy;
 #[cfg(feature = "system")]
+mod mail;
+#[cfg(feature = "system")]
 mod paging;
 #[cfg(feature = "system")]
 mod postgres;
