@@ -10,6 +10,7 @@ pub mod lossy;
 mod payload;
 mod publish_prefix;
 pub mod scan;
+pub mod terminal;
 pub mod text;
 mod utf8;
 

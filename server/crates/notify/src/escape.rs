@@ -1,29 +1,7 @@
-//! Makes a publisher's text inert: removes what it meant for a terminal, and escapes what a chat
-//! service would take for markup.
-
-const ESC: char = '\x1b';
+//! Escapes what a chat service would take for markup.
 
 /// Separates two characters without being visible.
 pub(crate) const ZERO_WIDTH_SPACE: char = '\u{200b}';
-
-/// Removes the escape sequences of ECMA-48, such as colors, cursor movements, window titles and
-/// hyperlinks. A carriage return becomes a line feed, unless it is next to one.
-pub(crate) fn strip_terminal_sequences(mut text: &str) -> String {
-    let mut plain = String::with_capacity(text.len());
-    while let Some(c) = text.chars().next() {
-        text = &text[c.len_utf8()..];
-        match c {
-            ESC => text = after_escape(text),
-            // The one-character forms of `ESC [`, and of the sequences that start a string.
-            '\u{9b}' => text = after_control_sequence(text),
-            '\u{90}' | '\u{98}' | '\u{9d}'..='\u{9f}' => text = after_control_string(text),
-            '\r' if text.starts_with('\n') || plain.ends_with('\n') => {}
-            '\r' => plain.push('\n'),
-            _ => plain.push(c),
-        }
-    }
-    plain
-}
 
 /// Breaks up each `@NAME`, with which a publisher could notify a person or a whole chat. Mail
 /// addresses are unchanged, and URLs keep their meaning.
@@ -83,59 +61,9 @@ fn block_marker(line: &str) -> Option<usize> {
     is_marker.then_some(line.len() - rest.len())
 }
 
-/// Skips the rest of the sequence that an ESC before `text` has started.
-fn after_escape(text: &str) -> &str {
-    if let Some(rest) = text.strip_prefix('[') {
-        after_control_sequence(rest)
-    } else if let Some(rest) = text.strip_prefix([']', 'P', 'X', '^', '_', 'k']) {
-        // OSC, DCS, SOS, PM, APC, and the window title of GNU Screen.
-        after_control_string(rest)
-    } else {
-        // Intermediate bytes and a final byte (ECMA-35, section 13.1).
-        let rest = text.trim_start_matches(|c| matches!(c, ' '..='/'));
-        rest.strip_prefix(|c| matches!(c, '0'..='~'))
-            .unwrap_or(rest)
-    }
-}
-
-/// Skips parameter bytes, intermediate bytes and a final byte (ECMA-48, section 5.4).
-fn after_control_sequence(text: &str) -> &str {
-    let rest = text
-        .trim_start_matches(|c| matches!(c, '0'..='?'))
-        .trim_start_matches(|c| matches!(c, ' '..='/'));
-    rest.strip_prefix(|c| matches!(c, '@'..='~'))
-        .unwrap_or(rest)
-}
-
-/// Skips a string and its terminator. Without one, skips nothing: unlike a terminal, the hub must
-/// not let a stray byte swallow the message.
-fn after_control_string(text: &str) -> &str {
-    let end = text.trim_start_matches(|c: char| !c.is_control());
-    ["\x07", "\x1b\\", "\u{9c}"]
-        .into_iter()
-        .find_map(|terminator| end.strip_prefix(terminator))
-        .unwrap_or(text)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn whole_terminal_sequences_are_removed() {
-        for (text, plain) in [
-            ("\x1b[1;38:5:9mü\x1b(B\x1b[m\x1b[K", "ü"),
-            ("\x1b[?25l\x1b[2 q\x1b7a\x1b8\x1b=\x1bc", "a"),
-            ("\x1b]0;tïtle\x07a\x1bP1$r\x1b\\b\x1b_G\x1b\\", "ab"),
-            ("\x1b]8;;https://x\x1b\\label\x1b]8;;\x1b\\", "label"),
-            ("\u{9b}31ma\u{9d}0;title\u{9c}b", "ab"),
-            ("\x1b]disk full\nnow\x07", "disk full\nnow\x07"),
-            ("\x1b\x1b[0mé\x1bé\x1b[3", "éé"),
-            ("10%\r100%\r\n\rdone [31m", "10%\n100%\ndone [31m"),
-        ] {
-            assert_eq!(strip_terminal_sequences(text), plain, "{text:?}");
-        }
-    }
 
     #[test]
     fn mentions_are_broken_up_but_addresses_are_not() {

@@ -1,7 +1,7 @@
 //! The content of a delivery, and its rendering as plain text.
 
-use crate::escape::strip_terminal_sequences;
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::terminal::strip_sequences;
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
 use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY, parse_priority, shorten};
 use hubbub_shared::message::{BASE64, Headers, ItemBuf};
@@ -283,7 +283,7 @@ impl OutboundMessage {
         let bytes = self.message.to_bytes();
         match str::from_utf8(&bytes) {
             Ok(text) if !self.message.headers.is_base64() && !text.contains('\0') => {
-                strip_terminal_sequences(text).trim().to_owned()
+                strip_sequences(text).trim().to_owned()
             }
             _ => format!("Binary message ({} bytes)", bytes.len()),
         }
@@ -340,7 +340,7 @@ pub(crate) fn single_line(text: &str) -> String {
 }
 
 fn first_line(text: &str) -> String {
-    let plain = strip_terminal_sequences(text);
+    let plain = strip_sequences(text);
     let line = plain.trim().lines().next().unwrap_or_default();
     let line = single_line(&truncate(line, MAX_HEADLINE_BYTES));
     if line.is_empty() && !text.is_empty() {

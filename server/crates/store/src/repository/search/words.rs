@@ -3,6 +3,7 @@
 //! A word is a run of letters and digits, without case and optional marks. In scripts that do not
 //! separate their words with spaces, such a run can be a whole sentence.
 
+use hubbub_shared::encoding::terminal::strip_sequences;
 use std::borrow::Cow;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
@@ -72,27 +73,8 @@ pub(super) fn is_unspaced(word: &str) -> bool {
 
 /// Appends `text` to `folded` in lowercase, without optional marks and terminal escape sequences,
 /// and with variants such as ligatures and full-width forms replaced.
-pub(super) fn fold(mut text: &str, folded: &mut String) {
-    while let Some((before, after)) = text.split_once('\x1b') {
-        fold_characters(before, folded);
-        text = skip_escape_sequence(after);
-    }
-    fold_characters(text, folded);
-}
-
-/// Skips the sequence (ECMA-48, section 5) that an ESC before `text` has started.
-fn skip_escape_sequence(text: &str) -> &str {
-    if let Some(string) = text.strip_prefix([']', 'P', 'X', '^', '_', 'k']) {
-        // A link or a window title. Without a terminator, it is ordinary text.
-        let end = string.trim_start_matches(|c: char| !c.is_control());
-        let rest = end.strip_prefix('\x07').or(end.strip_prefix("\x1b\\"));
-        return rest.unwrap_or(string);
-    }
-    let end = match text.strip_prefix('[') {
-        Some(parameters) => parameters.trim_start_matches(|c| matches!(c, ' '..='?')),
-        None => text.trim_start_matches(|c| matches!(c, ' '..='/')),
-    };
-    end.strip_prefix(|c| matches!(c, '0'..='~')).unwrap_or(end)
+pub(super) fn fold(text: &str, folded: &mut String) {
+    fold_characters(&strip_sequences(text), folded);
 }
 
 /// Returns the searchable text of a JSON value, which may be truncated or followed by other text.
