@@ -228,6 +228,7 @@ fn invalid_value_error_names_its_source() {
         ("http", "nowhere"),
         ("mqtt", "nowhere"),
         ("nats", "nowhere"),
+        ("smtp", "nowhere"),
         ("base-url", "hub"),
         ("default-channels", "$sys.>"),
         ("allow-origin", "status"),
