@@ -20,7 +20,8 @@ use std::io;
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 /// How many of the CA certificates that a server sends are considered. Real chains have up to four.
-const MAX_INTERMEDIATES: usize = 8;
+/// If they all have the same name, webpki tries every permutation.
+const MAX_INTERMEDIATES: usize = 4;
 
 /// What is required of a server's certificate. The handshake's signature is always checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +81,7 @@ impl ServerVerifier {
         }
 
         let mut current = leaf;
-        for depth in 0..=MAX_INTERMEDIATES {
+        for depth in 0..=MAX_INTERMEDIATES + 1 {
             current.check_extensions()?;
             if anchors.iter().any(|anchor| anchor.der == current.der) {
                 return host.map_or(Ok(()), |host| leaf.check_name(host, is_curl));
@@ -149,8 +150,9 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.verification != Verification::None {
-            let sent = intermediates.iter().take(MAX_INTERMEDIATES);
-            let sent: Vec<_> = sent.flat_map(X509::parse).collect();
+            let sent = intermediates.iter().flat_map(X509::parse);
+            let cas = sent.filter(|certificate| certificate.is_ca(now));
+            let sent: Vec<_> = cas.take(MAX_INTERMEDIATES).collect();
             self.verify(&X509::parse(certificate)?, &sent, host, now)?;
         }
         Ok(ServerCertVerified::assertion())

@@ -29,6 +29,7 @@ const CASES: &str = "
     v1           localhost  trusted
     v1-address   127.0.0.1  trusted
     of-branch    localhost  trusted
+    of-fourth    localhost  trusted
 
     rsa          127.0.0.1  not valid for name
     named        127.0.0.1  not valid for name

@@ -19,6 +19,9 @@ const CERTIFICATES: &str = "
     v1-root       self          v1
     limited-root  self          limited      basicConstraints=CA:TRUE nameConstraints=permitted;DNS:example.org
     branch        root          branch       basicConstraints=CA:TRUE
+    second        branch        second       basicConstraints=CA:TRUE
+    third         second        third        basicConstraints=CA:TRUE
+    fourth        third         fourth       basicConstraints=CA:TRUE
     flat-branch   flat-root     flat-branch  basicConstraints=CA:TRUE
     mute-branch   root          mute         basicConstraints=CA:TRUE keyUsage=digitalSignature
     twin          root          root
@@ -41,6 +44,7 @@ const CERTIFICATES: &str = "
     ann           root          ann
 
     of-branch     branch        localhost
+    of-fourth     fourth        localhost
     of-forged     forged-root   localhost
     of-old        old-root      localhost    subjectAltName=DNS:localhost
     of-flat       flat-branch   localhost    subjectAltName=DNS:localhost
