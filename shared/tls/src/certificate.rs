@@ -16,6 +16,7 @@ use x509_cert::ext::pkix::{
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_cert::{Certificate, Version};
 
+const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 const RSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
 
@@ -178,44 +179,37 @@ impl X509 {
         })
     }
 
-    /// Fails unless the certificate names `host`, by the rules of curl or else of psql.
-    ///
-    /// curl reads the Common Name only if there is no alternative host name or address. psql does
-    /// so unless there is one of the host's kind, and also accepts an address as a DNS name.
-    pub(crate) fn check_name(
-        &self,
-        host: &ServerName<'_>,
-        is_curl: bool,
-    ) -> Result<(), CertificateError> {
-        let mut names = Vec::new();
-        let mut addresses = Vec::new();
-        for name in self.alt_names.iter().flat_map(|names| &names.0) {
+    /// Returns the alternative host names and addresses.
+    pub(crate) fn alt_hosts(&self) -> impl Iterator<Item = &GeneralName> {
+        let names = self.alt_names.iter().flat_map(|names| &names.0);
+        names.filter(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)))
+    }
+
+    /// Fails unless the certificate names `host`. The Common Name counts only if there is no
+    /// alternative host, and no second Common Name: psql would read the first, and curl the last.
+    pub(crate) fn check_name(&self, host: &ServerName<'_>) -> Result<(), CertificateError> {
+        let is_address = matches!(host, ServerName::IpAddress(_));
+        let mut presented = Vec::new();
+        for name in self.alt_hosts() {
             match name {
-                GeneralName::DnsName(name) => names.push(name.to_string()),
-                GeneralName::IpAddress(octets) => addresses.push(address_text(octets.as_bytes())),
+                GeneralName::DnsName(name) if !is_address => presented.push(name.to_string()),
+                GeneralName::IpAddress(ip) => presented.push(address_text(ip.as_bytes())),
                 _ => {}
             }
         }
-        let is_address = matches!(host, ServerName::IpAddress(_));
-        let (mut presented, others) = if is_address {
-            (addresses, names)
-        } else {
-            (names, addresses)
-        };
-        if presented.is_empty()
-            && (others.is_empty() || !is_curl)
-            && let Ok(Some(name)) = self.parsed.tbs_certificate().subject().common_name()
+        let subject = self.parsed.tbs_certificate().subject();
+        let common_names = subject.iter().filter(|part| part.oid == COMMON_NAME);
+        if self.alt_hosts().next().is_none()
+            && common_names.count() == 1
+            && let Ok(Some(name)) = subject.common_name()
         {
             presented.push(name.value().into_owned());
-        }
-        if is_address && !is_curl {
-            presented.extend(others);
         }
 
         let text = host.to_str();
         let is_match = |name: &String| match (name.strip_prefix("*."), text.split_once('.')) {
             (Some(domain), Some((_, parent))) if !is_address => {
-                domain.eq_ignore_ascii_case(parent) && (domain.contains('.') || !is_curl)
+                domain.eq_ignore_ascii_case(parent) && domain.contains('.')
             }
             _ => name.eq_ignore_ascii_case(&text),
         };

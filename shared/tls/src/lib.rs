@@ -84,7 +84,7 @@ impl ServerVerifier {
         for depth in 0..=MAX_INTERMEDIATES + 1 {
             current.check_extensions()?;
             if anchors.iter().any(|anchor| anchor.der == current.der) {
-                return host.map_or(Ok(()), |host| leaf.check_name(host, is_curl));
+                return host.map_or(Ok(()), |host| leaf.check_name(host));
             }
             let mut issuers = anchors.iter().chain(&intermediates);
             current = issuers

@@ -35,6 +35,7 @@ const CASES: &str = "
     named        127.0.0.1  not valid for name
     numbered     localhost  not valid for name
     elsewhere    localhost  not valid for name
+    two-names    localhost  not valid for name
     v1-expired   localhost  certificate expired
     for-clients  localhost  InvalidPurpose
     for-signing  localhost  InvalidPurpose

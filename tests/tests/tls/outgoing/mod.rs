@@ -31,6 +31,7 @@ const CERTIFICATES: &str = "
     numbered      root          localhost    subjectAltName=IP:127.0.0.1
     elsewhere     root          localhost    subjectAltName=DNS:db.example.org
     wildcard      root          *.example.org
+    two-names     root          localhost/CN=other
     v1            root          localhost    -sha384
     v1-address    root          127.0.0.1
     v1-self       self          localhost    -days 2

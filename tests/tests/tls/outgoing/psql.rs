@@ -92,9 +92,9 @@ const CASES: &str = "
 
     # Names
     v1-address  any@127.0.0.1        sslmode=verify-full HOME=home             => tls
-    named       any@127.0.0.1        sslmode=verify-full HOME=home             => tls
+    named       any@127.0.0.1        sslmode=verify-full HOME=home             => stricter not valid for name
     numbered    any@127.0.0.1        sslmode=verify-full HOME=home             => tls
-    numbered    any@localhost        sslmode=verify-full HOME=home             => tls
+    numbered    any@localhost        sslmode=verify-full HOME=home             => stricter not valid for name
     elsewhere   any@localhost        sslmode=verify-full HOME=home             => refused not valid for name
     wildcard    any@DB.example.org   sslmode=verify-full HOME=home             => tls
     wildcard    any@a.b.example.org  sslmode=verify-full HOME=home             => refused not valid for name
