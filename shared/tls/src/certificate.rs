@@ -9,20 +9,25 @@ use std::net::IpAddr;
 use webpki::{RawPublicKeyEntity, anchor_from_trusted_cert, spki_for_anchor};
 use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
 use x509_cert::der::{AnyRef, Decode, Encode};
+use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{
-    BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName,
+    BasicConstraints, CertificatePolicies, ExtendedKeyUsage, KeyUsage, NameConstraints,
+    SubjectAltName,
 };
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_cert::{Certificate, Version};
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
+const NETSCAPE_TYPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.113730.1.1");
 const RSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
 
-/// The extensions that [`X509`] evaluates.
-const KNOWN_EXTENSIONS: [ObjectIdentifier; 4] = [
+/// The extensions that may be critical. As in OpenSSL, any policy is acceptable.
+const KNOWN_EXTENSIONS: [ObjectIdentifier; 6] = [
     BasicConstraints::OID,
+    CertificatePolicies::OID,
+    NameConstraints::OID,
     ExtendedKeyUsage::OID,
     KeyUsage::OID,
     SubjectAltName::OID,
@@ -92,10 +97,15 @@ impl X509 {
         let is_for_tls = |usage: KeyUsage| {
             usage.digital_signature() || usage.key_encipherment() || usage.key_agreement()
         };
-        if !self.key_usage.is_none_or(is_for_tls) {
+        // In this bit string, the second bit stands for servers.
+        let excludes_servers = |extension: &Extension| {
+            let bits = extension.extn_value.as_bytes().get(3);
+            extension.extn_id == NETSCAPE_TYPE && bits.is_none_or(|bits| bits & 0x40 == 0)
+        };
+        if !self.key_usage.is_none_or(is_for_tls) || self.has_extension(excludes_servers) {
             return Err(CertificateError::InvalidPurpose);
         }
-        self.check_period_and_purpose(now)
+        self.check_usable(now)
     }
 
     /// Returns `true` if this certificate may issue those of servers at `now`.
@@ -112,10 +122,13 @@ impl X509 {
         };
         is_marked
             && self.key_usage.is_none_or(|usage| usage.key_cert_sign())
-            && self.check_period_and_purpose(now).is_ok()
+            && self.check_usable(now).is_ok()
     }
 
-    fn check_period_and_purpose(&self, time: UnixTime) -> Result<(), CertificateError> {
+    fn check_usable(&self, time: UnixTime) -> Result<(), CertificateError> {
+        if self.has_extension(|it| it.critical && !KNOWN_EXTENSIONS.contains(&it.extn_id)) {
+            return Err(CertificateError::UnhandledCriticalExtension);
+        }
         let validity = self.parsed.tbs_certificate().validity();
         let not_before = UnixTime::since_unix_epoch(validity.not_before.to_unix_duration());
         let not_after = UnixTime::since_unix_epoch(validity.not_after.to_unix_duration());
@@ -140,21 +153,13 @@ impl X509 {
         limit.is_none_or(|limit| length <= limit.into())
     }
 
-    /// Fails if the certificate has a restriction that this type does not evaluate.
-    pub(crate) fn check_extensions(&self) -> Result<(), CertificateError> {
-        for extension in self
-            .parsed
-            .tbs_certificate()
-            .extensions()
-            .into_iter()
-            .flatten()
-        {
-            let is_binding = extension.critical || extension.extn_id == NameConstraints::OID;
-            if is_binding && !KNOWN_EXTENSIONS.contains(&extension.extn_id) {
-                return Err(CertificateError::UnhandledCriticalExtension);
-            }
-        }
-        Ok(())
+    pub(crate) fn has_name_constraints(&self) -> bool {
+        self.has_extension(|extension| extension.extn_id == NameConstraints::OID)
+    }
+
+    fn has_extension(&self, predicate: impl Fn(&Extension) -> bool) -> bool {
+        let extensions = self.parsed.tbs_certificate().extensions();
+        extensions.into_iter().flatten().any(predicate)
     }
 
     pub(crate) fn has_signed(

@@ -3,7 +3,7 @@
 //! webpki accepts only what public CAs issue today. Operators also have certificates that OpenSSL
 //! accepts, and therefore curl and psql: X.509 version 1, a self-signed one that is marked as a CA,
 //! and one with its name in the Common Name. If webpki refuses a chain, a second check admits
-//! those. It evaluates no name constraints or policies, and refuses a chain that needs either.
+//! those. It evaluates no name constraints, and refuses a chain that has any.
 
 mod certificate;
 #[cfg(test)]
@@ -73,16 +73,17 @@ impl ServerVerifier {
         intermediates.retain(|intermediate| intermediate.is_ca(now));
 
         let host = (self.verification != Verification::PsqlCa).then_some(host);
-        if self
-            .verify_with_webpki(leaf, &anchors, &intermediates, host, now)
-            .is_ok()
-        {
+        let by_webpki = self.verify_with_webpki(leaf, &anchors, &intermediates, host, now);
+        // webpki does not apply name constraints to the Common Name.
+        if by_webpki.is_ok() && leaf.alt_hosts().next().is_some() {
             return Ok(());
         }
 
         let mut current = leaf;
         for depth in 0..=MAX_INTERMEDIATES + 1 {
-            current.check_extensions()?;
+            if current.has_name_constraints() {
+                return Err(CertificateError::UnhandledCriticalExtension);
+            }
             if anchors.iter().any(|anchor| anchor.der == current.der) {
                 return host.map_or(Ok(()), |host| leaf.check_name(host));
             }
@@ -205,7 +206,8 @@ pub fn explain_untrusted(error: io::Error, store: &str) -> io::Error {
     }
     let message = format!(
         "the certificate is not from a trusted, unexpired CA; to trust it, add its root CA's \
-         certificate, or itself if it is self-signed, to {store}"
+         certificate, or itself if it is self-signed, to {store} (a certificate that violates \
+         RFC 5280 is ignored there)"
     );
     io::Error::new(error.kind(), message)
 }

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
 /// The certificates in `SSL_CERT_FILE`.
-const TRUSTED: &str = "root old-root flat-root limited-root rsa self-leaf";
+const TRUSTED: &str = "root old-root flat-root limited-root odd-root rsa self-leaf";
 
 /// Each row has the server's certificate, the host, and `trusted` or a part of the hub's error.
 const CASES: &str = "
@@ -28,6 +28,7 @@ const CASES: &str = "
     self-leaf    localhost  trusted
     v1           localhost  trusted
     v1-address   127.0.0.1  trusted
+    ns-server    localhost  trusted
     of-branch    localhost  trusted
     of-fourth    localhost  trusted
 
@@ -38,12 +39,14 @@ const CASES: &str = "
     two-names    localhost  not valid for name
     v1-expired   localhost  certificate expired
     for-clients  localhost  InvalidPurpose
+    ns-client    localhost  InvalidPurpose
     for-signing  localhost  InvalidPurpose
     critical     localhost  CriticalExtension
     of-limited   localhost  CriticalExtension
     v1-self      localhost  SSL_CERT_FILE
     of-forged    localhost  SSL_CERT_FILE
     of-old       localhost  SSL_CERT_FILE
+    of-odd       localhost  SSL_CERT_FILE
     of-flat      localhost  SSL_CERT_FILE
     of-mute      localhost  SSL_CERT_FILE
     of-twin      localhost  SSL_CERT_FILE

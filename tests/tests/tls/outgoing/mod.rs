@@ -17,6 +17,7 @@ const CERTIFICATES: &str = "
     old-root      self          old          basicConstraints=CA:TRUE -days -1
     flat-root     self          flat         basicConstraints=CA:TRUE,pathlen:0
     v1-root       self          v1
+    odd-root      self          odd          basicConstraints=CA:TRUE 1.2.3.4=critical,ASN1:NULL
     limited-root  self          limited      basicConstraints=CA:TRUE nameConstraints=permitted;DNS:example.org
     branch        root          branch       basicConstraints=CA:TRUE
     second        branch        second       basicConstraints=CA:TRUE
@@ -39,6 +40,8 @@ const CERTIFICATES: &str = "
     self-expired  self          localhost    basicConstraints=CA:TRUE -days -1
     self-leaf     self          leaf         basicConstraints=CA:FALSE subjectAltName=DNS:localhost
     for-clients   root          localhost    extendedKeyUsage=clientAuth
+    ns-client     root          localhost    nsCertType=client
+    ns-server     root          localhost    nsCertType=server
     for-signing   root          localhost    keyUsage=keyCertSign subjectAltName=DNS:localhost
     critical      root          localhost    1.2.3.4=critical,ASN1:NULL
     pss           rsa           localhost    -sha512 -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest
@@ -53,6 +56,8 @@ const CERTIFICATES: &str = "
     of-limited    limited-root  localhost    subjectAltName=DNS:localhost
     in-limited    limited-root  server       subjectAltName=DNS:db.example.org
     cn-limited    limited-root  db.example.org
+    cn-outside    limited-root  db.other.test basicConstraints=CA:FALSE
+    of-odd        odd-root      localhost    subjectAltName=DNS:localhost
     of-mute       mute-branch   localhost    subjectAltName=DNS:localhost
     of-twin       twin          localhost
     of-server     modern        localhost

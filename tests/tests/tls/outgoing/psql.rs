@@ -105,6 +105,7 @@ const CASES: &str = "
     self-expired  any@localhost  sslmode=require                               => tls
     self-expired  any@localhost  sslmode=verify-ca sslrootcert=self-expired.crt => refused expired
     of-old        any@localhost  sslmode=verify-ca sslrootcert=old-root.crt    => refused unexpired
+    cn-outside    any@localhost  sslmode=verify-ca sslrootcert=limited-root.crt => refused CriticalExtension
     of-forged     any@localhost  sslmode=verify-ca HOME=home                   => refused to trust it
     of-twin       any@localhost  sslmode=verify-ca HOME=home                   => refused to trust it
 ";
