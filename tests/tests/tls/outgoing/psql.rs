@@ -20,6 +20,9 @@ const CASES: &str = "
     off     any@localhost    sslmode=allow                                     => plain
     off     any@localhost    sslmode=require                                   => refused does not support TLS
     off     any@localhost    ssl=true                                          => refused does not support TLS
+    off     any@localhost    sslmode=disable ssl=true                          => refused does not support TLS
+    off     any@localhost    sslrootcert=root.crt                              => stricter does not support TLS
+    off     any@localhost    PGSERVICE=hub                                     => refused service
     off     any@localhost    PGSSLMODE=require                                 => refused does not support TLS
     off     any@localhost    PGREQUIRESSL=1                                    => refused requiressl
     off     scram@localhost  channel_binding=require                           => refused channel binding
@@ -46,6 +49,8 @@ const CASES: &str = "
     modern  any@localhost    sslmode=require sslrootcert=root.key              => refused PEM certificate
     modern  any@localhost    sslmode=require sslrootcert=missing               => stricter missing
     modern  any@localhost    sslmode=prefer sslrootcert=rsa.crt                => stricter to trust it
+    modern  any@localhost    sslmode=require sslrootcert=system/               => stricter system/
+    modern  any@other.test   sslmode=verify-full ssl=true HOME=home            => stricter not valid for name
     modern  any@localhost    sslrootcert=system SSL_CERT_FILE=root.crt         => tls
     modern  any@localhost    sslrootcert=system SSL_CERT_FILE=rsa.crt          => refused to trust it
     modern  any@other.test   sslrootcert=system SSL_CERT_FILE=root.crt         => refused not valid for name
@@ -55,6 +60,7 @@ const CASES: &str = "
     modern  any@localhost    gssencmode=disable sslcompression=0 sslsni=0      => tls
     modern  any@localhost    options=-c%20work_mem%3D8MB target_session_attrs=read-write => tls
     modern  any@localhost    gssencmode=require                                => refused gssencmode
+    modern  any@localhost    sslmode=allow sslnegotiation=direct               => refused sslnegotiation
     modern  any@localhost    pgbouncer=true                                    => refused pgbouncer
     modern  any@localhost    sslmode=require ssl_max_protocol_version=TLSv1.1  => refused TLS versions
     modern  any@localhost    sslcrl=missing                                    => stricter sslcrl

@@ -107,6 +107,8 @@ impl PgConnection {
 
     fn connect_host(url: &PostgresUrl, host: &Host) -> Result<PgConnection, Error> {
         let timeout = *url.config.get_connect_timeout().unwrap_or(&CONNECT_TIMEOUT);
+        // A deadline must not overflow.
+        let timeout = timeout.min(Duration::from_secs(u32::MAX.into()));
         // Returns the inner error if the host was reached, but the handshake failed.
         let attempt = |mode| {
             let (mode, tls) = match host {

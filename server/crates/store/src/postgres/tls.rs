@@ -40,13 +40,18 @@ pub(super) struct TlsOptions {
 }
 
 impl TlsOptions {
-    /// Reads the options from `take`, which returns the value of a libpq parameter.
-    pub(super) fn parse(mut take: impl FnMut(&str) -> Option<String>) -> Result<Self, String> {
+    /// Reads the options from `take`, which returns the value of a libpq parameter. If the URL
+    /// itself `has_roots`, TLS is required by default, or an impostor could simply decline it.
+    pub(super) fn parse(
+        mut take: impl FnMut(&str) -> Option<String>,
+        has_roots: bool,
+    ) -> Result<Self, String> {
         use SslMode::{Disable, Prefer, Require};
 
         let roots = take("sslrootcert");
         let is_system = roots.as_deref() == Some(SYSTEM);
-        let default = if is_system { "verify-full" } else { "prefer" };
+        let default = if has_roots { "require" } else { "prefer" };
+        let default = if is_system { "verify-full" } else { default };
         let (mode, fallback, verification) = match take("sslmode").as_deref().unwrap_or(default) {
             "verify-full" => (Require, None, Verification::PsqlFull),
             // Anybody can get a certificate for some name from a public CA.
@@ -101,8 +106,6 @@ impl TlsOptions {
             None => builder.with_no_client_auth(),
         };
         config.enable_sni = self.sends_name;
-        // `sslnegotiation=direct` requires this.
-        config.alpn_protocols = vec![b"postgresql".to_vec()];
 
         let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
         Ok(Connector(Some((Arc::new(config).into(), name))))
@@ -118,7 +121,7 @@ impl TlsOptions {
                         .into(),
                 );
             }
-            (Some(path), _) if path == Path::new(SYSTEM) => hubbub_tls::system_certificates(),
+            (Some(path), _) if path.as_os_str() == SYSTEM => hubbub_tls::system_certificates(),
             (Some(path), _) => read_certificates(&path)?,
         };
         if let Some(path) = file(&None, "root.crl") {

@@ -15,15 +15,17 @@ const DEFAULT_PORT: u16 = 5432;
 
 /// The parameters of libpq that `tokio_postgres` lacks, but which are accepted with these values.
 /// Another value asks for a protection that is not implemented.
-const RESTRICTED_PARAMETERS: [(&str, &[&str]); 9] = [
+const RESTRICTED_PARAMETERS: [(&str, &[&str]); 11] = [
     ("gssencmode", &["disable", "prefer"]),
     ("require_auth", &[]),
     ("requirepeer", &[]),
     ("requiressl", &["0"]),
+    ("service", &[]),
     ("sslcertmode", &["allow"]),
     ("sslcompression", &["0", "1"]),
     ("sslcrl", &[]),
     ("sslcrldir", &[]),
+    ("sslnegotiation", &["postgres"]),
     ("sslpassword", &[]),
 ];
 
@@ -119,8 +121,12 @@ impl FromStr for PostgresUrl {
         let mut given = HashMap::new();
         let mut remaining = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let mode = given.get("sslmode").map(String::as_str);
             let (name, value) = match pair.split_once('=') {
-                // JDBC's spelling, which libpq accepts.
+                // JDBC's spelling, which libpq accepts. It must not turn off verification.
+                Some(("ssl", "true")) if matches!(mode, Some("verify-ca" | "verify-full")) => {
+                    continue;
+                }
                 Some(("ssl", "true")) => ("sslmode", "require"),
                 Some(parts) => parts,
                 None => return Err("expected parameters of the form NAME=VALUE".to_owned()),
@@ -128,10 +134,12 @@ impl FromStr for PostgresUrl {
             given.insert(decode(name), decode(value));
             remaining.push((decode(name), pair));
         }
+        let has_roots = given.contains_key("sslrootcert");
         // Takes a parameter from the URL, or else from its environment variable, such as PGSSLMODE.
         let mut take = |name: &str| {
             let variable = format!("PG{}", name.replace('_', "").to_uppercase());
-            given.remove(name).or_else(|| std::env::var(variable).ok())
+            let inherited = std::env::var_os(variable).map(|value| value.to_string_lossy().into());
+            given.remove(name).or(inherited)
         };
 
         for (name, accepted) in RESTRICTED_PARAMETERS {
@@ -143,15 +151,11 @@ impl FromStr for PostgresUrl {
                 ));
             }
         }
-        let tls = TlsOptions::parse(&mut take)?;
+        let tls = TlsOptions::parse(&mut take, has_roots)?;
         let mut params = Vec::new();
-        for name in ["channel_binding", "sslnegotiation"] {
-            if let Some(value) = take(name) {
-                params.push(format!(
-                    "{name}={}",
-                    utf8_percent_encode(&value, NON_ALPHANUMERIC)
-                ));
-            }
+        if let Some(value) = take("channel_binding") {
+            let value = utf8_percent_encode(&value, NON_ALPHANUMERIC);
+            params.push(format!("channel_binding={value}"));
         }
         for (name, pair) in remaining {
             if given.contains_key(&name) && !IGNORED_PARAMETERS.contains(&name.as_str()) {
