@@ -4,11 +4,11 @@
 
 use hubbub_smtp::InboundMail;
 
-const SECRET: &str = "tk_secret";
+const SECRET: &str = "tk_abcdefghijkmnpqrstuvwxyz23456";
 const MAX_TEXT_BYTES: usize = 200;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    if let Ok(mail) = InboundMail::parse(data, &[SECRET.to_owned()], MAX_TEXT_BYTES) {
+    if let Ok(mail) = InboundMail::parse(data, MAX_TEXT_BYTES) {
         assert!(mail.text.len() <= MAX_TEXT_BYTES);
         assert!(!mail.subject.contains(char::is_control));
         assert!(!mail.text.contains(SECRET) && !mail.subject.contains(SECRET));

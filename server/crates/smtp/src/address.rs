@@ -7,10 +7,13 @@ use hubbub_shared::names::{is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 
 const TOKEN_PREFIX: &str = "tk_";
 const PING_KEY_PREFIX: &str = "hb_";
+/// The length of a token or a ping key, with its prefix.
+const SECRET_BYTES: usize = 32;
 /// Top-level domains that have no mailboxes on the internet.
 const PRIVATE_DOMAINS: [&str; 6] = [
     "arpa",
@@ -61,7 +64,8 @@ impl Address {
         let is_malformed = words.next().is_some()
             || local_part.ends_with('+')
             || channel.contains(['@', '%', '!'])
-            || is_secret(&channel.to_ascii_lowercase());
+            || is_secret(&channel.to_ascii_lowercase())
+            || find_secret(channel.as_bytes()).is_some();
         if is_malformed {
             return Err(malformed());
         }
@@ -172,6 +176,18 @@ impl Smtp {
 
 fn is_secret(text: &str) -> bool {
     text.starts_with(TOKEN_PREFIX) || text.starts_with(PING_KEY_PREFIX)
+}
+
+/// Finds the first thing that looks like a token or a ping key, in upper or lower case.
+pub(crate) fn find_secret(bytes: &[u8]) -> Option<Range<usize>> {
+    memchr::memchr_iter(b'_', bytes).find_map(|underscore| {
+        let start = (underscore + 1).checked_sub(TOKEN_PREFIX.len())?;
+        let range = start..start + SECRET_BYTES;
+        let (prefix, random) = bytes.get(range.clone())?.split_at(TOKEN_PREFIX.len());
+        let is_prefix = |known: &str| prefix.eq_ignore_ascii_case(known.as_bytes());
+        let has_prefix = is_prefix(TOKEN_PREFIX) || is_prefix(PING_KEY_PREFIX);
+        (has_prefix && random.iter().all(u8::is_ascii_alphanumeric)).then_some(range)
+    })
 }
 
 fn malformed() -> ProtocolError {

@@ -47,8 +47,7 @@ impl Smtp {
             memory: _memory,
         } = raw;
         let recipients = transaction.recipients;
-        let secrets = recipients.iter().filter_map(|to| to.address.secret.clone());
-        let mut mail = self.parse(client, bytes, secrets.collect()).await?;
+        let mut mail = self.parse(client, bytes).await?;
         mail.is_response |= !transaction.has_sender;
 
         let total = recipients.len();
@@ -79,16 +78,11 @@ impl Smtp {
         Err(error)
     }
 
-    async fn parse(
-        &self,
-        client: &Arc<Client>,
-        raw: Vec<u8>,
-        secrets: Vec<String>,
-    ) -> Result<InboundMail> {
+    async fn parse(&self, client: &Arc<Client>, raw: Vec<u8>) -> Result<InboundMail> {
         let max_text_bytes = self.max_text_bytes(MAX_MAIL_TEXT_BYTES);
         let (sender, parsed) = oneshot::channel();
         let _task = BlockingTask::start(&self.parser_pool, client, move || {
-            let _ = sender.send(InboundMail::parse(&raw, &secrets, max_text_bytes));
+            let _ = sender.send(InboundMail::parse(&raw, max_text_bytes));
         })?;
         parsed.await.map_err(canceled)?
     }

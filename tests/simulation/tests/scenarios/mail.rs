@@ -153,6 +153,12 @@ fn address_or_login_carries_the_credentials(world: &World) {
         );
     }
 
+    let quoted = format!("\r\n{}", bob.to_uppercase());
+    assert_eq!(sender.send(&format!("ann.log+{ann}@hub"), &quoted), 250);
+    assert_eq!(last_message(&mut fixture, "ann.log")["data"], stars);
+    let mistyped = format!("ann.nas-{ann}+{ann}@hub");
+    assert!(sender.probe(&mistyped).starts_with("550 "));
+
     // The next mail of a relay inherits nothing, and all refusals look the same.
     let refusal = sender.probe("ann.nas@localhost");
     assert!(refusal.starts_with("550 "));

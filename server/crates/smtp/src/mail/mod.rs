@@ -6,6 +6,7 @@
 mod html;
 mod part;
 
+use crate::address::find_secret;
 use bytes::Bytes;
 use hubbub_core::Result;
 use hubbub_shared::message::Headers;
@@ -50,24 +51,20 @@ pub(crate) struct MailFile {
 }
 
 impl InboundMail {
-    /// Parses a mail, overwrites `secrets` wherever they occur, and shortens the text to
-    /// `max_text_bytes`. This can take seconds, so call it off the executor thread.
+    /// Parses a mail, overwrites tokens and ping keys, and shortens the text to `max_text_bytes`.
+    /// This can take seconds, so call it off the executor thread.
     ///
     /// # Errors
     /// `too-deep` or `too-large` if the parts or their headers exceed the limits.
-    pub fn parse(raw: &[u8], secrets: &[String], max_text_bytes: usize) -> Result<InboundMail> {
+    pub fn parse(raw: &[u8], max_text_bytes: usize) -> Result<InboundMail> {
         let mut root = Part::parse(raw)?;
         let has_header = |name| root.header(name).is_some();
         if root.body.is_empty() && !["subject", "from", "to"].into_iter().any(has_header) {
             // A script has sent only a line such as "error: disk full".
             root.body = raw;
         }
-        let mut reader = PartReader {
-            secrets,
-            part_count: 0,
-            files: Vec::new(),
-        };
-        let mut text = reader.read(&root, 0)?;
+        let mut reader = PartReader::default();
+        let mut text = mask(reader.read(&root, 0)?);
         if text.len() > max_text_bytes {
             let short = shorten(&text, max_text_bytes).into_owned();
             reader.files.push(MailFile {
@@ -78,7 +75,7 @@ impl InboundMail {
         }
         reader.files.sort_by_key(|file| file.is_embedded);
 
-        let line = |name| reader.one_line(&root.header(name).unwrap_or_default(), MAX_TITLE_BYTES);
+        let line = |name| one_line(&root.header(name).unwrap_or_default(), MAX_TITLE_BYTES);
         let hops = root.header(HOPS_HTTP_HEADER);
         Ok(InboundMail {
             subject: line("subject"),
@@ -121,13 +118,13 @@ impl InboundMail {
 }
 
 /// Walks the parts of a mail, and collects its files.
-struct PartReader<'a> {
-    secrets: &'a [String],
+#[derive(Default)]
+struct PartReader {
     part_count: usize,
     files: Vec<MailFile>,
 }
 
-impl PartReader<'_> {
+impl PartReader {
     /// Returns the text of a part and its descendants.
     fn read(&mut self, part: &Part<'_>, depth: usize) -> Result<String> {
         self.part_count += 1;
@@ -158,7 +155,7 @@ impl PartReader<'_> {
             Cow::Borrowed(content) if media_type == "message/rfc822" => {
                 let forwarded = Part::parse(content)?;
                 let subject = forwarded.header("subject").unwrap_or_default();
-                let subject = self.one_line(&subject, MAX_TITLE_BYTES);
+                let subject = one_line(&subject, MAX_TITLE_BYTES);
                 let text = self.read(&forwarded, depth + 1)?;
                 Ok(format!("{subject}\n{text}").trim().to_owned())
             }
@@ -186,41 +183,36 @@ impl PartReader<'_> {
             if is_html {
                 text = html::to_text(&text);
             }
-            return self.mask(text.trim_start_matches('\n').trim_end());
+            return text.trim_start_matches('\n').trim_end().to_owned();
         }
 
-        self.mask_bytes(&mut content);
+        mask_bytes(&mut content);
         let default_name = if is_html { "message.html" } else { "" };
         self.files.push(MailFile {
-            name: self.one_line(name.map_or(default_name, String::as_str), MAX_NAME_BYTES),
+            name: one_line(name.map_or(default_name, String::as_str), MAX_NAME_BYTES),
             content: content.into(),
             is_embedded: !is_attached && part.header("content-id").is_some(),
         });
         String::new()
     }
+}
 
-    fn one_line(&self, text: &str, max_bytes: usize) -> String {
-        let line = self.mask(text).replace(char::is_control, " ");
-        shorten(line.trim(), max_bytes).into_owned()
-    }
+fn one_line(text: &str, max_bytes: usize) -> String {
+    let line = mask(text.replace(char::is_control, " "));
+    shorten(line.trim(), max_bytes).into_owned()
+}
 
-    fn mask(&self, text: &str) -> String {
-        let mut bytes = text.as_bytes().to_vec();
-        self.mask_bytes(&mut bytes);
-        String::from_utf8(bytes).expect("a match in UTF-8 consists of whole characters")
-    }
+fn mask(text: String) -> String {
+    let mut bytes = text.into_bytes();
+    mask_bytes(&mut bytes);
+    String::from_utf8(bytes).expect("a secret consists of ASCII characters")
+}
 
-    /// Overwrites the secrets. Test mails and bounces quote the address that they were sent to.
-    fn mask_bytes(&self, bytes: &mut [u8]) {
-        for secret in self.secrets.iter().filter(|secret| !secret.is_empty()) {
-            let finder = memchr::memmem::Finder::new(secret);
-            let mut end = 0;
-            while let Some(offset) = finder.find(&bytes[end..]) {
-                let start = end + offset;
-                end = start + secret.len();
-                bytes[start..end].fill(b'*');
-            }
-        }
+/// Overwrites tokens and ping keys. Test mails and bounces quote addresses and settings.
+fn mask_bytes(mut bytes: &mut [u8]) {
+    while let Some(secret) = find_secret(bytes) {
+        bytes[secret.clone()].fill(b'*');
+        bytes = &mut bytes[secret.end..];
     }
 }
 
