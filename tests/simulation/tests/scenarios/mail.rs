@@ -283,6 +283,38 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
             "- a\n- b\n\nc\n  d\n\ne\nf",
         ),
         (&deep_html, "x"),
+        ("From: a@nas\r\nERROR: disk full", "ERROR: disk full"),
+        ("Subject: a\r\nERROR: b\r\n", "ERROR: b"),
+        ("Subject: a\r\nERROR: b\r\nc", "ERROR: b\nc"),
+        ("Date: today\r\nERROR: b\r\n\r\nc", "ERROR: b\nc"),
+        ("Subject: a\r\nOrganization: b\r\n\r\nc", "c"),
+        (
+            "Subject: a\r\n12:00:01 failed\r\n\r\nb",
+            "12:00:01 failed\n\nb",
+        ),
+        ("From the NAS\r\nhello", "From the NAS\nhello"),
+        ("From root Thu Dec 31 02:00:00\r\nSubject: a\r\n\r\nb", "b"),
+        ("Content-Transfer-Encoding: base64\r\n\r\nZnVsbA", "full"),
+        (
+            "Content-Transfer-Encoding: base64\r\n\r\nZnVsbA==\r\n-- footer",
+            "full\n-- footer",
+        ),
+        (
+            "Content-Type: text/html\r\n\r\n<title/>a<title>b<p>c",
+            "a\n\nc",
+        ),
+        (
+            &multipart("alternative", &["\r\nUse HTML", "\r\nRAID failed"]),
+            "Use HTML\n\nRAID failed",
+        ),
+        (
+            &multipart("alternative", &["\r\nRAID failed", "\r\nRAID has failed"]),
+            "RAID failed",
+        ),
+        (
+            &multipart("mixed", &["\r\na --b\r\n--bb", "\r\nc"]),
+            "a --b\n--bb\n\nc",
+        ),
     ] {
         assert_eq!(sender.send("ops@hub", mail), 250);
         assert_eq!(last_message(&mut fixture, "ops")["data"], expected);

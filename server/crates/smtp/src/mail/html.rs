@@ -1,11 +1,21 @@
-//! Converts HTML to plain text, in one pass and without a tree.
+//! Converts HTML to plain text, without a tree.
 
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 
 /// Returns the visible text, with a line for each block or table row, and the targets of links.
 pub(super) fn to_text(html: &str) -> String {
+    let text = convert(html, true);
+    if text.is_empty() {
+        // An element such as `<title/>` may never end.
+        return convert(html, false);
+    }
+    text
+}
+
+/// If `is_strict`, only its end tag ends a script, a style or a title. Otherwise, any tag does.
+fn convert(html: &str, is_strict: bool) -> String {
     let mut emitter = DefaultEmitter::default();
-    emitter.naively_switch_states(true);
+    emitter.naively_switch_states(is_strict);
     let mut text = String::new();
     let mut is_hidden = false;
     let mut is_preformatted = false;
@@ -13,7 +23,7 @@ pub(super) fn to_text(html: &str) -> String {
 
     for Ok(token) in Tokenizer::new_with_emitter(html, emitter) {
         let (name, is_start) = match &token {
-            Token::StartTag(tag) => (tag.name.as_slice(), true),
+            Token::StartTag(tag) => (tag.name.as_slice(), is_strict || !tag.self_closing),
             Token::EndTag(tag) => (tag.name.as_slice(), false),
             Token::String(string) if !is_hidden => {
                 push_text(&mut text, &String::from_utf8_lossy(string), is_preformatted);
@@ -26,8 +36,8 @@ pub(super) fn to_text(html: &str) -> String {
             _ => None,
         };
 
+        is_hidden = is_start && matches!(name, b"script" | b"style" | b"title");
         match name {
-            b"script" | b"style" | b"title" => is_hidden = is_start,
             b"a" if is_start => {
                 let url = attribute(b"href").filter(|url| url.starts_with("http"));
                 link = url.map(|url| url.into_owned());

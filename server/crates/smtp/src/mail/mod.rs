@@ -24,6 +24,8 @@ const MAX_TITLE_BYTES: usize = 1024;
 const MAX_NAME_BYTES: usize = 255;
 /// HTML of more bytes than this stays a file. Its tokens can take 30 times as much memory.
 const MAX_HTML_BYTES: usize = 1 << 20;
+/// The longest text that may be only a stub such as "Use an HTML viewer".
+const MAX_STUB_BYTES: usize = 1024;
 
 /// The content of a received mail.
 #[derive(Debug)]
@@ -57,14 +59,19 @@ impl InboundMail {
     /// # Errors
     /// `too-deep` or `too-large` if the parts or their headers exceed the limits.
     pub fn parse(raw: &[u8], max_text_bytes: usize) -> Result<InboundMail> {
-        let mut root = Part::parse(raw)?;
-        let has_header = |name| root.header(name).is_some();
-        if root.body.is_empty() && !["subject", "from", "to"].into_iter().any(has_header) {
-            // A script has sent only a line such as "error: disk full".
-            root.body = raw;
-        }
+        let root = Part::parse(raw)?;
         let mut reader = PartReader::default();
-        let mut text = mask(reader.read(&root, 0)?);
+        let mut text = reader.read(&root, 0)?;
+        if root.body.trim_ascii().is_empty()
+            || !root.has_separator
+            || root.header("subject").is_none()
+        {
+            // A script has sent lines such as "ERROR: disk full", with no empty line before them.
+            let lines = root.decode_text(&root.unknown_headers);
+            text.insert_str(0, &lines.replace("\r\n", "\n"));
+            text.truncate(text.trim_end().len());
+        }
+        text = mask(text);
         if text.len() > max_text_bytes {
             let short = shorten(&text, max_text_bytes).into_owned();
             reader.files.push(MailFile {
@@ -143,8 +150,11 @@ impl PartReader {
                 texts.push(self.read(&Part::parse(child)?, depth + 1)?);
             }
             texts.retain(|text| !text.is_empty());
-            if media_type == "multipart/alternative" {
-                // The plainest version comes first.
+            // The plainest version comes first.
+            if media_type == "multipart/alternative"
+                && let [plain, .., rich] = &texts[..]
+                && !is_stub(plain, rich)
+            {
                 texts.truncate(1);
             }
             return Ok(texts.join("\n\n"));
@@ -195,6 +205,13 @@ impl PartReader {
         });
         String::new()
     }
+}
+
+/// Returns `true` if `plain` is short and lacks most of the first words of its alternative.
+fn is_stub(plain: &str, rich: &str) -> bool {
+    let words = rich.split_whitespace().take(100);
+    let missing = words.clone().filter(|word| !plain.contains(word));
+    plain.len() <= MAX_STUB_BYTES && 2 * missing.count() >= words.count()
 }
 
 fn one_line(text: &str, max_bytes: usize) -> String {

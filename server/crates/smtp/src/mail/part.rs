@@ -3,6 +3,8 @@
 //! `mailparse` decodes the headers and the body. Its own tree is not used, because it limits neither
 //! the number of parts nor that of headers, and so can take a hundred times the size of the mail.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use charset::{Charset, decode_latin1};
 use hubbub_core::Result;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -14,8 +16,17 @@ use std::borrow::Cow;
 /// How many bytes of a header are decoded. That can take quadratic time.
 const MAX_DECODED_HEADER_BYTES: usize = 2 << 10;
 
+/// The names of the usual headers. One that ends with a hyphen is a prefix.
+const KNOWN_HEADERS: &str = "arc- authentication-results auto-submitted bcc cc content- date \
+    delivered-to dkim- from hubbub- importance in-reply-to list- message-id mime-version precedence \
+    received received-spf references reply-to return-path sender subject thread- to user-agent x-";
+
 pub(super) struct Part<'a> {
     headers: Vec<MailHeader<'a>>,
+    /// The lines of the other headers, which may be text such as `ERROR: disk full`.
+    pub unknown_headers: Vec<u8>,
+    /// Whether an empty line ends the headers, as it should.
+    pub has_separator: bool,
     pub content_type: ParsedContentType,
     /// The body in its transfer encoding.
     pub body: &'a [u8],
@@ -26,11 +37,16 @@ impl<'a> Part<'a> {
     /// `too-large` if the headers are.
     pub(super) fn parse(raw: &'a [u8]) -> Result<Part<'a>> {
         let mut headers = Vec::new();
+        let mut unknown_headers = Vec::new();
         let mut rest = raw;
-        while starts_with_header(rest)
+        // The first line may be that of an mbox file.
+        while (starts_with_header(rest) || headers.is_empty() && rest.starts_with(b"From "))
             && let Ok((_, length)) = parse_header(rest)
         {
             if let Ok((header, _)) = parse_header(&rest[..length.min(MAX_DECODED_HEADER_BYTES)]) {
+                if !is_known_header(&header.get_key_ref()) {
+                    unknown_headers.extend_from_slice(&rest[..length]);
+                }
                 headers.push(header);
             }
             rest = &rest[length..];
@@ -43,6 +59,8 @@ impl<'a> Part<'a> {
         let content_type = headers.get_first_value("content-type");
         Ok(Part {
             headers,
+            unknown_headers,
+            has_separator: matches!(rest, [b'\r', b'\n', ..] | [b'\n', ..]),
             content_type: parse_content_type(content_type.as_deref().unwrap_or("text/plain")),
             body: match rest {
                 [b'\r', b'\n', body @ ..] | [b'\n', body @ ..] | body => body,
@@ -73,8 +91,12 @@ impl<'a> Part<'a> {
         };
 
         let mut start = None;
-        let mut offset = 0;
-        for line in self.body.split_inclusive(|byte| *byte == b'\n') {
+        for offset in memchr::memmem::find_iter(self.body, &boundary) {
+            if !matches!(self.body[..offset], [] | [.., b'\n']) {
+                continue;
+            }
+            let rest = &self.body[offset..];
+            let line = memchr::memchr(b'\n', rest).map_or(rest, |end| &rest[..=end]);
             let suffix = line.trim_ascii_end().strip_prefix(boundary.as_bytes());
             if let Some(suffix @ (b"" | b"--")) = suffix {
                 // The preceding line ending belongs to the boundary.
@@ -86,19 +108,22 @@ impl<'a> Part<'a> {
                 }
                 start = Some(offset + line.len());
             }
-            offset += line.len();
         }
         children.extend(start.map(|start| &self.body[start..]));
         children
     }
 
-    /// Returns the body without its transfer encoding, or as it is if that is invalid.
+    /// Returns the body without its transfer encoding. What is invalid stays as it is.
     pub(super) fn content(&self) -> Cow<'a, [u8]> {
         let encoding = self.keyword("content-transfer-encoding");
         match Body::new(self.body, &self.content_type, &encoding) {
-            Body::Base64(body) | Body::QuotedPrintable(body) => {
-                body.get_decoded().map_or(self.body.into(), Cow::Owned)
+            Body::Base64(body) => {
+                let content = body.get_decoded();
+                content
+                    .unwrap_or_else(|_| decode_base64_lines(self.body))
+                    .into()
             }
+            Body::QuotedPrintable(body) => body.get_decoded().map_or(self.body.into(), Cow::Owned),
             _ => self.body.into(),
         }
     }
@@ -116,9 +141,33 @@ impl<'a> Part<'a> {
     }
 }
 
+/// Decodes lines with or without padding, and keeps the rest, such as a relay's footer.
+fn decode_base64_lines(body: &[u8]) -> Vec<u8> {
+    let mut content = Vec::new();
+    let mut rest = body;
+    for line in body.split_inclusive(|byte| *byte == b'\n') {
+        let Ok(decoded) = STANDARD_PAD_INDIFFERENT.decode(line.trim_ascii()) else {
+            if !content.is_empty() {
+                content.push(b'\n');
+            }
+            break;
+        };
+        content.extend(decoded);
+        rest = &rest[line.len()..];
+    }
+    content.extend(rest);
+    content
+}
+
+fn is_known_header(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let mut known = KNOWN_HEADERS.split(' ');
+    known.any(|known| name == known || known.ends_with('-') && name.starts_with(known))
+}
+
 /// Returns `true` if `bytes` starts with a header's name and a colon.
 fn starts_with_header(bytes: &[u8]) -> bool {
     let is_name = |byte: &&u8| byte.is_ascii_graphic() && **byte != b':';
     let length = bytes.iter().take_while(is_name).count();
-    length > 0 && bytes.get(length) == Some(&b':')
+    bytes.get(length) == Some(&b':') && bytes[0].is_ascii_alphabetic()
 }
