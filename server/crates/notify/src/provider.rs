@@ -47,6 +47,11 @@ impl Providers {
         }
     }
 
+    /// Returns the address from which the hub sends mail, and to which bounces return.
+    pub fn mail_sender(&self) -> Option<&str> {
+        Some(self.mail().ok()?.1.email.as_ref())
+    }
+
     /// Returns the mail relay and the sender's address.
     pub(crate) fn mail(&self) -> Result<(&SmtpUrl, &Mailbox), Invalid> {
         match self.0.get("mail").map(|it| &it.service) {

@@ -1,7 +1,7 @@
 //! Publishes a received mail to its recipients.
 
 use crate::Smtp;
-use crate::address::Recipient;
+use crate::address::{Address, Recipient};
 use crate::data::RawMail;
 use crate::mail::InboundMail;
 use crate::reply::is_temporary;
@@ -34,13 +34,13 @@ impl CommitCallback for CommitSender {
 
 impl Smtp {
     /// Parses a mail and publishes it. Succeeds only if every recipient has accepted it. Otherwise,
-    /// the error is temporary if that of any recipient is.
+    /// the error is temporary if that of any recipient is. Returns whether routes may forward it.
     pub(crate) async fn publish(
         &self,
         client: &Arc<Client>,
         transaction: Transaction,
         raw: RawMail,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         // The parsed mail takes over the charge for the raw one.
         let RawMail {
             bytes,
@@ -48,17 +48,17 @@ impl Smtp {
         } = raw;
         let recipients = transaction.recipients;
         let mut mail = self.parse(client, bytes).await?;
-        mail.is_response |= !transaction.has_sender;
+        mail.is_response |= !transaction.has_sender
+            && (mail.resembles_response || self.is_to_own_sender(&mail, &recipients));
+        if mail.is_response {
+            // A response has lost the hop count of what it responds to, so assume the worst.
+            mail.hops = Some(MAX_HOPS);
+        }
 
         let total = recipients.len();
         let mut errors = Vec::new();
         for mut recipient in recipients {
-            // A response has lost the hop count of what it responds to, so assume the worst.
-            recipient.caller.hops = if mail.is_response {
-                Some(MAX_HOPS)
-            } else {
-                mail.hops
-            };
+            recipient.caller.hops = mail.hops;
             let published = match recipient.ping.take() {
                 Some((signal, owner)) => self.publish_ping(&recipient, signal, owner, &mail).await,
                 None => self.publish_message(client, recipient, &mail).await,
@@ -68,7 +68,7 @@ impl Smtp {
 
         let accepted = total - errors.len();
         let Some(mut error) = errors.into_iter().max_by_key(is_temporary) else {
-            return Ok(());
+            return Ok(mail.hops.is_none_or(|hops| hops < MAX_HOPS));
         };
         if accepted > 0 {
             let cause = error.message;
@@ -76,6 +76,18 @@ impl Smtp {
                 format!("reached only {accepted} of {total} recipients: {cause}").into();
         }
         Err(error)
+    }
+
+    /// Returns `true` if a mail is addressed as a response to the hub's own mail would be.
+    fn is_to_own_sender(&self, mail: &InboundMail, recipients: &[Recipient]) -> bool {
+        let table = self.server.delivery.table();
+        table.providers.mail_sender().is_some_and(|sender| {
+            let address = Address::parse(sender).ok();
+            mail.to.to_lowercase().contains(&sender.to_lowercase())
+                || recipients
+                    .iter()
+                    .any(|to| Some(&to.address) == address.as_ref())
+        })
     }
 
     async fn parse(&self, client: &Arc<Client>, raw: Vec<u8>) -> Result<InboundMail> {

@@ -21,6 +21,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const OK: &str = "250 2.0.0 OK";
+const NOT_FORWARDED: &str =
+    "250 2.0.0 published, but not forwarded: it is a bounce, a reply or a loop";
 
 /// The protocol state of one SMTP connection.
 pub(crate) struct SmtpSession {
@@ -69,7 +71,7 @@ enum Challenge {
 enum Completion {
     Login(Result<Recipient>),
     Recipient(Result<Recipient>),
-    Mail(Result<()>),
+    Mail(Result<bool>),
 }
 
 impl SmtpSession {
@@ -389,7 +391,8 @@ impl SmtpSession {
                 self.reset();
                 self.mail_deadline = turn.now.instant + MAX_MAIL_TIME;
                 match result {
-                    Ok(()) => self.reply("250 2.0.0 published", turn),
+                    Ok(true) => self.reply("250 2.0.0 published", turn),
+                    Ok(false) => self.reply(NOT_FORWARDED, turn),
                     Err(error) => self.reply(&refusal(&error), turn),
                 }
             }
@@ -452,7 +455,9 @@ impl Protocol for SmtpSession {
 /// Parses a command. Also accepts what RFC 5321 forbids but devices and cron send: a greeting
 /// without a name, and an address without brackets or without a domain.
 fn parse_command(line: &[u8]) -> Option<Request<Cow<'_, str>>> {
-    if let Ok(request) = Request::parse(&mut line.iter()) {
+    // The library would turn this address into an empty one.
+    let is_postmaster = memchr::memmem::find(&line.to_ascii_lowercase(), b"<postmaster>").is_some();
+    if !is_postmaster && let Ok(request) = Request::parse(&mut line.iter()) {
         return Some(request);
     }
 

@@ -389,7 +389,10 @@ fn mail_pings_a_monitor(world: &World) {
         ("a@nas", "ups", token.clone(), "up"),
     ] {
         sender.begin(from, &[&format!("{channel}+{suffix}@example.org")]);
-        assert_eq!(sender.say("Subject: backup\r\n\r\nno space\r\n."), 250);
+        assert_eq!(
+            sender.say("From: postmaster\r\nSubject: backup\r\n\r\nno space\r\n."),
+            250
+        );
         world.advance(SECOND);
         assert_eq!(fixture.monitor(channel)["state"], state, "{from} {suffix}");
     }
@@ -401,20 +404,30 @@ fn mail_pings_a_monitor(world: &World) {
 fn responses_and_looped_mail_are_not_forwarded(world: &World) {
     let mut fixture = Fixture::start(world.hub());
     let route = fixture.webhook("ops", "out", "");
+    fixture.run("provider set mail smtp://relay.example.org from=hub@example.org");
     let mut sender = Sender::connect(&fixture.hub);
     for (from, header, is_forwarded) in [
         ("a@nas", "Auto-Submitted: auto-generated", true),
         ("a@nas", "In-Reply-To: <1@example.org>", true),
         ("a@nas", "Hubbub-Hops: 2", true),
         ("a@nas", "Hubbub-Hops: 3", false),
-        ("", "Subject: bounce", false),
+        ("", "Subject: on battery", true),
+        ("postmaster", "From: postmaster", true),
+        ("a@nas", "Auto-Submitted: yes", true),
+        ("a@nas", "To: hub@example.org", true),
+        ("", "To: Hub <HUB@example.org>", false),
+        ("", "From: MAILER-DAEMON@example.org", false),
+        ("", "Message-ID: <n_1.hubbub@example.org>", false),
         ("a@nas", "Content-Type: multipart/report", false),
         ("a@nas", "Auto-Submitted: Auto-Replied (vacation)", false),
         ("a@nas", "X-Autoreply: yes", false),
         ("a@nas", "In-Reply-To: <n_1.hubbub@example.org>", false),
     ] {
         sender.begin(from, &["ops@hub"]);
-        assert_eq!(sender.say(&format!("{header}\r\n\r\n{header}\r\n.")), 250);
+        sender.0.send(format!("{header}\r\n\r\n{header}\r\n.\r\n"));
+        let reply = sender.reply();
+        assert!(reply.starts_with("250 "), "{reply}");
+        assert_eq!(reply.contains("not forwarded"), !is_forwarded, "{header}");
         assert_eq!(last_message(&mut fixture, "ops")["data"], header);
         assert_eq!(
             fixture.sent(&route).len(),

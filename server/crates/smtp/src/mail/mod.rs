@@ -35,6 +35,7 @@ pub struct InboundMail {
     /// The text, with LF as its line ending. If it was shortened, one of the files has all of it.
     pub text: String,
     pub(crate) from: String,
+    pub(crate) to: String,
     pub(crate) priority: Option<u8>,
     /// Explicit attachments come first, and embedded images such as logos last.
     pub(crate) files: Vec<MailFile>,
@@ -42,6 +43,8 @@ pub struct InboundMail {
     pub(crate) hops: Option<u8>,
     /// Whether this is a bounce, an automatic reply, or any reply to a hub's mail.
     pub(crate) is_response: bool,
+    /// Whether this is a response if its reverse path is empty. Devices leave that empty too.
+    pub(crate) resembles_response: bool,
 }
 
 #[derive(Debug)]
@@ -87,11 +90,13 @@ impl InboundMail {
         Ok(InboundMail {
             subject: line("subject"),
             from: line("from"),
+            to: root.header("to").unwrap_or_default(),
             text,
             priority: priority(&root),
             files: reader.files,
             hops: hops.map(|hops| hops.parse().unwrap_or(MAX_HOPS)),
             is_response: is_response(&root),
+            resembles_response: resembles_response(&root),
         })
     }
 
@@ -252,9 +257,9 @@ fn is_response(mail: &Part<'_>) -> bool {
             .is_some_and(|ids| ids.contains(MAIL_ID_MARK))
     };
     mail.content_type.mimetype == "multipart/report"
-        || !matches!(
+        || matches!(
             mail.keyword("auto-submitted").as_deref(),
-            None | Some("no" | "auto-generated")
+            Some("auto-replied" | "auto-notified")
         )
         || mail.keyword("precedence").as_deref() == Some("auto_reply")
         || ["x-autoreply", "x-autorespond", "x-failed-recipients"]
@@ -262,4 +267,13 @@ fn is_response(mail: &Part<'_>) -> bool {
             .any(|name| mail.header(name).is_some())
         || refers_to_hub("in-reply-to")
         || refers_to_hub("references")
+}
+
+fn resembles_response(mail: &Part<'_>) -> bool {
+    let from = mail.header("from").unwrap_or_default().to_ascii_lowercase();
+    let quotes = |mark: &str| memchr::memmem::find(mail.body, mark.as_bytes()).is_some();
+    from.contains("mailer-daemon")
+        || from.contains("postmaster")
+        || quotes(MAIL_ID_MARK)
+        || quotes(HOPS_HTTP_HEADER)
 }
