@@ -3,7 +3,7 @@
 use crate::Smtp;
 use crate::address::{Address, Recipient};
 use crate::data::RawMail;
-use crate::mail::InboundMail;
+use crate::mail::{InboundMail, MAX_STORED_FILES};
 use crate::reply::is_temporary;
 use futures::channel::oneshot;
 use hubbub_core::{BlockingTask, Caller, MAX_PING_BYTES, Messages, PingSignal, Result};
@@ -57,11 +57,15 @@ impl Smtp {
 
         let total = recipients.len();
         let mut errors = Vec::new();
+        let mut stored_bytes = 0;
         for mut recipient in recipients {
             recipient.caller.hops = mail.hops;
             let published = match recipient.ping.take() {
                 Some((signal, owner)) => self.publish_ping(&recipient, signal, owner, &mail).await,
-                None => self.publish_message(client, recipient, &mail).await,
+                None => {
+                    self.publish_message(client, recipient, &mail, &mut stored_bytes)
+                        .await
+                }
             };
             errors.extend(published.err());
         }
@@ -135,11 +139,13 @@ impl Smtp {
         published.await?.await.map(drop)
     }
 
+    /// `stored_bytes` is the size of the files that this mail has stored so far.
     async fn publish_message(
         &self,
         client: &Client,
         recipient: Recipient,
         mail: &InboundMail,
+        stored_bytes: &mut usize,
     ) -> Result<()> {
         let server = &self.server;
         let channel = &recipient.address.channel;
@@ -161,13 +167,23 @@ impl Smtp {
         let mut headers = mail.headers();
         let mut notes = String::new();
         let mut uploads = Vec::new();
-        for file in &mail.files {
-            let stored = match &self.files {
-                Some(files) => files.store(&file.name, file.content.clone(), target).await,
-                None => Err(ProtocolError::bad_argument("attachments are disabled")),
+        for (index, file) in mail.files.iter().enumerate() {
+            let stored = async {
+                let Some(files) = &self.files else {
+                    return Err(ProtocolError::bad_argument("attachments are disabled"));
+                };
+                if index >= MAX_STORED_FILES {
+                    return Err(ProtocolError::bad_argument("the mail has too many files"));
+                }
+                // No file may evict an earlier one. Those count twice, because a tenant's files
+                // also reduce the free space that limits its quota.
+                let needed = 2 * *stored_bytes + file.stored_len();
+                files.check_quota(target.tenant, needed).await?;
+                files.store(&file.name, file.content.clone(), target).await
             };
-            match stored {
+            match stored.await {
                 Ok((attachment, upload)) => {
+                    *stored_bytes += file.stored_len();
                     // A message has only one attachment.
                     if uploads.is_empty() {
                         let json = serde_json::to_string(&attachment).unwrap_or_default();

@@ -333,7 +333,7 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
 }
 
 fn no_file_is_lost_silently(world: &World) {
-    let args = ["--files", "1MiB", "--user-bytes", "100KiB"];
+    let args = ["--files", "2MiB", "--user-bytes", "100KiB"];
     let mut fixture = Fixture::with_accounts(world.hub().args(args));
     fixture.run("account add nas");
     fixture.run("allow nas ops write");
@@ -367,6 +367,20 @@ fn no_file_is_lost_silently(world: &World) {
 
     // The files count toward the rate limit of the token's account.
     assert_eq!(sender.send(&address, "too soon"), 451);
+
+    for (count, size, stored) in [(4, 300_000, 2), (98, 1, 10)] {
+        world.fast_forward(MINUTE / 2);
+        let part = file("f", &"x".repeat(size));
+        let mail = multipart("mixed", &vec![part.as_str(); count]);
+        assert_eq!(sender.send(&address, &mail), 250);
+        let message = last_message(&mut fixture, "ops");
+        let refusals = text(&message["data"]).matches("f: not stored").count();
+        assert_eq!(refusals, count - stored);
+        let first: Value = serde_json::from_str(&text(&message["headers"]["attachment"])).unwrap();
+        let url = text(&first["url"]);
+        let request = format!("GET {}", &url[url.find("/file/").unwrap()..]);
+        assert_eq!(fixture.hub.http(&request, &[], "").body.len(), size);
+    }
 }
 
 fn mail_pings_a_monitor(world: &World) {

@@ -24,6 +24,10 @@ const MAX_TITLE_BYTES: usize = 1024;
 const MAX_NAME_BYTES: usize = 255;
 /// HTML of more bytes than this stays a file. Its tokens can take 30 times as much memory.
 const MAX_HTML_BYTES: usize = 1 << 20;
+/// How many files of a mail are stored.
+pub(crate) const MAX_STORED_FILES: usize = 10;
+/// The least that a file occupies in the attachment store, in bytes.
+const MIN_STORED_BYTES: usize = 4 << 10;
 /// The longest text that may be only a stub such as "Use an HTML viewer".
 const MAX_STUB_BYTES: usize = 1024;
 
@@ -75,15 +79,19 @@ impl InboundMail {
             text.truncate(text.trim_end().len());
         }
         text = mask(text);
+        reader.files.sort_by_key(|file| file.is_embedded);
         if text.len() > max_text_bytes {
             let short = shorten(&text, max_text_bytes).into_owned();
-            reader.files.push(MailFile {
-                name: "message.txt".to_owned(),
-                content: std::mem::replace(&mut text, short).into(),
-                is_embedded: false,
-            });
+            let index = reader.files.partition_point(|file| !file.is_embedded);
+            reader.files.insert(
+                index.min(MAX_STORED_FILES - 1),
+                MailFile {
+                    name: "message.txt".to_owned(),
+                    content: std::mem::replace(&mut text, short).into(),
+                    is_embedded: false,
+                },
+            );
         }
-        reader.files.sort_by_key(|file| file.is_embedded);
 
         let line = |name| one_line(&root.header(name).unwrap_or_default(), MAX_TITLE_BYTES);
         let hops = root.header(HOPS_HTTP_HEADER);
@@ -124,8 +132,14 @@ impl InboundMail {
 
     /// Returns the size that counts toward the rate limit.
     pub(crate) fn byte_len(&self) -> usize {
-        let files: usize = self.files.iter().map(|file| file.content.len()).sum();
-        self.subject.len() + self.text.len() + files
+        let files = self.files.iter().take(MAX_STORED_FILES);
+        self.subject.len() + self.text.len() + files.map(MailFile::stored_len).sum::<usize>()
+    }
+}
+
+impl MailFile {
+    pub(crate) fn stored_len(&self) -> usize {
+        self.content.len().max(MIN_STORED_BYTES)
     }
 }
 
