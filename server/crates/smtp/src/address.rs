@@ -31,6 +31,8 @@ pub(crate) struct Address {
     /// A token, or a monitor's ping key.
     pub secret: Option<String>,
     signal: Option<PingSignal>,
+    /// Whether the mail opens an alert.
+    pub is_alert: bool,
     /// In lower case. Empty if the address has none, as with cron's `MAILTO=ops`.
     domain: String,
 }
@@ -54,6 +56,7 @@ impl Address {
         let suffix = suffix.to_ascii_lowercase();
         let mut words = suffix.split_terminator('+').peekable();
         let secret = words.next_if(|word| is_secret(word));
+        let is_alert = words.next_if_eq(&"alert").is_some();
         let signal = match words.next() {
             Some("ping") => Some(PingSignal::Success),
             Some(word) => Some(PingSignal::parse(word).ok_or_else(malformed)?),
@@ -62,6 +65,7 @@ impl Address {
 
         // `user@host@hub`, `user%host@hub` and `host!user@hub` are requests to relay.
         let is_malformed = words.next().is_some()
+            || is_alert && signal.is_some()
             || local_part.ends_with('+')
             || channel.contains(['@', '%', '!'])
             || is_secret(&channel.to_ascii_lowercase())
@@ -77,18 +81,34 @@ impl Address {
             channel: channel.to_owned(),
             secret: secret.map(str::to_owned),
             signal,
-            domain: domain.to_ascii_lowercase(),
+            is_alert,
+            domain: normalize(domain),
         })
     }
 
-    /// Returns the address that a login selects, if `user` is an address of this hub. The password
-    /// is then its secret.
-    pub(crate) fn from_login(user: &str, password: &str, smtp: &Smtp) -> Option<Address> {
+    /// Returns the address that a login selects, if `user` is one at `localhost` and there is a
+    /// secret. Other names are often the device's own address.
+    pub(crate) fn from_login(user: &str, password: &str) -> Option<Address> {
         let mut address = Address::parse(user).ok()?;
         if is_secret(password) {
             address.secret = Some(password.to_owned());
         }
-        (user.contains('@') && smtp.is_own_domain(&address.domain)).then_some(address)
+        (address.domain == "localhost" && address.secret.is_some()).then_some(address)
+    }
+
+    /// Returns where mail to `recipient` goes after a login has selected this address.
+    pub(crate) fn redirect(&self, recipient: &str, smtp: &Smtp) -> Result<Address> {
+        let domain = recipient.rsplit_once('@').map_or("", |(_, domain)| domain);
+        if !smtp.is_own_domain(&normalize(domain)) {
+            return Ok(self.clone());
+        }
+        let mut address = Address::parse(recipient)?;
+        if address.channel == self.channel && address.signal.is_none() && !address.is_alert {
+            address.signal = self.signal;
+            address.is_alert = self.is_alert;
+        }
+        address.secret = address.secret.or_else(|| self.secret.clone());
+        Ok(address)
     }
 
     pub(crate) fn has_ping_key(&self) -> bool {
@@ -123,6 +143,9 @@ impl Smtp {
         let mut caller = Caller::new(client.clone());
         let mut ping = None;
         if address.has_ping_key() {
+            if address.is_alert {
+                return Err(malformed());
+            }
             let owner = server.ping_key_owner(channel, secret, tenant).await?;
             let signal = address.signal.unwrap_or(PingSignal::Success);
             ping = Some((signal, owner.ok_or_else(wrong_secret)?));
@@ -163,15 +186,25 @@ impl Smtp {
 
     /// Returns `true` if `domain` names this hub, or cannot be that of a mailbox on the internet.
     fn is_own_domain(&self, domain: &str) -> bool {
-        let Some((_, top_level)) = domain.rsplit_once('.') else {
-            return true;
+        let literal = domain.trim_matches(['[', ']']).trim_start_matches("ipv6:");
+        let is_private = match literal.parse() {
+            Ok(IpAddr::V4(ip)) => ip.is_private() || ip.is_loopback() || ip.is_link_local(),
+            Ok(IpAddr::V6(ip)) => {
+                ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local()
+            }
+            Err(_) => domain
+                .rsplit_once('.')
+                .is_none_or(|(_, last)| PRIVATE_DOMAINS.contains(&last)),
         };
-        let host_name = format!("{}.", self.server.hub.name.to_ascii_lowercase());
-        PRIVATE_DOMAINS.contains(&top_level)
-            || self.public_host.as_deref() == Some(domain)
-            || format!("{domain}.").starts_with(&host_name)
-            || domain.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        let public_host = self.public_host.as_deref().unwrap_or_default();
+        is_private
+            || literal == public_host.trim_matches(['[', ']'])
+            || domain.eq_ignore_ascii_case(&self.server.hub.name)
     }
+}
+
+fn normalize(domain: &str) -> String {
+    domain.trim_end_matches('.').to_ascii_lowercase()
 }
 
 fn is_secret(text: &str) -> bool {
@@ -192,12 +225,12 @@ pub(crate) fn find_secret(bytes: &[u8]) -> Option<Range<usize>> {
 
 fn malformed() -> ProtocolError {
     ProtocolError::bad_argument(
-        "expected CHANNEL@HOST or CHANNEL+TOKEN@HOST; for a monitor, CHANNEL+KEY@HOST, optionally \
-         with +ping, +start, +fail, +log or +STATUS before the @",
+        "expected CHANNEL@HOST or CHANNEL+TOKEN@HOST, optionally with +alert before the @; for a \
+         monitor, CHANNEL+KEY@HOST, optionally with +ping, +start, +fail, +log or +STATUS",
     )
 }
 
-fn unknown_recipient() -> ProtocolError {
+pub(crate) fn unknown_recipient() -> ProtocolError {
     ProtocolError::new(
         Code::NotAllowed,
         "no such recipient, or no permission; log in, or send to CHANNEL+TOKEN@HOST",

@@ -1,7 +1,7 @@
 //! Publishes a received mail to its recipients.
 
 use crate::Smtp;
-use crate::address::{Address, Recipient};
+use crate::address::{Address, Recipient, unknown_recipient};
 use crate::data::RawMail;
 use crate::mail::{InboundMail, MAX_STORED_FILES};
 use crate::reply::is_temporary;
@@ -11,7 +11,7 @@ use hubbub_engine::attachments::UploadTarget;
 use hubbub_hub::{Client, CommitCallback, CommitReceipt, Now, Principal, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::notification::shorten;
-use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_HOPS, MAX_MAIL_TEXT_BYTES};
 use std::sync::Arc;
@@ -61,7 +61,10 @@ impl Smtp {
         for mut recipient in recipients {
             recipient.caller.hops = mail.hops;
             let published = match recipient.ping.take() {
-                Some((signal, owner)) => self.publish_ping(&recipient, signal, owner, &mail).await,
+                Some((signal, owner)) => {
+                    self.publish_ping(client, &recipient, signal, owner, &mail)
+                        .await
+                }
                 None => {
                     self.publish_message(client, recipient, &mail, &mut stored_bytes)
                         .await
@@ -111,9 +114,10 @@ impl Smtp {
     /// Publishes a mail as a ping. That stores no files, because a ping key permits nothing else.
     async fn publish_ping(
         &self,
+        client: &Client,
         recipient: &Recipient,
         mut signal: PingSignal,
-        owner: Principal,
+        mut owner: Principal,
         mail: &InboundMail,
     ) -> Result<()> {
         let Recipient {
@@ -132,6 +136,12 @@ impl Smtp {
         let message = message(caller, &text, signal.headers());
 
         let has_key = address.has_ping_key();
+        if has_key && let Some(key) = &address.secret {
+            // The key may have been revoked since `RCPT`.
+            let tenant = client.tenant().id;
+            let current = self.server.ping_key_owner(&address.channel, key, tenant);
+            owner = current.await?.ok_or_else(unknown_recipient)?;
+        }
         let published = self.run_turn(caller, |turn| {
             let server = &self.server;
             server.publish_ping(caller, &address.channel, owner, has_key, &message, turn)
@@ -165,6 +175,12 @@ impl Smtp {
             base_url: server.delivery.sender.hub_url(),
         };
         let mut headers = mail.headers();
+        if recipient.address.is_alert {
+            headers.append(alert::STATE, alert::AlertState::Open.as_str());
+            if !mail.subject.is_empty() {
+                headers.append(alert::KEY, &mail.subject);
+            }
+        }
         let mut notes = String::new();
         let mut uploads = Vec::new();
         for (index, file) in mail.files.iter().enumerate() {

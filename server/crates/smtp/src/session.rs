@@ -30,7 +30,7 @@ pub(crate) struct SmtpSession {
     client: Arc<Client>,
     state: State,
     is_greeted: bool,
-    /// The address that the login has selected. It replaces every recipient.
+    /// The address that the login has selected. It replaces recipients in foreign domains.
     login_address: Option<Address>,
     failed_logins: u8,
     /// The mail that `MAIL` has begun.
@@ -312,7 +312,7 @@ impl SmtpSession {
 
     fn log_in(&mut self, user: &str, password: &str, turn: &mut TurnContext) {
         self.login_address = None;
-        if let Some(address) = Address::from_login(user, password, &self.smtp) {
+        if let Some(address) = Address::from_login(user, password) {
             return self.authorize(address, Completion::Login);
         }
         match self
@@ -341,9 +341,12 @@ impl SmtpSession {
         let Some(transaction) = &self.transaction else {
             return self.reply("503 5.5.1 send MAIL first", turn);
         };
-        let selected = self.login_address.clone();
+        let selected = self.login_address.as_ref();
         let recipients = &transaction.recipients;
-        match selected.map_or_else(|| Address::parse(address), Ok) {
+        match selected.map_or_else(
+            || Address::parse(address),
+            |login| login.redirect(address, &self.smtp),
+        ) {
             Err(error) => self.reply(&refusal(&error), turn),
             Ok(address) if recipients.iter().any(|other| other.address == address) => {
                 self.reply(OK, turn);

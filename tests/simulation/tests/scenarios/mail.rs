@@ -14,6 +14,7 @@ simulate!(
     malformed_mail_is_read_as_far_as_possible,
     no_file_is_lost_silently,
     mail_pings_a_monitor,
+    mail_opens_one_alert_for_each_subject,
     responses_and_looped_mail_are_not_forwarded,
     limits_bound_size_nesting_and_time,
 );
@@ -90,7 +91,9 @@ fn open_hub_accepts_only_its_own_addresses(world: &World) {
     for own in [
         "ops",
         "ops@localhost",
-        "ops@box.example.org",
+        "ops@box",
+        "ops@hub.example.org.",
+        "ops@[IPv6:::1]",
         "ops@HUB.example.org",
         "ops@[10.0.0.1]",
         "ops.db+tk_ignored@hub.lan",
@@ -99,6 +102,11 @@ fn open_hub_accepts_only_its_own_addresses(world: &World) {
     }
     for foreign in [
         "someone@gmail.com",
+        "someone@gmail.com.",
+        "someone@box.com",
+        "someone@[8.8.8.8]",
+        "someone@[IPv6:2001:4860::1]",
+        "ops+alert+fail@localhost",
         "someone+tk_guess@gmail.com",
         "someone%gmail.com@localhost",
         "\"someone@gmail.com\"@localhost",
@@ -114,6 +122,9 @@ fn open_hub_accepts_only_its_own_addresses(world: &World) {
         assert!(sender.probe(foreign).starts_with("550 "), "{foreign}");
     }
     assert_eq!(sender.say("DATA"), 554);
+    assert_eq!(sender.say("RSET"), 250);
+    assert_eq!(sender.log_in("admin@localhost", "password"), 235);
+    assert!(sender.probe("someone@gmail.com").starts_with("550 "));
 
     let mut browser = hub.protocol_socket("smtp");
     browser.send("POST / HTTP/1.1\r\n\r\nEHLO page\r\n");
@@ -177,7 +188,9 @@ fn address_or_login_carries_the_credentials(world: &World) {
     assert_eq!(device.log_in("bob.ups@localhost", &ann), 535);
     assert_eq!(device.log_in("ann.ups@localhost", &ann), 235);
     assert_eq!(device.send("me@gmail.com", "selected"), 250);
-    assert_eq!(device.log_in("ups@example.org", &ann), 235);
+    assert_eq!(device.send("ann.own@localhost", "own"), 250);
+    assert_eq!(history_texts(&mut fixture.operator, "ann.own"), ["own"]);
+    assert_eq!(device.log_in("ann.nas@home.lan", &ann), 235);
     assert_eq!(device.send("ann.ups@example.org", "addressed"), 250);
     assert_eq!(
         history_texts(&mut fixture.operator, "ann.ups"),
@@ -412,7 +425,32 @@ fn mail_pings_a_monitor(world: &World) {
     }
     let texts = history_texts(&mut fixture.operator, "job");
     assert!(texts.contains(&"exit status 3\nbackup\nno space".to_owned()));
-    assert!(sender.probe(&format!("ups+{key}@hub")).starts_with("550 "));
+    for address in [format!("ups+{key}@hub"), format!("job+{key}+alert@hub")] {
+        assert!(sender.probe(&address).starts_with("550 "));
+    }
+
+    sender.begin("a@nas", &[&format!("job+{key}@hub")]);
+    fixture.run("monitor delete job");
+    fixture.run("monitor add job every=1h");
+    assert_eq!(sender.say("revoked\r\n."), 550);
+}
+
+fn mail_opens_one_alert_for_each_subject(world: &World) {
+    let mut fixture = Fixture::start(world.hub());
+    let route = fixture.webhook("ups", "out", "");
+    let mut sender = Sender::connect(&fixture.hub);
+    for (subject, body) in [("on battery", 90), ("on battery", 80), ("overload", 80)] {
+        let mail = format!("Subject: {subject}\r\n\r\n{body}");
+        assert_eq!(sender.send("ups+alert@hub", &mail), 250);
+    }
+    assert_eq!(
+        fixture.run("alerts ups")["alerts"]
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
+    assert_eq!(fixture.pages(&route).len(), 2);
 }
 
 fn responses_and_looped_mail_are_not_forwarded(world: &World) {
