@@ -3,6 +3,7 @@
 use super::{self_signed_certificate, session};
 use hubbub_tests::{Hub, Socket, hub};
 use rustls::StreamOwned;
+use serde_json::json;
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 
@@ -65,4 +66,35 @@ fn plaintext_in_place_of_the_handshake_is_not_executed() {
         socket.read_to_end(),
         b"421 4.3.2 expected a TLS handshake\r\n"
     );
+}
+
+#[test]
+fn login_before_starttls_is_forgotten() {
+    let hub = start();
+    let assert_forgotten = |login: &str| {
+        let mut socket = Socket::connect(hub.protocol_addr("smtp"));
+        let envelope = "MAIL FROM:<a@nas>\r\nRCPT TO:<ops@example.org>\r\n";
+        socket.send(format!(
+            "HELO nas\r\nAUTH PLAIN {login}\r\n{envelope}STARTTLS\r\n"
+        ));
+        for code in ["220", "250", "235", "250", "250", "220"] {
+            assert_eq!(&socket.expect_line()[..3], code);
+        }
+
+        let session = session(&self_signed_certificate(&hub), None);
+        let mut stream = StreamOwned::new(session, socket.stream().try_clone().unwrap());
+        write!(stream, "HELO nas\r\n{envelope}QUIT\r\n").unwrap();
+        let mut replies = String::new();
+        stream.read_to_string(&mut replies).unwrap();
+        assert!(replies.contains("550 5.7.1"), "{replies}");
+    };
+
+    // "ops@localhost" and "tk_any" select an address, as long as the hub has no accounts.
+    assert_forgotten("AG9wc0Bsb2NhbGhvc3QAdGtfYW55");
+    let account = json!({
+        "op": "account", "action": "add", "name": "root", "role": "admin", "password": "password1",
+    });
+    hub.operator().call_json(account).ok();
+    // "root" and "password1".
+    assert_forgotten("AHJvb3QAcGFzc3dvcmQx");
 }

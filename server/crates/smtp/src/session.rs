@@ -5,7 +5,7 @@ use crate::address::{Address, Recipient};
 use crate::data::{self, DataReader, RawMail};
 use crate::publish::Transaction;
 use crate::reply::{login_refusal, refusal};
-use base64::prelude::{BASE64_STANDARD, Engine};
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use futures::FutureExt;
 use hubbub_core::{ClientTask, PendingLogin, Result};
 use hubbub_hub::{Client, CloseReason, PendingCommand, TurnContext};
@@ -185,6 +185,9 @@ impl SmtpSession {
     }
 
     fn execute(&mut self, line: &[u8], turn: &mut TurnContext) {
+        if !self.is_greeted && line.trim_ascii().is_empty() {
+            return;
+        }
         let Some(request) = parse_command(line) else {
             if self.is_greeted {
                 return self.reply("500 5.5.2 unknown command, or invalid syntax", turn);
@@ -292,7 +295,9 @@ impl SmtpSession {
 
     fn continue_login(&mut self, response: &[u8], turn: &mut TurnContext) {
         let state = std::mem::replace(&mut self.state, State::Command);
-        let Ok(response) = BASE64_STANDARD.decode(response.trim_ascii()) else {
+        let response = String::from_utf8_lossy(response);
+        let Ok(response) = BASE64_STANDARD_NO_PAD.decode(response.trim().trim_end_matches('='))
+        else {
             return self.reply("501 5.5.2 the login is canceled; expected Base64", turn);
         };
         let response = String::from_utf8_lossy(&response);
@@ -304,7 +309,7 @@ impl SmtpSession {
             }
             State::Credentials(Challenge::Password(user)) => self.log_in(&user, &response, turn),
             _ => match response.split('\0').collect::<Vec<_>>()[..] {
-                [_, user, password] => self.log_in(user, password, turn),
+                [_, user, password] | [_, user, password, ""] => self.log_in(user, password, turn),
                 _ => self.reply("501 5.5.2 expected a user name and a password", turn),
             },
         }

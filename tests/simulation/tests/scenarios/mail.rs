@@ -126,6 +126,13 @@ fn open_hub_accepts_only_its_own_addresses(world: &World) {
     assert_eq!(sender.log_in("admin@localhost", "password"), 235);
     assert!(sender.probe("someone@gmail.com").starts_with("550 "));
 
+    let mut device = Sender(hub.protocol_socket("smtp"));
+    device
+        .0
+        .send("\r\nEHLO ups\r\nAUTH LOGIN =\r\ncA\r\nAUTH PLAIN AHUAcAA=\r\n");
+    let codes = [220, 250, 334, 235, 235];
+    assert_eq!(codes.map(|_| device.code()), codes);
+
     let mut browser = hub.protocol_socket("smtp");
     browser.send("POST / HTTP/1.1\r\n\r\nEHLO page\r\n");
     let replies = browser.read_lines_to_end();
