@@ -1,7 +1,7 @@
 //! Escapes what a chat service would take for markup.
 
 /// Separates two characters without being visible.
-pub(crate) const ZERO_WIDTH_SPACE: char = '\u{200b}';
+const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 /// Breaks up each `@NAME`, with which a publisher could notify a person or a whole chat. Mail
 /// addresses are unchanged, and URLs keep their meaning.
@@ -11,7 +11,7 @@ pub(crate) fn mentions(text: &str) -> String {
         let url_start = word.find("://").unwrap_or(word.len());
         for (at, c) in word.char_indices() {
             let is_mention = c == '@'
-                && !word[..at].ends_with(|c: char| c.is_ascii_alphanumeric())
+                && !word[..at].ends_with(char::is_alphanumeric)
                 && word[at + 1..].starts_with(|c: char| !c.is_whitespace());
             if !is_mention {
                 escaped.push(c);
@@ -25,21 +25,25 @@ pub(crate) fn mentions(text: &str) -> String {
     escaped
 }
 
-/// Escapes Markdown with backslashes, and the characters in `entities` with their replacements. URLs
-/// are unchanged, because a backslash would become part of the link.
+/// Escapes Markdown with backslashes, and the characters in `entities` with their replacements. In a
+/// URL, a backslash would become part of the link, so percent-encoding takes its place.
 pub(crate) fn markdown(text: &str, entities: &[(char, &str)]) -> String {
-    let is_url_part = |c: char| c.is_alphanumeric() || "-._~:/?#@!$&+,;=%".contains(c);
     let mut escaped = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
         let marker = block_marker(line);
-        let mut is_url = false;
+        let mut host_end = 0;
+        let mut is_path = false;
         for (at, c) in line.char_indices() {
-            let starts_url = (line[at..].starts_with("https://")
-                || line[at..].starts_with("http://"))
-                && !line[..at].ends_with(char::is_alphanumeric);
-            is_url = starts_url || is_url && is_url_part(c);
+            is_path &= !c.is_whitespace();
+            is_path |= at > 0 && at == host_end && "/?#".contains(c);
+            if !is_path && at >= host_end && !line[..at].ends_with(char::is_alphanumeric) {
+                host_end = after_host(&line[at..]).map_or(0, |rest| line.len() - rest.len());
+            }
             match entities.iter().find(|(special, _)| *special == c) {
-                _ if is_url => escaped.push(c),
+                _ if is_path && (r"\`|[<".contains(c) || starts_entity(&line[at..])) => {
+                    escaped.push_str(&format!("%{:02X}", u32::from(c)));
+                }
+                _ if is_path || at < host_end => escaped.push(c),
                 Some((_, entity)) => escaped.push_str(entity),
                 None if r"\*_~`|[<".contains(c) || marker == Some(at) => escaped.extend(['\\', c]),
                 None => escaped.push(c),
@@ -47,6 +51,29 @@ pub(crate) fn markdown(text: &str, entities: &[(char, &str)]) -> String {
         }
     }
     escaped
+}
+
+/// If `text` starts with a URL, returns what follows its host and port.
+fn after_host(text: &str) -> Option<&str> {
+    let host = text
+        .strip_prefix("https://")
+        .or(text.strip_prefix("http://"))?;
+    let after_ipv6 = host
+        .strip_prefix('[')
+        .map(|rest| rest.trim_start_matches(|c: char| c.is_ascii_hexdigit() || c == ':'))
+        .and_then(|rest| rest.strip_prefix(']'))
+        .filter(|rest| rest.starts_with([':', '/']));
+    let rest = after_ipv6
+        .unwrap_or(host)
+        .trim_start_matches(|c: char| c.is_alphanumeric() || "-._:@%".contains(c));
+    (rest.len() < host.len()).then_some(rest)
+}
+
+/// Returns `true` if `text` starts with an HTML entity, such as `&#64;` or `&commat;`.
+fn starts_entity(text: &str) -> bool {
+    let is_name = |c: char| c.is_ascii_alphanumeric() || c == '#';
+    text.strip_prefix('&')
+        .is_some_and(|rest| rest.trim_start_matches(is_name).starts_with(';'))
 }
 
 /// Returns the offset of the character that would make `line` a heading, a quote or a list item.
@@ -68,8 +95,8 @@ mod tests {
     #[test]
     fn mentions_are_broken_up_but_addresses_are_not() {
         assert_eq!(
-            mentions("@all (@ann) <@&1> a@b.org 3 @ 5 https://x/@bob"),
-            "@\u{200b}all (@\u{200b}ann) <@\u{200b}&1> a@b.org 3 @ 5 https://x/%40bob"
+            mentions("@all (@ann) <@&1> é@b.org 3 @ 5 https://x/@bob"),
+            "@\u{200b}all (@\u{200b}ann) <@\u{200b}&1> é@b.org 3 @ 5 https://x/%40bob"
         );
     }
 
@@ -84,13 +111,28 @@ mod tests {
                 "[bank](https://evil/a_b) <#1>",
                 r"\[bank](https://evil/a_b) \<#1>",
             ),
-            ("https://a/~b[c](d) e_f", r"https://a/~b\[c](d) e\_f"),
+            ("https://a/~b[c](d) e_f", r"https://a/~b%5Bc](d) e\_f"),
+            (
+                "http://[::1](//evil) http://a*b*",
+                r"http://\[::1](//evil) http://a\*b\*",
+            ),
+            (
+                "http://&#64;all http://a/&commat;all<!here>",
+                "http://&amp;#64;all http://a/%26commat;all%3C!here>",
+            ),
             (
                 "# a\n > b\n-# c\n7. d\n7.5 - e",
                 "\\# a\n \\> b\n\\-# c\n7\\. d\n7.5 - e",
             ),
         ] {
-            assert_eq!(markdown(text, &[]), escaped);
+            assert_eq!(markdown(text, &[('&', "&amp;")]), escaped);
+        }
+        for url in [
+            "https://k?_g=(time:now)&_a=(x)",
+            "https://w.org/A_(b_c)",
+            "http://[::1]:7411/a_b",
+        ] {
+            assert_eq!(markdown(url, &[('&', "&amp;")]), url);
         }
     }
 }
