@@ -242,6 +242,13 @@ fn slack_accepts_what_scripts_send() {
             "https://i",
         ),
         (&[MULTIPART], &form, "e\nf"),
+        (&[], r#"{"text":"real","payload":"abc"}"#, "real"),
+        (&[], r#"{"Text":{"CPU":1}}"#, r#"{"CPU":1}"#),
+        (
+            &[],
+            r#"[{"text":"a"},{"attachments":"[{\"image_url\":\"i\"}]"}]"#,
+            "a\ni",
+        ),
     ] {
         let response = hub.http(&path, headers, body);
         assert_eq!((response.status, response.body.as_str()), (200, "ok"));
@@ -342,7 +349,16 @@ fn path_or_token_selects_the_channel() {
         ),
         (format!("/message?token={db}"), &[], "ops.db"),
         ("/message".to_owned(), &[key.as_str()], "ops.db"),
-        ("/message".to_owned(), &[bearer.as_str()], "gotify"),
+        (
+            "/message?priority=5".to_owned(),
+            &[
+                bearer.as_str(),
+                "Content-Type: application/json",
+                "Priority: u=1, i",
+            ],
+            "gotify",
+        ),
+        (format!("/v1/gotify/message?token={db}"), &[], "ops.db"),
         (format!("/hooks/{db}"), &[], "ops.db"),
         (format!("/hooks/{root}"), &[], "slack"),
     ] {
@@ -359,16 +375,30 @@ fn path_or_token_selects_the_channel() {
         assert_eq!(response.json()["errorCode"], status);
     }
 
+    hub.http(&format!("PUT /hooks/{db}"), &[&bearer], "text=put");
+    assert_eq!(last_message(&hub, "ops.db")["data"], "put");
+
     // These are ntfy's requests.
-    for (path, body, channel) in [
-        ("/message", "disk full", "message"),
-        ("/message", r#"{"free":0}"#, "message"),
-        ("/message?title=x", r#"{"message":"x"}"#, "message"),
-        ("/hooks/build-7", "done", "hooks"),
+    for (request_line, content_type, body, channel) in [
+        ("POST /message", "text/plain", "disk full", "message"),
+        (
+            "PUT /message",
+            "application/json",
+            r#"{"message":"x"}"#,
+            "message",
+        ),
+        ("POST /hooks/build-7", "text/plain", "done", "hooks"),
     ] {
-        let reply = hub.http(&format!("POST {path}"), &[&bearer], body).ok();
+        let content_type = format!("Content-Type: {content_type}");
+        let reply = hub.http(request_line, &[&bearer, &content_type], body).ok();
         assert_eq!([&reply["topic"], &reply["message"]], [channel, body]);
     }
+
+    let guess = |n| {
+        hub.http(&format!("POST /message?token=tk_{n}"), &[], "")
+            .status
+    };
+    assert!((0..200).map(guess).any(|status| status == 429));
 }
 
 #[test]

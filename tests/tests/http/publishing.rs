@@ -157,6 +157,11 @@ fn long_title_and_tags_are_shortened() {
         .ok();
     let lengths = [&reply["title"], &reply["tags"][0]].map(|text| text.as_str().unwrap().len());
     assert_eq!(lengths, [1024, 512]);
+    let tags = ["disk"; 200];
+    let reply = hub
+        .http(&format!("POST /a?tags={}", tags.join(",")), &[], "x")
+        .ok();
+    assert_eq!(reply["tags"], json!(tags[..102]));
 }
 
 #[test]

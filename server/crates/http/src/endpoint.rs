@@ -63,7 +63,8 @@ impl<'r> Endpoint<'r> {
     pub(super) fn parse(request: &'r HttpRequest<'_>) -> Option<Endpoint<'r>> {
         let (prefix, rest) = request.path.split_first()?;
         // With anything but a token, this is ntfy's path for a sequence id in the channel `hooks`.
-        if let ("POST", "hooks", [token]) = (request.method, &**prefix, rest)
+        if let ("hooks", [token, ..]) = (&**prefix, rest)
+            && request.method != "OPTIONS"
             && token.starts_with(TOKEN_PREFIX)
         {
             return Some(Endpoint::Webhook {
@@ -84,6 +85,12 @@ impl<'r> Endpoint<'r> {
         let path: Vec<&str> = rest.iter().map(|segment| &**segment).collect();
         Some(match path[..] {
             ["alertmanager", channel] => webhook(WebhookFormat::Alertmanager, channel, None),
+            // The sender has appended its path to `/v1/gotify`.
+            ["gotify", "message"] => Endpoint::Webhook {
+                format: WebhookFormat::Gotify,
+                channel: None,
+                token: None,
+            },
             ["gotify", channel] | ["gotify", channel, "message"] => {
                 webhook(WebhookFormat::Gotify, channel, None)
             }

@@ -102,11 +102,6 @@ pub(crate) fn parameter_names(field: &str) -> &'static [&'static str] {
         .map_or(&[], |(_, aliases)| aliases)
 }
 
-/// Returns `true` if a request has a query string, or a header that is one of ntfy's fields.
-pub(crate) fn has_parameters(request: &HttpRequest<'_>) -> bool {
-    request.query_pairs().next().is_some() || request.header_names().any(is_field)
-}
-
 /// A publish request before template rendering and validation.
 pub(crate) struct PublishDraft<'r, 'a> {
     pub channel: Cow<'a, str>,
@@ -128,7 +123,8 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
         PublishDraft {
             channel: channel.into(),
             request,
-            has_parameters: has_parameters(request),
+            has_parameters: request.query_pairs().next().is_some()
+                || request.header_names().any(is_field),
             overrides: FieldValues::new(),
             body: Cow::default(),
             exceeds_max_text: false,
@@ -323,10 +319,15 @@ fn build<'a>(
         ..Publication::default()
     };
     let mut set = |name: &str, value: &str| publication.headers.set(name, value);
-    for (name, max) in [("title", MAX_TITLE), ("tags", MAX_TAGS_BYTES)] {
-        if let Some(value) = get(name) {
-            set(name, &shorten(&value, max));
+    if let Some(title) = get("title") {
+        set("title", &shorten(&title, MAX_TITLE));
+    }
+    if let Some(tags) = get("tags") {
+        let mut kept = &tags[..tags.floor_char_boundary(MAX_TAGS_BYTES)];
+        if kept.len() < tags.len() && !tags[kept.len()..].starts_with(',') {
+            kept = kept.rsplit_once(',').map_or(kept, |(whole, _)| whole);
         }
+        set("tags", kept);
     }
     if let Some(text) = get("priority") {
         set("priority", &parse_priority(&text)?.to_string());

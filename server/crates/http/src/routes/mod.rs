@@ -67,11 +67,11 @@ impl HttpSession {
         let mut body = RequestBody::new(incoming, &self.client, &self.activity);
         let mut should_close = true;
         let mut error_response: ErrorFormat = response::error;
-        let mut has_secret = false;
+        let mut secret = None;
         let result = async {
             let request = HttpRequest::new(&parts)?;
             self.caller.hops = request.hops()?;
-            let endpoint = if gotify::is_message(&request, &mut body).await? {
+            let endpoint = if gotify::is_message(&request) {
                 Some(Endpoint::Webhook {
                     format: WebhookFormat::Gotify,
                     channel: None,
@@ -82,7 +82,14 @@ impl HttpSession {
             };
             let result = if let Some(endpoint) = endpoint {
                 error_response = error_format(endpoint);
-                has_secret = endpoint.has_secret();
+                secret = match endpoint {
+                    _ if endpoint.has_secret() => Some(parts.uri.path().to_owned()),
+                    Endpoint::Webhook {
+                        format: WebhookFormat::Gotify,
+                        ..
+                    } => gotify::token(&request).map(|token| token.secret),
+                    _ => None,
+                };
                 let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
                 self.admit(&request, credentials).await?;
                 Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
@@ -105,12 +112,10 @@ impl HttpSession {
             let server = &self.shared.server;
             server.hub.counters.errors.add(1);
             // Only failures are throttled, so that nobody can block the pings of a shared address.
-            if has_secret
+            if let Some(secret) = &secret
                 && matches!(error.status(), 401 | 404)
                 && !self.is_authenticated()
-                && let Err(throttled) = server
-                    .passwords
-                    .throttle_wrong_url(&self.client, parts.uri.path())
+                && let Err(throttled) = server.passwords.throttle_wrong_url(&self.client, secret)
             {
                 return error_response(&throttled.into());
             }

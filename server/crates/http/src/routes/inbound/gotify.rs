@@ -2,9 +2,7 @@
 
 use super::lenient::{self, to_text};
 use super::{Converted, InboundMessage};
-use crate::body::RequestBody;
 use crate::error::HttpError;
-use crate::ntfy::publication::{self, MAX_TEXT};
 use crate::ntfy::template::webhooks::text;
 use crate::request::HttpRequest;
 use crate::response::{self, Response};
@@ -65,26 +63,16 @@ pub(crate) fn token(request: &HttpRequest<'_>) -> Option<Credentials> {
 }
 
 /// Tells Gotify's `POST /message` from an ntfy request for the channel `message`. Both can have a
-/// bearer token, and then the body decides.
-pub(crate) async fn is_message(
-    request: &HttpRequest<'_>,
-    body: &mut RequestBody,
-) -> Result<bool, HttpError> {
+/// bearer token, and then the content type decides.
+pub(crate) fn is_message(request: &HttpRequest<'_>) -> bool {
     if request.method != "POST" || request.path[..] != ["message"] {
-        return Ok(false);
+        return false;
     }
-    if token(request).is_some() {
-        return Ok(true);
-    }
-    let has_bearer = Credentials::from_request(request).is_some_and(|it| it.name.is_none());
-    if !has_bearer || publication::has_parameters(request) {
-        return Ok(false);
-    }
-
-    let start = body.peek(MAX_TEXT).await?;
     let content_type = request.header("content-type").unwrap_or_default();
-    let fields = lenient::parse(&start, content_type, &FIELDS);
-    Ok(fields.is_ok_and(|fields| fields["message"].is_string()))
+    let content_type = content_type.to_ascii_lowercase();
+    let has_fields = content_type.contains("/json") || content_type.contains("form-");
+    let has_bearer = Credentials::from_request(request).is_some_and(|it| it.name.is_none());
+    token(request).is_some() || has_bearer && has_fields
 }
 
 /// Returns an error response with the fields that Gotify's clients expect.

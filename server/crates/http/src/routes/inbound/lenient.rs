@@ -29,13 +29,19 @@ pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<
 
     // Otherwise `Content-Type` is no guide, because `curl -d` labels JSON as a form.
     let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
-    if matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) {
+    if is_json(body) {
         return parse_json(body);
     }
     let fields = form_urlencoded::parse(body).filter(|(name, _)| names.contains(&&**name));
     let mut object = Map::new();
     object.extend(fields.map(|(name, value)| (name.into_owned(), value.into())));
     Ok(object.into())
+}
+
+/// Returns `true` if a body starts like a JSON object or array, and so is not a form.
+pub(super) fn is_json(body: &[u8]) -> bool {
+    let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
+    matches!(body.trim_ascii_start(), [b'{' | b'[', ..])
 }
 
 /// Parses JSON, [repairing](repair) it if necessary. Fails with 400 if that does not help, and with
@@ -82,7 +88,12 @@ fn lowercase_keys(value: Value) -> Value {
         Value::Array(items) => items.into_iter().map(lowercase_keys).collect(),
         Value::Object(members) => members
             .into_iter()
-            .map(|(key, value)| (key.to_ascii_lowercase(), lowercase_keys(value)))
+            .map(|(key, value)| (key.to_ascii_lowercase(), value))
+            .map(|(key, value)| match key.as_str() {
+                // An object in one of these is the sender's content.
+                "message" | "text" | "title" | "value" => (key, value),
+                _ => (key, lowercase_keys(value)),
+            })
             .collect(),
         other => other,
     }
@@ -164,6 +175,11 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn repair_bounds_the_growth_of_any_text(text in r#"([\[\]{}:,'"\\u0\n]|(?s:.)){0,64}"#) {
+            prop_assert!(repair(&text).len() <= 6 * text.len());
+        }
+
         #[test]
         fn repair_keeps_the_meaning_of_valid_json(key: String, text: String) {
             let value = json!({key: [text, 1.5, null, {}]});

@@ -8,12 +8,15 @@ use crate::ntfy::template::webhooks::{list, text};
 use crate::response::{self, TEXT};
 use bytes::Bytes;
 use serde_json::Value;
+use std::borrow::Cow;
 
 /// Converts a JSON body, or a form with the JSON in `payload` or the text in `text`. The payloads of
 /// an array become one message. Fails with 400 if the body is malformed or contains no text.
 pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, HttpError> {
     let mut payload = lenient::parse(body, content_type, &["payload", "text"])?;
-    if let Some(json) = payload["payload"].as_str() {
+    if let Some(json) = payload["payload"].as_str()
+        && !lenient::is_json(body)
+    {
         payload = lenient::parse_json(json.as_bytes())?;
     }
 
@@ -41,22 +44,29 @@ fn one_or_many(value: &Value) -> &[Value] {
         .map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
+/// Returns the value that a string contains as JSON, or else the value itself.
+fn unquote(value: &Value) -> Cow<'_, Value> {
+    let parsed = value
+        .as_str()
+        .and_then(|json| lenient::parse_json(json.as_bytes()).ok());
+    parsed.map_or(Cow::Borrowed(value), Cow::Owned)
+}
+
 fn push_payload(payload: &Value, message: &mut InboundMessage) {
+    let blocks = unquote(&payload["blocks"]);
+    let attachments = unquote(&payload["attachments"]);
     let length_before = message.text.len();
-    push_blocks(&payload["blocks"], message);
+    push_blocks(&blocks, message);
     // Next to blocks, `text` is only a fallback.
     if message.text.len() == length_before {
         push_line(&to_text(&payload["text"]), message);
     }
-    for attachment in one_or_many(&payload["attachments"]) {
+    for attachment in one_or_many(&attachments) {
         push_attachment(attachment, message);
     }
     // A payload may consist of nothing but images.
-    if message.text.is_empty() {
-        let parts = list(&payload["blocks"])
-            .iter()
-            .chain(list(&payload["attachments"]));
-        for part in parts {
+    if message.text.len() == length_before {
+        for part in list(&blocks).iter().chain(one_or_many(&attachments)) {
             push_line(text(&part["image_url"]), message);
         }
     }
