@@ -26,10 +26,6 @@ use std::borrow::Cow;
 /// It does not consume a sequence number, so it leaves no gap in its channel.
 pub const TRANSIENT_SEQ: Seq = Seq::ZERO;
 
-/// The header of a UnifiedPush message from a sender that may do nothing but push. Routes ignore such
-/// a message.
-pub const PUSH_HEADER: &str = "unifiedpush";
-
 /// A message without the metadata that the hub assigns on acceptance. `ItemBuf<'static>` owns its
 /// contents.
 ///

@@ -8,14 +8,17 @@ use std::str::FromStr;
 
 /// The subject that stands for the topics of UnifiedPush, spelled as in ntfy's access rules. It is
 /// not a pattern: only rules can name it, and it matches only what [`is_push_topic`] accepts.
-const PUSH_TOPICS: &str = "up*";
+pub const PUSH_TOPICS: &str = "up*";
 
 /// Returns `true` if `channel` has the form of the UnifiedPush topics that ntfy's app generates:
-/// `up` and 12 letters or digits.
+/// `up` and 12 letters or digits. Twelve lower-case letters are taken for a word, as in
+/// `uptimemonitors`. The app generates such a topic once in 34,000 times.
 pub fn is_push_topic(channel: &str) -> bool {
-    channel
-        .strip_prefix("up")
-        .is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    channel.strip_prefix("up").is_some_and(|id| {
+        id.len() == 12
+            && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            && !id.bytes().all(|byte| byte.is_ascii_lowercase())
+    })
 }
 
 /// A permission on a [`Subject`], which is a set of channels, services or users.
@@ -238,6 +241,13 @@ pub struct Rule {
     pub subject: Subject,
 }
 
+impl Rule {
+    /// Returns `true` if the rule grants write access to `up*`, which allows nothing but pushes.
+    pub fn allows_pushes(&self) -> bool {
+        self.subject.is_push_topics() && self.access.grants(Permission::Write)
+    }
+}
+
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.access, self.subject)
@@ -348,7 +358,12 @@ mod tests {
         let topic = subject("upQ3rTz8LmW2xa");
         assert!(push.covers(&topic) && topic.overlaps(&push) && !topic.covers(&push));
         assert!(subject("*").covers(&push) && push.overlaps(&subject(">")));
-        for other in ["uptime", "upQ3rTz8LmW2xa.x", "service:upQ3rTz8LmW2xa"] {
+        for other in [
+            "uptime",
+            "uptimemonitors",
+            "upQ3rTz8LmW2xa.x",
+            "service:upQ3rTz8LmW2xa",
+        ] {
             assert!(!push.overlaps(&subject(other)), "{other}");
         }
         assert!(topic.sort_key() < push.sort_key() && push.sort_key() < subject("*").sort_key());

@@ -45,9 +45,10 @@ fn strangers_can_push_but_do_nothing_else() {
     assert_eq!(matrix("ops").code(), 40301);
 
     assert_eq!(f.hub.http(&push, &[], "x".repeat(4097)).code(), 41301);
+    assert_eq!(f.hub.http(&push, &["Host: evil.example"], "x").status, 421);
     let mut socket = f.hub.socket();
     for request in [
-        "POST /uptime?up=1",
+        "POST /uptimemonitors?up=1",
         "POST /TOPIC/key?alert=open",
         "GET /TOPIC/json?poll=1",
         "PUT /v1/file?for=TOPIC",
@@ -65,6 +66,52 @@ fn strangers_can_push_but_do_nothing_else() {
     );
     assert_eq!(f.run("alerts")["alerts"], json!([]));
     assert_eq!(f.sent(&hook), NOTHING);
+}
+
+#[test]
+fn push_rule_takes_nothing_away_and_hides_its_topics() {
+    const TOPIC: &str = "upQ3rTz8LmW2xa";
+    let mut f = Fixture::with_accounts(hubbub_tests::hub::builder());
+    f.run("allow everyone > read");
+    f.run("allow everyone up* write");
+    f.run(&format!("create {TOPIC}"));
+    f.run("create ops");
+    let mut ann = f.account("ann", "role=member");
+    let member = format!("Authorization: Bearer {}", f.token("ann"));
+    let restricted = format!("Authorization: Bearer {}", f.token("ann can=write=ops"));
+    let contact = f.contact("ann", "ann");
+    let route = f.webhook(TOPIC, "route", "");
+    let mut wildcard = f.hub.stream("/%3E/json", &[&member]);
+    wildcard.expect_line();
+
+    let push = format!("POST /{TOPIC}?alert=open");
+    f.hub.http(&push, &[], "@ann needle").ok();
+    f.hub.http("POST /ops", &[&restricted], "needle").ok();
+    assert_eq!(f.hub.http(&push, &[&restricted], "x").status, 403);
+    assert!(!wildcard.expect_line().contains(TOPIC));
+    assert_eq!((f.sent(&route).len(), f.sent(&contact).len()), (1, 0));
+    for headers in [&[][..], &[member.as_str()]] {
+        let read = |path: &str| f.hub.stream(path, headers).read_lines_to_end().concat();
+        assert!(read(&format!("/{TOPIC}/json?poll=1")).contains("needle"));
+        let all = read("/%3E/json?poll=1");
+        assert!(all.contains("needle") && !all.contains(TOPIC), "{all}");
+    }
+    for command in ["channels", "search needle"] {
+        let reply = ann.call(command).json().to_string();
+        assert!(reply.contains("ops") && !reply.contains(TOPIC), "{reply}");
+        assert!(f.run(command).to_string().contains(TOPIC), "{command}");
+    }
+    let (_, message) = ann.call(&format!("private create {TOPIC}")).error();
+    assert!(message.contains("UnifiedPush"), "{message}");
+    let (_, message) = f.operator.call("token create ann can=write=up*").error();
+    assert!(message.contains("writing up*"), "{message}");
+
+    // Only the member's request is an ordinary one.
+    assert_eq!(f.run("alerts")["alerts"], json!([]));
+    f.hub.http(&push, &[&member], "x").ok();
+    assert_eq!(f.run("alerts")["alerts"][0]["channel"], TOPIC);
+    f.run(&format!("deny everyone {TOPIC}"));
+    assert_eq!(f.hub.http(&push, &[], "x").status, 403);
 }
 
 fn permanent_failures_become_dead_letters(storage: &Storage) {

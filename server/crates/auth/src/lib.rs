@@ -35,7 +35,7 @@ use hubbub_shared::names::{
     ClientName, fold_case, has_prefix, is_dead_letter_channel, is_system_channel, quote, strip_hash,
 };
 use hubbub_shared::protocol::access::{
-    Access as AccessLevel, Permission, Rule, Subject, SubjectKind, is_push_topic,
+    Access as AccessLevel, PUSH_TOPICS, Permission, Rule, Subject, SubjectKind, is_push_topic,
 };
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use operator::OperatorToken;
@@ -164,6 +164,7 @@ impl AccessControl {
         }
         cache.apply(version, changes);
         if affects_permissions {
+            self.private.set(PUSH_TOPICS, cache.has_push_rule());
             self.is_open.store(false, Ordering::Release);
             self.version.fetch_add(1, Ordering::AcqRel);
         }
@@ -197,9 +198,10 @@ impl AccessControl {
         if has_acl || cache.has_accounts() || cache.row_count() > 0 {
             self.is_open.store(false, Ordering::Release);
         }
-        let private = cache.private_channels.keys();
+        let private = cache.private_channels.keys().map(String::as_str);
+        let push_topics = cache.has_push_rule().then_some(PUSH_TOPICS);
         self.private
-            .replace(private.map(|name| name.as_str().into()).collect());
+            .replace(private.chain(push_topics).map(Box::from).collect());
         std::mem::swap(&mut *current, &mut cache);
         self.version.fetch_add(1, Ordering::AcqRel);
         drop(current);
@@ -323,36 +325,37 @@ impl AccessControl {
             ))
     }
 
-    /// Returns `true` if a rule for `up*` lets the caller send UnifiedPush messages to `channel`.
+    /// Returns `true` if the caller has no write access to `channel`, but a rule for `up*` lets it
+    /// send UnifiedPush messages there. A `none` rule with a higher precedence prevents that, as
+    /// does a restricted token.
     ///
-    /// That is all that write access to `up*` allows, because it is meant for strangers. Every other
-    /// check denies it, so that they cannot open alerts, store files or create monitors.
+    /// Every other check ignores write access to `up*`, so that strangers cannot open alerts, store
+    /// files or create monitors.
     pub fn may_only_push(&self, login: Option<&Login>, channel: &str) -> bool {
-        is_push_topic(channel)
-            && Subject::new(SubjectKind::Channel, channel).is_ok_and(|subject| {
-                self.find_rule(&self.cache(), login, Permission::Write, &subject)
-                    .is_ok_and(|rule| rule.subject.is_push_topics())
-            })
-    }
-
-    /// Like [`AccessControl::find_rule`], but denies what [`AccessControl::may_only_push`] allows.
-    fn evaluate<'a>(
-        &self,
-        cache: &'a AclCache,
-        login: Option<&Login>,
-        permission: Permission,
-        subject: &Subject,
-    ) -> Result<&'a Rule, Option<&'a Rule>> {
-        let rule = self.find_rule(cache, login, permission, subject)?;
-        if permission == Permission::Write && rule.subject.is_push_topics() {
-            return Err(Some(rule));
+        if !is_push_topic(channel) {
+            return false;
         }
-        Ok(rule)
+        let subject = &Subject {
+            kind: SubjectKind::Channel,
+            pattern: channel.into(),
+        };
+        let cache = self.cache();
+        let grantees = login.and_then(Login::account).into_iter().chain([EVERYONE]);
+        let decisive = grantees
+            .flat_map(|grantee| cache.rules_of(grantee))
+            .filter(|rule| rule.subject.covers(subject))
+            .find(|rule| rule.allows_pushes() || rule.access == AccessLevel::None);
+        decisive.is_some_and(Rule::allows_pushes)
+            && cache.token_restrictions(login).is_none()
+            && !cache.is_outsider(login, subject)
+            && self
+                .evaluate(&cache, login, Permission::Write, subject)
+                .is_err()
     }
 
     /// Returns `Ok` with the rule that allows the access. Otherwise returns `Err` with the rule
     /// that denies it, or `Err(None)` if no rule applies or the channel is private to others.
-    fn find_rule<'a>(
+    fn evaluate<'a>(
         &self,
         cache: &'a AclCache,
         login: Option<&Login>,
@@ -584,10 +587,7 @@ impl AccessControl {
             Some(permission) => rule.access.grants(permission),
             None => rule.access != AccessLevel::None,
         };
-        let only_pushes = |rule: &Rule| {
-            rule.subject.is_push_topics()
-                && (rule.access == AccessLevel::Write || permission == Some(Permission::Write))
-        };
+        let only_pushes = |rule| rules::only_pushes(rule, permission.unwrap_or(Permission::Read));
         let mut rules = self.effective_rules(&cache, login);
         cache
             .token_restrictions(login)
@@ -706,7 +706,13 @@ impl AccessControl {
         if permission == Permission::Read && cache.spans_foreign_inboxes(login.as_ref(), subject) {
             return (false, "only admins can read all inboxes".to_owned());
         }
-        let decision = self.find_rule(&cache, login.as_ref(), permission, subject);
+        if permission == Permission::Write
+            && subject.kind == SubjectKind::Channel
+            && self.may_only_push(login.as_ref(), &subject.pattern)
+        {
+            return (true, "a rule for up* allows only pushes".to_owned());
+        }
+        let decision = self.evaluate(&cache, login.as_ref(), permission, subject);
         let is_allowed = decision.is_ok();
         let Some(rule) = decision.map_or_else(|rule| rule, Some) else {
             return (false, "no rule matches".to_owned());

@@ -10,6 +10,12 @@ use hubbub_hub::Login;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 
 impl AclCache {
+    /// Returns `true` if any rule names `up*`. Until then, its topics are ordinary channels.
+    pub(super) fn has_push_rule(&self) -> bool {
+        let mut rules = self.rules.values().flatten();
+        rules.any(|rule| rule.subject.is_push_topics())
+    }
+
     /// Returns `true` if `subject` is a private channel, and the caller is neither one of its
     /// members nor an admin.
     pub(super) fn is_outsider(&self, login: Option<&Login>, subject: &Subject) -> bool {
@@ -25,7 +31,12 @@ impl AclCache {
 }
 
 impl AccessControl {
-    /// Returns `true` if only its members and admins may use a channel.
+    /// Returns `true` if `channel` is a UnifiedPush topic, which only admins may discover.
+    pub fn hides_push_topic(&self, login: Option<&Login>, channel: &str) -> bool {
+        self.private.is_push_topic(channel) && !self.is_admin(login)
+    }
+
+    /// Returns `true` if wildcards skip a channel: it has members, or is a UnifiedPush topic.
     pub fn is_private(&self, channel: &str) -> bool {
         self.private.contains(channel)
     }

@@ -15,6 +15,11 @@ pub(crate) fn has_wildcard(subject: &Subject) -> bool {
     subject.pattern.contains(['*', '>'])
 }
 
+/// Returns `true` if `rule` neither grants nor denies `permission`, because it only allows pushes.
+pub(crate) fn only_pushes(rule: &Rule, permission: Permission) -> bool {
+    rule.allows_pushes() && (permission == Permission::Write || rule.access == Access::Write)
+}
+
 /// Returns the sort key that puts more specific rules first.
 fn precedence(subject: &Subject) -> impl Ord + '_ {
     (subject.sort_key(), subject)
@@ -49,7 +54,7 @@ pub(crate) fn for_members(everyone: &[Rule]) -> Vec<Rule> {
         let catch_all = &defaults[1].subject;
         everyone
             .iter()
-            .filter(move |rule| rule.subject != *catch_all)
+            .filter(move |rule| rule.subject != *catch_all && !only_pushes(rule, Permission::Read))
     };
     let narrows = |rule: &Rule, wider: &Rule| {
         let is_withdrawn =
@@ -93,7 +98,9 @@ pub(crate) fn evaluate<'a>(
     let mut wildcards = Vec::new();
     // As a request, `>` stands for all channels, so rules for services and people are irrelevant.
     let is_relevant = |rule: &&Rule| {
-        if rule.subject.kind == subject.kind {
+        if only_pushes(rule, permission) {
+            false
+        } else if rule.subject.kind == subject.kind {
             rule.subject.overlaps(subject)
         } else {
             rule.subject.covers(subject)
@@ -127,6 +134,7 @@ pub(crate) fn grants_any_part<'a>(
     subject: &Subject,
 ) -> bool {
     rules
+        .filter(|rule| !only_pushes(rule, permission))
         .filter(|rule| rule.subject.kind == subject.kind && rule.subject.overlaps(subject))
         .find(|rule| rule.access.grants(permission) || rule.subject.covers(subject))
         .is_some_and(|rule| rule.access.grants(permission))

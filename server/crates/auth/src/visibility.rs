@@ -51,7 +51,9 @@ impl Visibility {
     pub fn includes(&self, kind: SubjectKind, name: &str) -> bool {
         let login = self.login.as_deref();
         self.access.as_ref().is_none_or(|access| {
-            access.can_see(login, kind, name) && !access.cache().hides_inbox(login, kind, name)
+            access.can_see(login, kind, name)
+                && !access.cache().hides_inbox(login, kind, name)
+                && !(kind == SubjectKind::Channel && access.hides_push_topic(login, name))
         })
     }
 

@@ -119,11 +119,16 @@ impl SearchRequest {
         max_messages: usize,
         max_bytes: usize,
     ) -> SqlResult<SearchReply> {
+        let is_hidden = |channel: &str| {
+            self.channel().is_none() && call.server.access.hides_push_topic(call.login(), channel)
+        };
         let query = SearchQuery {
             phrases: &self.phrases,
             from: self.from.as_deref(),
             channel: self.channel(),
-            accept: &|channel| self.covers(channel) && call.may(Permission::Read, channel),
+            accept: &|channel| {
+                self.covers(channel) && !is_hidden(channel) && call.may(Permission::Read, channel)
+            },
             after: self.after,
             before: self.before,
             max_messages,

@@ -382,6 +382,11 @@ async fn create_token(call: Arc<OwnedCall>, name: &str) -> Result<Reply> {
         .chain(server.access.token_expiry(call.caller.principal()))
         .min();
     let restrictions = parse_rules(command, MAX_TOKEN_RULES)?;
+    if restrictions.iter().flatten().any(Rule::allows_pushes) {
+        return Err(ProtocolError::bad_argument(
+            "a token cannot be restricted to writing up*; use read=up*, or name one topic",
+        ));
+    }
     let secret = new_token()?;
     let (id, hash) = token_id_and_hash(&secret);
     let reply = Reply::Token(TokenReply {

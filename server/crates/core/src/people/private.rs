@@ -11,7 +11,7 @@ use hubbub_hub::{Now, SubscriberSet};
 use hubbub_shared::names::{
     fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
 };
-use hubbub_shared::protocol::access::{Access, Permission, Rule, SubjectKind};
+use hubbub_shared::protocol::access::{Access, Permission, Rule, SubjectKind, is_push_topic};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
@@ -57,6 +57,10 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
     if is_system_channel(&channel) || is_inbox(&channel) {
         let message = "system channels and inboxes cannot be private; use a name such as leads";
         return Err(ProtocolError::new(Code::BadChannel, message));
+    }
+    if action == Some("create") && is_push_topic(&channel) {
+        let access = &call.server.access;
+        access.require_admin(call.login(), "making a UnifiedPush topic private")?;
     }
     let names = command.words("members")?;
     if names.len() > MAX_PRIVATE_MEMBERS {

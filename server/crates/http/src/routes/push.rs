@@ -5,9 +5,8 @@ use crate::error::HttpError;
 use crate::ntfy::publication::Publication;
 use crate::request::HttpRequest;
 use crate::response::Response;
-use crate::session::HttpSession;
+use crate::session::{HttpSession, origin};
 use hubbub_shared::clock;
-use hubbub_shared::message::PUSH_HEADER;
 use hubbub_shared::protocol::limits::MAX_PUSH_BYTES;
 
 impl HttpSession {
@@ -26,6 +25,9 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
+        if !self.is_authenticated() {
+            origin::check(&self.shared.web, request, true)?;
+        }
         self.shared
             .server
             .admit_public(&self.client, clock::now())?;
@@ -37,7 +39,6 @@ impl HttpSession {
             ..Publication::default()
         };
         publication.set_verbatim(bytes[..].into());
-        publication.headers.set(PUSH_HEADER, "1");
 
         self.caller.is_pushing = true;
         let result = self.publish(publication, request, body).await;

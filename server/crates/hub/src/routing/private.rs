@@ -1,6 +1,7 @@
 //! The names of the private channels, which wildcards never match.
 
 use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::access::{PUSH_TOPICS, is_push_topic};
 use parking_lot::RwLock;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +17,13 @@ pub struct PrivateChannels {
 
 impl PrivateChannels {
     pub fn contains(&self, channel: &str) -> bool {
-        self.names.read().contains(channel)
+        self.is_push_topic(channel) || self.names.read().contains(channel)
+    }
+
+    /// Returns `true` if `channel` is a UnifiedPush topic, and the set has [`PUSH_TOPICS`], which
+    /// stands for all of them. The name of such a topic is its only secret.
+    pub fn is_push_topic(&self, channel: &str) -> bool {
+        is_push_topic(channel) && self.names.read().contains(PUSH_TOPICS)
     }
 
     /// Like [`Pattern::matches`], except that a wildcard does not match a private channel. Use this

@@ -12,7 +12,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Item};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, shorten};
-use hubbub_shared::message::{Headers, ItemBuf, PUSH_HEADER, Seq, alert, mentions};
+use hubbub_shared::message::{Headers, ItemBuf, Seq, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
@@ -67,14 +67,12 @@ pub struct DirectMessage {
     pub stored: Option<StoredDirect>,
 }
 
-/// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping or a
-/// stranger's push, or it is caught in a routing loop.
+/// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping, or it
+/// is caught in a routing loop.
 #[inline]
 pub(super) fn routed_priority(item: &Item<'_>) -> Option<u8> {
     let headers = Headers::trusted(item.headers);
-    let is_routed = headers.get(alert::HEARTBEAT).is_none()
-        && headers.get(PUSH_HEADER).is_none()
-        && job::hops(&headers) < MAX_HOPS;
+    let is_routed = headers.get(alert::HEARTBEAT).is_none() && job::hops(&headers) < MAX_HOPS;
     is_routed.then(|| job::priority(&headers))
 }
 
@@ -105,7 +103,12 @@ pub fn enqueue_messages(
             continue;
         };
         let names = mentions::candidates(item.payload);
-        let mentioned = mentioned_contacts(&table, access, channel, &names, now_ms);
+        // Strangers can push, and must not reach people that way.
+        let mentioned = if access.private.is_push_topic(channel) {
+            Vec::new()
+        } else {
+            mentioned_contacts(&table, access, channel, &names, now_ms)
+        };
         let is_sender = |person: &str| person.eq_ignore_ascii_case(&envelope.from);
         let followers = followers
             .iter()
