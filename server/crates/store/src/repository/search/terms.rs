@@ -17,6 +17,8 @@ const HASH_BITS: u32 = 22;
 const STEM_CHARS: usize = 4;
 /// The number of terms in a stem's block. A power of two.
 const BLOCK_TERMS: u32 = 64;
+/// Up to this length, at most a thousand numbers share a stem.
+const MAX_SHORT_ID_BYTES: usize = STEM_CHARS + 3;
 const DIGITS: &[u8; 32] = b"0123456789abcdefghijklmnopqrstuv";
 
 /// A hash, prefixed with the kind of value that was hashed. Stored indexes depend on this format.
@@ -41,8 +43,9 @@ impl Term {
         let whole = Term::text(word);
         match stem(word) {
             Some(stem) if stem.len() < word.len() => {
-                // Numbers and ids with the same stem are too many to tell apart within a block.
-                if word.bytes().any(|byte| byte.is_ascii_digit()) {
+                // Long numbers and ids with the same stem are too many to tell apart within a block.
+                if word.len() > MAX_SHORT_ID_BYTES && word.bytes().any(|byte| byte.is_ascii_digit())
+                {
                     terms.extend([whole, Term::text(stem).in_block(1)]);
                 } else {
                     terms.push(Term::text(stem).in_block(whole.0));
