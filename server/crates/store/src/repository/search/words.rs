@@ -185,7 +185,11 @@ fn fold_characters(text: &str, folded: &mut String) {
             '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{5be}' => folded.push('-'),
             // The zero-width space and non-joiner. Unspaced scripts use them inconsistently.
             ZERO_WIDTH_SPACE | '\u{200c}' if folded.ends_with(is_unspaced_letter) => {}
-            '\u{200c}' => folded.push(ZERO_WIDTH_SPACE),
+            // The non-joiner separates the parts of Persian words. Elsewhere, it only affects shapes.
+            '\u{200c}' if folded.ends_with(|c| matches!(c, '\u{600}'..='\u{6ff}')) => {
+                folded.push(ZERO_WIDTH_SPACE)
+            }
+            '\u{200c}' => {}
             _ => folded.push(c),
         }
     }
@@ -249,6 +253,7 @@ mod tests {
             ),
             ("ΟΔΟΣ οδός", "οδοσ οδοσ"),
             ("नमस्ते ⚠️ok", "नमस्ते ok"),
+            ("क्\u{200c}ष", "क्ष"),
             ("TLS証明書。が", "tls 証明書 が"),
             (r#""\u001b[1;31mfail\u001b[0med""#, "failed"),
             (
