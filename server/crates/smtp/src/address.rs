@@ -96,21 +96,6 @@ impl Address {
         (address.domain == "localhost" && address.secret.is_some()).then_some(address)
     }
 
-    /// Returns where mail to `recipient` goes after a login has selected this address.
-    pub(crate) fn redirect(&self, recipient: &str, smtp: &Smtp) -> Result<Address> {
-        let domain = recipient.rsplit_once('@').map_or("", |(_, domain)| domain);
-        if !smtp.is_own_domain(&normalize(domain)) {
-            return Ok(self.clone());
-        }
-        let mut address = Address::parse(recipient)?;
-        if address.channel == self.channel && address.signal.is_none() && !address.is_alert {
-            address.signal = self.signal;
-            address.is_alert = self.is_alert;
-        }
-        address.secret = address.secret.or_else(|| self.secret.clone());
-        Ok(address)
-    }
-
     pub(crate) fn has_ping_key(&self) -> bool {
         let secret = self.secret.as_deref();
         secret.is_some_and(|secret| secret.starts_with(PING_KEY_PREFIX))

@@ -30,7 +30,7 @@ pub(crate) struct SmtpSession {
     client: Arc<Client>,
     state: State,
     is_greeted: bool,
-    /// The address that the login has selected. It replaces recipients in foreign domains.
+    /// The address that the login has selected. It replaces every recipient.
     login_address: Option<Address>,
     failed_logins: u8,
     /// The mail that `MAIL` has begun.
@@ -346,12 +346,9 @@ impl SmtpSession {
         let Some(transaction) = &self.transaction else {
             return self.reply("503 5.5.1 send MAIL first", turn);
         };
-        let selected = self.login_address.as_ref();
+        let selected = self.login_address.clone();
         let recipients = &transaction.recipients;
-        match selected.map_or_else(
-            || Address::parse(address),
-            |login| login.redirect(address, &self.smtp),
-        ) {
+        match selected.map_or_else(|| Address::parse(address), Ok) {
             Err(error) => self.reply(&refusal(&error), turn),
             Ok(address) if recipients.iter().any(|other| other.address == address) => {
                 self.reply(OK, turn);

@@ -195,13 +195,12 @@ fn address_or_login_carries_the_credentials(world: &World) {
     assert_eq!(device.log_in("bob.ups@localhost", &ann), 535);
     assert_eq!(device.log_in("ann.ups@localhost", &ann), 235);
     assert_eq!(device.send("me@gmail.com", "selected"), 250);
-    assert_eq!(device.send("ann.own@localhost", "own"), 250);
-    assert_eq!(history_texts(&mut fixture.operator, "ann.own"), ["own"]);
+    assert_eq!(device.send("root@localhost", "local"), 250);
     assert_eq!(device.log_in("ann.nas@home.lan", &ann), 235);
     assert_eq!(device.send("ann.ups@example.org", "addressed"), 250);
     assert_eq!(
         history_texts(&mut fixture.operator, "ann.ups"),
-        ["selected", "addressed"]
+        ["selected", "local", "addressed"]
     );
 
     sender.begin("a@nas", &[&to_ann, &to_bob]);
