@@ -17,9 +17,12 @@ use std::borrow::Cow;
 const MAX_DECODED_HEADER_BYTES: usize = 2 << 10;
 
 /// The names of the usual headers. One that ends with a hyphen is a prefix.
-const KNOWN_HEADERS: &str = "arc- authentication-results auto-submitted bcc cc content- date \
-    delivered-to dkim- from hubbub- importance in-reply-to list- message-id mime-version precedence \
-    received received-spf references reply-to return-path sender subject thread- to user-agent x-";
+const KNOWN_HEADERS: &str = "accept-language apparently-to arc- authentication-results \
+    authorization auto-submitted autocrypt bcc cc content- date delivered-to \
+    disposition-notification- dkim- domainkey-signature envelope- errors-to feedback-id from \
+    hubbub- importance in-reply-to list- message-id mime-version msip_labels organization \
+    original- precedence proxy-authorization received received-spf references reply-to resent- \
+    return-path return-receipt-to sender subject thread- to user-agent x-";
 
 pub(super) struct Part<'a> {
     headers: Vec<MailHeader<'a>>,
