@@ -90,7 +90,8 @@ impl Smtp {
         let table = self.server.delivery.table();
         table.providers.mail_sender().is_some_and(|sender| {
             let address = Address::parse(sender).ok();
-            mail.to.to_lowercase().contains(&sender.to_lowercase())
+            let mut to = mail.to.split(['<', '>', ',', ' ']);
+            to.any(|to| to.eq_ignore_ascii_case(sender))
                 || recipients
                     .iter()
                     .any(|to| Some(&to.address) == address.as_ref())
