@@ -12,8 +12,8 @@ use x509_cert::der::{AnyRef, Decode, Encode};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{
-    BasicConstraints, CertificatePolicies, ExtendedKeyUsage, KeyUsage, NameConstraints,
-    SubjectAltName,
+    BasicConstraints, CertificatePolicies, CrlDistributionPoints, ExtendedKeyUsage,
+    InhibitAnyPolicy, KeyUsage, NameConstraints, PolicyConstraints, PolicyMappings, SubjectAltName,
 };
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_cert::{Certificate, Version};
@@ -24,9 +24,13 @@ const NETSCAPE_TYPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1
 const RSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
 
 /// The extensions that may be critical. As in OpenSSL, any policy is acceptable.
-const KNOWN_EXTENSIONS: [ObjectIdentifier; 6] = [
+const KNOWN_EXTENSIONS: [ObjectIdentifier; 10] = [
     BasicConstraints::OID,
     CertificatePolicies::OID,
+    CrlDistributionPoints::OID,
+    InhibitAnyPolicy::OID,
+    PolicyConstraints::OID,
+    PolicyMappings::OID,
     NameConstraints::OID,
     ExtendedKeyUsage::OID,
     KeyUsage::OID,
