@@ -218,6 +218,7 @@ fn malformed() -> ProtocolError {
 pub(crate) fn unknown_recipient() -> ProtocolError {
     ProtocolError::new(
         Code::NotAllowed,
-        "no such recipient, or no permission; log in, or send to CHANNEL+TOKEN@HOST",
+        "no such recipient, or no permission; use a login or CHANNEL+TOKEN@HOST that may publish \
+         to the channel, whose name is case-sensitive. A ping needs a monitor",
     )
 }
