@@ -7,6 +7,7 @@ use crate::local_commands::{LOCAL_COMMANDS, LocalCommand, LocalOp};
 use crate::upload::split_path;
 use hubbub_shared::encoding::text;
 use hubbub_shared::names::{ChannelName, ClientName, Pattern, closest_match, quote};
+use hubbub_shared::protocol::access::TOKEN_PREFIX;
 use hubbub_shared::protocol::command::{
     ArgKind, COMMANDS, Command, CommandSpec, Encodings, Op, RequiredAccess, Value as Raw,
     two_word_aliases,
@@ -183,7 +184,8 @@ pub(crate) fn needs_password_prompt(line: &str) -> Option<&str> {
 /// Returns `true` if `word` looks like an account token (`tk_…`) or the operator token (64 hex
 /// digits).
 fn is_token(word: &str) -> bool {
-    word.starts_with("tk_") || word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+    word.starts_with(TOKEN_PREFIX)
+        || word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Builds the error for an unknown slash command, suggesting the closest match.

@@ -14,6 +14,9 @@ pub const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "max"];
 /// The priority of a message without a `priority` header.
 pub const DEFAULT_PRIORITY: u8 = 3;
 
+/// The size in bytes to which the hub shortens a title from another format. The value is ntfy's.
+pub const MAX_TITLE_BYTES: usize = 1024;
+
 /// The maximum number of action buttons in a notification.
 pub const MAX_ACTIONS: usize = 3;
 

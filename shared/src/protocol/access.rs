@@ -6,6 +6,12 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
+/// The prefix of an account's token.
+pub const TOKEN_PREFIX: &str = "tk_";
+
+/// The prefix of a monitor's ping key.
+pub const PING_KEY_PREFIX: &str = "hb_";
+
 /// The subject that stands for the topics of UnifiedPush, spelled as in ntfy's access rules. It is
 /// not a pattern: only rules can name it, and it matches only what [`is_push_topic`] accepts.
 pub const PUSH_TOPICS: &str = "up*";

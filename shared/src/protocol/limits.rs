@@ -417,6 +417,12 @@ impl Limits {
         self.max_queue / 2
     }
 
+    /// Returns the size in bytes of a text that fits a message whatever its characters. Escaping can
+    /// expand a byte to six, and the headers need room too.
+    pub fn max_unescaped_text(&self) -> usize {
+        self.max_message() / 8
+    }
+
     /// Returns the equivalent of [`Limits::max_message`] for binary payloads. It is higher, to
     /// allow for the overhead of Base64.
     pub fn max_binary_message(&self) -> usize {

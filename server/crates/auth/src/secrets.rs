@@ -7,6 +7,7 @@ use argon2::password_hash::phc::{Output, Salt};
 use argon2::password_hash::{self, try_generate_salt};
 use argon2::{Algorithm, Argon2, Params, PasswordHash, Version};
 use hubbub_hub::quota::memory;
+use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 
@@ -18,7 +19,7 @@ const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
 /// Generates a token: `tk_` followed by 29 random characters (145 bits).
 pub fn new_token() -> Result<String, ProtocolError> {
-    Ok(format!("tk_{}", random_secret()?))
+    Ok(format!("{TOKEN_PREFIX}{}", random_secret()?))
 }
 
 /// Generates 29 cryptographically random characters.
@@ -33,7 +34,7 @@ pub fn random_secret() -> Result<String, ProtocolError> {
 
 /// Generates the secret of a monitor's ping URL. Fails like [`random_secret`].
 pub fn new_ping_key() -> Result<String, ProtocolError> {
-    Ok(format!("hb_{}", random_secret()?))
+    Ok(format!("{PING_KEY_PREFIX}{}", random_secret()?))
 }
 
 /// Returns the SHA-256 hash of a token, in hexadecimal.

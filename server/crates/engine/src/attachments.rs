@@ -25,14 +25,14 @@ pub use hubbub_store::repository::attachment::{CHUNK_BYTES, StoredAttachment};
 /// How long an attachment is stored unless it is evicted, in milliseconds.
 pub const RETENTION_MS: i64 = 7 * 86_400_000;
 /// Minimum quota charge per attachment, in bytes (one database page).
-const MIN_CHARGE: usize = 4 << 10;
+pub const MIN_CHARGE: usize = 4 << 10;
 /// Time without a new chunk after which an incomplete upload is considered abandoned, in
 /// milliseconds. Given the chunk size, an upload must average at least 437 bytes per second.
 pub const UPLOAD_IDLE_TIMEOUT_MS: i64 = 10 * 60_000;
 /// Interval between scans for expired attachments.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum length of a stored file name, matching common file systems.
-const MAX_FILENAME_BYTES: usize = 255;
+/// The maximum length of a stored file name in bytes, matching common file systems.
+pub const MAX_FILENAME_BYTES: usize = 255;
 /// The media type of a file whose content is not recognized.
 pub const UNKNOWN_TYPE: &str = "application/octet-stream";
 

@@ -4,12 +4,7 @@
 //! They are recognized before the login, because their credential can be part of the path or body.
 
 use super::request::HttpRequest;
-
-/// The prefix of a monitor's own key.
-const PING_KEY_PREFIX: &str = "hb_";
-
-/// The prefix of an account's token.
-const TOKEN_PREFIX: &str = "tk_";
+use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX};
 
 /// The format of an inbound webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

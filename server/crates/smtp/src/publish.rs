@@ -99,17 +99,12 @@ impl Smtp {
     }
 
     async fn parse(&self, client: &Arc<Client>, raw: Vec<u8>) -> Result<InboundMail> {
-        let max_text_bytes = self.max_text_bytes(MAX_MAIL_TEXT_BYTES);
+        let max_text_bytes = MAX_MAIL_TEXT_BYTES.min(self.server.hub.limits.max_unescaped_text());
         let (sender, parsed) = oneshot::channel();
         let _task = BlockingTask::start(&self.parser_pool, client, move || {
             let _ = sender.send(InboundMail::parse(&raw, max_text_bytes));
         })?;
         parsed.await.map_err(canceled)?
-    }
-
-    /// Lowers `bytes` so that a text fits a small `--max-queue`. Escaping can expand a byte to six.
-    fn max_text_bytes(&self, bytes: usize) -> usize {
-        bytes.min(self.server.hub.limits.max_message() / 8)
     }
 
     /// Publishes a mail as a ping. That stores no files, because a ping key permits nothing else.
@@ -132,7 +127,7 @@ impl Smtp {
         for file in &mail.files {
             output += &format!("\n{}: not stored, because a ping has no files", file.name);
         }
-        let max_bytes = self.max_text_bytes(MAX_PING_BYTES);
+        let max_bytes = MAX_PING_BYTES.min(self.server.hub.limits.max_unescaped_text());
         let text = signal.text(&shorten(output.trim(), max_bytes));
         let message = message(caller, &text, signal.headers());
 

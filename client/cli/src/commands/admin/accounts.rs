@@ -11,7 +11,7 @@ use hubbub_console::output::{print_notice, print_result, print_warning};
 use hubbub_console::{credentials, prompt};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::protocol::access::{Access, describe_change};
+use hubbub_shared::protocol::access::{Access, TOKEN_PREFIX, describe_change};
 use serde_json::json;
 use std::io::IsTerminal;
 
@@ -320,7 +320,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
             // `of` identifies the token to delete.
             let params = json!({ "action": "delete", "of": id });
             // The argument may be the secret token itself, which must not be printed.
-            let label = if id.starts_with("tk_") {
+            let label = if id.starts_with(TOKEN_PREFIX) {
                 "the token"
             } else {
                 &id

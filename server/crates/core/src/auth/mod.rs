@@ -32,7 +32,9 @@ use hubbub_shared::clock;
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
 };
-use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject, SubjectKind};
+use hubbub_shared::protocol::access::{
+    Access, Permission, Rule, Subject, SubjectKind, TOKEN_PREFIX,
+};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
@@ -337,7 +339,9 @@ pub(super) async fn token(call: Arc<OwnedCall>) -> Result<Reply> {
     match call.command().choice("action", &["create", "delete"])? {
         Some("create") => create_token(call, &target).await,
         // A token can be identified by its secret instead of its id.
-        _ if target.starts_with("tk_") => delete_token(call, token_id_and_hash(&target).0).await,
+        _ if target.starts_with(TOKEN_PREFIX) => {
+            delete_token(call, token_id_and_hash(&target).0).await
+        }
         _ => delete_token(call, target).await,
     }
 }

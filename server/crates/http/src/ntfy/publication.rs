@@ -10,7 +10,7 @@ use hubbub_core::{DueTime, parse_due};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::alert::{self, AlertState};
-use hubbub_shared::message::notification::{self, Attachment, shorten};
+use hubbub_shared::message::notification::{self, Attachment, MAX_TITLE_BYTES, shorten};
 use hubbub_shared::message::{BASE64, Headers};
 use hubbub_shared::protocol::limits::MAX_ALERT_TEXT_BYTES;
 use serde_json::Value;
@@ -21,8 +21,6 @@ use std::borrow::Cow;
 pub(crate) const MAX_TEXT: usize = 32 << 10;
 /// The maximum size of a JSON body in bytes.
 const MAX_JSON: usize = 64 << 10;
-/// The maximum length of a title in bytes.
-pub(crate) const MAX_TITLE: usize = 1024;
 /// The maximum length of the comma-separated tags in bytes.
 const MAX_TAGS_BYTES: usize = 512;
 
@@ -320,7 +318,7 @@ fn build<'a>(
     };
     let mut set = |name: &str, value: &str| publication.headers.set(name, value);
     if let Some(title) = get("title") {
-        set("title", &shorten(&title, MAX_TITLE));
+        set("title", &shorten(&title, MAX_TITLE_BYTES));
     }
     if let Some(tags) = get("tags") {
         let mut kept = &tags[..tags.floor_char_boundary(MAX_TAGS_BYTES)];

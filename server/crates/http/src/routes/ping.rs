@@ -127,8 +127,7 @@ impl HttpSession {
             }
         };
 
-        // Escaping can expand a byte to six, and the message must fit a small `--max-frame` too.
-        let max_bytes = MAX_PING_BYTES.min(server.hub.limits.max_message() / 8);
+        let max_bytes = MAX_PING_BYTES.min(server.hub.limits.max_unescaped_text());
         let (output, upload) = read_end(body, max_bytes).await;
         if !is_failure {
             upload.clone()?;

@@ -9,25 +9,20 @@ mod part;
 use crate::address::find_secret;
 use bytes::Bytes;
 use hubbub_core::Result;
+use hubbub_engine::attachments::{MAX_FILENAME_BYTES, MIN_CHARGE};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
-use hubbub_shared::message::notification::shorten;
+use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_HOPS, MAX_MAIL_DEPTH, MAX_MAIL_PARTS};
 use mailparse::{DispositionType, parse_content_disposition};
 use part::Part;
 use std::borrow::Cow;
 
-/// The size in bytes to which the subject and the sender are shortened, like ntfy's titles.
-const MAX_TITLE_BYTES: usize = 1024;
-/// The size in bytes to which a file name is shortened.
-const MAX_NAME_BYTES: usize = 255;
 /// HTML of more bytes than this stays a file. Its tokens can take 30 times as much memory.
 const MAX_HTML_BYTES: usize = 1 << 20;
 /// How many files of a mail are stored.
 pub(crate) const MAX_STORED_FILES: usize = 10;
-/// The least that a file occupies in the attachment store, in bytes.
-const MIN_STORED_BYTES: usize = 4 << 10;
 /// The longest text that may be only a stub such as "Use an HTML viewer".
 const MAX_STUB_BYTES: usize = 1024;
 
@@ -139,7 +134,7 @@ impl InboundMail {
 
 impl MailFile {
     pub(crate) fn stored_len(&self) -> usize {
-        self.content.len().max(MIN_STORED_BYTES)
+        self.content.len().max(MIN_CHARGE)
     }
 }
 
@@ -218,7 +213,10 @@ impl PartReader {
         mask_bytes(&mut content);
         let default_name = if is_html { "message.html" } else { "" };
         self.files.push(MailFile {
-            name: one_line(name.map_or(default_name, String::as_str), MAX_NAME_BYTES),
+            name: one_line(
+                name.map_or(default_name, String::as_str),
+                MAX_FILENAME_BYTES,
+            ),
             content: content.into(),
             is_embedded: !is_attached && part.header("content-id").is_some(),
         });

@@ -3,9 +3,8 @@
 
 use super::FieldValues;
 use super::alert_group::{OMITTED_RESOLVED, priority, time_ms};
-use crate::ntfy::publication::MAX_TITLE;
 use hubbub_shared::encoding::text::pluralize;
-use hubbub_shared::message::notification::shorten;
+use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use serde_json::Value;
 use std::cmp::Reverse;
 
@@ -354,7 +353,7 @@ fn measured_value(alert: &Value) -> Option<String> {
 
 fn build_fields(title: &str, message: &str, click: &str) -> FieldValues {
     FieldValues::from([
-        ("title", shorten(title.trim(), MAX_TITLE).into_owned()),
+        ("title", shorten(title.trim(), MAX_TITLE_BYTES).into_owned()),
         ("message", shorten(message.trim(), MAX_MESSAGE).into_owned()),
         ("click", click.to_owned()),
     ])

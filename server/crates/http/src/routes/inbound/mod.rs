@@ -15,7 +15,7 @@ use crate::body::RequestBody;
 use crate::endpoint::WebhookFormat;
 use crate::error::HttpError;
 use crate::ntfy::json;
-use crate::ntfy::publication::{self, MAX_TEXT, MAX_TITLE, Publication};
+use crate::ntfy::publication::{self, MAX_TEXT, Publication};
 use crate::ntfy::template::FieldValues;
 use crate::ntfy::template::alert_group::hash_key;
 use crate::request::{HttpRequest, check_json_size};
@@ -25,7 +25,7 @@ use hubbub_hub::LogLimit;
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
-use hubbub_shared::message::notification::shorten;
+use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use parking_lot::Mutex;
@@ -206,7 +206,7 @@ impl InboundMessage {
         let priority = self.priority.map(|priority| priority.to_string());
         let mut headers = Headers::default();
         for (name, value) in [
-            ("title", &*shorten(self.title.trim(), MAX_TITLE)),
+            ("title", &*shorten(self.title.trim(), MAX_TITLE_BYTES)),
             ("click", &self.click),
             ("priority", priority.as_deref().unwrap_or_default()),
             (alert::STATE, state),
