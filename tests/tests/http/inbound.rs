@@ -360,6 +360,8 @@ fn path_or_token_selects_the_channel() {
         ),
         (format!("/v1/gotify/message?token={db}"), &[], "ops.db"),
         (format!("/hooks/{db}"), &[], "ops.db"),
+        (format!("/v1/slack/{db}"), &[], "ops.db"),
+        (format!("/v1/gotify/{db}/message"), &[], "ops.db"),
         (format!("/hooks/{root}"), &[], "slack"),
     ] {
         let body = json!({"message": path, "text": path}).to_string();
@@ -374,6 +376,9 @@ fn path_or_token_selects_the_channel() {
         let response = hub.http(&format!("POST /message?token={token}"), &[], "message=x");
         assert_eq!(response.json()["errorCode"], status);
     }
+
+    let refusal = hub.http("POST /v1/slack/ops", &[], "text=x").body;
+    assert!(refusal.contains("token at the end of the URL"), "{refusal}");
 
     hub.http(&format!("PUT /hooks/{db}"), &[&bearer], "text=put");
     assert_eq!(last_message(&hub, "ops.db")["data"], "put");

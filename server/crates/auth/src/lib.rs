@@ -470,7 +470,11 @@ impl AccessControl {
         if let Some(allowed) = suggestion {
             message += &format!("; {} is allowed", quote(&allowed.to_string()));
         } else if login.and_then(Login::account).is_none() {
-            message += "; log in first";
+            message += if permission == Permission::Write && is_push_topic(&subject.pattern) {
+                "; for UnifiedPush, an admin must run: hubbub allow everyone 'up*' write"
+            } else {
+                "; log in first"
+            };
             reason = DenialReason::LoginRequired;
         }
         ProtocolError::denied(reason, message)

@@ -4,6 +4,7 @@
 //! They are recognized before the login, because their credential can be part of the path or body.
 
 use super::request::HttpRequest;
+use super::session::credentials::Credentials;
 use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX};
 
 /// The format of an inbound webhook.
@@ -68,14 +69,25 @@ impl<'r> Endpoint<'r> {
                 token: Some(token),
             });
         }
+        if is_gotify_message(request) {
+            return Some(Endpoint::Webhook {
+                format: WebhookFormat::Gotify,
+                channel: None,
+                token: None,
+            });
+        }
         if prefix != "v1" || rest.len() < 2 || !matches!(request.method, "GET" | "POST" | "PUT") {
             return None;
         }
 
-        let webhook = |format, channel, token| Endpoint::Webhook {
-            format,
-            channel: Some(channel),
-            token,
+        let webhook = |format, segment: &'r str, token: Option<&'r str>| {
+            // A token in place of the channel must not become the name of one.
+            let is_token = segment.starts_with(TOKEN_PREFIX);
+            Endpoint::Webhook {
+                format,
+                channel: (!is_token).then_some(segment),
+                token: if is_token { Some(segment) } else { token },
+            }
         };
         let path: Vec<&str> = rest.iter().map(|segment| &**segment).collect();
         Some(match path[..] {
@@ -123,9 +135,18 @@ impl<'r> Endpoint<'r> {
         })
     }
 
-    /// Returns `true` if the path contains a key or a token.
-    pub(super) fn has_secret(self) -> bool {
-        !matches!(self, Endpoint::Webhook { token: None, .. })
+    /// Returns a text that contains the key or token of `request`, unless that is in the
+    /// `Authorization` header, the body or nowhere.
+    pub(super) fn secret(self, request: &HttpRequest<'_>) -> Option<String> {
+        match self {
+            Endpoint::Webhook {
+                format: WebhookFormat::Gotify,
+                token: None,
+                ..
+            } => Credentials::from_gotify(request).map(|token| token.secret),
+            Endpoint::Webhook { token: None, .. } => None,
+            _ => Some(request.path.join("/")),
+        }
     }
 
     /// Returns `true` if the URL is a capability: it contains a secret that the handler verifies,
@@ -141,4 +162,17 @@ impl<'r> Endpoint<'r> {
                 }
         )
     }
+}
+
+/// Tells Gotify's `POST /message` from an ntfy request for the channel `message`. Both can have a
+/// bearer token, and then the content type decides.
+fn is_gotify_message(request: &HttpRequest<'_>) -> bool {
+    if request.method != "POST" || request.path[..] != ["message"] {
+        return false;
+    }
+    let content_type = request.header("content-type").unwrap_or_default();
+    let content_type = content_type.to_ascii_lowercase();
+    let has_fields = content_type.contains("/json") || content_type.contains("form-");
+    let has_bearer = Credentials::from_request(request).is_some_and(|it| it.name.is_none());
+    Credentials::from_gotify(request).is_some() || has_bearer && has_fields
 }

@@ -71,25 +71,9 @@ impl HttpSession {
         let result = async {
             let request = HttpRequest::new(&parts)?;
             self.caller.hops = request.hops()?;
-            let endpoint = if gotify::is_message(&request) {
-                Some(Endpoint::Webhook {
-                    format: WebhookFormat::Gotify,
-                    channel: None,
-                    token: None,
-                })
-            } else {
-                Endpoint::parse(&request)
-            };
-            let result = if let Some(endpoint) = endpoint {
+            let result = if let Some(endpoint) = Endpoint::parse(&request) {
                 error_response = error_format(endpoint);
-                secret = match endpoint {
-                    _ if endpoint.has_secret() => Some(parts.uri.path().to_owned()),
-                    Endpoint::Webhook {
-                        format: WebhookFormat::Gotify,
-                        ..
-                    } => gotify::token(&request).map(|token| token.secret),
-                    _ => None,
-                };
+                secret = endpoint.secret(&request);
                 let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
                 self.admit(&request, credentials).await?;
                 Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
@@ -843,7 +827,7 @@ async fn credentials_for(
         Endpoint::Webhook {
             format: WebhookFormat::Gotify,
             ..
-        } => gotify::token(request).or_else(|| Credentials::from_request(request)),
+        } => Credentials::from_gotify(request).or_else(|| Credentials::from_request(request)),
         Endpoint::Webhook { format, .. } => match Credentials::from_request(request) {
             None if format == WebhookFormat::PagerDuty => pagerduty::peek_routing_key(body)
                 .await?

@@ -21,6 +21,13 @@ impl Credentials {
         }
     }
 
+    /// Extracts the token from the places that only Gotify's senders use.
+    pub(crate) fn from_gotify(request: &HttpRequest<'_>) -> Option<Credentials> {
+        let key = request.header("x-gotify-key").map(Into::into);
+        let token = request.query_parameter(&["token"]).or(key);
+        token.map(Credentials::token)
+    }
+
     /// Extracts the credentials of a request.
     ///
     /// The query parameter exists because browsers cannot set headers on every kind of request.

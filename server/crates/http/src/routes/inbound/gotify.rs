@@ -6,7 +6,6 @@ use crate::error::HttpError;
 use crate::ntfy::template::webhooks::text;
 use crate::request::HttpRequest;
 use crate::response::{self, Response};
-use crate::session::credentials::Credentials;
 use bytes::Bytes;
 use hubbub_hub::Timestamp;
 use hubbub_shared::clock;
@@ -51,28 +50,6 @@ pub(crate) struct Failed<'a> {
     error_code: u32,
     /// A human-readable explanation.
     error_description: &'a str,
-}
-
-/// Returns the token from the places that only Gotify's senders use.
-pub(crate) fn token(request: &HttpRequest<'_>) -> Option<Credentials> {
-    let key = request.header("x-gotify-key").map(Into::into);
-    request
-        .query_parameter(&["token"])
-        .or(key)
-        .map(Credentials::token)
-}
-
-/// Tells Gotify's `POST /message` from an ntfy request for the channel `message`. Both can have a
-/// bearer token, and then the content type decides.
-pub(crate) fn is_message(request: &HttpRequest<'_>) -> bool {
-    if request.method != "POST" || request.path[..] != ["message"] {
-        return false;
-    }
-    let content_type = request.header("content-type").unwrap_or_default();
-    let content_type = content_type.to_ascii_lowercase();
-    let has_fields = content_type.contains("/json") || content_type.contains("form-");
-    let has_bearer = Credentials::from_request(request).is_some_and(|it| it.name.is_none());
-    token(request).is_some() || has_bearer && has_fields
 }
 
 /// Returns an error response with the fields that Gotify's clients expect.

@@ -128,6 +128,12 @@ impl HttpSession {
         in_path: Option<&str>,
     ) -> Result<String, HttpError> {
         let access = &self.shared.server.access;
+        let token_place = match format {
+            WebhookFormat::Gotify => "as the application's token",
+            WebhookFormat::PagerDuty => "as the routing key",
+            WebhookFormat::Slack => "at the end of the URL",
+            WebhookFormat::Alertmanager | WebhookFormat::Grafana => "as a bearer token",
+        };
         let format = format.name();
         let channel = match in_path {
             Some(channel) => validate_channel_name(channel)?.to_owned(),
@@ -140,7 +146,9 @@ impl HttpSession {
                 .authorize(Permission::Write, SubjectKind::Channel, &channel, access);
         result.map(|()| channel).map_err(|denial| {
             let mut error = HttpError::from(denial);
-            if in_path.is_none() {
+            if !self.is_authenticated() {
+                *error.message.to_mut() += &format!("; send a token {token_place}");
+            } else if in_path.is_none() {
                 let hint = format!(
                     "; to choose the channel, add /v1/{format}/CHANNEL to the server's URL"
                 );
