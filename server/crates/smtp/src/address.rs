@@ -13,13 +13,16 @@ use std::sync::Arc;
 /// The length of a token or a ping key, with its prefix.
 const SECRET_BYTES: usize = 32;
 /// Top-level domains that have no mailboxes on the internet.
-const PRIVATE_DOMAINS: [&str; 6] = [
+const PRIVATE_DOMAINS: [&str; 9] = [
     "arpa",
+    "example",
+    "home",
     "internal",
     "lan",
     "local",
     "localdomain",
     "localhost",
+    "test",
 ];
 
 /// A parsed address. It has no `Debug`, because it can contain a secret.
@@ -133,17 +136,20 @@ impl Smtp {
             let signal = address.signal.unwrap_or(PingSignal::Success);
             ping = Some((signal, owner.ok_or_else(wrong_secret)?));
         } else {
-            if !secret.is_empty() {
-                match server.token_caller(client, secret, now) {
-                    Some(holder) => caller = holder,
-                    None if server.access.has_accounts() => return Err(wrong_secret()),
-                    // As in HTTP, a hub without accounts ignores invalid credentials.
-                    None => {}
+            let token = address.secret.as_deref();
+            match token.and_then(|token| server.token_caller(client, token, now)) {
+                Some(holder) => caller = holder,
+                // As in HTTP, a hub without accounts ignores invalid credentials.
+                None if token.is_some() && server.access.has_accounts() => {
+                    return Err(wrong_secret());
                 }
-            }
-            if *caller.principal() == Principal::Anonymous && !self.is_own_domain(&address.domain) {
-                let message = "this hub does not relay; send to CHANNEL@localhost";
-                return Err(ProtocolError::new(Code::NotAllowed, message));
+                None if self.is_own_domain(&address.domain) => {}
+                // Even after a login, because the sender expects the mail to reach that mailbox.
+                None => {
+                    let message = "this hub does not relay; send to CHANNEL+TOKEN@HOST, or to \
+                                   CHANNEL@localhost or CHANNEL@hub.lan";
+                    return Err(ProtocolError::new(Code::NotAllowed, message));
+                }
             }
             caller
                 .authorize(

@@ -48,8 +48,12 @@ impl Smtp {
         } = raw;
         let recipients = transaction.recipients;
         let mut mail = self.parse(client, bytes).await?;
-        mail.is_response |= !transaction.has_sender
-            && (mail.resembles_response || self.is_to_own_sender(&mail, &recipients));
+        let is_to_hub = self.is_to_own_sender(&mail, &recipients);
+        mail.is_response |= if transaction.has_sender {
+            is_to_hub && self.is_from_own_target(&mail)
+        } else {
+            is_to_hub || mail.resembles_response
+        };
         if mail.is_response {
             // A response has lost the hop count of what it responds to, so assume the worst.
             mail.hops = Some(MAX_HOPS);
@@ -90,12 +94,20 @@ impl Smtp {
         let table = self.server.delivery.table();
         table.providers.mail_sender().is_some_and(|sender| {
             let address = Address::parse(sender).ok();
-            let mut to = mail.to.split(['<', '>', ',', ' ']);
-            to.any(|to| to.eq_ignore_ascii_case(sender))
+            addresses(&mail.to).any(|to| to.eq_ignore_ascii_case(sender))
                 || recipients
                     .iter()
                     .any(|to| Some(&to.address) == address.as_ref())
         })
+    }
+
+    /// Returns `true` if a mail comes from an address to which the hub sends mail.
+    fn is_from_own_target(&self, mail: &InboundMail) -> bool {
+        let from = addresses(&mail.from).find(|word| word.contains('@'));
+        let target = format!("mailto:{}", from.unwrap_or_default());
+        let table = self.server.delivery.table();
+        let mut destinations = table.destinations();
+        destinations.any(|destination| destination.target.masked().eq_ignore_ascii_case(&target))
     }
 
     async fn parse(&self, client: &Arc<Client>, raw: Vec<u8>) -> Result<InboundMail> {
@@ -156,12 +168,11 @@ impl Smtp {
         let server = &self.server;
         let channel = &recipient.address.channel;
         let mut caller = recipient.caller;
-        let grant = self.run_turn(&caller, |turn| {
-            let grant = server.authorize_publish(&caller, channel, turn.now)?;
-            caller.charge_rate_limit(1, || mail.byte_len(), turn.now)?;
-            Ok(grant)
+        let charged = self.run_turn(&caller, |turn| {
+            server.authorize_publish(&caller, channel, turn.now)?;
+            caller.charge_rate_limit(1, || mail.byte_len(), turn.now)
         });
-        let grant = grant.await?;
+        charged.await?;
         // Otherwise, the charge for a large file would reject its own message.
         caller.rate = None;
 
@@ -214,6 +225,8 @@ impl Smtp {
         let message = message(&caller, text.trim_end(), headers);
         let (sender, committed) = oneshot::channel();
         let published = self.run_turn(&caller, |turn| {
+            // The permission may have been revoked while the files were stored.
+            let grant = server.authorize_publish(&caller, channel, turn.now)?;
             let receipt = CommitReceipt::with_completion(CommitSender(sender));
             let items = [message.item()];
             let messages = Messages {
@@ -248,6 +261,11 @@ impl Smtp {
         flush.wait(&server.writer).await;
         result
     }
+}
+
+/// Returns the words of a header such as `To`, among which are its addresses.
+fn addresses(header: &str) -> impl Iterator<Item = &str> {
+    header.split(['<', '>', ',', ' '])
 }
 
 fn message<'a>(caller: &Caller, text: &'a str, mut headers: Headers<'a>) -> ItemBuf<'a> {

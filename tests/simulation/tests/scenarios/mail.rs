@@ -197,7 +197,8 @@ fn address_or_login_carries_the_credentials(world: &World) {
     assert_eq!(device.send("me@gmail.com", "selected"), 250);
     assert_eq!(device.send("root@localhost", "local"), 250);
     assert_eq!(device.log_in("ann.nas@home.lan", &ann), 235);
-    assert_eq!(device.send("ann.ups@example.org", "addressed"), 250);
+    assert!(device.probe("ann.ups@gmail.com").contains("does not relay"));
+    assert_eq!(device.send("ann.ups@hub.lan", "addressed"), 250);
     assert_eq!(
         history_texts(&mut fixture.operator, "ann.ups"),
         ["selected", "local", "addressed"]
@@ -463,6 +464,7 @@ fn responses_and_looped_mail_are_not_forwarded(world: &World) {
     let mut fixture = Fixture::start(world.hub());
     let route = fixture.webhook("ops", "out", "");
     fixture.run("provider set mail smtp://relay.example.org from=hub@example.org");
+    fixture.run("route add tickets mailto:desk@example.org");
     let mut sender = Sender::connect(&fixture.hub);
     for (from, header, is_forwarded) in [
         ("a@nas", "Auto-Submitted: auto-generated", true),
@@ -473,6 +475,12 @@ fn responses_and_looped_mail_are_not_forwarded(world: &World) {
         ("postmaster", "From: postmaster", true),
         ("a@nas", "Auto-Submitted: yes", true),
         ("a@nas", "To: hub@example.org", true),
+        ("a@nas", "From: <desk@example.org>", true),
+        (
+            "a@nas",
+            "From: <Desk@example.org>\nTo: hub@example.org",
+            false,
+        ),
         ("", "To: Hub <HUB@example.org>", false),
         ("", "From: MAILER-DAEMON@example.org", false),
         ("", "Message-ID: <n_1.hubbub@example.org>", false),
