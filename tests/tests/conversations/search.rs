@@ -170,7 +170,8 @@ const EXAMPLES: &[(&str, &[&str], &[&str])] = &[
     ("https://example.org/a?b=1&c=2*3", &["https://example.org/a?b=1&c=2*3"], &["a?c=2"]),
     // Prefixes
     ("Connection refused",
-        &["conn*", "c*", "con* ref*", "connection*", "conn* refu*", "\"conn* refused\""],
+        &["conn*", "c*", "con* ref*", "connection*", "conn* refu*", "\"conn* refused\"",
+            "\"connection ref\"*", "\"*connection*\"", "**refused**"],
         &["conn", "nect*", "connections*", "conns*", "\"refu* conn*\""]),
     ("conn Donaudampfschifffahrtsgesellschaft", &["conn*", "donaudampf*"], &["conne*", "donau"]),
     ("Ошибка подключения", &["подкл*", "ош*"], &["подкл"]),
@@ -199,6 +200,11 @@ const EXAMPLES: &[(&str, &[&str], &[&str])] = &[
 ];
 
 fn queries_find_what_operators_type(storage: &Storage) {
+    for query in ["*nect", "*nect*", "co*n"] {
+        let error = Phrases::parse(query).unwrap_err();
+        assert!(error.message.contains("only at the end"), "{query}");
+    }
+
     let mut examples = Vec::new();
     for (text, hits, misses) in EXAMPLES {
         examples.extend(hits.iter().map(|query| (*text, *query, true)));

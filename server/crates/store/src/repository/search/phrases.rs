@@ -17,11 +17,11 @@ pub struct Phrases(Vec<Vec<QueryWord>>);
 
 impl Phrases {
     /// Splits `text` into phrases at whitespace, except between a pair of double quotes. A word
-    /// that is followed by a single `*` is a prefix.
+    /// that is followed by a single `*` is a prefix, also if a closing quote stands between them.
     ///
     /// # Errors
     ///
-    /// `bad-argument` if there is no word, and `too-many` above [`MAX_SEARCH_WORDS`].
+    /// `bad-argument` if there is no word or a `*` precedes one, and `too-many` above [`MAX_SEARCH_WORDS`].
     pub fn parse(text: &str) -> Result<Phrases, ProtocolError> {
         let mut folded = String::new();
         words::fold(text, &mut folded);
@@ -32,8 +32,17 @@ impl Phrases {
 
         let quotes = folded.matches('"').count();
         let mut phrases = Vec::new();
-        for (index, part) in folded.split('"').enumerate() {
+        let mut parts = folded.split('"').enumerate().peekable();
+        while let Some((index, part)) = parts.next() {
             let is_quoted = index % 2 == 1 && index < quotes;
+            let mut part = part.to_owned();
+            if is_quoted && parts.peek().is_some_and(|(_, next)| next.starts_with('*')) {
+                part.push('*');
+            } else if !is_quoted && words::split(&part).any(follows_wildcard) {
+                return Err(ProtocolError::bad_argument(
+                    "* works only at the end of a word, as in conn*; put other uses in quotes",
+                ));
+            }
             let texts = part.split(|c: char| c.is_whitespace() && !is_quoted);
             phrases.extend(texts.map(parse_phrase).filter(|words| !words.is_empty()));
         }
@@ -148,6 +157,13 @@ impl QueryWord {
 fn punctuation(separator: &str) -> impl Iterator<Item = char> {
     let is_ignored = |c: char| c.is_whitespace() || "`'\"*".contains(c) || c == ZERO_WIDTH_SPACE;
     separator.chars().filter(move |c| !is_ignored(*c))
+}
+
+/// Returns `true` for the `nect` of `*nect`, but not for the words of `**bold**` or `2*3`.
+fn follows_wildcard(word: Word<'_>) -> bool {
+    word.separator.ends_with('*')
+        && !word.separator.ends_with("**")
+        && word.text.starts_with(char::is_alphabetic)
 }
 
 fn parse_phrase(folded: &str) -> Vec<QueryWord> {
