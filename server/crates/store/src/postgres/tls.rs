@@ -17,7 +17,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{SslMode, SslNegotiation};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
 
@@ -31,6 +31,7 @@ pub(super) struct TlsOptions {
     pub(super) mode: SslMode,
     /// The mode of a second attempt, if the server turns down the first.
     pub(super) fallback: Option<SslMode>,
+    pub(super) negotiation: SslNegotiation,
     verification: Verification,
     versions: Vec<&'static SupportedProtocolVersion>,
     sends_name: bool,
@@ -67,6 +68,16 @@ impl TlsOptions {
             }
         };
 
+        let negotiation = match take("sslnegotiation").as_deref() {
+            None | Some("postgres") => SslNegotiation::Postgres,
+            Some("direct") if mode == Require => SslNegotiation::Direct,
+            _ => {
+                return Err(
+                    "sslnegotiation must be postgres, or direct with sslmode=require".into(),
+                );
+            }
+        };
+
         let mut minor_version = |name: &str| match take(name).as_deref() {
             None | Some("") => Ok(None),
             Some("TLSv1") => Ok(Some(0)),
@@ -83,6 +94,7 @@ impl TlsOptions {
         Ok(TlsOptions {
             mode,
             fallback,
+            negotiation,
             verification,
             versions: versions.map(|(_, version)| version).collect(),
             sends_name: take("sslsni").is_none_or(|value| value == "1"),
@@ -105,6 +117,8 @@ impl TlsOptions {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(identity)),
             None => builder.with_no_client_auth(),
         };
+        // Required for direct negotiation, and sent by libpq 17 in either case.
+        config.alpn_protocols = vec![b"postgresql".to_vec()];
         config.enable_sni = self.sends_name;
 
         let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;

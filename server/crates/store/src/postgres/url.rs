@@ -15,7 +15,7 @@ const DEFAULT_PORT: u16 = 5432;
 
 /// The parameters of libpq that `tokio_postgres` lacks, but which are accepted with these values.
 /// Another value asks for a protection that is not implemented.
-const RESTRICTED_PARAMETERS: [(&str, &[&str]); 11] = [
+const RESTRICTED_PARAMETERS: [(&str, &[&str]); 10] = [
     ("gssencmode", &["disable", "prefer"]),
     ("require_auth", &[]),
     ("requirepeer", &[]),
@@ -25,7 +25,6 @@ const RESTRICTED_PARAMETERS: [(&str, &[&str]); 11] = [
     ("sslcompression", &["0", "1"]),
     ("sslcrl", &[]),
     ("sslcrldir", &[]),
-    ("sslnegotiation", &["postgres"]),
     ("sslpassword", &[]),
 ];
 
@@ -168,6 +167,7 @@ impl FromStr for PostgresUrl {
             std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
         })?;
 
+        config.ssl_negotiation(tls.negotiation);
         if config.get_application_name().is_none() {
             config.application_name("hubbub");
         }
