@@ -30,7 +30,7 @@ pub(crate) struct SmtpSession {
     client: Arc<Client>,
     state: State,
     is_greeted: bool,
-    /// The address that the login has selected. It replaces every recipient.
+    /// The address that the login has selected. It replaces every recipient, except for its suffix.
     login_address: Option<Address>,
     failed_logins: u8,
     /// The mail that `MAIL` has begun.
@@ -346,9 +346,12 @@ impl SmtpSession {
         let Some(transaction) = &self.transaction else {
             return self.reply("503 5.5.1 send MAIL first", turn);
         };
-        let selected = self.login_address.clone();
+        let address = match &self.login_address {
+            Some(selected) => Ok(selected.with_suffix_of(address)),
+            None => Address::parse(address),
+        };
         let recipients = &transaction.recipients;
-        match selected.map_or_else(|| Address::parse(address), Ok) {
+        match address {
             Err(error) => self.reply(&refusal(&error), turn),
             Ok(address) if recipients.iter().any(|other| other.address == address) => {
                 self.reply(OK, turn);

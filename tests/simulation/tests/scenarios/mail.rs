@@ -276,6 +276,10 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
     );
     for (mail, expected) in [
         ("error: disk full", "error: disk full"),
+        (
+            "gtk_0123456789abcdef0123456789abcdef",
+            "gtk_0123456789abcdef0123456789abcdef",
+        ),
         ("Subject: only a subject", "only a subject"),
         ("Subject: a\r\nno empty line", "no empty line"),
         (
@@ -434,6 +438,14 @@ fn mail_pings_a_monitor(world: &World) {
     assert!(texts.contains(&"exit status 3\nbackup\nno space".to_owned()));
     for address in [format!("ups+{key}@hub"), format!("job+{key}+alert@hub")] {
         assert!(sender.probe(&address).starts_with("550 "));
+    }
+
+    let mut device = Sender::connect(&fixture.hub);
+    assert_eq!(device.log_in("job@localhost", key), 235);
+    for (recipient, state) in [("me@gmail.com", "up"), ("job+fail@localhost", "down")] {
+        assert_eq!(device.send(recipient, "done"), 250);
+        world.advance(SECOND);
+        assert_eq!(fixture.monitor("job")["state"], state);
     }
 
     sender.begin("a@nas", &[&format!("job+{key}@hub")]);
