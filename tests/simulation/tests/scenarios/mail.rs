@@ -281,6 +281,15 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
             "gtk_0123456789abcdef0123456789abcdef",
         ),
         ("Subject: only a subject", "only a subject"),
+        ("on battery\0", "on battery"),
+        (
+            "Subject: [NAS]=?UTF-8?B?w6Q=?==?utf-8?q?=C3=B6?=\r\n =?utf-8?q?_b?=: c",
+            "[NAS]äö b: c",
+        ),
+        (
+            "Content-Transfer-Encoding: quoted-printable\r\n\r\nДиск=202 отказал",
+            "Диск 2 отказал",
+        ),
         ("Subject: a\r\nno empty line", "no empty line"),
         (
             "Content-Type: text/plain; charset=ANSI_X3.4-1968\r\n\r\nGrüße",
@@ -343,6 +352,13 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
         assert_eq!(sender.send("ops@hub", mail), 250);
         assert_eq!(last_message(&mut fixture, "ops")["data"], expected);
     }
+
+    sender.begin("a@nas", &["ops@hub"]);
+    sender
+        .0
+        .send(b"Subject: \xe4\xc9\xd3\xcb\r\nContent-Type: text/plain; charset=koi8-r\r\n");
+    assert_eq!(sender.say("."), 250);
+    assert_eq!(last_message(&mut fixture, "ops")["data"], "Диск");
 
     for (header, priority) in [
         ("X-Priority: 1 (Highest)", Some("5")),

@@ -73,6 +73,8 @@ impl InboundMail {
             text.insert_str(0, &lines.replace("\r\n", "\n"));
             text.truncate(text.trim_end().len());
         }
+        // Firmware may send the terminator of a C string, with which targets take the text for binary.
+        text.retain(|c| c != '\0');
         text = mask(text);
         reader.files.sort_by_key(|file| file.is_embedded);
         if text.len() > max_text_bytes {

@@ -11,7 +11,10 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_MAIL_HEADER_BYTES;
 use mailparse::body::Body;
 use mailparse::{MailHeader, MailHeaderMap, ParsedContentType, parse_content_type, parse_header};
+use regex_lite::{Captures, Regex};
 use std::borrow::Cow;
+use std::io::Write;
+use std::sync::LazyLock;
 
 /// How many bytes of a header are decoded. That can take quadratic time.
 const MAX_DECODED_HEADER_BYTES: usize = 2 << 10;
@@ -23,6 +26,12 @@ const KNOWN_HEADERS: &str = "accept-language apparently-to arc- authentication-r
     hubbub- importance in-reply-to list- message-id mime-version msip_labels organization \
     original- precedence proxy-authorization received received-spf references reply-to resent- \
     return-path return-receipt-to sender subject thread- to user-agent x-";
+
+/// Matches adjacent encoded words (RFC 2047 §2).
+static ENCODED_WORDS: LazyLock<Regex> = LazyLock::new(|| {
+    let word = r"=\?[^?\s]+\?[bBqQ]\?[^?]*\?=";
+    Regex::new(&format!(r"{word}(?:\s*{word})*")).expect("the pattern is valid")
+});
 
 pub(super) struct Part<'a> {
     headers: Vec<MailHeader<'a>>,
@@ -73,8 +82,16 @@ impl<'a> Part<'a> {
 
     /// Returns the first header with this name, decoded (RFC 2047).
     pub(super) fn header(&self, name: &str) -> Option<String> {
-        let value = self.headers.get_first_value(name)?;
-        Some(value.trim().to_owned())
+        let raw = self.headers.get_first_header(name)?.get_value_raw();
+        let folded = str::from_utf8(raw).map_or_else(|_| self.decode_text(raw), Cow::from);
+        let value = Vec::from_iter(folded.lines().map(str::trim)).join(" ");
+        // The library decodes only words that are surrounded by spaces, which devices omit.
+        let decoded = ENCODED_WORDS.replace_all(&value, |words: &Captures<'_>| {
+            let line = format!("x: {}", words[0].replace("?==?", "?= =?"));
+            parse_header(line.as_bytes())
+                .map_or(words[0].to_owned(), |(words, _)| words.get_value())
+        });
+        Some(decoded.trim().to_owned())
     }
 
     /// Returns the first word of a header in lower case, without comments or parameters.
@@ -119,7 +136,11 @@ impl<'a> Part<'a> {
     /// Returns the body without its transfer encoding. What is invalid stays as it is.
     pub(super) fn content(&self) -> Cow<'a, [u8]> {
         let encoding = self.keyword("content-transfer-encoding");
-        match Body::new(self.body, &self.content_type, &encoding) {
+        let mut encoded = Cow::from(self.body);
+        if encoding.as_deref() == Some("quoted-printable") && !encoded.is_ascii() {
+            encoded = quote_non_ascii(self.body).into();
+        }
+        match Body::new(&encoded, &self.content_type, &encoding) {
             Body::Base64(body) => {
                 let content = body.get_decoded();
                 content
@@ -142,6 +163,19 @@ impl<'a> Part<'a> {
             (_, None) => decode_latin1(content),
         }
     }
+}
+
+/// Encodes the bytes that the decoder of quoted-printable would drop.
+fn quote_non_ascii(body: &[u8]) -> Vec<u8> {
+    let mut quoted = Vec::with_capacity(body.len());
+    for &byte in body {
+        if byte.is_ascii() {
+            quoted.push(byte);
+        } else {
+            let _ = write!(quoted, "={byte:02X}");
+        }
+    }
+    quoted
 }
 
 /// Decodes lines with or without padding, and keeps the rest, such as a relay's footer.
