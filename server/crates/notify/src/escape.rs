@@ -1,7 +1,7 @@
 //! Escapes what a chat service would take for markup.
 
 /// Separates two characters without being visible.
-const ZERO_WIDTH_SPACE: char = '\u{200b}';
+pub(crate) const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 /// Breaks up each `@NAME`, with which a publisher could notify a person or a whole chat. Mail
 /// addresses are unchanged, and URLs keep their meaning.
@@ -10,10 +10,7 @@ pub(crate) fn mentions(text: &str) -> String {
     for word in text.split_inclusive(char::is_whitespace) {
         let url_start = word.find("://").unwrap_or(word.len());
         for (at, c) in word.char_indices() {
-            let is_mention = c == '@'
-                && !word[..at].ends_with(char::is_alphanumeric)
-                && word[at + 1..].starts_with(|c: char| !c.is_whitespace());
-            if !is_mention {
+            if c != '@' || !is_mention(&word[..at], &word[at + 1..]) {
                 escaped.push(c);
             } else if at > url_start {
                 escaped.push_str("%40");
@@ -23,6 +20,16 @@ pub(crate) fn mentions(text: &str) -> String {
         }
     }
     escaped
+}
+
+/// Returns `true` if a service could take an `@` between these texts for a mention. Services
+/// disagree about what a letter is, and Apprise finds Discord's mentions even inside a word.
+fn is_mention(before: &str, after: &str) -> bool {
+    let is_address = before.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && !["everyone", "here"]
+            .iter()
+            .any(|name| after.starts_with(name));
+    !is_address && after.starts_with(|c: char| !c.is_whitespace())
 }
 
 /// Escapes Markdown with backslashes, and the characters in `entities` with their replacements. In a
@@ -95,8 +102,8 @@ mod tests {
     #[test]
     fn mentions_are_broken_up_but_addresses_are_not() {
         assert_eq!(
-            mentions("@all (@ann) <@&1> é@b.org 3 @ 5 https://x/@bob"),
-            "@\u{200b}all (@\u{200b}ann) <@\u{200b}&1> é@b.org 3 @ 5 https://x/%40bob"
+            mentions("@all (@ann) <@&1> Ⓐ@all x@here a@b.org 3 @ 5 https://x/@bob"),
+            "@\u{200b}all (@\u{200b}ann) <@\u{200b}&1> Ⓐ@\u{200b}all x@\u{200b}here a@b.org 3 @ 5 https://x/%40bob"
         );
     }
 

@@ -2,6 +2,7 @@
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
+use crate::escape::{self, ZERO_WIDTH_SPACE};
 use crate::sender::SendAttempt;
 use crate::{Invalid, OutboundMessage, SendOutcome, Verdict};
 use hubbub_shared::protocol::delivery::DeliveryReason;
@@ -24,10 +25,10 @@ pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
 impl Notifier for Apprise {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let notification = attempt.notification;
-        let text = notification.body().fit(MAX_BODY_BYTES);
+        let text = escape_for_chats(&notification.body().fit(MAX_BODY_BYTES));
         let link = notification.link(attempt.sender.hub_url());
         let body = json!({
-            "title": notification.title(),
+            "title": escape_for_chats(&notification.title()),
             "body": format!("{text}\n{link}").trim_start(),
             "type": notification_type(notification),
             "format": "text",
@@ -52,6 +53,15 @@ impl Notifier for Apprise {
     fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.0)
     }
+}
+
+/// Breaks up mentions and disguised links, which Apprise passes on to chat services even in plain
+/// text. The final service is unknown, so visible escapes cannot be used.
+fn escape_for_chats(text: &str) -> String {
+    escape::mentions(text)
+        .replace("<!", &format!("<{ZERO_WIDTH_SPACE}!"))
+        .replace("<http", &format!("<{ZERO_WIDTH_SPACE}http"))
+        .replace("](", &format!("]{ZERO_WIDTH_SPACE}("))
 }
 
 fn notification_type(notification: &OutboundMessage) -> &'static str {

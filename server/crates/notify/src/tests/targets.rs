@@ -213,7 +213,7 @@ fn markup_is_escaped_for_each_service() {
             "text",
             "<!here> & @^All *a* [b](c)",
         ),
-        ("apprise:URL/notify", "body", "<!here> & @All *a* [b](c)"),
+        ("apprise:URL/notify", "body", "<^!here> & @^All *a* [b]^(c)"),
     ] {
         let notification = message("<!here> & @All *a* [b](c)");
         send(&sender, &target.replace("URL", &server.url), &notification);
