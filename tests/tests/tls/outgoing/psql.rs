@@ -61,6 +61,8 @@ const CASES: &str = "
     modern  any@localhost    options=-c%20work_mem%3D8MB target_session_attrs=read-write => tls
     modern  any@localhost    gssencmode=require                                => refused gssencmode
     modern  any@localhost    sslmode=allow sslnegotiation=direct               => refused sslnegotiation
+    modern  any@localhost    port=1                                            => refused
+    modern  any@other.test   host=localhost sslmode=verify-full HOME=home      => tls
     modern  any@localhost    pgbouncer=true                                    => refused pgbouncer
     modern  any@localhost    sslmode=require ssl_max_protocol_version=TLSv1.1  => refused TLS versions
     modern  any@localhost    sslcrl=missing                                    => stricter sslcrl

@@ -115,7 +115,6 @@ impl FromStr for PostgresUrl {
         }
 
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
-        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         // The last value of a parameter counts.
         let mut given = HashMap::new();
         let mut remaining = Vec::new();
@@ -156,6 +155,12 @@ impl FromStr for PostgresUrl {
             let value = utf8_percent_encode(&value, NON_ALPHANUMERIC);
             params.push(format!("channel_binding={value}"));
         }
+        let base = move_hosts(
+            base,
+            given.remove("host"),
+            given.remove("port"),
+            &mut params,
+        );
         for (name, pair) in remaining {
             if given.contains_key(&name) && !IGNORED_PARAMETERS.contains(&name.as_str()) {
                 params.push(pair.to_owned());
@@ -187,6 +192,41 @@ impl FromStr for PostgresUrl {
             redacted: redact_password(text),
         })
     }
+}
+
+/// Moves the hosts and ports of the URL `base` into `params`, and returns the rest. As in libpq, the
+/// parameters `hosts` and `ports` replace them, whereas `tokio_postgres` would append those.
+fn move_hosts(
+    base: &str,
+    hosts: Option<String>,
+    ports: Option<String>,
+    params: &mut Vec<String>,
+) -> String {
+    let after_scheme = base.find("://").map_or(0, |at| at + "://".len());
+    let (prefix, rest) = base.split_at(base.find('@').map_or(after_scheme, |at| at + 1));
+    let (addresses, database) = rest.split_once('/').unwrap_or((rest, ""));
+    let (base_hosts, base_ports): (Vec<_>, Vec<_>) = addresses
+        .split(',')
+        .map(|address| match address.rsplit_once(':') {
+            Some((host, port)) if !port.ends_with(']') => (host, port),
+            _ => (address, ""),
+        })
+        .unzip();
+
+    let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+    let hosts = hosts.unwrap_or_else(|| decode(&base_hosts.join(",")));
+    for host in hosts.split_terminator(',') {
+        params.push(format!("host={}", encode(host.trim_matches(['[', ']']))));
+    }
+    params.push(format!(
+        "port={}",
+        encode(&ports.unwrap_or(base_ports.join(",")))
+    ));
+    format!("{prefix}/{database}")
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Replaces the password in a URL with `***`.
@@ -225,6 +265,24 @@ impl fmt::Display for PostgresUrl {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn parameters_replace_hosts_and_ports() {
+        for (text, expected) in [
+            ("postgres://db/x?port=5433", "db:5433"),
+            (
+                "postgres://u:p@localhost:1/x?host=/cloudsql/a",
+                "/cloudsql/a",
+            ),
+            ("postgres://db:1?host=a,b", "a:1 b:1"),
+            ("postgres://[::1],[::2]:2,%2Ftmp/x", "::1:5432 ::2:2 /tmp"),
+            ("postgres://", "localhost:5432"),
+        ] {
+            let url: PostgresUrl = text.parse().unwrap();
+            let hosts = Vec::from_iter(url.hosts().iter().map(ToString::to_string));
+            assert_eq!(hosts.join(" "), expected);
+        }
+    }
 
     #[test]
     fn parses_psql_urls_and_redacts_passwords() {
