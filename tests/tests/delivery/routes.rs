@@ -73,8 +73,8 @@ fn push_rule_takes_nothing_away_and_hides_its_topics() {
     const TOPIC: &str = "upQ3rTz8LmW2xa";
     let mut f = Fixture::with_accounts(hubbub_tests::hub::builder());
     f.run("allow everyone > read");
-    f.run("allow everyone up* write");
     f.run(&format!("create {TOPIC}"));
+    assert!(text(&f.run("allow everyone up* write")["warning"]).contains(TOPIC));
     f.run("create ops");
     let mut ann = f.account("ann", "role=member");
     let member = format!("Authorization: Bearer {}", f.token("ann"));

@@ -11,7 +11,7 @@ use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 
 impl AclCache {
     /// Returns `true` if any rule names `up*`. Until then, its topics are ordinary channels.
-    pub(super) fn has_push_rule(&self) -> bool {
+    pub fn has_push_rule(&self) -> bool {
         let mut rules = self.rules.values().flatten();
         rules.any(|rule| rule.subject.is_push_topics())
     }

@@ -552,6 +552,8 @@ async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>) -> Result<Reply>
     }
 
     let summary = hubbub_shared::protocol::access::describe_change(&grantee, &subject, access);
+    let is_first_push_rule =
+        subject.is_push_topics() && !call.server.access.cache().has_push_rule();
     let rule = (grantee.clone(), subject.clone());
     let commit = call.change_acl(move |_, cache, changes| {
         let (grantee, subject) = &rule;
@@ -567,7 +569,11 @@ async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>) -> Result<Reply>
     // The check may evaluate the rules of every account.
     let check = rt::unblock(move || {
         let acl = &call.server.access;
-        rule_warning::check(acl, call.login(), &grantee, &subject, access?)
+        let level = access?;
+        if is_first_push_rule {
+            return rule_warning::captured_channels(&call.server.hub.channels);
+        }
+        rule_warning::check(acl, call.login(), &grantee, &subject, level)
     });
     let warnings = check.await.into_iter().chain(consequences);
     let warning = warnings.reduce(|first, second| format!("{first}; {second}"));

@@ -2,11 +2,14 @@
 
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, EVERYONE, Role};
-use hubbub_hub::Login;
-use hubbub_shared::protocol::access::{Access, Permission, Subject, SubjectKind};
+use hubbub_hub::{ChannelManager, Login};
+use hubbub_shared::protocol::access::{Access, Permission, Subject, SubjectKind, is_push_topic};
+use std::ops::Bound;
 
-/// Maximum number of accounts that a warning names.
+/// Maximum number of accounts or channels that a warning names.
 const MAX_NAMES: usize = 10;
+/// Maximum number of channels that are checked for being UnifiedPush topics.
+const MAX_CHECKED_CHANNELS: usize = 10_000;
 
 /// Returns the warning for a rule that `caller` has just set, if it needs one.
 pub(super) fn check(
@@ -39,6 +42,19 @@ pub(super) fn check(
             })
         }
     }
+}
+
+/// Names the existing channels that the first rule for `up*` turns into UnifiedPush topics.
+pub(super) fn captured_channels(channels: &ChannelManager) -> Option<String> {
+    let channels = channels.list_from(Bound::Included("up"), MAX_CHECKED_CHANNELS);
+    let names = channels.iter().map(|channel| &*channel.name);
+    let names = Vec::from_iter(names.filter(|name| is_push_topic(name)).take(MAX_NAMES));
+    (!names.is_empty()).then(|| {
+        format!(
+            "these channels now count as UnifiedPush topics, which wildcards skip: {}",
+            names.join(", ")
+        )
+    })
 }
 
 /// Names the accounts that keep their access to `subject` although it is denied to everyone.
