@@ -101,11 +101,17 @@ impl Smtp {
         })
     }
 
-    /// Returns `true` if a mail comes from an address to which the hub sends mail.
+    /// Returns `true` if a mail comes from an address to which the hub sends mail. The hub's own
+    /// address does not count, because at home, one mailbox may serve every device.
     fn is_from_own_target(&self, mail: &InboundMail) -> bool {
         let from = addresses(&mail.from).find(|word| word.contains('@'));
-        let target = format!("mailto:{}", from.unwrap_or_default());
+        let from = from.unwrap_or_default();
         let table = self.server.delivery.table();
+        let own = table.providers.mail_sender().unwrap_or_default();
+        if from.eq_ignore_ascii_case(own) {
+            return false;
+        }
+        let target = format!("mailto:{from}");
         let mut destinations = table.destinations();
         destinations.any(|destination| destination.target.masked().eq_ignore_ascii_case(&target))
     }

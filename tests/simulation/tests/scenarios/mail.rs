@@ -282,13 +282,14 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
         ),
         ("Subject: only a subject", "only a subject"),
         ("on battery\0", "on battery"),
+        ("Subject: =?utf-8?Q?=C3=A4?_b?=", "ä? b"),
         (
             "Subject: [NAS]=?UTF-8?B?w6Q=?==?utf-8?q?=C3=B6?=\r\n =?utf-8?q?_b?=: c",
             "[NAS]äö b: c",
         ),
         (
-            "Content-Transfer-Encoding: quoted-printable\r\n\r\nДиск=202 отказал",
-            "Диск 2 отказал",
+            "Content-Transfer-Encoding: quoted-printable\r\n\r\nДиск=202=отказал",
+            "Диск 2=отказал",
         ),
         ("Subject: a\r\nno empty line", "no empty line"),
         (
@@ -458,7 +459,7 @@ fn mail_pings_a_monitor(world: &World) {
 
     let mut device = Sender::connect(&fixture.hub);
     assert_eq!(device.log_in("job@localhost", key), 235);
-    for (recipient, state) in [("me@gmail.com", "up"), ("job+fail@localhost", "down")] {
+    for (recipient, state) in [("me+1@gmail.com", "up"), ("job+fail@localhost", "down")] {
         assert_eq!(device.send(recipient, "done"), 250);
         world.advance(SECOND);
         assert_eq!(fixture.monitor("job")["state"], state);
@@ -493,6 +494,7 @@ fn responses_and_looped_mail_are_not_forwarded(world: &World) {
     let route = fixture.webhook("ops", "out", "");
     fixture.run("provider set mail smtp://relay.example.org from=hub@example.org");
     fixture.run("route add tickets mailto:desk@example.org");
+    fixture.run("route add tickets mailto:hub@example.org");
     let mut sender = Sender::connect(&fixture.hub);
     for (from, header, is_forwarded) in [
         ("a@nas", "Auto-Submitted: auto-generated", true),
@@ -504,6 +506,7 @@ fn responses_and_looped_mail_are_not_forwarded(world: &World) {
         ("a@nas", "Auto-Submitted: yes", true),
         ("a@nas", "To: hub@example.org", true),
         ("a@nas", "From: <desk@example.org>", true),
+        ("a@nas", "From: hub@example.org\nTo: hub@example.org", true),
         (
             "a@nas",
             "From: <Desk@example.org>\nTo: hub@example.org",

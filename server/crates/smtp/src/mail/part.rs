@@ -29,7 +29,7 @@ const KNOWN_HEADERS: &str = "accept-language apparently-to arc- authentication-r
 
 /// Matches adjacent encoded words (RFC 2047 §2).
 static ENCODED_WORDS: LazyLock<Regex> = LazyLock::new(|| {
-    let word = r"=\?[^?\s]+\?[bBqQ]\?[^?]*\?=";
+    let word = r"=\?[^?\s]+\?[bBqQ]\?=?.*?\?=";
     Regex::new(&format!(r"{word}(?:\s*{word})*")).expect("the pattern is valid")
 });
 
@@ -83,7 +83,11 @@ impl<'a> Part<'a> {
     /// Returns the first header with this name, decoded (RFC 2047).
     pub(super) fn header(&self, name: &str) -> Option<String> {
         let raw = self.headers.get_first_header(name)?.get_value_raw();
-        let folded = str::from_utf8(raw).map_or_else(|_| self.decode_text(raw), Cow::from);
+        let folded = match (str::from_utf8(raw), self.decode_text(raw)) {
+            (Ok(text), _) => text.into(),
+            (_, text) if text.contains(char::REPLACEMENT_CHARACTER) => decode_latin1(raw),
+            (_, text) => text,
+        };
         let value = Vec::from_iter(folded.lines().map(str::trim)).join(" ");
         // The library decodes only words that are surrounded by spaces, which devices omit.
         let decoded = ENCODED_WORDS.replace_all(&value, |words: &Captures<'_>| {
@@ -165,11 +169,15 @@ impl<'a> Part<'a> {
     }
 }
 
-/// Encodes the bytes that the decoder of quoted-printable would drop.
+/// Encodes the bytes that the decoder of quoted-printable would drop, and each `=` before them.
 fn quote_non_ascii(body: &[u8]) -> Vec<u8> {
     let mut quoted = Vec::with_capacity(body.len());
-    for &byte in body {
-        if byte.is_ascii() {
+    for (at, &byte) in body.iter().enumerate() {
+        let mut code = body[at + 1..]
+            .iter()
+            .take(2)
+            .take_while(|next| **next != b'\n');
+        if byte.is_ascii() && (byte != b'=' || code.all(u8::is_ascii)) {
             quoted.push(byte);
         } else {
             let _ = write!(quoted, "={byte:02X}");
