@@ -25,10 +25,13 @@ pub(crate) fn mentions(text: &str) -> String {
 /// Returns `true` if a service could take an `@` between these texts for a mention. Services
 /// disagree about what a letter is, and Apprise finds Discord's mentions even inside a word.
 fn is_mention(before: &str, after: &str) -> bool {
+    /// The fewest digits in the ID of a Discord user.
+    const ID_DIGITS: usize = 17;
+    let name = after.split(|c: char| !c.is_ascii_alphanumeric()).next();
+    let name = name.unwrap_or_default();
     let is_address = before.ends_with(|c: char| c.is_ascii_alphanumeric())
-        && !["everyone", "here"]
-            .iter()
-            .any(|name| after.starts_with(name));
+        && !matches!(name, "everyone" | "here")
+        && name.bytes().take_while(u8::is_ascii_digit).count() < ID_DIGITS;
     !is_address && after.starts_with(|c: char| !c.is_whitespace())
 }
 
@@ -102,8 +105,8 @@ mod tests {
     #[test]
     fn mentions_are_broken_up_but_addresses_are_not() {
         assert_eq!(
-            mentions("@all (@ann) <@&1> Ⓐ@all x@here a@b.org 3 @ 5 https://x/@bob"),
-            "@\u{200b}all (@\u{200b}ann) <@\u{200b}&1> Ⓐ@\u{200b}all x@\u{200b}here a@b.org 3 @ 5 https://x/%40bob"
+            mentions("@all (@ann) <@&1> Ⓐ@all x@here a@hereford.uk 3 @ 5 https://x/@bob"),
+            "@\u{200b}all (@\u{200b}ann) <@\u{200b}&1> Ⓐ@\u{200b}all x@\u{200b}here a@hereford.uk 3 @ 5 https://x/%40bob"
         );
     }
 
