@@ -12,6 +12,9 @@ pub const TOKEN_PREFIX: &str = "tk_";
 /// The prefix of a monitor's ping key.
 pub const PING_KEY_PREFIX: &str = "hb_";
 
+/// The length of a token or a ping key in bytes, with its prefix.
+pub const SECRET_BYTES: usize = 32;
+
 /// The subject that stands for the topics of UnifiedPush, spelled as in ntfy's access rules. It is
 /// not a pattern: only rules can name it, and it matches only what [`is_push_topic`] accepts.
 pub const PUSH_TOPICS: &str = "up*";

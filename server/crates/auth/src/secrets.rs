@@ -7,12 +7,12 @@ use argon2::password_hash::phc::{Output, Salt};
 use argon2::password_hash::{self, try_generate_salt};
 use argon2::{Algorithm, Argon2, Params, PasswordHash, Version};
 use hubbub_hub::quota::memory;
-use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX};
+use hubbub_shared::protocol::access::{PING_KEY_PREFIX, SECRET_BYTES, TOKEN_PREFIX};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 
 /// Length of a token after the `tk_` prefix, in characters.
-const SECRET_LEN: usize = 29;
+const SECRET_LEN: usize = SECRET_BYTES - TOKEN_PREFIX.len();
 /// Length of the hash prefix that serves as a token's id, in characters.
 const ID_LEN: usize = 12;
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";

@@ -5,7 +5,7 @@
 
 use super::request::HttpRequest;
 use super::session::credentials::Credentials;
-use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX};
+use hubbub_shared::protocol::access::{PING_KEY_PREFIX, SECRET_BYTES, TOKEN_PREFIX};
 
 /// The format of an inbound webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl<'r> Endpoint<'r> {
 
         let webhook = |format, segment: &'r str, token: Option<&'r str>| {
             // A token in place of the channel must not become the name of one.
-            let is_token = segment.starts_with(TOKEN_PREFIX);
+            let is_token = segment.starts_with(TOKEN_PREFIX) && segment.len() == SECRET_BYTES;
             Endpoint::Webhook {
                 format,
                 channel: (!is_token).then_some(segment),

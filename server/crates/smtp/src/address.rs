@@ -4,14 +4,14 @@ use crate::Smtp;
 use hubbub_core::{Caller, PingSignal, Result};
 use hubbub_hub::{Client, Now, Principal};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};
-use hubbub_shared::protocol::access::{PING_KEY_PREFIX, Permission, SubjectKind, TOKEN_PREFIX};
+use hubbub_shared::protocol::access::{
+    PING_KEY_PREFIX, Permission, SECRET_BYTES, SubjectKind, TOKEN_PREFIX,
+};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The length of a token or a ping key, with its prefix.
-const SECRET_BYTES: usize = 32;
 /// Top-level domains that have no mailboxes on the internet.
 const PRIVATE_DOMAINS: [&str; 9] = [
     "arpa",
