@@ -97,13 +97,14 @@ impl Address {
         (address.domain == "localhost" && address.secret.is_some()).then_some(address)
     }
 
-    /// Returns this address with the `+alert` or the signal of `recipient`, if that has one and
-    /// names the same channel.
+    /// Returns this address with the `+alert` or the signal of `recipient`, if that names the same
+    /// channel and this address has neither.
     pub(crate) fn with_suffix_of(&self, recipient: &str) -> Address {
         let mut address = self.clone();
         if let Ok(recipient) = Address::parse(recipient)
             && recipient.channel == self.channel
-            && (recipient.is_alert || recipient.signal.is_some())
+            && !self.is_alert
+            && self.signal.is_none()
         {
             address.is_alert = recipient.is_alert;
             address.signal = recipient.signal;
@@ -222,11 +223,9 @@ pub(crate) fn find_secret(bytes: &[u8]) -> Option<Range<usize>> {
         let (prefix, random) = bytes.get(range.clone())?.split_at(TOKEN_PREFIX.len());
         let is_prefix = |known: &str| prefix.eq_ignore_ascii_case(known.as_bytes());
         let has_prefix = is_prefix(TOKEN_PREFIX) || is_prefix(PING_KEY_PREFIX);
-        // The middle of a longer word, such as `gtk_` and a hash, is no secret.
-        let is_inside_word = bytes[..start].last().is_some_and(u8::is_ascii_alphanumeric)
-            && bytes.get(range.end).is_some_and(u8::is_ascii_alphanumeric);
-        (has_prefix && !is_inside_word && random.iter().all(u8::is_ascii_alphanumeric))
-            .then_some(range)
+        // Secrets have no look-alike characters, which tells them from `gtk_` and a hash.
+        let is_random = |byte: &u8| byte.is_ascii_alphanumeric() && !b"01loLO".contains(byte);
+        (has_prefix && random.iter().all(is_random)).then_some(range)
     })
 }
 

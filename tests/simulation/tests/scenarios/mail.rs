@@ -282,6 +282,7 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
         ),
         ("Subject: only a subject", "only a subject"),
         ("on battery\0", "on battery"),
+        ("Subject: =?utf-8?q?磁盘故障?=", "磁盘故障"),
         ("Subject: =?utf-8?Q?=C3=A4?_b?=", "ä? b"),
         (
             "Subject: [NAS]=?UTF-8?B?w6Q=?==?utf-8?q?=C3=B6?=\r\n =?utf-8?q?_b?=: c",

@@ -85,6 +85,12 @@ impl<'a> Part<'a> {
         let raw = self.headers.get_first_header(name)?.get_value_raw();
         let folded = match (str::from_utf8(raw), self.decode_text(raw)) {
             (Ok(text), _) => text.into(),
+            // The header was cut within a character.
+            (Err(error), _)
+                if raw.len() > MAX_DECODED_HEADER_BYTES / 2 && error.error_len().is_none() =>
+            {
+                String::from_utf8_lossy(raw)
+            }
             (_, text) if text.contains(char::REPLACEMENT_CHARACTER) => decode_latin1(raw),
             (_, text) => text,
         };
@@ -92,7 +98,7 @@ impl<'a> Part<'a> {
         // The library decodes only words that are surrounded by spaces, which devices omit.
         let decoded = ENCODED_WORDS.replace_all(&value, |words: &Captures<'_>| {
             let line = format!("x: {}", words[0].replace("?==?", "?= =?"));
-            parse_header(line.as_bytes())
+            parse_header(&quote_non_ascii(line.as_bytes()))
                 .map_or(words[0].to_owned(), |(words, _)| words.get_value())
         });
         Some(decoded.trim().to_owned())
