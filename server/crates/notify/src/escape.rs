@@ -30,7 +30,7 @@ fn is_mention(before: &str, after: &str) -> bool {
     let name = after.split(|c: char| !c.is_ascii_alphanumeric()).next();
     let name = name.unwrap_or_default();
     let is_address = before.ends_with(|c: char| c.is_ascii_alphanumeric())
-        && !matches!(name, "everyone" | "here")
+        && !matches!(name, "" | "everyone" | "here")
         && name.bytes().take_while(u8::is_ascii_digit).count() < ID_DIGITS;
     !is_address && after.starts_with(|c: char| !c.is_whitespace())
 }
@@ -105,8 +105,8 @@ mod tests {
     #[test]
     fn mentions_are_broken_up_but_addresses_are_not() {
         assert_eq!(
-            mentions("@all (@ann) <@&1> Ⓐ@all x@here a@hereford.uk 3 @ 5 https://x/@bob"),
-            "@\u{200b}all (@\u{200b}ann) <@\u{200b}&1> Ⓐ@\u{200b}all x@\u{200b}here a@hereford.uk 3 @ 5 https://x/%40bob"
+            mentions("@all (@ann) <@&1> Ⓐ@all x@here x@&1 a@hereford.uk 3 @ 5 https://x/@bob"),
+            "@\u{200b}all (@\u{200b}ann) <@\u{200b}&1> Ⓐ@\u{200b}all x@\u{200b}here x@\u{200b}&1 a@hereford.uk 3 @ 5 https://x/%40bob"
         );
     }
 

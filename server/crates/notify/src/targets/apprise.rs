@@ -59,8 +59,7 @@ impl Notifier for Apprise {
 /// text. The final service is unknown, so visible escapes cannot be used.
 fn escape_for_chats(text: &str) -> String {
     escape::mentions(text)
-        .replace("<!", &format!("<{ZERO_WIDTH_SPACE}!"))
-        .replace("<http", &format!("<{ZERO_WIDTH_SPACE}http"))
+        .replace('<', &format!("<{ZERO_WIDTH_SPACE}"))
         .replace("](", &format!("]{ZERO_WIDTH_SPACE}("))
 }
 
