@@ -361,6 +361,8 @@ fn path_or_token_selects_the_channel() {
         (format!("/v1/gotify/message?token={db}"), &[], "ops.db"),
         (format!("/hooks/{db}"), &[], "ops.db"),
         (format!("/v1/slack/{db}"), &[], "ops.db"),
+        (format!("/v1/slack/hooks/{db}"), &[], "ops.db"),
+        (format!("/v1/slack/{root}/swapped"), &[], "swapped"),
         (format!("/v1/gotify/{db}/message"), &[], "ops.db"),
         (format!("/hooks/{root}"), &[], "slack"),
     ] {

@@ -82,11 +82,15 @@ impl<'r> Endpoint<'r> {
 
         let webhook = |format, segment: &'r str, token: Option<&'r str>| {
             // A token in place of the channel must not become the name of one.
-            let is_token = segment.starts_with(TOKEN_PREFIX) && segment.len() == SECRET_BYTES;
+            let (channel, token) = if is_token(segment) {
+                (token, Some(segment))
+            } else {
+                (Some(segment), token)
+            };
             Endpoint::Webhook {
                 format,
-                channel: (!is_token).then_some(segment),
-                token: if is_token { Some(segment) } else { token },
+                channel,
+                token,
             }
         };
         let path: Vec<&str> = rest.iter().map(|segment| &**segment).collect();
@@ -112,6 +116,9 @@ impl<'r> Endpoint<'r> {
             }
             ["slack", channel] => webhook(WebhookFormat::Slack, channel, None),
             // Mattermost's senders insert `hooks` between the base URL and the token.
+            ["slack", "hooks", token] if is_token(token) => {
+                webhook(WebhookFormat::Slack, token, None)
+            }
             ["slack", channel, token] | ["slack", channel, "hooks", token] => {
                 webhook(WebhookFormat::Slack, channel, Some(token))
             }
@@ -162,6 +169,10 @@ impl<'r> Endpoint<'r> {
                 }
         )
     }
+}
+
+fn is_token(segment: &str) -> bool {
+    segment.starts_with(TOKEN_PREFIX) && segment.len() == SECRET_BYTES
 }
 
 /// Tells Gotify's `POST /message` from an ntfy request for the channel `message`. Both can have a
