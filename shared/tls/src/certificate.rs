@@ -199,9 +199,11 @@ impl X509 {
     pub(crate) fn check_name(&self, host: &ServerName<'_>) -> Result<(), CertificateError> {
         let is_address = matches!(host, ServerName::IpAddress(_));
         let mut presented = Vec::new();
+        let mut ignored = Vec::new();
         for name in self.alt_hosts() {
             match name {
-                GeneralName::DnsName(name) if !is_address => presented.push(name.to_string()),
+                GeneralName::DnsName(name) if is_address => ignored.push(name.to_string()),
+                GeneralName::DnsName(name) => presented.push(name.to_string()),
                 GeneralName::IpAddress(ip) => presented.push(address_text(ip.as_bytes())),
                 _ => {}
             }
@@ -225,6 +227,7 @@ impl X509 {
         if presented.iter().any(is_match) {
             return Ok(());
         }
+        presented.extend(ignored);
         Err(CertificateError::NotValidForNameContext {
             expected: host.to_owned(),
             presented: presented.iter().map(|name| format!("{name:?}")).collect(),
