@@ -73,7 +73,8 @@ impl TlsOptions {
             Some("direct") if mode == Require => SslNegotiation::Direct,
             _ => {
                 return Err(
-                    "sslnegotiation must be postgres, or direct with sslmode=require".into(),
+                    "sslnegotiation must be postgres, or direct with sslmode=require or stricter"
+                        .into(),
                 );
             }
         };

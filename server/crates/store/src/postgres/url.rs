@@ -57,7 +57,7 @@ impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Host::Tcp(name, port, _) => write!(f, "{name}:{port}"),
-            Host::Unix(dir, _) => write!(f, "{}", dir.display()),
+            Host::Unix(dir, port) => write!(f, "{}:{port}", dir.display()),
         }
     }
 }
@@ -181,6 +181,16 @@ impl FromStr for PostgresUrl {
         {
             config.password(password);
         }
+        if config.get_user().is_none()
+            && let Ok(user) = std::env::var("PGUSER")
+        {
+            config.user(user);
+        }
+        if config.get_dbname().is_none()
+            && let Ok(database) = std::env::var("PGDATABASE")
+        {
+            config.dbname(database);
+        }
         if config.get_hosts().is_empty() {
             for address in config.get_hostaddrs().to_vec() {
                 config.host(address.to_string());
@@ -214,15 +224,21 @@ fn move_hosts(
         .unzip();
 
     let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-    let hosts = hosts.unwrap_or_else(|| decode(&base_hosts.join(",")));
+    let hosts = or_variable(hosts.unwrap_or(decode(&base_hosts.join(","))), "PGHOST");
+    let ports = or_variable(ports.unwrap_or(base_ports.join(",")), "PGPORT");
     for host in hosts.split_terminator(',') {
         params.push(format!("host={}", encode(host.trim_matches(['[', ']']))));
     }
-    params.push(format!(
-        "port={}",
-        encode(&ports.unwrap_or(base_ports.join(",")))
-    ));
+    params.push(format!("port={}", encode(&ports)));
     format!("{prefix}/{database}")
+}
+
+/// Returns `value` or, if that is empty, the environment variable `name`.
+fn or_variable(value: String, name: &str) -> String {
+    if value.is_empty() {
+        return std::env::var(name).unwrap_or_default();
+    }
+    value
 }
 
 fn decode(text: &str) -> String {
@@ -272,10 +288,13 @@ mod tests {
             ("postgres://db/x?port=5433", "db:5433"),
             (
                 "postgres://u:p@localhost:1/x?host=/cloudsql/a",
-                "/cloudsql/a",
+                "/cloudsql/a:1",
             ),
             ("postgres://db:1?host=a,b", "a:1 b:1"),
-            ("postgres://[::1],[::2]:2,%2Ftmp/x", "::1:5432 ::2:2 /tmp"),
+            (
+                "postgres://[::1],[::2]:2,%2Ftmp/x",
+                "::1:5432 ::2:2 /tmp:5432",
+            ),
             ("postgres://", "localhost:5432"),
         ] {
             let url: PostgresUrl = text.parse().unwrap();
@@ -309,7 +328,7 @@ mod tests {
             ),
             (
                 "postgres:///x?host=/run/postgresql",
-                "/run/postgresql",
+                "/run/postgresql:5432",
                 "postgres:///x?host=/run/postgresql",
             ),
             (
