@@ -30,8 +30,10 @@ simulate!(
     forced_close_fails_a_pending_read,
     closed_client_releases_its_read_slots,
     history_is_authorized_again_after_its_wait,
+    history_waits_for_current_acls_after_a_suspension,
     failed_replay_keeps_earlier_subscriptions,
     failed_subscribe_keeps_earlier_group_memberships,
+    failed_replay_restores_no_deleted_group_or_lost_permission,
 );
 
 fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
@@ -590,6 +592,21 @@ fn history_is_authorized_again_after_its_wait(world: &World) {
     }
 }
 
+fn history_waits_for_current_acls_after_a_suspension(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "role=member");
+    let mut peer = Fixture::start(world.hub_named("beta"));
+    f.run("create ops keep=1d");
+
+    f.hub.stall_database(SECOND);
+    bob.send("history ops");
+    world.advance(SECOND / 10);
+    f.hub.freeze(8 * SECOND);
+    peer.run("deny bob ops");
+    peer.run("publish ops secret");
+    assert_eq!(bob.reply("history").code(), "not-allowed");
+}
+
 fn failed_replay_keeps_earlier_subscriptions(world: &World) {
     let mut f = Fixture::start(world.hub().args(["--max-subscriptions", "2"]));
     let mut client = f.subscriber("a b");
@@ -617,4 +634,27 @@ fn failed_subscribe_keeps_earlier_group_memberships(world: &World) {
     f.run("publish queue one");
     f.run("publish queue two");
     assert_ne!(client.event().get("data"), second.event().get("data"));
+}
+
+fn failed_replay_restores_no_deleted_group_or_lost_permission(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "role=member");
+    let peer = world.hub_named("beta").start();
+    bob.call("subscribe jobs group=g ack=on").ok();
+    bob.call("subscribe ops").ok();
+
+    peer.freeze(10 * SECOND);
+    bob.send("subscribe jobs ops since=1h");
+    world.advance(SECOND / 20);
+    f.operator.send("group delete g jobs");
+    world.advance(SECOND / 20);
+    f.hub.operator().call("deny bob ops").ok();
+
+    assert_eq!(bob.reply("subscribe").code(), "not-allowed");
+    assert_eq!(bob.event().get("code"), "gap");
+    for channel in ["jobs", "ops"] {
+        let notice = bob.event();
+        assert_eq!(notice.get("code"), "access");
+        assert_eq!(notice.get("channel"), channel);
+    }
 }

@@ -93,9 +93,11 @@ where
         let Some(page) = stored else {
             return complete(Ok(HistoryPage::default()));
         };
-        pending_reads.spawn(writer, reply, async move {
+        pending_reads.spawn(writer.clone(), reply, async move {
             let page = page.await;
             rt::acquire_time_slice().await;
+            // After a suspension, the page may be newer than the cached ACLs.
+            writer.input_gate.wait().await;
             complete(page).transpose()
         });
         Ok(None)
