@@ -18,6 +18,12 @@ impl Resolver {
         let mut ports = Vec::new();
         for &(protocol, well_known_port) in PROTOCOLS {
             let parse = |text: &str| {
+                // The URL is not repeated, because it may contain a password.
+                if protocol == "smtp" && text.contains("://") {
+                    let message = "expected an address on which to receive mail, not a URL; to \
+                                   send mail through a relay, run `hubbub provider set mail`";
+                    return Err(message.to_owned());
+                }
                 split_list(text)
                     .map(values::listen(well_known_port))
                     .collect()

@@ -208,6 +208,13 @@ fn flags_override_environment_which_overrides_file() {
 }
 
 #[test]
+fn relay_url_as_smtp_listener_points_to_mail_provider() {
+    let errors = load_errors(&["--smtp=smtp://ann:hush@relay"], &[("HOME", "/h")]);
+    assert!(errors[0].contains("hubbub provider set mail"), "{errors:?}");
+    assert!(!errors[0].contains("hush"), "{errors:?}");
+}
+
+#[test]
 fn invalid_value_error_names_its_source() {
     let invalid = [
         ("domain", "https://hub.example.org"),
