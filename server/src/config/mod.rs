@@ -359,7 +359,7 @@ impl Resolver {
             |format| keyword_for(LOG_FORMATS, format),
         );
 
-        let store = self.store(&cluster, &peer_listen);
+        let store = self.store(&cluster, &peer_listen, &host.environment);
         let database_dir = paths::database_dir(&data_dir, &cluster.name, host);
         // `--keep` sets the retention of durable channels.
         let retention_rules = self.resolve("keep", Vec::new(), retention::parse_rules, |rules| {

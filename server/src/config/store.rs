@@ -2,9 +2,9 @@
 
 use super::{ClusterConfig, MaybeDefault, Resolver, is_external};
 use hubbub_store::PostgresUrl;
+use std::ffi::OsString;
 use std::fmt;
 use std::net::SocketAddr;
-use std::str::FromStr;
 
 /// Where durable state is stored.
 #[derive(Debug, Clone)]
@@ -27,18 +27,14 @@ impl StoreConfig {
             _ => None,
         }
     }
-}
 
-impl FromStr for StoreConfig {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<StoreConfig, String> {
+    fn parse(text: &str, environment: &[(OsString, OsString)]) -> Result<StoreConfig, String> {
         match text.trim() {
             "hubbub.db" => Ok(StoreConfig::Sqlite),
             "memory" => Ok(StoreConfig::Memory),
-            url if PostgresUrl::has_scheme(url) => {
-                url.parse().map(Box::new).map(StoreConfig::Postgres)
-            }
+            url if PostgresUrl::has_scheme(url) => PostgresUrl::parse(url, environment)
+                .map(Box::new)
+                .map(StoreConfig::Postgres),
             _ => Err(
                 "expected hubbub.db, memory or postgres://USER@HOST/DATABASE; to move the SQLite \
                  file, set --data-dir"
@@ -63,11 +59,12 @@ impl Resolver {
         &mut self,
         cluster: &ClusterConfig,
         peer_listen: &MaybeDefault<SocketAddr>,
+        environment: &[(OsString, OsString)],
     ) -> StoreConfig {
         let store = self.resolve(
             "store",
             StoreConfig::Sqlite,
-            str::parse,
+            |text| StoreConfig::parse(text, environment),
             StoreConfig::to_string,
         );
 

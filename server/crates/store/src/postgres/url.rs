@@ -4,6 +4,7 @@
 use super::tls::TlsOptions;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -95,12 +96,14 @@ impl PostgresUrl {
         }
         hosts
     }
-}
 
-impl FromStr for PostgresUrl {
-    type Err = String;
+    /// Parses a URL. As in libpq, what it omits is taken from variables such as `PGHOST`.
+    pub fn parse(text: &str, environment: &[(OsString, OsString)]) -> Result<PostgresUrl, String> {
+        let variable = |name: &str| {
+            let (_, value) = environment.iter().find(|(key, _)| key == name)?;
+            Some(value.to_string_lossy().into_owned())
+        };
 
-    fn from_str(text: &str) -> Result<PostgresUrl, String> {
         if !PostgresUrl::has_scheme(text) {
             return Err("expected a URL such as postgres://USER@HOST/DATABASE".to_owned());
         }
@@ -135,8 +138,7 @@ impl FromStr for PostgresUrl {
         let has_roots = given.contains_key("sslrootcert");
         // Takes a parameter from the URL, or else from its environment variable, such as PGSSLMODE.
         let mut take = |name: &str| {
-            let variable = format!("PG{}", name.replace('_', "").to_uppercase());
-            let inherited = std::env::var_os(variable).map(|value| value.to_string_lossy().into());
+            let inherited = variable(&format!("PG{}", name.replace('_', "").to_uppercase()));
             given.remove(name).or(inherited)
         };
 
@@ -159,6 +161,7 @@ impl FromStr for PostgresUrl {
             base,
             given.remove("host"),
             given.remove("port"),
+            variable,
             &mut params,
         );
         for (name, pair) in remaining {
@@ -177,17 +180,17 @@ impl FromStr for PostgresUrl {
             config.application_name("hubbub");
         }
         if config.get_password().is_none()
-            && let Ok(password) = std::env::var("PGPASSWORD")
+            && let Some(password) = variable("PGPASSWORD")
         {
             config.password(password);
         }
         if config.get_user().is_none()
-            && let Ok(user) = std::env::var("PGUSER")
+            && let Some(user) = variable("PGUSER")
         {
             config.user(user);
         }
         if config.get_dbname().is_none()
-            && let Ok(database) = std::env::var("PGDATABASE")
+            && let Some(database) = variable("PGDATABASE")
         {
             config.dbname(database);
         }
@@ -204,12 +207,22 @@ impl FromStr for PostgresUrl {
     }
 }
 
+/// Parses a URL with the environment of this process.
+impl FromStr for PostgresUrl {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<PostgresUrl, String> {
+        PostgresUrl::parse(text, &Vec::from_iter(std::env::vars_os()))
+    }
+}
+
 /// Moves the hosts and ports of the URL `base` into `params`, and returns the rest. As in libpq, the
 /// parameters `hosts` and `ports` replace them, whereas `tokio_postgres` would append those.
 fn move_hosts(
     base: &str,
     hosts: Option<String>,
     ports: Option<String>,
+    variable: impl Fn(&str) -> Option<String>,
     params: &mut Vec<String>,
 ) -> String {
     let after_scheme = base.find("://").map_or(0, |at| at + "://".len());
@@ -224,6 +237,12 @@ fn move_hosts(
         .unzip();
 
     let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+    let or_variable = |value: String, name| {
+        if value.is_empty() {
+            return variable(name).unwrap_or_default();
+        }
+        value
+    };
     let hosts = or_variable(hosts.unwrap_or(decode(&base_hosts.join(","))), "PGHOST");
     let ports = or_variable(ports.unwrap_or(base_ports.join(",")), "PGPORT");
     for host in hosts.split_terminator(',') {
@@ -231,14 +250,6 @@ fn move_hosts(
     }
     params.push(format!("port={}", encode(&ports)));
     format!("{prefix}/{database}")
-}
-
-/// Returns `value` or, if that is empty, the environment variable `name`.
-fn or_variable(value: String, name: &str) -> String {
-    if value.is_empty() {
-        return std::env::var(name).unwrap_or_default();
-    }
-    value
 }
 
 fn decode(text: &str) -> String {
@@ -297,9 +308,19 @@ mod tests {
             ),
             ("postgres://", "localhost:5432"),
         ] {
-            let url: PostgresUrl = text.parse().unwrap();
+            let url = PostgresUrl::parse(text, &[]).unwrap();
             let hosts = Vec::from_iter(url.hosts().iter().map(ToString::to_string));
             assert_eq!(hosts.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn variables_supply_what_the_url_omits() {
+        let environment = [("PGHOST", "other"), ("PGPORT", "1")];
+        let environment = environment.map(|(name, value)| (name.into(), value.into()));
+        for (text, expected) in [("postgres://", "other:1"), ("postgres://db", "db:1")] {
+            let url = PostgresUrl::parse(text, &environment).unwrap();
+            assert_eq!(url.hosts()[0].to_string(), expected);
         }
     }
 
@@ -337,7 +358,7 @@ mod tests {
                 "postgres://h/x?sslmode=verify-full",
             ),
         ] {
-            let url: PostgresUrl = text.parse().unwrap();
+            let url = PostgresUrl::parse(text, &[]).unwrap();
             let actual_hosts: Vec<String> = url.hosts().iter().map(ToString::to_string).collect();
             assert_eq!(
                 (actual_hosts.join(" ").as_str(), url.to_string().as_str()),
@@ -345,15 +366,13 @@ mod tests {
             );
         }
         assert!(
-            "postgres://hub:s@3@db/x"
-                .parse::<PostgresUrl>()
+            PostgresUrl::parse("postgres://hub:s@3@db/x", &[])
                 .unwrap_err()
                 .contains("%40")
         );
-        assert!("mysql://h/x".parse::<PostgresUrl>().is_err());
+        assert!(PostgresUrl::parse("mysql://h/x", &[]).is_err());
         assert!(
-            "postgres://h/x?colour=red"
-                .parse::<PostgresUrl>()
+            PostgresUrl::parse("postgres://h/x?colour=red", &[])
                 .unwrap_err()
                 .contains("colour")
         );
