@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use rcgen::{CertifiedKey, KeyPair};
+use rcgen::{CertificateParams, CertifiedKey, CustomExtension, KeyPair};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
@@ -25,6 +25,29 @@ fn trusted_certificate_is_useless_without_its_key() {
                 Err(CertificateError::BadSignature.into())
             );
         }
+    }
+}
+
+#[test]
+fn policy_extensions_may_be_critical() {
+    let key = KeyPair::generate().unwrap();
+    let unhandled = Err(CertificateError::UnhandledCriticalExtension.into());
+    // The four policy extensions (RFC 5280, section 4.2.1), and an unassigned number.
+    for (number, expected) in [
+        (32, Ok(())),
+        (33, Ok(())),
+        (36, Ok(())),
+        (54, Ok(())),
+        (127, unhandled),
+    ] {
+        let empty_sequence = vec![0x30, 0];
+        let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, number], empty_sequence);
+        extension.set_criticality(true);
+        let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+        params.custom_extensions.push(extension);
+        let certificate = params.self_signed(&key).unwrap();
+        let result = handshake(certificate.der(), &key, &TLS13, Verification::Curl);
+        assert_eq!(result, expected, "2.5.29.{number}");
     }
 }
 
