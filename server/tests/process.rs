@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_shared::clock;
+use hubbub_testkit::isolated_command;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -12,13 +13,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn hubbubd(data_dir: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hubbubd"));
-    // Prevent `HUBBUB_*` variables in the test's environment from configuring the server.
-    for (key, _) in
-        std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("HUBBUB_"))
-    {
-        command.env_remove(key);
-    }
+    let mut command = isolated_command(env!("CARGO_BIN_EXE_hubbubd"));
     command
         .args(args)
         .env("HUBBUB_DATA_DIR", data_dir)
@@ -361,7 +356,7 @@ fn default_max_clients_is_derived_from_fd_limit() {
         "ulimit -Sn 100 && ulimit -Hn 256 && exec {} check",
         env!("CARGO_BIN_EXE_hubbubd")
     );
-    let mut command = Command::new("sh");
+    let mut command = isolated_command("sh");
     let output = command
         .args(["-c", &script])
         .env("HUBBUB_DATA_DIR", dir.path())

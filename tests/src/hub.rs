@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::client::socket::Socket;
 use crate::process::{Process, binaries};
-use crate::{port, wait};
+use crate::{isolated_command, port, wait};
 use hubbub_shared::Encoding;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -235,25 +235,19 @@ impl Builder {
     /// is redirected to files.
     pub fn command(&self) -> Command {
         let mut command = match (self.descriptor_limit, self.wrapper.as_slice()) {
-            (None, []) => Command::new(binaries::hubbubd()),
+            (None, []) => isolated_command(binaries::hubbubd()),
             (None, [program, args @ ..]) => {
-                let mut command = Command::new(program);
+                let mut command = isolated_command(program);
                 command.args(args).arg(binaries::hubbubd());
                 command
             }
             (Some(limit), _) => {
-                let mut shell = Command::new("sh");
+                let mut shell = isolated_command("sh");
                 let script = format!("ulimit -n {limit} && exec \"$0\" \"$@\"");
                 shell.arg("-c").arg(script).arg(binaries::hubbubd());
                 shell
             }
         };
-
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("HUBBUB_") {
-                command.env_remove(name);
-            }
-        }
 
         let file = |name| {
             std::fs::File::create(self.dir.path().join(name))

@@ -33,7 +33,7 @@ pub use environment::pebble::{self, Pebble};
 pub use environment::storage::{Backend, Storage};
 pub use hub::Hub;
 pub use hubbub_shared::Encoding;
-pub use hubbub_testkit::port;
+pub use hubbub_testkit::{isolated_command, port};
 pub use noise::noise;
 pub use process::program::{Finished, Program, hubbub};
 pub use terminal::{Terminal, assert_screen};

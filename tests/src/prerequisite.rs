@@ -3,6 +3,7 @@
 //! Every function here panics if its prerequisite is missing, or if the calling test is not marked
 //! with `#[cfg(feature = "system")]`.
 
+use crate::isolated_command;
 use crate::process::third_party;
 use std::fmt::Display;
 use std::io;
@@ -22,7 +23,7 @@ pub fn require<T>(requirement: &str, probe: Result<T, impl Display>) -> T {
 
 /// Returns a command for a third-party program.
 pub fn program(name: &str) -> Command {
-    let mut command = Command::new(require(name, third_party::find(name).ok_or("not found")));
+    let mut command = isolated_command(require(name, third_party::find(name).ok_or("not found")));
     // An HTTP proxy cannot reach this machine's loopback addresses.
     command.env("NO_PROXY", "*");
     command

@@ -2,7 +2,7 @@
 
 use hubbub_tests::prerequisite::program;
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Hub, Program, wait};
+use hubbub_tests::{Encoding, Hub, Program, isolated_command, wait};
 use pulldown_cmark::{CodeBlockKind, Event, LinkType, Options, Parser, Tag, TagEnd};
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -269,12 +269,6 @@ fn missing_files_and_anchors_are_detected() {
 /// Starts `command` in the hub's temporary directory, with `hubbub` in `PATH` and `HUBBUB_SERVER`
 /// set.
 fn start(hub: &Hub, mut command: Command) -> Program {
-    for (name, _) in env::vars_os() {
-        if name.to_string_lossy().starts_with("HUBBUB_") {
-            command.env_remove(name);
-        }
-    }
-
     let mut path = vec![binaries::hubbub().parent().unwrap().to_owned()];
     path.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
     command
@@ -312,7 +306,7 @@ fn run_shell_example(section: &str) {
             .code_samples(section, "sh")
             .map(|source| {
                 // With `exec`, killing the process at the end of the test leaves no orphan.
-                let mut shell = Command::new("sh");
+                let mut shell = isolated_command("sh");
                 shell.arg("-c").arg(format!("exec {source}"));
                 shell
             });
@@ -375,22 +369,22 @@ fn rust_blocks_match_example_files() {
 #[test]
 fn rust_example_delivers_message() {
     assert_delivery(
-        Command::new(binaries::example("subscribe")),
-        Command::new(binaries::example("publish")),
+        isolated_command(binaries::example("subscribe")),
+        isolated_command(binaries::example("publish")),
     );
 }
 
 #[test]
 fn request_reply_example_prints_response() {
     let hub = Hub::start();
-    let finished = start(&hub, Command::new(binaries::example("request_reply"))).finish();
+    let finished = start(&hub, isolated_command(binaries::example("request_reply"))).finish();
     assert_eq!(finished.ok(), "2 * 21 = 42\n");
 }
 
 #[test]
 fn work_queue_example_retries_failed_job() {
     let hub = Hub::start();
-    let finished = start(&hub, Command::new(binaries::example("work_queue"))).finish();
+    let finished = start(&hub, isolated_command(binaries::example("work_queue"))).finish();
 
     // The retry can come before or after the third job.
     let mut lines: Vec<&str> = finished.ok().lines().collect();
@@ -417,7 +411,7 @@ fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
     let page = Page::read("docs/guides/recipes.md");
     let [recipe] = page.code_samples("require-approval-for-a-deployment", "sh");
     let script = format!("make() {{ echo \"$*\" >>make.log; }}\n{recipe}");
-    let mut shell = Command::new("sh");
+    let mut shell = isolated_command("sh");
     shell.args(["-c", &script, "deploy.sh", version]);
     let deployment = start(hub, shell);
 

@@ -2,7 +2,7 @@
 //! data directories, how `status` and `shutdown` find them, and cleanup after a crash.
 
 use hubbub_tests::process::{binaries, program};
-use hubbub_tests::{Cluster, Encoding, Program, prerequisite, wait};
+use hubbub_tests::{Cluster, Encoding, Program, isolated_command, prerequisite, wait};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -35,12 +35,7 @@ impl User {
     }
 
     fn hubbubd(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(binaries::hubbubd());
-        for (name, _) in
-            std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("HUBBUB_"))
-        {
-            command.env_remove(name);
-        }
+        let mut command = isolated_command(binaries::hubbubd());
         command
             .env("XDG_DATA_HOME", self.dir.path())
             .env(self.run_dir_variable, self.dir.path().join("run"));

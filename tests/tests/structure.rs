@@ -398,7 +398,9 @@ fn suites_start_no_third_party_program_directly() {
             continue;
         }
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        for call in text.split("Command::new(\"").skip(1) {
+        let calls =
+            ["Command::new(\"", "isolated_command(\""].map(|start| text.split(start).skip(1));
+        for call in calls.into_iter().flatten() {
             let (program, _) = call.split_once('"').unwrap();
             assert!(
                 ["sh", "timeout"].contains(&program),

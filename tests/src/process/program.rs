@@ -2,7 +2,7 @@
 //! output.
 
 use crate::process::{Process, binaries};
-use crate::{Hub, wait};
+use crate::{Hub, isolated_command, wait};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
@@ -220,11 +220,5 @@ fn spawn_line_reader(pipe: impl Read + Send + 'static) -> Receiver<String> {
 
 /// Returns a `hubbub` command without arguments or inherited `HUBBUB_*` variables.
 pub fn hubbub_command() -> Command {
-    let mut command = Command::new(binaries::hubbub());
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("HUBBUB_") {
-            command.env_remove(name);
-        }
-    }
-    command
+    isolated_command(binaries::hubbub())
 }

@@ -2,7 +2,7 @@
 
 use crate::cli::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub, wait};
+use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub, isolated_command, wait};
 use std::path::Path;
 
 pub(crate) const PASSWORD: &str = "horse battery staple";
@@ -228,7 +228,7 @@ fn local_operator_needs_no_login() {
     let hub = team_hub();
     run_as_operator(&hub, &["clients"], "").ok();
     run_as_operator(&hub, &["channels"], "").ok();
-    let status = std::process::Command::new(hubbub_tests::process::binaries::hubbubd())
+    let status = isolated_command(hubbub_tests::process::binaries::hubbubd())
         .args(["status", "--data-dir", hub.data_dir().to_str().unwrap()])
         .output()
         .unwrap();

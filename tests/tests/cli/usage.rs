@@ -2,7 +2,7 @@
 
 use crate::cli::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{ClosedPort, Encoding, Finished, Hub, Program, hub, hubbub};
+use hubbub_tests::{ClosedPort, Encoding, Finished, Hub, Program, hub, hubbub, isolated_command};
 use std::net::TcpListener;
 use std::process::Command;
 
@@ -268,7 +268,7 @@ fn hubbub_server_variable_accepts_several_addresses() {
 #[test]
 fn broken_pipe_exits_silently() {
     let hub = Hub::start();
-    let mut shell = Command::new("sh");
+    let mut shell = isolated_command("sh");
     let script = format!(
         "'{}' --server {} ping --count 50 --interval 0 | head -n 1; exit 0",
         hubbub_tests::process::binaries::hubbub().display(),
@@ -322,7 +322,7 @@ fn server_subcommands_ignore_closed_pipe() {
     let dir = hub.dir().to_owned();
     let data_dir = hub.data_dir().to_owned();
     let run = |args: &str, code| {
-        let mut command = Command::new(hubbub_tests::process::binaries::hubbubd());
+        let mut command = isolated_command(hubbub_tests::process::binaries::hubbubd());
         command.env("HUBBUB_DATA_DIR", &data_dir).current_dir(&dir);
         expect_silent_on_closed_pipe(command.args(args.split(' ')), code);
     };

@@ -3,8 +3,7 @@
 use crate::delivery::fixture::{Fixture, advance_time, summary};
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Backend, Cluster, Program, hub};
-use std::process::Command;
+use hubbub_tests::{Backend, Cluster, Program, hub, isolated_command};
 
 #[test]
 #[cfg(feature = "system")]
@@ -49,7 +48,7 @@ fn migration_carries_everything_that_pages() {
     f.operator.send("quit");
     f.hub.terminate();
     assert!(f.hub.wait_exit().success());
-    let mut migrate = Command::new(binaries::hubbubd());
+    let mut migrate = isolated_command(binaries::hubbubd());
     migrate.args([
         "migrate",
         "--to",

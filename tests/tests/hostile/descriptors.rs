@@ -3,8 +3,8 @@
 use crate::hostile::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Socket, hub, wait};
-use std::process::{Command, Stdio};
+use hubbub_tests::{Encoding, Socket, hub, isolated_command, wait};
+use std::process::Stdio;
 use std::time::Duration;
 
 #[test]
@@ -74,7 +74,7 @@ fn descriptor_exhaustion_does_not_spin_accept_loop() {
 fn server_keeps_running_when_log_writes_fail() {
     let dir = tempfile::tempdir().unwrap();
     let ready = dir.path().join("ready.json");
-    let mut child = Command::new(binaries::hubbubd())
+    let mut child = isolated_command(binaries::hubbubd())
         .args([
             "--listen",
             "127.0.0.1:0",
@@ -120,7 +120,7 @@ fn full_disk_at_startup_is_reported() {
     let disk = Tmpfs::mount(dir.path(), 4096);
     disk.fill();
     let run_dir = tempfile::tempdir().unwrap();
-    let output = Command::new("timeout")
+    let output = isolated_command("timeout")
         .arg("20")
         .arg(binaries::hubbubd())
         .args([

@@ -4,10 +4,9 @@ use crate::postgres::{history, publish_with_retry, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub, wait};
+use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub, isolated_command, wait};
 use serde_json::json;
 use std::path::Path;
-use std::process::Command;
 
 /// A query that returns a row once all servers have disconnected. Each server holds an advisory
 /// lock while it is connected.
@@ -15,7 +14,7 @@ const ALL_DISCONNECTED: &str =
     "SELECT 1 FROM hubbub.server HAVING bool_and(pg_try_advisory_xact_lock(7411, number))";
 
 pub(crate) fn hubbubd<const N: usize>(args: [&str; N]) -> Finished {
-    let mut command = Command::new(binaries::hubbubd());
+    let mut command = isolated_command(binaries::hubbubd());
     command.args(args);
     Program::start(command).finish()
 }
@@ -316,7 +315,7 @@ fn local_servers_share_sqlite_file_after_migration_from_postgres() {
             .run_dir(&run_dir)
     };
     let migrate = |directory: Option<&Path>| {
-        let mut command = Command::new(binaries::hubbubd());
+        let mut command = isolated_command(binaries::hubbubd());
         command
             .env("XDG_DATA_HOME", home.path())
             .args(["migrate", "--from", &url])

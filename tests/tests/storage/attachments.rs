@@ -2,8 +2,9 @@
 
 use hubbub_tests::client::http::{self, head};
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Cluster, Hub, Program, Socket, Storage, hub, on_every_store, wait};
-use std::process::Command;
+use hubbub_tests::{
+    Cluster, Hub, Program, Socket, Storage, hub, isolated_command, on_every_store, wait,
+};
 
 /// An error code of the ntfy API.
 const BODY_TOO_LARGE: u64 = 41301;
@@ -198,7 +199,7 @@ fn backup_contains_attachments() {
     let hub = Hub::start();
     let restored = tempfile::tempdir().unwrap();
     let name = upload(&hub, "ops", &content(300_000));
-    let mut backup = Command::new(binaries::hubbubd());
+    let mut backup = isolated_command(binaries::hubbubd());
     backup
         .arg("backup")
         .arg(restored.path().join("hubbub.db"))

@@ -1,12 +1,11 @@
 //! `hubbubd backup` and `hubbubd check --database`, with and without a running server.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Finished, Hub, Program, hub};
+use hubbub_tests::{Encoding, Finished, Hub, Program, hub, isolated_command};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
 use tempfile::TempDir;
 
 fn start(dir: &TempDir) -> Hub {
@@ -15,7 +14,7 @@ fn start(dir: &TempDir) -> Hub {
 
 /// Runs `hubbubd` with `args`, using `dir` as the data directory.
 fn hubbubd(dir: &Path, args: &[&OsStr]) -> Finished {
-    let mut command = Command::new(binaries::hubbubd());
+    let mut command = isolated_command(binaries::hubbubd());
     command.args(args).arg("--data-dir").arg(dir);
     Program::start(command).finish()
 }

@@ -1,9 +1,8 @@
 //! The parts of `hubbubd migrate` that need no PostgreSQL: its refusals, and the copy itself.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Backend, Encoding, Hub, Program, Storage, port};
+use hubbub_tests::{Backend, Encoding, Hub, Program, Storage, isolated_command, port};
 use serde_json::Value;
-use std::process::Command;
 
 const JOIN: &str = "subscribe jobs group=workers ack=on";
 
@@ -15,7 +14,7 @@ fn stop(mut hub: Hub) {
 /// Runs a migration to or from an unreachable database, and returns its error message.
 fn failed_migration(storage: &Storage, direction: &str) -> String {
     let url = format!("postgres://hubbub:hunter2@{}/hubbub", port::reserve());
-    let mut command = Command::new(binaries::hubbubd());
+    let mut command = isolated_command(binaries::hubbubd());
     command.args(["migrate", direction, &url, "--name", "alpha", "--data-dir"]);
     command.arg(storage.path());
     let error = Program::start(command).finish().failed(2).to_owned();

@@ -8,13 +8,13 @@ use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::hub::{self, Builder};
 use hubbub_tests::process::binaries;
 use hubbub_tests::{
-    Client, Cluster, Encoding, Finished, Hub, Program, Storage, on_every_store, wait,
+    Client, Cluster, Encoding, Finished, Hub, Program, Storage, isolated_command, on_every_store,
+    wait,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -67,7 +67,7 @@ fn stop(hub: &mut Hub) {
 }
 
 fn hubbubd(args: &[&str], home: &Path) -> Finished {
-    let mut command = Command::new(binaries::hubbubd());
+    let mut command = isolated_command(binaries::hubbubd());
     command
         .args(args)
         .env("XDG_DATA_HOME", home)

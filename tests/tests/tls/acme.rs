@@ -6,9 +6,10 @@ use hubbub_tests::client::http::request_on;
 use hubbub_tests::pebble::DOMAIN;
 use hubbub_tests::prerequisite::{self, program};
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Backend, Hub, Pebble, Program, Socket, Storage, hub, port, wait};
+use hubbub_tests::{
+    Backend, Hub, Pebble, Program, Socket, Storage, hub, isolated_command, port, wait,
+};
 use std::net::SocketAddr;
-use std::process::Command;
 use std::time::Duration;
 
 const INSTALLED: &str = "installed the certificate";
@@ -38,7 +39,7 @@ fn installed(hub: &Hub) -> Vec<String> {
 }
 
 fn status(hub: &Hub) -> String {
-    let mut command = Command::new(binaries::hubbubd());
+    let mut command = isolated_command(binaries::hubbubd());
     command.args(["status", "--data-dir"]).arg(hub.data_dir());
     Program::start(command).finish().ok().to_owned()
 }

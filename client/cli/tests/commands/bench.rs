@@ -1,12 +1,13 @@
 //! Tests that `hubbub bench` counts messages accurately and reports losses.
 
 use hubbub_test_server::Hub;
+use hubbub_testkit::isolated_command;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Output, Stdio};
 
 fn command(hub: &Hub, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
+    let mut command = isolated_command(env!("CARGO_BIN_EXE_hubbub"));
     command
         .args(["--server", hub.addr(), "--timeout", "20s", "bench"])
         .args(args);

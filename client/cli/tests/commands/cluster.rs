@@ -1,15 +1,16 @@
 //! Tests of the `hubbub` command against a cluster: incomplete lists, redirects and failover.
 
 use hubbub_test_server::{HELLO, Hub, mock_server, run};
+use hubbub_testkit::isolated_command;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
 fn hubbub(addr: &str, args: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
+    let mut command = isolated_command(env!("CARGO_BIN_EXE_hubbub"));
     command
         .args(["--server", addr])
         .args(args.split_whitespace());
-    command.stdin(Stdio::null()).env_remove("HUBBUB_SERVER");
+    command.stdin(Stdio::null());
     command
 }
 

@@ -1,10 +1,10 @@
 //! Tests the output and exit codes of `hubbub legacy blob` and `hubbub legacy points` against
 //! conforming and faulty mock servers.
 
-use hubbub_testkit::port;
+use hubbub_testkit::{isolated_command, port};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::LazyLock;
 
 /// Starts a server on a free port that runs `serve` for each client on its own thread.
@@ -32,7 +32,7 @@ fn fixed_response_server(response: impl Into<Vec<u8>>) -> SocketAddr {
 }
 
 fn run(addr: SocketAddr, args: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
+    let mut command = isolated_command(env!("CARGO_BIN_EXE_hubbub"));
     command
         .arg("legacy")
         .args(args.split(' '))
@@ -392,7 +392,11 @@ fn low_descriptor_limit_is_reported_upfront() {
         "ulimit -n 200 && exec '{}' legacy points --clients 500",
         env!("CARGO_BIN_EXE_hubbub")
     );
-    let output = Command::new("sh").arg("-c").arg(script).output().unwrap();
+    let output = isolated_command("sh")
+        .arg("-c")
+        .arg(script)
+        .output()
+        .unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{stderr}");
     assert!(
@@ -404,7 +408,7 @@ fn low_descriptor_limit_is_reported_upfront() {
 
 #[test]
 fn legacy_subcommand_prefix_is_optional() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
+    let mut command = isolated_command(env!("CARGO_BIN_EXE_hubbub"));
     let output = command
         .args(["blob", "factor", "75", "--at", &blob_server().to_string()])
         .output()

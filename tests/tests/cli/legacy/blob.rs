@@ -4,7 +4,7 @@
 use crate::cli::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::process::{Process, binaries};
-use hubbub_tests::{Finished, Hub, Program, hub, wait};
+use hubbub_tests::{Finished, Hub, Program, hub, isolated_command, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::net::TcpListener;
@@ -326,7 +326,7 @@ fn server_resolves_address_and_inherits_no_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     binaries::hubbubd();
     let file = dir.path().join("inherited");
-    let mut shell = std::process::Command::new("sh");
+    let mut shell = isolated_command("sh");
     shell.args(["-c", r#"exec "$@" 9>"$0""#]);
     shell.arg(&file).arg(binaries::hubbub()).args([
         "legacy",

@@ -1,9 +1,8 @@
 //! Log formats, log levels, and resistance to log injection.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Hub, hub, wait};
+use hubbub_tests::{Encoding, Hub, hub, isolated_command, wait};
 use serde_json::{Value, json};
-use std::process::Command;
 
 /// A log injection payload: forged JSON and text lines, an ANSI color sequence, and a bidirectional
 /// override.
@@ -104,7 +103,7 @@ fn log_level_controls_verbosity() {
 fn server_survives_broken_log_pipe() {
     let dir = tempfile::tempdir().unwrap();
     let ready_path = dir.path().join("ready.json");
-    let mut command = Command::new("sh");
+    let mut command = isolated_command("sh");
     let script = format!(
         "'{}' --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir '{}' --run-dir '{}' \
          --ready-file '{}' --log-level debug | head -n 1 >/dev/null",

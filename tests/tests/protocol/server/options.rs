@@ -2,12 +2,12 @@
 //! codes and startup errors.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Hub, hub};
+use hubbub_tests::{Encoding, Hub, hub, isolated_command};
 use serde_json::Value;
 use std::io::Write;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 /// Runs `hubbubd` to completion in a temporary directory and returns its exit code, stdout and
 /// stderr.
@@ -17,7 +17,7 @@ pub(crate) fn run(args: &[&str]) -> (Option<i32>, String, String) {
 }
 
 fn run_in(dir: &Path, args: &[&str]) -> (Option<i32>, String, String) {
-    let mut command = Command::new("timeout");
+    let mut command = isolated_command("timeout");
     command
         .arg("20")
         .arg(binaries::hubbubd())
@@ -165,7 +165,7 @@ fn check_prints_effective_options_and_sources() {
 #[test]
 fn default_data_directory_follows_xdg() {
     let data_dir = |variables: &[(&str, &str)]| {
-        let output = Command::new(binaries::hubbubd())
+        let output = isolated_command(binaries::hubbubd())
             .args(["check", "--json"])
             .env_clear()
             .envs(variables.iter().copied())

@@ -4,7 +4,7 @@
 use crate::safety::fixture::{PASSWORD, add_admin, create_token, login, try_login};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::hub::{self, Builder};
-use hubbub_tests::{Encoding, Hub, Storage, on_every_store};
+use hubbub_tests::{Encoding, Hub, Storage, isolated_command, on_every_store};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -168,7 +168,7 @@ fn check_and_startup_fail_until_missing_rows_are_repaired() {
         let storage = Backend::Sqlite.storage();
         let token = create_restricted_hub(&storage);
         storage.sql(corruption);
-        let mut check = std::process::Command::new(hubbub_tests::process::binaries::hubbubd());
+        let mut check = isolated_command(hubbub_tests::process::binaries::hubbubd());
         check
             .args(["check", "--database", "--data-dir"])
             .arg(storage.path());
