@@ -304,6 +304,9 @@ fn data_files_are_private_in_existing_directory() {
         fs::set_permissions(storage.path().join(name), Permissions::from_mode(0o755)).unwrap()
     };
     make_public(".");
+    let acme_key = "acme-hub.example.org.pem";
+    fs::write(storage.path().join(acme_key), "restored").unwrap();
+    make_public(acme_key);
 
     // The first start creates the files; the second finds them world-readable.
     for _ in 0..2 {
@@ -320,6 +323,7 @@ fn data_files_are_private_in_existing_directory() {
             "hubbub.db.lock",
             "store",
             "tls-key.pem",
+            acme_key,
             "operator.token",
         ] {
             assert_eq!(

@@ -154,8 +154,9 @@ pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
             .and_then(|name| name.to_str())
             .unwrap_or_default();
         // `fleet` holds the test reports of the legacy Fleet protocol.
-        let is_data =
-            name.starts_with(SQLITE_FILE) || [MARKER_FILE, "fleet", "tls-key.pem"].contains(&name);
+        let is_data = name.starts_with(SQLITE_FILE)
+            || name.starts_with("acme-") && name.ends_with(".pem")
+            || [MARKER_FILE, "fleet", "tls-key.pem"].contains(&name);
         let mode = path
             .metadata()
             .map_or(0, |metadata| metadata.permissions().mode());
