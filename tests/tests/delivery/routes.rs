@@ -101,6 +101,12 @@ fn push_rule_takes_nothing_away_and_hides_its_topics() {
         assert!(reply.contains("ops") && !reply.contains(TOPIC), "{reply}");
         assert!(f.run(command).to_string().contains(TOPIC), "{command}");
     }
+    // Whoever knows the name can read the topic, so no list may call it private.
+    ann.call(&format!("conversation add {TOPIC}")).ok();
+    for list in [f.run("channels"), ann.call("conversations").json().clone()] {
+        let list = list.to_string();
+        assert!(list.contains(TOPIC) && !list.contains("private"), "{list}");
+    }
     let (_, message) = ann.call(&format!("private create {TOPIC}")).error();
     assert!(message.contains("UnifiedPush"), "{message}");
     let (_, message) = f.operator.call("token create ann can=write=up*").error();

@@ -41,6 +41,11 @@ impl AccessControl {
         self.private.contains(channel)
     }
 
+    /// Returns `true` if only its members and the admins can read a channel.
+    pub fn is_members_only(&self, channel: &str) -> bool {
+        self.cache().private_channel(channel).is_some()
+    }
+
     /// Returns `true` if the rules let an account read a channel, whether or not it is private.
     pub fn rules_allow_reading(&self, account: &Account, channel: &str) -> bool {
         let cache = self.cache();

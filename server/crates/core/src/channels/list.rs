@@ -64,7 +64,7 @@ fn gather_channels(
             let (stored, followers) = stored.unwrap_or_default();
             add_stored(list, stored);
             for row in &mut list.channels {
-                row.private = access.is_private(&row.name);
+                row.private = access.is_members_only(&row.name);
                 row.followers = followers.get(&row.name).copied().unwrap_or(0);
             }
         })

@@ -195,7 +195,7 @@ impl UnreadCounter {
             let mut row = ConversationInfo {
                 channel: channel.clone(),
                 with: other_participant(channel, &self.name).map(|name| self.account_name(&name)),
-                private: self.call.server.hub.channels.matcher.is_private(channel),
+                private: self.call.server.access.is_members_only(channel),
                 notify: conversation.notify,
                 read: *read,
                 last: unread.last,
