@@ -189,6 +189,10 @@ fn default_channels_keep_their_history_whatever_comes_first(world: &World) {
         world.sql(select),
         ["alerted", "created", "monitored", "provisioned"]
     );
+
+    // An alert makes even this one durable, but does not exempt it from the disk limit.
+    f.run("alert open declined x");
+    assert!(world.sql(select).contains(&"declined".to_owned()));
 }
 
 fn chat_does_not_start_a_channel_that_is_used_on_another_server(world: &World) {

@@ -48,6 +48,7 @@ pub fn make_durable(
     sql.flush_channel(channel)?;
     let mut metadata = channels::get(sql, channel)?.metadata;
 
+    let team_share = is_team.then(|| TEAM_DISK_SHARE.to_owned());
     // Somebody may have chosen that the channel has no retention.
     let is_team = is_team && !metadata.is_permanent;
     let tenant = if is_team { Tenant::default() } else { tenant };
@@ -72,7 +73,7 @@ pub fn make_durable(
     let retention = if let Some(rule) = rule {
         rule
     } else if is_team {
-        metadata.disk_share = Some(TEAM_DISK_SHARE.to_owned());
+        metadata.disk_share = team_share;
         Retention {
             seconds: None,
             bytes: Some(TEAM_HISTORY_BYTES.max(limits.history_bytes as u64)),
@@ -80,7 +81,7 @@ pub fn make_durable(
     } else {
         // The channel counts toward the share of its creator, whoever opens the first alert.
         let creator = metadata.tenant.as_deref().and_then(Tenant::parse);
-        metadata.disk_share = creator.and_then(Tenant::disk_share);
+        metadata.disk_share = creator.and_then(Tenant::disk_share).or(team_share);
         let defaults = Limits::default();
         Retention {
             seconds: Some(limits.history_age_s.max(defaults.history_age_s) as u64),
