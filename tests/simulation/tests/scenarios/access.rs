@@ -1,6 +1,7 @@
 //! Access rules and invitations across servers and restarts.
 
 use crate::fixture::Fixture;
+use hubbub_shared::protocol::limits::MAX_PEOPLE_CHANGES_PER_DAY;
 use hubbub_simulation::{Hub, World, simulate};
 use hubbub_tests::Encoding;
 use serde_json::json;
@@ -8,6 +9,7 @@ use serde_json::json;
 simulate!(
     deleted_rule_grants_nothing_on_a_peer_or_after_a_crash,
     invitation_admits_its_limit_across_servers_and_restarts,
+    password_changes_have_their_own_quota,
     setup_link_creates_one_admin_once,
 );
 
@@ -63,6 +65,20 @@ fn invitation_admits_its_limit_across_servers_and_restarts(world: &World) {
     assert_eq!(race_to_sign_up([&hub, &peer], token, ["max", "zoe"]), 1);
     world.advance(std::time::Duration::from_secs(2));
     assert_eq!(open(), json!([]));
+}
+
+fn password_changes_have_their_own_quota(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run("account add kim role=member correct-horse");
+    let mut kim = f.hub.client(Encoding::Json);
+    kim.call("login kim correct-horse").ok();
+
+    // Attempts that fail count too, and need no hashing.
+    for _ in 0..MAX_PEOPLE_CHANGES_PER_DAY {
+        assert_eq!(kim.call("password short").code(), "bad-argument");
+    }
+    assert_eq!(kim.call("password battery-staple").code(), "too-many");
+    kim.call("profile Kim Lee").ok();
 }
 
 fn setup_link_creates_one_admin_once(world: &World) {

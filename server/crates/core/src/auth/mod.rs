@@ -38,8 +38,8 @@ use hubbub_shared::protocol::access::{
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES, MAX_TOKENS,
-    MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
+    MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_PEOPLE_CHANGES_PER_DAY, MAX_TOKEN_DEPTH,
+    MAX_TOKEN_RULES, MAX_TOKENS, MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
 };
 use hubbub_shared::protocol::reply::{
     AccessReply, AccountInfo, BanInfo, DecisionReply, Reply, RuleInfo, TokenInfo, TokenReply,
@@ -319,6 +319,15 @@ pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
             DenialReason::LoginRequired,
             "log in with your password to change it",
         ));
+    }
+    // Each change makes all servers authorize their clients again. The key is not that of other
+    // changes, whose quota a stolen token could use up.
+    let key = format!("password/{}", call.caller.principal().namespace());
+    if !call.server.people_quota.consume(&key, 1, clock::now()) {
+        let message = format!(
+            "an account may change its password at most {MAX_PEOPLE_CHANGES_PER_DAY} times per day"
+        );
+        return Err(ProtocolError::new(Code::TooMany, message));
     }
     let hash = hash_new_password(&call, &call.command().required("password")?).await?;
 

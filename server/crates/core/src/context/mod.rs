@@ -134,7 +134,7 @@ pub struct Server {
     pub(super) is_history_failing: Arc<AtomicBool>,
     /// Limits the number of tokens that each account creates per day.
     pub(super) token_quota: WindowQuota,
-    /// Limits the changes that each account makes to its profile and to private channels per day.
+    /// Limits the daily changes that each account makes to its profile, password and private channels.
     pub(super) people_quota: WindowQuota,
     /// The address in invitation links, and the channels that new accounts start with.
     pub invitation_defaults: InvitationDefaults,
