@@ -56,14 +56,18 @@ pub(crate) enum Promise {
     AlertPage,
     /// A webhook accepts the escalation of an unacknowledged alert.
     AlertEscalation,
+    /// The contact method of a rotation's first person accepts a page for an unacknowledged alert.
+    FirstPersonPage,
+    /// So does that of its second person. The policy has one step for each of the two.
+    SecondPersonPage,
     /// A webhook accepts the resolution of an alert whose page it has accepted.
     AlertResolution,
-    /// A webhook accepts the alert of a monitor whose pings have stopped.
+    /// A webhook accepts the page for a monitor whose pings have stopped.
     MissedHeartbeat,
 }
 
 impl Promise {
-    const ALL: [Promise; 19] = [
+    const ALL: [Promise; 21] = [
         Promise::DurableDelivery,
         Promise::DurableEventStream,
         Promise::DurableHistory,
@@ -81,6 +85,8 @@ impl Promise {
         Promise::Webhook,
         Promise::AlertPage,
         Promise::AlertEscalation,
+        Promise::FirstPersonPage,
+        Promise::SecondPersonPage,
         Promise::AlertResolution,
         Promise::MissedHeartbeat,
     ];

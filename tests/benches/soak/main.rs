@@ -30,7 +30,7 @@ use worker::Run;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Run all protocols, routes and alerts while servers restart. Fails if anything acknowledged is
-/// lost, if a workload stalls, or if memory, descriptors or the database keep growing.
+/// lost, if a page is missed, if a workload stalls, or if memory, descriptors or the database keep growing.
 #[derive(Parser)]
 #[command(
     name = "soak",

@@ -24,6 +24,7 @@ const RETENTION: [&str; 4] = [
 pub(crate) struct Addrs {
     pub client: SocketAddr,
     pub nats: SocketAddr,
+    pub smtp: SocketAddr,
     pub blob: SocketAddr,
     pub fleet: SocketAddr,
     pub points: SocketAddr,
@@ -52,6 +53,7 @@ impl Rig {
         let addrs = [(); SERVERS].map(|()| Addrs {
             client: port::reserve(),
             nats: port::reserve(),
+            smtp: port::reserve(),
             blob: port::reserve(),
             fleet: port::reserve(),
             points: port::reserve(),
@@ -67,6 +69,7 @@ impl Rig {
                 .args(["--tls=self-signed", "--log-level=warn", "--log-format=text"])
                 .args([
                     format!("--nats={}", addrs.nats),
+                    format!("--smtp={}", addrs.smtp),
                     format!("--legacy=blob={}", addrs.blob),
                     format!("--legacy=fleet={}", addrs.fleet),
                     format!("--legacy=points={}", addrs.points),

@@ -17,6 +17,7 @@ enum Protocol {
     Http,
     Mqtt,
     Nats,
+    Mail,
 }
 
 /// Publishes a payload to a channel, and returns once the hub has acknowledged it.
@@ -33,6 +34,7 @@ pub(super) fn start(spawner: &mut Spawner<'_>) {
         ("HTTP", Protocol::Http),
         ("MQTT", Protocol::Mqtt),
         ("NATS", Protocol::Nats),
+        ("mail", Protocol::Mail),
     ] {
         let label = format!("publish: {name}");
         spawner.spawn(&label, Role::Producer, move |worker, tokens| {
@@ -103,5 +105,26 @@ fn connect(worker: &Worker, protocol: Protocol, token: &str) -> Publish {
                 nats::read_until(&mut client, "PING\r\n", "PONG");
             })
         }
+        Protocol::Mail => {
+            let mut socket = Socket::connect(worker.addrs().smtp);
+            expect_smtp_reply(&mut socket, "220 ");
+            let mut exchange = move |command: &str, code: &str| {
+                socket.send(format!("{command}\r\n"));
+                expect_smtp_reply(&mut socket, code);
+            };
+            exchange("HELO nas", "250 ");
+            let token = token.to_owned();
+            Box::new(move |channel, payload| {
+                exchange("MAIL FROM:<root@nas>", "250 ");
+                exchange(&format!("RCPT TO:<{channel}+{token}@localhost>"), "250 ");
+                exchange("DATA", "354 ");
+                exchange(&format!("Subject: Build\r\n\r\n{payload}\r\n."), "250 ");
+            })
+        }
     }
+}
+
+fn expect_smtp_reply(socket: &mut Socket, code: &str) {
+    let reply = socket.expect_line();
+    assert!(reply.starts_with(code), "{reply}");
 }
