@@ -87,6 +87,19 @@ impl Injector {
     }
 }
 
+/// Undoes the changes of [`Injector::new`] to the schema.
+pub(crate) fn remove_virtual_clock(storage: &Storage) {
+    if storage.postgres_url().is_some() {
+        let original = storage.new_with_same_backend();
+        drop(original.open("simulation"));
+        let function = original.sql("SELECT pg_get_functiondef('now_ms'::regproc)");
+        storage.sql(&format!(
+            "{}; DROP SEQUENCE virtual_clock",
+            function.join("\n")
+        ));
+    }
+}
+
 fn injected(kind: ErrorKind) -> Error {
     Error::new(kind, format!("injected fault: {kind:?}"))
 }

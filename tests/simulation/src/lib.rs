@@ -8,6 +8,7 @@
 //! whose clients work with both.
 
 mod database;
+mod dump;
 mod executor;
 mod hub;
 mod logger;
@@ -18,6 +19,7 @@ pub mod wait;
 mod world;
 
 pub use database::DatabaseFault;
+pub use dump::migrated_schema;
 pub use hub::{Builder, Hub};
 pub use pipe::Pipe;
 pub use receiver::Receiver;

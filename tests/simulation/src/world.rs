@@ -1,16 +1,17 @@
 //! The environment of the servers: time, the database and the network.
 
-use crate::database::Injector;
+use crate::database::{Injector, remove_virtual_clock};
 use crate::executor::{self, ProcessId};
 use crate::logger::FailureReport;
 use crate::mesh::Mesh;
-use crate::{Builder, DatabaseFault, SECOND, receiver};
+use crate::{Builder, DatabaseFault, SECOND, dump, receiver};
 use hubbub_shared::clock::{self, Reading};
 use hubbub_store::{DiskSpace, Reader};
 use hubbub_tests::{Backend, Storage};
 use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::ops::Range;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,11 +43,30 @@ impl World {
     /// The seed also applies to the global functions of `fastrand`. Secrets, client IDs and the
     /// order of hash tables stay random.
     pub fn run<T>(backend: Backend, seed: u64, test: impl FnOnce(&World) -> T) -> T {
+        World::run_with(backend, seed, None, test)
+    }
+
+    /// Like [`World::run`], on the database in the file at `path`, which [`World::dump`] has produced.
+    pub fn run_on_dump(backend: Backend, path: &Path, test: impl Fn(&World)) {
+        for seed in seeds(1) {
+            World::run_with(backend, seed, Some(path), &test);
+        }
+    }
+
+    fn run_with<T>(
+        backend: Backend,
+        seed: u64,
+        dump: Option<&Path>,
+        test: impl FnOnce(&World) -> T,
+    ) -> T {
         let _report = FailureReport::new(seed);
         receiver::reset();
         // On a disk, waiting for fsync would take half of the time.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let storage = backend.storage_in(dir.expect("failed to create a temporary directory"));
+        if let Some(path) = dump {
+            dump::restore(&storage, path);
+        }
         let reader = storage
             .open("simulation")
             .reader()
@@ -78,6 +98,12 @@ impl World {
     /// Executes a statement. See [`Storage::sql`].
     pub fn sql(&self, sql: &str) -> Vec<String> {
         self.storage.sql(sql)
+    }
+
+    /// Returns the database as SQL text. No server may run during or after the call.
+    pub fn dump(&self) -> String {
+        remove_virtual_clock(&self.storage);
+        dump::dump(&self.storage)
     }
 
     /// Starts a task, such as a concurrent client. It can use [`hubbub_runtime::rt`] for timers, and

@@ -13,3 +13,4 @@ mod queues;
 mod random;
 mod schedules;
 mod sso;
+mod upgrade;

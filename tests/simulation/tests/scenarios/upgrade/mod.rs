@@ -1,0 +1,110 @@
+//! Today's server on the databases of all releases, which are in `tests/fixtures/VERSION/`.
+//!
+//! Both the recording and the check run under virtual time, so nothing in a fixture ever expires.
+
+mod check;
+mod record;
+
+use hubbub_simulation::{MINUTE, World, migrated_schema};
+use hubbub_tests::Backend;
+use hubbub_tests::client::brokers::Connect;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+// The fixtures depend on these constants.
+
+/// The time from the start of a simulation to the end of the recording.
+const RECORDING_TIME: Duration = MINUTE.saturating_mul(10);
+const PASSWORD: &str = "fake-password";
+/// Bob's token.
+const TOKEN: &str = "tk_fakefakefakefakefakefakewrite";
+/// Bob's token that can only read `ops`.
+const RESTRICTED_TOKEN: &str = "tk_fakefakefakefakefakefakereads";
+const INVITATION: &str = "inv_fakefakefakefakefakefakeguest";
+const PING_KEY: &str = "hb_fakefakefakefakefakefakepings";
+const CALENDAR_SECRET: &str = "fakefakefakefakefakefakeshift";
+const JOIN_GROUP: &str = "subscribe jobs group=workers ack=on attempts=1";
+const MQTT_SESSION: Connect<'_> = Connect {
+    id: "thermostat",
+    expiry_s: 255,
+    keep_alive_s: 0,
+    properties: &[],
+    will: None,
+    token: TOKEN,
+};
+
+macro_rules! on_backend {
+    ($backend:ident: $($name:ident),*) => {$(
+        #[test]
+        fn $name() {
+            super::$name(super::Backend::$backend);
+        }
+    )*};
+}
+
+mod sqlite {
+    on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
+}
+
+#[cfg(feature = "system")]
+mod postgres {
+    on_backend!(Postgres: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
+}
+
+fn released_databases_are_usable(backend: Backend) {
+    for path in fixtures(backend) {
+        println!("checking {}", path.display());
+        World::run_on_dump(backend, &path, check::everything);
+    }
+}
+
+fn released_schemas_are_frozen(backend: Backend) {
+    let new = migrated_schema(backend, None);
+    for path in fixtures(backend) {
+        let migrated = migrated_schema(backend, Some(&path));
+        assert!(
+            migrated == new,
+            "the schema of {} differs from a new one after its migration, first in {:?}; \
+             append to MIGRATIONS instead of changing a released schema",
+            path.display(),
+            migrated.iter().zip(&new).find(|(old, new)| old != new)
+        );
+    }
+}
+
+/// Records a database and checks it. With `RECORD_FIXTURE=VERSION`, saves it as that release's.
+fn recorder_works(backend: Backend) {
+    let dump = World::run(backend, 0, record::everything);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, &dump).unwrap();
+    World::run_on_dump(backend, file.path(), check::everything);
+
+    if let Some(version) = std::env::var_os("RECORD_FIXTURE") {
+        assert_eq!(
+            version,
+            env!("CARGO_PKG_VERSION"),
+            "this is another version"
+        );
+        let dir = fixtures_dir().join(version);
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::write(dir.join(file_name(backend)), dump).unwrap();
+    }
+}
+
+fn fixtures(backend: Backend) -> Vec<PathBuf> {
+    let releases = std::fs::read_dir(fixtures_dir()).unwrap();
+    let paths = Vec::from_iter(releases.map(|dir| dir.unwrap().path().join(file_name(backend))));
+    assert!(!paths.is_empty());
+    paths
+}
+
+fn fixtures_dir() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures")
+}
+
+fn file_name(backend: Backend) -> &'static str {
+    match backend {
+        Backend::Sqlite => "sqlite.sql",
+        Backend::Postgres => "postgres.sql",
+    }
+}
