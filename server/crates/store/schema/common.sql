@@ -1,5 +1,5 @@
 -- The part of the baseline schema that is the same in both databases. sqlite.sql or postgres.sql completes it.
--- After changing any of the three, raise BASELINE_VERSION in src/migrations.rs.
+-- All three are frozen. To change the schema, append to MIGRATIONS in src/migrations.rs.
 --
 -- - `hlc` is a hybrid logical clock value: milliseconds since the Unix epoch << 13 | counter. Together with `server`, the
 --   number of the server that accepted a message, it forms the message's id.

@@ -1,7 +1,7 @@
 //! The versions of the schema: a baseline, which is in `schema/`, and the migrations after it.
 //!
-//! Until the first release, change the baseline in place and raise [`BASELINE_VERSION`]. From then
-//! on, append to [`MIGRATIONS`] instead.
+//! The baseline is the schema of Hubbub 0.3.0. Like every released migration, it is frozen: append
+//! to [`MIGRATIONS`] instead of changing it. `tests/fixtures/` has a database of each release.
 
 use crate::{Error, ErrorKind};
 
