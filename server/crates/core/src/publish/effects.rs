@@ -5,11 +5,14 @@ use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_engine::channel_sync::ChannelSync;
 use hubbub_hub::quota::{Quotas, Tenant};
-use hubbub_hub::{Channel, Hub, Item, RecordBuffer};
+use hubbub_hub::{Channel, Hub, Item, Principal, RecordBuffer};
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, AlertMessage};
 use hubbub_paging::alerts::{make_durable, monitor, quota};
-use hubbub_paging::delivery::{DeliveryService, Wakeups, enqueue_messages, enqueue_stored_direct};
+use hubbub_paging::delivery::{
+    DeliveryService, Wakeups, authorize_ack, enqueue_messages, enqueue_stored_direct,
+};
+use hubbub_persistence::acl;
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{ACK_FOR, AlertState};
@@ -17,7 +20,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{HUB_ALERTS, is_system_channel};
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::channels::StoredChannel;
 use hubbub_store::repository::{self, alerts, conversations, lock_hub};
 use hubbub_store::{Error, Transaction, Urgency};
@@ -64,6 +67,29 @@ impl EffectContext {
         self.default_channels.iter().any(|channel| channel == name)
             && self.access.has_accounts()
             && self.access.cache().private_channel(name).is_none()
+    }
+
+    /// Returns `true` if `item` acknowledges an alert, and `author` has lost the right to since it
+    /// was authorized. That revocation could not reopen the alert. Requires the hub lock.
+    fn is_revoked_ack(
+        &self,
+        sql: &mut dyn Transaction,
+        channel: &str,
+        item: &Item<'_>,
+        author: &Principal,
+    ) -> Result<bool, Error> {
+        if alert_state(channel, item) != Some(AlertState::Acked) {
+            return Ok(false);
+        }
+        let Some(alert) = alerts::latest(sql, channel, &transition::key_of(item))? else {
+            return Ok(false);
+        };
+        let newer = acl::load_if_changed(sql, &self.access)?;
+        let access = newer.as_ref().unwrap_or(&self.access);
+        let login = access.login(author.clone());
+        let now_ms = repository::now_ms(sql)?;
+        Ok(access.check_not_revoked(author, now_ms).is_err()
+            || authorize_ack(sql, access, Some(&login), &alert)?.is_err())
     }
 }
 
@@ -191,6 +217,16 @@ impl BatchEffects {
             for (_, record) in messages.iter() {
                 let checked = quota::check(transaction, channel, &record.item, tenant)?;
                 if let Err(error) = checked {
+                    return Ok(EffectAdmission::Reject(error));
+                }
+            }
+        }
+        if let Some(Actor { principal, .. }) = &author.actor {
+            let context = &self.context;
+            for (_, record) in messages.iter() {
+                if context.is_revoked_ack(transaction, channel, &record.item, principal)? {
+                    let message = format!("you may no longer acknowledge the alerts of {channel}");
+                    let error = ProtocolError::new(Code::NotAllowed, message);
                     return Ok(EffectAdmission::Reject(error));
                 }
             }

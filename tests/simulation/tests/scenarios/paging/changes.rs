@@ -11,6 +11,7 @@ simulate!(
     old_resolution_never_follows_a_new_occurrence,
     new_monitor_takes_over_an_open_alert,
     paging_resumes_when_whoever_holds_it_back_loses_access,
+    acknowledgment_that_commits_after_its_revocation_is_rejected,
 );
 
 /// Waits until the latest notification about the alert `a` in `ops` is in `state`.
@@ -114,4 +115,20 @@ fn paging_resumes_when_whoever_holds_it_back_loses_access(world: &World) {
             assert_eq!(f.sent(&hook), ["alert.opened fire"], "{hold}, {revocation}");
         }
     }
+}
+
+fn acknowledgment_that_commits_after_its_revocation_is_rejected(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut eve = f.account("eve", "role=member");
+    f.run("alert open ops key=a fire");
+
+    let mut admin = f.hub.operator();
+    f.hub.stall_database(2 * SECOND);
+    admin.send("deny eve ops");
+    world.advance(SECOND);
+    let headers = json!({"alert": "acked", "sequence": "a"});
+    let ack = json!({"op": "publish", "channel": "ops", "data": "mine", "headers": headers});
+    let (_, error) = eve.call_json(ack).error();
+    assert!(error.contains("no longer acknowledge"), "{error}");
+    assert_eq!(f.alert("ops", "a")["state"], "open");
 }
