@@ -156,6 +156,27 @@ fn critical_alerts_page_after_another_program_has_filled_the_disk() {
     critical_alerts_page(|_, tmpfs| drop(tmpfs.fill()));
 }
 
+#[test]
+fn log_pings_leave_the_reserve_to_other_pings() {
+    let dir = tempfile::tempdir().unwrap();
+    let tmpfs = Tmpfs::mount(dir.path(), 4 << 20);
+    let builder = hub::builder().args(["--keep", "job=forever"]);
+    let hub = builder.data_dir(dir.path()).start();
+    let reply = hub.operator().call("monitor add job every=1d");
+    let url = reply.json()["ping_url"].as_str().unwrap();
+    let path = &url[url.find("/v1/ping/").unwrap()..];
+
+    let output = "x".repeat(10_000);
+    let ping = |signal| {
+        hub.http(&format!("POST {path}/{signal}"), &[], &output)
+            .status
+    };
+    while ping("log") == 200 {}
+    assert_eq!(ping("0"), 200);
+    drop(hub);
+    drop(tmpfs);
+}
+
 /// Checks that after `fill`, critical alerts are sent and acknowledged, and the admins are told.
 fn critical_alerts_page(fill: impl Fn(&mut Client, &Tmpfs)) {
     let dir = tempfile::tempdir().unwrap();

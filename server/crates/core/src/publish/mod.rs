@@ -30,7 +30,7 @@ use hubbub_hub::{
 use hubbub_paging::alerts::monitor::Source;
 use hubbub_services::GatherTargets;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{AlertState, HEARTBEAT};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, strip_hash, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -503,6 +503,11 @@ impl Server {
     ) -> Result<PublishFuture, ProtocolError> {
         let grant = self.authorize_publish(caller, channel, turn.now)?;
         check_size(item.payload, item.headers, &self.hub.limits)?;
+        // A note does not affect its monitor, so it must not use up the disk's reserve for pings.
+        let source = match Headers::trusted(item.headers).get(HEARTBEAT).as_deref() {
+            Some("log") => Source::Other,
+            _ => Source::Ping,
+        };
         let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
         let items = [item];
         let batch = Submission::new(
@@ -513,7 +518,7 @@ impl Server {
             turn.timestamp,
         );
         Ok(batch.submit_and_wait(None, self, |batch| {
-            DurableBatch::new(batch, &items, from, &self.effects).with_source(Source::Ping)
+            DurableBatch::new(batch, &items, from, &self.effects).with_source(source)
         }))
     }
 
