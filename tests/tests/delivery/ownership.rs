@@ -95,6 +95,10 @@ fn takeover_adopts_no_monitor_or_silence() {
     // The channel now belongs to the admins, so this is not a takeover.
     eve.call("silence db 1h").ok();
     f.run("create db keep=60d");
+
+    eve.call("create web.eu").ok();
+    eve.call("silence web.* 1d").ok();
+    assert_owned_by_eve(&mut f, "create web.eu keep=30d");
 }
 
 #[test]

@@ -150,8 +150,10 @@ pub(crate) fn check_takeover(
         return Ok(Ok(()));
     }
 
-    let silences = silences::current(sql)?;
-    for silence in silences.iter().filter(|silence| silence.pattern == *name) {
+    let covers = |pattern: Pattern| access.private.matches(&pattern, name);
+    let mut silences = silences::current(sql)?;
+    silences.retain(|silence| Pattern::parse(&silence.pattern).is_ok_and(covers));
+    for silence in &silences {
         let author = serde_json::from_str(&silence.principal).unwrap_or(Principal::Anonymous);
         if outranks(access, login, &author) {
             return Ok(Err(already_owned(
