@@ -18,6 +18,7 @@ simulate!(
     delay_of_a_method_applies_only_while_an_earlier_one_works,
     step_escalates_when_its_quiet_hours_begin,
     everybody_is_paged_again_after_the_last_step,
+    repeat_that_coincides_with_a_step_pages_once,
     alert_escalates_when_its_person_loses_access,
     new_account_inherits_nothing_from_its_name,
     paging_outlives_the_admin_who_set_it_up,
@@ -318,6 +319,18 @@ fn everybody_is_paged_again_after_the_last_step(world: &World) {
     world.fast_forward(HOUR);
     for pager in &pagers {
         assert_eq!(f.sent(pager), ["alert.repeated fire"; 2]);
+    }
+}
+
+fn repeat_that_coincides_with_a_step_pages_once(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let ann = f.person("ann");
+    f.run("policy set ops channels=ops repeat=10m person:ann 10m=person:ann");
+    f.run("alert open ops fire");
+    assert_eq!(f.pages(&ann), OPENED);
+    for _ in 0..2 {
+        world.fast_forward(10 * MINUTE + 5 * SECOND);
+        assert_eq!(f.pages(&ann).len(), 1);
     }
 }
 
