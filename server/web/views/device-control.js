@@ -24,8 +24,8 @@ const OFF =
   "Receive pages, direct messages and mentions, even while Hubbub is closed. You will stay " +
   "logged in on this device.";
 const ON =
-  "This device receives pages, direct messages and mentions. For all messages of a channel, " +
-  "change Notifications below its member list.";
+  "This device receives pages, direct messages and mentions, until you log out. For all " +
+  "messages of a channel, change Notifications below its member list.";
 
 /** The user is asked to log in again this long before the login expires. */
 const LOGIN_WARNING_MS = 7 * 86_400_000;
