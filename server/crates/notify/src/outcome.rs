@@ -3,7 +3,7 @@
 use crate::Invalid;
 use crate::notification::{single_line, truncate};
 use percent_encoding::percent_decode_str;
-use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const MAX_RESPONSE_BYTES: usize = 500;
@@ -69,18 +69,22 @@ pub(crate) fn redact(text: &str, secrets: &[String]) -> String {
         return String::new();
     }
 
-    let mut secrets: Vec<String> = secrets
+    let secrets: BTreeSet<String> = secrets
         .iter()
         .map(|secret| unescape(secret))
         // Form encoding writes a space as a plus sign.
         .flat_map(|secret| [secret.replace(' ', "+"), secret.replace('+', " "), secret])
         .filter(|secret| !secret.is_empty())
         .collect();
-    secrets.sort_by_key(|secret| Reverse(secret.len()));
 
-    let mut text = unescape(text);
+    // Only the original text is searched. A member chooses the secrets of a target, and those that
+    // match a replacement would make the text grow exponentially.
+    let text = unescape(text);
+    let mut is_secret = vec![false; text.len()];
     for secret in &secrets {
-        text = text.replace(secret, REDACTED);
+        for (start, _) in text.match_indices(secret) {
+            is_secret[start..start + secret.len()].fill(true);
+        }
     }
 
     // A truncated response can end in the middle of a secret.
@@ -93,9 +97,18 @@ pub(crate) fn redact(text: &str, secrets: &[String]) -> String {
         .map(str::len)
         .max();
     if let Some(length) = partial {
-        text.replace_range(text.len() - length.., REDACTED);
+        is_secret[text.len() - length..].fill(true);
     }
-    text
+
+    let mut redacted = String::new();
+    for (at, c) in text.char_indices() {
+        if !is_secret[at] {
+            redacted.push(c);
+        } else if at == 0 || !is_secret[at - 1] {
+            redacted.push_str(REDACTED);
+        }
+    }
+    redacted
 }
 
 /// Reverses the escapes that URLs acquire in JSON, in HTML and within other URLs.
@@ -127,6 +140,12 @@ mod tests {
         ] {
             assert_eq!(redact(&format!("no {echo}"), &secrets), "no ***");
         }
+    }
+
+    #[test]
+    fn replacements_are_not_redacted_again() {
+        let secrets = ["%252565", "%25252A", "%25252a", "**"].map(str::to_owned);
+        assert_eq!(redact("für everybody", &secrets), "für ***v***rybody");
     }
 
     #[test]
