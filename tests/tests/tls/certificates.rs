@@ -161,6 +161,44 @@ fn client_certificate_is_optional_but_verified() {
 }
 
 #[test]
+fn other_website_cannot_use_the_certificate_of_its_visitor() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "ours");
+    let roots = dir.path().join("ours.pem");
+    let hub = self_signed_hub(["--tls-client-ca", roots.to_str().unwrap()]);
+    let mut operator = hub.operator();
+    operator.call("account add root role=admin").ok();
+    operator.call("account add eve can=read=news").ok();
+    let token = operator.call("token create eve").json()["token"].clone();
+    let token = token.as_str().unwrap();
+
+    let (certificate, key) = authority.issue("root", &[]);
+    let publish = |headers: &str| {
+        let mut request = format!(
+            "GET /nats HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+             Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n{headers}\r\n\r\n"
+        )
+        .into_bytes();
+        // A binary frame and a close frame, both masked with zeros.
+        let commands = b"CONNECT {}\r\nPUB ops 1\r\nx\r\n";
+        request.extend([0x82, 0x80 | commands.len() as u8, 0, 0, 0, 0]);
+        request.extend(commands);
+        request.extend([0x88, 0x80, 0, 0, 0, 0]);
+
+        let server_certificate = crate::tls::self_signed_certificate(&hub);
+        let session = session(&server_certificate, Some((&certificate, &key)));
+        String::from_utf8_lossy(&exchange(hub.addr(), session, &request)).into_owned()
+    };
+
+    let own = publish("Origin: https://localhost");
+    assert_eq!(own.matches("+OK").count(), 2, "{own}");
+    let foreign = publish(&format!(
+        "Origin: https://evil.example\r\nAuthorization: Bearer {token}"
+    ));
+    assert!(foreign.contains("Permissions Violation"), "{foreign}");
+}
+
+#[test]
 fn client_certificate_cannot_set_password_or_access_recreated_account() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "ours");

@@ -736,12 +736,7 @@ impl Protocol for NativeSession {
             let decoded = self.decoder.decode(&unread[consumed..], limits);
             if was_encoding_unknown && let Some(encoding) = self.decoder.encoding() {
                 self.client.set_format(format::for_encoding(encoding));
-                let is_authenticated = self
-                    .caller
-                    .login
-                    .as_ref()
-                    .is_some_and(|login| login.is_authenticated());
-                if !is_authenticated && server.log_in_with_certificate(&self.client, turn) {
+                if server.log_in_with_certificate(&self.client, turn) {
                     self.caller.refresh();
                 }
             }

@@ -159,8 +159,15 @@ impl Server {
         })))
     }
 
-    /// Logs a client in if its TLS certificate names an account. Returns `true` on success.
+    /// Logs an anonymous client in if its TLS certificate names an account. Returns `true` on
+    /// success.
     pub fn log_in_with_certificate(&self, client: &Arc<Client>, turn: &mut TurnContext) -> bool {
+        // Any web page can open a WebSocket with a token of its own, and the browser then presents
+        // its visitor's certificate.
+        if client.login().is_some_and(|login| login.is_authenticated()) {
+            return false;
+        }
+
         let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
             return false;
         };
