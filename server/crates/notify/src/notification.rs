@@ -95,8 +95,8 @@ pub struct AlertDetails {
 pub struct Emergency {
     /// Identifies the pages of one alert to one target. It contains only ASCII letters and digits.
     pub tag: String,
-    /// The receipt of the earlier page with this tag, which is canceled once this one is accepted.
-    pub replaces: Option<String>,
+    /// Whether an earlier page with this tag may be ringing, which this one replaces.
+    pub is_ringing: bool,
 }
 
 /// The plain text below a title.

@@ -68,14 +68,7 @@ impl Server {
             let providers = &service.table().providers;
             match receipt {
                 _ if !should_ring => sender.cancel_emergency(providers, &tag).map(|()| true),
-                Some(receipt) => {
-                    let is_acknowledged = sender.is_acknowledged(providers, &receipt)?;
-                    if is_acknowledged {
-                        // An attempt that timed out may have left another message ringing.
-                        let _ = sender.cancel_emergency(providers, &tag);
-                    }
-                    Ok(is_acknowledged)
-                }
+                Some(receipt) => sender.is_acknowledged(providers, &receipt),
                 None => Ok(false),
             }
         });

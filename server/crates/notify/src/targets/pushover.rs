@@ -73,18 +73,14 @@ impl Notifier for Pushover {
                 ("expire", &expire),
                 ("tags", &emergency.tag),
             ]);
+            if emergency.is_ringing {
+                // If this fails, two messages ring until the tag is canceled.
+                let _ = sender.cancel_until(pushover, &emergency.tag, attempt.deadline);
+            }
         }
 
         let endpoint = pushover.endpoint.clone().join("1/messages.json");
         let response = attempt.post_form(&endpoint.with_secret(&self.0), &form)?;
-        if response.status.is_success()
-            && let Some(earlier) = emergency.and_then(|it| it.replaces.as_ref())
-        {
-            // If this fails, two messages ring until the tag is canceled.
-            let path = format!("1/receipts/{earlier}/cancel.json");
-            let _ = sender.cancel(pushover, &path, attempt.deadline);
-        }
-
         let receipt = response.json_field("/receipt");
         let receipt = receipt.as_ref().and_then(|value| value.as_str());
         Ok(SendOutcome {
@@ -143,14 +139,23 @@ impl Sender {
     /// Stops the emergency messages with this [tag](crate::Emergency::tag). Blocks like
     /// [`Sender::send`], and fails with the outcome of the request.
     pub fn cancel_emergency(&self, providers: &Providers, tag: &str) -> Result<(), SendOutcome> {
-        let path = format!("1/receipts/cancel_by_tag/{tag}.json");
-        self.cancel(providers.api("pushover")?, &path, self.http.deadline())
+        self.cancel_until(providers.api("pushover")?, tag, self.http.deadline())
     }
 
-    fn cancel(&self, pushover: &Api, path: &str, deadline: Instant) -> Result<(), SendOutcome> {
+    fn cancel_until(
+        &self,
+        pushover: &Api,
+        tag: &str,
+        deadline: Instant,
+    ) -> Result<(), SendOutcome> {
+        let path = format!("1/receipts/cancel_by_tag/{tag}.json");
         let form = encode_form(&[("token", &pushover.sender)]);
-        self.request(&pushover.endpoint.clone().join(path), Some(&form), deadline)
-            .map(drop)
+        self.request(
+            &pushover.endpoint.clone().join(&path),
+            Some(&form),
+            deadline,
+        )
+        .map(drop)
     }
 
     /// Posts a form, or sends a GET request if there is none. Fails unless the service accepts it.

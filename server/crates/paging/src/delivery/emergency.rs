@@ -49,6 +49,7 @@ impl EmergencyTimer {
     pub(super) fn start(&self, sql: &mut dyn Sql, now_ms: i64) -> Result<Emergency, Error> {
         let timers = queue::open(sql, TIMER_QUEUE)?;
         let earlier = queue::get(sql, timers, &self.tag)?;
+        let is_ringing = earlier.is_some();
         let earlier = earlier.and_then(|job| serde_json::from_str::<Self>(&job.metadata).ok());
         let sending_ms = (SEND_TIMEOUT + LEASE_DURATION).as_millis() as i64;
         earlier
@@ -57,7 +58,7 @@ impl EmergencyTimer {
             .set(sql, now_ms + sending_ms)?;
         Ok(Emergency {
             tag: self.tag.clone(),
-            replaces: earlier.and_then(|timer| timer.receipt),
+            is_ringing,
         })
     }
 

@@ -27,7 +27,6 @@ simulate!(
     held_call_escalates,
     hour_old_call_is_replaced,
     receipt_acknowledges_the_alert,
-    refused_repeat_leaves_the_emergency_ringing,
     emergency_stops_on_any_server,
 );
 
@@ -36,7 +35,6 @@ const CALLS: &str = "2010-04-01/Accounts/AC1/Calls.json";
 const TEXTS: &str = "2010-04-01/Accounts/AC1/Messages.json";
 const PUSHES: &str = "1/messages.json";
 const RECEIPT: &str = "1/receipts/r1.json";
-const CANCEL_RECEIPT: &str = "1/receipts/r1/cancel.json";
 
 const CALL: &str = "call:+12025550142";
 const SMS: &str = "sms:+12025550142";
@@ -551,35 +549,16 @@ fn receipt_acknowledges_the_alert(world: &World) {
     // A repeat replaces the message that is ringing.
     world.advance(90 * SECOND);
     assert_eq!(sent(PUSHES, "tags"), [push["tags"].as_str()]);
-    assert_eq!(Receiver.take(CANCEL_RECEIPT).len(), 1);
-    assert!(Receiver.take(&cancellation(&push)).is_empty());
+    assert_eq!(Receiver.take(&cancellation(&push)).len(), 1);
     assert!((5..=12).contains(&Receiver.take(RECEIPT).len()));
     assert_eq!(alert(&mut f, "db")["state"], "open");
 
     Receiver.set_body(RECEIPT, r#"{"status":1,"acknowledged":1}"#);
     world.advance(12 * SECOND);
     assert_eq!(alert(&mut f, "db")["acked_by"], "ann");
-    assert_eq!(Receiver.take(&cancellation(&push)).len(), 1);
     world.fast_forward(HOUR);
     assert_eq!(Receiver.take(RECEIPT).len(), 1);
     assert!(Receiver.take(PUSHES).is_empty());
-}
-
-fn refused_repeat_leaves_the_emergency_ringing(world: &World) {
-    let mut f = on_call(world, "1m", &[PUSHOVER]);
-    open(&mut f, "db", 5);
-    let push = form(&Receiver.next(PUSHES));
-
-    Receiver.respond(PUSHES, Response::Status(429));
-    world.advance(70 * SECOND);
-    assert!(!Receiver.take(PUSHES).is_empty());
-    for path in [CANCEL_RECEIPT, &cancellation(&push)] {
-        assert!(Receiver.take(path).is_empty(), "{path}");
-    }
-
-    Receiver.respond(PUSHES, Response::OK);
-    world.advance(MINUTE);
-    assert_eq!(Receiver.take(CANCEL_RECEIPT).len(), 1);
 }
 
 fn emergency_stops_on_any_server(world: &World) {
