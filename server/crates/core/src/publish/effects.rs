@@ -84,6 +84,11 @@ impl EffectContext {
         let Some(alert) = alerts::latest(sql, channel, &transition::key_of(item))? else {
             return Ok(false);
         };
+        // Loading the ACLs can be slow, so skip an acknowledgment that changes nothing.
+        let is_timed = Headers::trusted(item.headers).get(ACK_FOR).is_some();
+        if alert.resolved_ms.is_some() || alert.acked_ms.is_some() && !is_timed {
+            return Ok(false);
+        }
         let newer = acl::load_if_changed(sql, &self.access)?;
         let access = newer.as_ref().unwrap_or(&self.access);
         let login = access.login(author.clone());
