@@ -191,7 +191,7 @@ def member_acknowledges_page_in_notification(ann, bob):
 
     ann.goto(f"{HUB}/?setup")
     click(ann, "Send a test page")
-    expect(step(ann, "Send a first message")).to_contain_text("Paging Bob Okafor")
+    expect(step(ann, "Send a first message")).to_contain_text("Paged Bob Okafor")
     step(ann, "Send a first message").get_by_role("link", name="Alerts").click()
     push = pushes["/bob"].get(timeout=30)
     assert "This is a test page" in push, push

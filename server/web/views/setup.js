@@ -119,7 +119,8 @@ function renderTestPage(state, alert) {
     const reason = describePaging(alert) ?? "The alert is not paging";
     return status("warn", `Nobody has been paged yet. ${reason}. See `, alerts, ".");
   }
-  return status("good", `Paging ${formatList([...new Set(names)])}. Follow it under `, alerts, ".");
+  const paged = formatList([...new Set(names)]);
+  return status("good", `Paged ${paged}. See who acknowledges it under `, alerts, ".");
 }
 
 /** The steps that only an admin can take. */
