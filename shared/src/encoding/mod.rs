@@ -12,6 +12,7 @@ mod publish_prefix;
 pub mod scan;
 pub mod terminal;
 pub mod text;
+pub mod tree;
 mod utf8;
 
 use crate::message::id::{MessageId, Seq};

@@ -324,6 +324,32 @@ fn gotify_fields_come_from_json_forms_or_the_query() {
 }
 
 #[test]
+fn json_within_json_cannot_overflow_the_stack() {
+    let mut body = "0".to_owned();
+    for _ in 0..80 {
+        let escaped = body.replace('\\', "\\u005c").replace('"', "\\u0022");
+        let depth = "[".repeat(125);
+        body = format!(r#"{depth}{{"$serde_json::private::RawValue":"{escaped}""#);
+    }
+    let body = format!(r#"{{"a":{body}"#);
+
+    let hub = Hub::start();
+    for path in [
+        "/",
+        "/ops?tpl=1&m=x",
+        "/_matrix/push/v1/notify",
+        "/v1/alertmanager/ops",
+        "/v1/gotify/ops",
+        "/v1/grafana/ops",
+        "/v1/pagerduty/ops",
+        "/v1/slack/ops",
+    ] {
+        let response = hub.http(&format!("POST {path}"), &[], &body);
+        assert_eq!(response.status, 400, "{path}");
+    }
+}
+
+#[test]
 fn path_or_token_selects_the_channel() {
     let hub = Hub::start();
     let ann = add_ann(&hub);

@@ -12,6 +12,7 @@ use hubbub_console::units::{format_count, parse_count};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::json as raw_json;
+use hubbub_shared::encoding::tree;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -295,7 +296,7 @@ fn print_field(
     if globals.json {
         return out.json(response);
     }
-    let value: Value = serde_json::from_str(response.get()).unwrap_or_default();
+    let value = tree::parse(response.get().as_bytes()).unwrap_or_default();
     match value.get(field).and_then(Value::as_str).or(value.as_str()) {
         Some(text) => out.line(text),
         None => out.line(&raw_json::compact(response.get())),

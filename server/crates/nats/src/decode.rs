@@ -5,6 +5,7 @@
 //! `-ERR`; a `bad-argument` error is not.
 
 use hubbub_core::translate::HeadersBuilder;
+use hubbub_shared::encoding::tree;
 use hubbub_shared::message::Headers;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde_json::{Map, Value};
@@ -282,10 +283,11 @@ fn unknown_operation() -> ProtocolError {
 /// Parses the argument of `CONNECT` or `INFO`. As in nats-server, `null` counts as an empty object,
 /// and invalid UTF-8 is replaced with U+FFFD.
 pub(super) fn parse_json_object(json: &[u8]) -> Result<Map<String, Value>, ProtocolError> {
-    let object: Result<Option<_>, _> = serde_json::from_str(&String::from_utf8_lossy(json));
-    object
-        .map(Option::unwrap_or_default)
-        .map_err(|_| ProtocolError::bad_argument("expected a JSON object"))
+    match tree::parse(String::from_utf8_lossy(json).as_bytes()) {
+        Ok(Value::Object(object)) => Ok(object),
+        Ok(Value::Null) => Ok(Map::new()),
+        _ => Err(ProtocolError::bad_argument("expected a JSON object")),
+    }
 }
 
 /// The name of the hub header that stores a NATS status, such as the `503` in `NATS/1.0 503`.

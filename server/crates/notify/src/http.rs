@@ -6,6 +6,7 @@ use crate::outcome::{SendOutcome, Verdict, redact};
 use crate::tls::HttpsConnector;
 use crate::transport::TransportOptions;
 use hubbub_shared::clock;
+use hubbub_shared::encoding::tree;
 use hubbub_shared::message::alert::HOPS_HTTP_HEADER;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -263,7 +264,7 @@ impl PostResponse {
 
     /// Returns the value at a JSON Pointer (RFC 6901) in the body.
     pub(crate) fn json_field(&self, pointer: &str) -> Option<serde_json::Value> {
-        let json: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
+        let json = tree::parse(&self.body).ok()?;
         json.pointer(pointer).cloned()
     }
 

@@ -8,6 +8,7 @@ use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use hubbub_auth::{digest, random_secret};
 use hubbub_notify::{HttpOverride, http_agent};
 use hubbub_shared::clock;
+use hubbub_shared::encoding::tree;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
@@ -398,10 +399,11 @@ fn read_json<T: DeserializeOwned>(
     let status = response.status();
     if status.is_success() {
         let malformed = |_| unusable(endpoint, "the response is not the expected JSON");
+        tree::check_keys(&body).map_err(malformed)?;
         return serde_json::from_slice(&body).map_err(malformed);
     }
 
-    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let body = tree::parse(&body).unwrap_or_default();
     Err(match body["error"].as_str() {
         Some("invalid_grant") => refused("this login has expired or was used; log in again"),
         Some("invalid_client" | "unauthorized_client") => unusable(

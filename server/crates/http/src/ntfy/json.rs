@@ -1,6 +1,6 @@
 //! Parses JSON as leniently as ntfy, which uses Go's decoder.
 
-use hubbub_shared::encoding::lossy;
+use hubbub_shared::encoding::{lossy, tree};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
@@ -8,7 +8,9 @@ use std::borrow::Cow;
 /// Parses the first value in `bytes`. Invalid UTF-8 is read as Latin-1, and an unpaired surrogate
 /// as U+FFFD.
 pub(crate) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
-    Value::deserialize(&mut serde_json::Deserializer::from_str(&repair(bytes)))
+    let text = repair(bytes);
+    tree::check_keys(text.as_bytes())?;
+    Value::deserialize(&mut serde_json::Deserializer::from_str(&text))
 }
 
 /// Returns the text that [`parse`] reads for `bytes`.

@@ -8,7 +8,7 @@ use crate::request::{HttpRequest, check_json_size, is_truthy};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::{DueTime, parse_due};
 use hubbub_shared::clock;
-use hubbub_shared::encoding::lossy;
+use hubbub_shared::encoding::{lossy, tree};
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{self, Attachment, MAX_TITLE_BYTES, shorten};
 use hubbub_shared::message::{BASE64, Headers};
@@ -520,7 +520,7 @@ pub(crate) fn from_matrix<'a>(
 ) -> Result<Result<Publication<'a>, String>, HttpError> {
     let invalid = || HttpError::new(40019, "the body is not a Matrix push notification");
     check_json_size(body)?;
-    let json: Value = serde_json::from_slice(body).map_err(|_| invalid())?;
+    let json = tree::parse(body).map_err(|_| invalid())?;
     let pushkey = json["notification"]["devices"][0]["pushkey"]
         .as_str()
         .ok_or_else(invalid)?;

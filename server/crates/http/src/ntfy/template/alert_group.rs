@@ -4,6 +4,7 @@ use super::webhooks::{is_resolved, text, truncated_alerts};
 use crate::error::HttpError;
 use crate::ntfy::json;
 use crate::request::{MAX_JSON_TREE, check_json_size, json_tree_bytes};
+use hubbub_shared::encoding::tree;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::protocol::limits::MAX_ALERT_MEMBERS;
 use serde::Deserialize;
@@ -40,7 +41,7 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Option<Value>, HttpError> {
     let envelope = [&source[..start], "[]", &source[start + alerts.len()..]].concat();
     check_json_size(envelope.as_bytes())?;
     let (Ok(mut group @ Value::Object(_)), Some(mut rest)) =
-        (serde_json::from_str(&envelope), alerts.strip_prefix('['))
+        (tree::parse(envelope.as_bytes()), alerts.strip_prefix('['))
     else {
         return Ok(None);
     };
@@ -70,7 +71,7 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Option<Value>, HttpError> {
 
         let bytes = raw.get().as_bytes();
         check_json_size(bytes)?;
-        let alert: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let alert = tree::parse(bytes).unwrap_or_default();
         let start_ms = time_ms(&alert["startsAt"]);
         let rank = (
             !is_resolved(&alert),

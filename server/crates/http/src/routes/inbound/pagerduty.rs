@@ -8,6 +8,7 @@ use crate::ntfy::template::alert_group::{hash_key, priority_of};
 use crate::ntfy::template::webhooks::{first_non_empty, list, text};
 use crate::request::check_json_size;
 use crate::response::{self, Response, ResponseExt};
+use hubbub_shared::encoding::tree;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::shorten;
 use hyper::StatusCode;
@@ -185,7 +186,7 @@ fn alerts(detail: &Value) -> Cow<'_, Value> {
         return Cow::Borrowed(detail);
     };
     if check_json_size(detail.as_bytes()).is_ok()
-        && let Ok(array) = serde_json::from_str(detail)
+        && let Ok(array) = tree::parse(detail.as_bytes())
     {
         return Cow::Owned(array);
     }
