@@ -318,7 +318,9 @@ fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now_ms: i64) -
         _ => return false,
     }
 
-    if let Some(due_ms) = early_run_ms(monitor, now_ms) {
+    // A search of the schedule can be slow, so do it only once for a batch of a device's messages.
+    let is_same_batch = source == Source::Program && monitor.success_ms == Some(now_ms);
+    if !is_same_batch && let Some(due_ms) = early_run_ms(monitor, now_ms) {
         monitor.armed_ms = due_ms;
     }
     monitor.success_ms = Some(now_ms);
