@@ -3,6 +3,7 @@ name: hubbub
 
 x-service: &service
   restart: unless-stopped
+  cap_drop: [ALL]
   security_opt: [no-new-privileges:true]
   logging:
     driver: local
@@ -37,10 +38,6 @@ x-server: &server
   # Must exceed the server's `drain-deadline` option.
   stop_grace_period: 30s
   read_only: true
-  cap_drop: [ALL]
-  # Lets the server read a private key that belongs to a user of the host. Only root can use the capability.
-  user: "0:0"
-  cap_add: [DAC_OVERRIDE]
 
 services:
   proxy:
@@ -88,6 +85,8 @@ services:
   postgres:
     <<: *service
     image: postgres:17
+    # Unlike the other images, this one starts as root by default.
+    user: postgres
     environment:
       POSTGRES_PASSWORD: ${PGPASSWORD:?set the database password in .env}
     volumes:
