@@ -8,9 +8,9 @@ from sandbox import HOST_IP, Container, Network, host, run, wait_until
 
 IMAGES = {"hubbub": sandbox.hubbub_image, "haproxy:3.0": sandbox.haproxy_image, "postgres:17": sandbox.postgres_image}
 # Any other key of a service is an error, so that no setting goes untested by accident.
-APPLIED_KEYS = set("cap_add cap_drop depends_on environment healthcheck hostname image networks ports read_only ulimits user volumes".split())
-# Only an engine can apply these. Bubblewrap always sets no-new-privileges.
-IGNORED_KEYS = set("logging pull_policy restart security_opt shm_size stop_grace_period stop_signal".split())
+APPLIED_KEYS = set("depends_on environment healthcheck hostname image networks ports read_only ulimits user volumes".split())
+# Only an engine can apply these. Bubblewrap always sets no-new-privileges, and no container has capabilities.
+IGNORED_KEYS = set("cap_drop logging pull_policy restart security_opt shm_size stop_grace_period stop_signal".split())
 
 
 class Project:
@@ -20,7 +20,7 @@ class Project:
         self.services = model["services"]
         [addresses] = model["networks"]["default"]["ipam"]["config"]
         self.network = Network(**addresses)
-        self.volumes = {name: host().new_directory() for name in model["volumes"]}
+        self.volumes = {}
         self.images = {name: create() for name, create in IMAGES.items()}
         self.containers = {}
 
@@ -29,25 +29,24 @@ class Project:
         unknown = {key for key, value in service.items() if value is not None} - APPLIED_KEYS - IGNORED_KEYS
         assert not unknown, f"cannot test the settings {unknown} of {name}"
 
+        image = self.images[service["image"]]
+        for volume in service["volumes"]:
+            if volume["type"] == "volume" and volume["source"] not in self.volumes:
+                self.volumes[volume["source"]] = image.new_volume(volume["target"])
         mounts = [
             (self.volumes.get(volume["source"], volume["source"]), volume["target"], volume.get("read_only", False))
             for volume in service["volumes"]
         ]
-        capabilities = []
-        for option, key in [("--cap-drop", "cap_drop"), ("--cap-add", "cap_add")]:
-            for capability in service.get(key, []):
-                capabilities += [option, capability if capability == "ALL" else f"CAP_{capability}"]
 
         return Container(
             name,
-            self.images[service["image"]],
+            image,
             self.network,
             address=(service["networks"]["default"] or {}).get("ipv4_address"),
             hostname=service.get("hostname", "container"),
             environment=service.get("environment", {}),
             mounts=mounts,
             read_only=service.get("read_only", False),
-            capabilities=capabilities,
             user=service.get("user"),
             max_descriptors=service["ulimits"]["nofile"],
         )

@@ -85,7 +85,9 @@ class Features:
         # The server's public key is also a valid key for a browser.
         key = self.push_key()
         target = f"webpush:https://hook.test:8443{{path}}#p256dh={key}&auth={'A' * 22}"
-        added, requests = self.add_target("contact", "add", "--person", "ann", target=target)
+        # An admin would also be paged about the alerts of the other checks.
+        self.hubbub("account", "add", "cat", input=PASSWORD)
+        added, requests = self.add_target("contact", "add", "--person", "cat", target=target)
         self.hubbub("contact", "test", added["contact"]["id"])
 
         [(headers, _)] = requests()

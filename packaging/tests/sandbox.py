@@ -11,6 +11,7 @@ import ipaddress
 import itertools
 import json
 import os
+import re
 import resource
 import shutil
 import signal
@@ -57,6 +58,13 @@ def wait_until(description, poll):
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out waiting for {description}") from failure
         time.sleep(0.2)
+
+
+def documented(guide, text):
+    """Returns the commands of the only code block in a guide that contains `text`, without root's prompts."""
+    blocks = re.findall(r"(?ms)^ *```\w+\n(.*?)^ *```", (REPOSITORY / "docs/guides" / guide).read_text())
+    [block] = [block for block in blocks if text in block]
+    return re.sub(r"(?m)^ *(# )?", "", block.replace("\\\n", ""))
 
 
 def in_background(function):
@@ -203,10 +211,16 @@ class Image:
     stop_signal: int = signal.SIGTERM
     user: str = "0:0"
 
+    def new_volume(self, path):
+        """Creates an empty volume. As in Docker, it has the owner of the image's directory `path`."""
+        volume, original = host().new_directory(), (self.root / path.lstrip("/")).stat()
+        os.chown(volume, original.st_uid, original.st_gid)
+        return volume
+
 
 @dataclass
 class Container:
-    """A process that has its own root directory, and its own mount, PID, UTS and network namespaces."""
+    """A process without privileges that has its own root directory, and its own mount, PID, UTS and network namespaces."""
 
     name: str
     image: Image
@@ -217,10 +231,9 @@ class Container:
     # Tuples of the source, the target and whether the mount is read-only.
     mounts: list = field(default_factory=list)
     read_only: bool = False
-    # Options for bubblewrap that drop and add capabilities.
-    capabilities: list = field(default_factory=list)
-    # UID:GID, instead of the image's.
+    # A name or UID:GID, instead of the image's.
     user: str | None = None
+    arguments: list = field(default_factory=list)
     max_descriptors: int = 1 << 20
 
     def __post_init__(self):
@@ -229,39 +242,55 @@ class Container:
         self.environment = self.image.environment | self.environment
         self.process = None
 
+        user = self.user or self.image.user
+        if ":" not in user:
+            user = re.search(rf"(?m)^{user}:x:(\d+:\d+):", (self.root / "etc/passwd").read_text())[1]
+        self.uid, self.gid = user.split(":")
+        assert self.uid != "0", f"{self.name} would run as root"
+
     def start(self):
         namespace = self.network.attach(self.name, self.address)
+        # Docker sets this too.
+        run("nsenter", f"--net={namespace}", "tee", "/proc/sys/net/ipv4/ip_unprivileged_port_start", input="0")
+
         descriptors = min(self.max_descriptors, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
         command = ["prlimit", f"--nofile={descriptors}", "nsenter", f"--net={namespace}", "bwrap"]
         command += ["--unshare-pid", "--as-pid-1", "--unshare-ipc", "--unshare-uts", "--hostname", self.hostname]
-        command += ["--bind", self.root, "/", "--chdir", "/", "--proc", "/proc", "--dev", "/dev"]
-        command += ["--perms", "1777", "--tmpfs", "/dev/shm"]
+        command += ["--dev-bind", "/", "/", "--bind", self.root, self.root]
+        command += ["--proc", self.root / "proc", "--dev", self.root / "dev", "--perms", "1777", "--tmpfs", self.root / "dev/shm"]
         for source, target, read_only in [(host().resolv_conf, "/etc/resolv.conf", True), *self.mounts]:
+            target = self.root / target.lstrip("/")
             # Bubblewrap would create the parent directories with mode 0700.
-            (self.root / target.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
+            target.parent.mkdir(parents=True, exist_ok=True)
             command += ["--ro-bind" if read_only else "--bind", source, target]
-        uid, gid = (self.user or self.image.user).split(":")
-        if uid != "0":
-            # The process has no capabilities, but owns the files of the host's root.
-            command += ["--unshare-user", "--uid", uid, "--gid", gid, "--cap-drop", "ALL"]
         if self.read_only:
-            command += ["--remount-ro", "/"]
-        command += [*self.capabilities, "--clearenv"]
+            command += ["--remount-ro", self.root]
+        command += ["--clearenv"]
         for name, value in self.environment.items():
             command += ["--setenv", name, value]
 
         info, writer = os.pipe()
-        command += ["--info-fd", str(writer), *self.image.command]
+        # Bubblewrap itself can only map the user to the host's root, which would hide files that have the wrong owner.
+        command += ["--info-fd", str(writer), shutil.which("unshare"), *self.credentials(), f"--root={self.root}"]
+        command += [*self.image.command, *self.arguments]
         with self.log.open("a") as log, open(info) as info:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[writer])
             os.close(writer)
             self.pid = json.loads(info.read())["child-pid"]
 
+        def has_entered_root():
+            return self.process.poll() is not None or os.path.samefile(f"/proc/{self.pid}/root", self.root)
+
+        wait_until(f"{self.name} to start", has_entered_root)
+
+    def credentials(self):
+        return [f"--setuid={self.uid}", f"--setgid={self.gid}"]
+
     def exec(self, *command, input=""):
         """Runs a command in the container, like `docker exec`."""
         if self.process.poll() is not None:
             raise RuntimeError(f"{self.name} exited with {self.process.returncode}:\n{self.log.read_text()}")
-        enter = [shutil.which("nsenter"), "--target", self.pid, "--all", "--root", "--wd", "--preserve-credentials"]
+        enter = [shutil.which("nsenter"), "--target", self.pid, "--all", "--root", "--wd", *self.credentials()]
         return run(*enter, *command, input=input, env=self.environment)
 
     def stop(self, kill=False):
@@ -296,9 +325,6 @@ def hubbub_image():
             case _:
                 raise NotImplementedError(line)
 
-    volume = (image.root / "data").stat()
-    assert f"{volume.st_uid}:{volume.st_gid}" == image.user, "the image's user cannot write to its volume"
-
     # Append instead of replacing, so that a missing or misplaced bundle fails the tests.
     bundle = image.root / CA_BUNDLE
     assert bundle.read_text().count("BEGIN CERTIFICATE") > 100, "the image lacks the public root certificates"
@@ -308,24 +334,25 @@ def hubbub_image():
 
 def haproxy_image():
     """Imitates the official image, with Debian's build of HAProxy."""
-    command = "setpriv --reuid=haproxy --regid=haproxy --clear-groups haproxy -W -db -f /usr/local/etc/haproxy/haproxy.cfg"
-    return Image(SERVICES_ROOT, command.split(), {"PATH": "/usr/sbin:/usr/bin"})
+    command = "haproxy -W -db -f /usr/local/etc/haproxy/haproxy.cfg"
+    return Image(SERVICES_ROOT, command.split(), {"PATH": "/usr/sbin:/usr/bin"}, user="haproxy")
 
 
 def postgres_image():
     """Imitates the official image, with Debian's build of PostgreSQL."""
+    root = host().overlay(SERVICES_ROOT)
+    run("chroot", root, "install", "-d", "--owner=postgres", "--group=postgres", "/var/lib/postgresql/data", "/run/postgresql")
     script = """
-        as_postgres="setpriv --reuid=postgres --regid=postgres --clear-groups"
-        install -d -o postgres -m 700 "$PGDATA" /run/postgresql
+        chmod 700 "$PGDATA"
         if [ ! -e "$PGDATA/PG_VERSION" ]; then
             echo "$POSTGRES_PASSWORD" >/tmp/password
-            $as_postgres initdb --pwfile=/tmp/password --auth=trust
+            initdb --pwfile=/tmp/password --auth=trust
             echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
-            $as_postgres pg_ctl --options="-c listen_addresses=''" start
-            for file in /docker-entrypoint-initdb.d/*.sql; do $as_postgres psql -v ON_ERROR_STOP=1 -f "$file"; done
-            $as_postgres pg_ctl stop
+            pg_ctl --options="-c listen_addresses=''" start
+            for file in /docker-entrypoint-initdb.d/*.sql; do psql -v ON_ERROR_STOP=1 -f "$file"; done
+            pg_ctl stop
         fi
-        exec $as_postgres postgres -c listen_addresses='*'
+        exec postgres -c listen_addresses='*'
     """
     environment = {"PATH": "/usr/lib/postgresql/17/bin:/usr/bin", "PGDATA": "/var/lib/postgresql/data", "LANG": "C.UTF-8"}
-    return Image(SERVICES_ROOT, ["sh", "-ec", script], environment, signal.SIGINT)
+    return Image(root, ["sh", "-ec", script], environment, signal.SIGINT)

@@ -16,7 +16,7 @@ import unittest
 from clients import HOSTNAME, PROTOCOLS, Mqtt, Native, Nats, tls_context
 from compose import Project
 from features import PASSWORD, Features
-from sandbox import HOST_IP, REPOSITORY, host, in_background, run, wait_until
+from sandbox import HOST_IP, REPOSITORY, documented, host, in_background, run, wait_until
 
 SERVERS = ["hub1", "hub2", "hub3"]
 
@@ -55,6 +55,7 @@ class Compose(Features, unittest.TestCase):
         (cls.directory / "tls").mkdir()
         for source, name in [(host().certificate, "fullchain.pem"), (host().key, "privkey.pem")]:
             run("install", "--owner=1000", "--mode=600", source, cls.directory / "tls" / name)
+        run("sh", "-ec", documented("compose.md", "chown -R 65532 tls").removeprefix("sudo "), cwd=cls.directory)
 
         cls.project = Project(cls.directory)
         cls.addClassCleanup(cls.project.network.remove)

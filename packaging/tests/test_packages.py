@@ -1,23 +1,40 @@
 """Tests the Debian package under systemd, the archive on a system with a newer glibc, and the container's root."""
 
+import json
 import os
 import re
+import shlex
 import shutil
+import socket
+import ssl
 import subprocess
 import unittest
 from pathlib import Path
 
+import httpx
 import sandbox
-from features import Features
-from sandbox import CA_BUNDLE, PACKAGES, REPOSITORY, Container, Image, Network, host, run, wait_until
+from features import PASSWORD, Features
+from sandbox import CA_BUNDLE, HOST_IP, PACKAGES, REPOSITORY, Container, Image, Network, documented, host, run, wait_until
 
 DATABASE_PASSWORD = "database-password"
 DATABASE_URL = f"postgres://hubbub:{DATABASE_PASSWORD}@postgres/hubbub"
+SERVER_IP = "10.74.0.2"
+# The file that the guide restores.
+BACKUP = "hubbub-2026-12-17.db"
 
 
 def artifact(pattern):
     """Returns the newest artifact whose name matches."""
     return max(PACKAGES.glob(pattern), key=lambda path: path.stat().st_mtime)
+
+
+def repack(package, version):
+    """Returns a copy of a Debian package that has another version."""
+    directory = host().new_directory()
+    run("dpkg-deb", "--raw-extract", package, directory / "root")
+    run("sed", "-i", f"s/^Version: .*/Version: {version}/", directory / "root/DEBIAN/control")
+    run("dpkg-deb", "-Znone", "--build", directory / "root", directory / "hubbub.deb")
+    return directory / "hubbub.deb"
 
 
 class PackageTests(Features):
@@ -40,7 +57,7 @@ class PackageTests(Features):
     def request(self, method, url, **options):
         # Only the containers use the DNS server.
         url = url.removeprefix(self.url)
-        return super().request(method, f"https://{host().records['server']}:7411{url}", **options)
+        return super().request(method, f"https://{SERVER_IP}:7411{url}", **options)
 
     def restart(self, **options):
         self.stop()
@@ -59,7 +76,8 @@ class PackageTests(Features):
     def test_features_on_postgres(self):
         credentials = {"POSTGRES_PASSWORD": DATABASE_PASSWORD}
         script = (sandbox.REPOSITORY / "packaging/compose/init.sql", "/docker-entrypoint-initdb.d/init.sql", True)
-        postgres = Container("postgres", sandbox.postgres_image(), self.network, environment=credentials, mounts=[script])
+        image = sandbox.postgres_image()
+        postgres = Container("postgres", image, self.network, environment=credentials, mounts=[script], user="postgres")
         self.addCleanup(postgres.stop, kill=True)
         postgres.start()
         wait_until("PostgreSQL", lambda: postgres.exec("pg_isready", "--host=127.0.0.1"))
@@ -69,6 +87,57 @@ class PackageTests(Features):
         self.check_features()
         self.assertEqual(self.request("GET", "/v1/health").json()["store"]["durability"], "one-machine")
         self.stop()
+
+    def test_domain_on_ports_80_and_443(self):
+        domain = "server.test"
+        host().records[domain] = SERVER_IP
+        config = host().new_directory() / "pebble.json"
+        settings = {"listenAddress": f"{HOST_IP}:14000", "managementListenAddress": f"{HOST_IP}:15000", "httpPort": 80}
+        config.write_text(json.dumps({"pebble": settings | {"certificate": str(host().certificate), "privateKey": str(host().key)}}))
+        command = [shutil.which("pebble"), f"-config={config}", f"-dnsserver={HOST_IP}:53"]
+        environment = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
+        pebble = self.enterContext(subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL))
+        self.addCleanup(pebble.kill)
+        root = wait_until("Pebble", lambda: run("curl", "-fsS", "--cacert", host().ca, "https://hook.test:15000/roots/0"))
+
+        self.start(domain=domain, acme_directory="https://hook.test:14000/dir")
+        tls = ssl.create_default_context(cadata=root)
+        wait_until("the certificate", lambda: tls.wrap_socket(socket.create_connection((SERVER_IP, 443)), server_hostname=domain)).close()
+        redirect = httpx.get(f"http://{SERVER_IP}/", headers={"Host": domain}, trust_env=False)
+        self.assertEqual(redirect.headers["Location"], f"https://{domain}/")
+
+
+class RestoreTests:
+    """A mixin for packages that follow docs/guides/retention.md in `back_up` and `restore`.
+
+    `erase` deletes the hub and its data, but not the backup.
+    """
+
+    def test_restore(self):
+        self.start()
+        self.add_admin()
+        self.hubbub("pub", "ops", "before the backup")
+        wait_until("the message to be stored", lambda: "backup" in self.hubbub("search", "backup"))
+        key = self.push_key()
+        self.back_up()
+
+        def restore_and_check():
+            self.restore()
+            wait_until("the server", lambda: self.exec("hubbubd", "status"))
+            self.assertEqual([message["data"] for message in self.query("history", "ops")["messages"]], ["before the backup"])
+            self.assertEqual(self.push_key(), key)
+            self.assertNotIn("bob", self.hubbub("account", "list"))
+            # The database must be writable.
+            self.hubbub("account", "add", "bob", input=PASSWORD)
+
+        self.hubbub("pub", "ops", "after the backup")
+        self.hubbub("account", "add", "bob", input=PASSWORD)
+        restore_and_check()
+
+        self.erase()
+        self.start()
+        self.assertNotIn("ann", self.hubbub("account", "list"))
+        restore_and_check()
 
 
 class DocumentationTests:
@@ -88,7 +157,7 @@ class DocumentationTests:
             self.assertIn("monitor", Path(str(pattern).format("hubbub")).read_text())
             self.assertIn("base-url", Path(str(pattern).format("hubbubd")).read_text())
 
-        reference = (REPOSITORY / "docs/reference/configuration.md").read_text()
+        reference = (REPOSITORY / "docs/reference/configuration.md").read_text().split("### Internal options")[0]
         options = set(re.findall(r"^\| `--([a-z-]+) ", reference, re.MULTILINE))
         self.assertEqual(options - set(re.findall(r"^#?([a-z-]+) = ", self.config.read_text(), re.MULTILINE)), set())
 
@@ -100,12 +169,14 @@ class ContainerTests(PackageTests):
     """The tests of a package that runs in a `Container`. A subclass sets `image` and `bin_dir`."""
 
     def prepare(self):
-        self.data_dir = host().new_directory()
+        self.data_dir = self.image.new_volume("/data")
 
     def start(self, **options):
-        environment = {f"HUBBUB_{name.upper()}": value for name, value in (options | {"base_url": self.url}).items()}
+        if "domain" not in options:
+            options |= {"base_url": self.url}
+        environment = {f"HUBBUB_{name.upper()}": value for name, value in options.items()}
         mounts = [(self.data_dir, "/data", False)]
-        self.server = Container("server", self.image, self.network, environment=environment, mounts=mounts)
+        self.server = Container("server", self.image, self.network, SERVER_IP, environment=environment, mounts=mounts)
         self.addCleanup(self.server.stop, kill=True)
         self.server.start()
         try:
@@ -120,12 +191,53 @@ class ContainerTests(PackageTests):
         return self.server.exec(f"{self.bin_dir}/{program}", *arguments, input=input)
 
 
-class ContainerRoot(ContainerTests, unittest.TestCase):
+class ContainerRoot(ContainerTests, RestoreTests, unittest.TestCase):
     bin_dir = ""
 
     @classmethod
     def setUpClass(cls):
         cls.image = sandbox.hubbub_image()
+
+    def back_up(self):
+        self.backups = host().new_directory()
+        self.run_documented("hubbub backup")
+        [backup] = self.backups.iterdir()
+        backup.rename(self.backups / BACKUP)
+
+    def restore(self):
+        self.run_documented("docker stop hub")
+
+    def erase(self):
+        self.stop()
+        self.prepare()
+
+    def run_documented(self, text):
+        for line in documented("retention.md", text).splitlines():
+            match shlex.split(line.replace("$(date +%F)", "today")):
+                case ["sudo", *command, "/backup"]:
+                    run(*command, self.backups)
+                case ["docker", "stop", "hub"]:
+                    self.stop()
+                case ["docker", "start", "hub"]:
+                    self.server.start()
+                case ["docker", "run", "--rm", "--volumes-from", "hub", "-v", "/backup:/backup", *rest]:
+                    self.run_container(*rest)
+                case _:
+                    raise NotImplementedError(line)
+
+    def run_container(self, *words):
+        match words:
+            case ["hubbub", *arguments]:
+                image = self.image
+            case ["--user", user, "debian", *arguments]:
+                image = Image(sandbox.SERVICES_ROOT, [], {"PATH": "/usr/bin"}, user=user)
+            case _:
+                raise NotImplementedError(words)
+        mounts = [*self.server.mounts, (self.backups, "/backup", False)]
+        container = Container("tool", image, self.network, mounts=mounts, arguments=arguments)
+        container.start()
+        container.process.wait(sandbox.TIMEOUT)
+        self.assertEqual(container.stop(), 0, container.log.read_text())
 
 
 class Archive(ContainerTests, DocumentationTests, unittest.TestCase):
@@ -143,15 +255,15 @@ class Archive(ContainerTests, DocumentationTests, unittest.TestCase):
         assert "myhostname" in (root / "etc/nsswitch.conf").read_text()
         (root / CA_BUNDLE).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(host().ca, root / CA_BUNDLE)
+        run("chroot", root, "install", "-d", "--owner=nobody", "/data")
         options = ["--config", "/opt/hubbubd.toml", "--listen", "0.0.0.0:7411", "--tls", "self-signed"]
-        cls.image = Image(root, ["/opt/hubbubd", *options], {"HUBBUB_DATA_DIR": "/data", "HOME": "/root"})
+        cls.image = Image(root, ["/opt/hubbubd", *options], {"HUBBUB_DATA_DIR": "/data", "HOME": "/nonexistent"}, user="nobody")
 
 
-class DebianPackage(PackageTests, DocumentationTests, unittest.TestCase):
+class DebianPackage(PackageTests, RestoreTests, DocumentationTests, unittest.TestCase):
     def prepare(self):
         self.root = host().overlay(os.environ["DEBIAN_ROOT"])
         self.data_dir = self.root / "var/lib/hubbub"
-        self.data_dir.mkdir()
         self.config = self.root / "etc/hubbub/hubbubd.toml"
 
         share = self.root / "usr/share"
@@ -161,7 +273,7 @@ class DebianPackage(PackageTests, DocumentationTests, unittest.TestCase):
 
         shutil.copy(host().resolv_conf, self.root / "etc")
         shutil.copy(host().ca, self.root / "usr/local/share/ca-certificates/test.crt")
-        self.namespace = self.network.attach("server")
+        self.namespace = self.network.attach("server", SERVER_IP)
         self.addCleanup(self.network.detach, "server")
         self.boot()
         self.addCleanup(self.power_off)
@@ -188,20 +300,35 @@ class DebianPackage(PackageTests, DocumentationTests, unittest.TestCase):
 
     def install(self, package=None):
         shutil.copy(package or artifact("hubbub_*.deb"), self.root / "root/hubbub.deb")
-        self.exec("apt-get", "install", "--yes", "--reinstall", "--allow-downgrades", "/root/hubbub.deb")
+        self.exec("apt-get", "install", "--yes", "--option=DPkg::Options::=--force-confold", "/root/hubbub.deb")
         wait_until("the service", lambda: self.exec("hubbubd", "status"))
 
     def start(self, **options):
         if not self.config.exists():
             self.install()
             self.packaged_config = self.config.read_text()
-        options |= {"listen": "0.0.0.0:7411", "tls": "self-signed", "base-url": self.url}
-        self.config.write_text(self.packaged_config + "".join(f'{name} = "{value}"\n' for name, value in options.items()))
+        if "domain" not in options:
+            options |= {"listen": "0.0.0.0:7411", "tls": "self-signed", "base_url": self.url}
+        lines = [f'{name.replace("_", "-")} = "{value}"\n' for name, value in options.items()]
+        self.config.write_text(self.packaged_config + "".join(lines))
         self.exec("systemctl", "restart", "hubbubd")
 
     def stop(self):
         self.exec("systemctl", "stop", "hubbubd")
         self.assertEqual(self.exec("systemctl", "show", "--value", "--property=Result", "hubbubd"), "success\n")
+
+    def back_up(self):
+        backups = self.root / "backup"
+        backups.mkdir()
+        self.exec("sh", "-ec", documented("retention.md", "hubbubd backup /backup"))
+        [backup] = backups.iterdir()
+        backup.rename(backups / BACKUP)
+
+    def restore(self):
+        self.exec("sh", "-ec", documented("retention.md", "systemctl stop hubbubd"))
+
+    def erase(self):
+        self.exec("apt-get", "purge", "--yes", "hubbub")
 
     def test_reboot_reload_and_purge(self):
         self.install()
@@ -212,6 +339,8 @@ class DebianPackage(PackageTests, DocumentationTests, unittest.TestCase):
 
         # The other tests prove little about the sandbox if this machine cannot enforce it.
         pid = self.exec("systemctl", "show", "--value", "--property=MainPID", "hubbubd").strip()
+        self.assertEqual(self.exec("stat", "--format=%U", f"/proc/{pid}"), "hubbub\n")
+        self.assertRegex(self.exec("cat", f"/proc/{pid}/status"), r"CapPrm:\t0+\n")
         self.assertIn("NoNewPrivs:\t1", self.exec("cat", f"/proc/{pid}/status"))
         self.assertRegex(self.exec("cat", f"/proc/{pid}/mountinfo"), r" / / ro\b")
 
@@ -222,14 +351,23 @@ class DebianPackage(PackageTests, DocumentationTests, unittest.TestCase):
         self.exec("apt-get", "purge", "--yes", "hubbub")
         self.assertFalse(self.data_dir.exists())
 
+    def test_socket_activation(self):
+        self.install()
+        self.exec("sh", "-ec", documented("operations.md", "hubbubd.socket").replace("sudo ", ""))
+        self.stop()
+        self.hubbub("ping", "--count=1")
+
     def test_upgrade_of_package(self):
-        """Upgrades from OLD_DEB, or else reinstalls the package."""
-        self.install(os.environ.get("OLD_DEB"))
+        """Upgrades from OLD_DEB, or else from the same package with a lower version."""
+        self.install(os.environ.get("OLD_DEB") or repack(artifact("hubbub_*.deb"), "0.0.1"))
         self.add_admin()
         self.hubbub("pub", "ops", "before the upgrade")
         old_pid = self.query("servers")["servers"][0]["pid"]
+        self.config.write_text(self.config.read_text() + 'name = "edited"\n')
 
         self.install()
-        self.assertNotEqual(self.query("servers")["servers"][0]["pid"], old_pid)
+        [server] = self.query("servers")["servers"]
+        self.assertNotEqual(server["pid"], old_pid)
+        self.assertEqual(server["name"], "edited")
         self.assertIn("before the upgrade", self.hubbub("history", "ops"))
         self.assertRegex(self.hubbub("account", "list"), r"(?m)^ann ")
