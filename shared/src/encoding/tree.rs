@@ -18,10 +18,11 @@ pub fn parse(json: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice(json)
 }
 
-/// Fails if an object in `json` starts with the key that `serde_json` reserves. Call this before
-/// parsing untrusted input into any type that contains a [`Value`].
+/// Fails if an object in `json` has the key that `serde_json` reserves. Call this before parsing
+/// untrusted input into any type that contains a [`Value`].
 pub fn check_keys(json: &[u8]) -> serde_json::Result<()> {
-    for start in memchr::memchr_iter(b'{', json) {
+    // Any key counts, because a `Value` sorts its keys, and `from_value` interprets them again.
+    for start in memchr::memchr2_iter(b'{', b',', json) {
         let rest = json[start + 1..].trim_ascii_start();
         let key = &rest[..rest.len().min(MAX_ESCAPED_BYTES)];
         if matches!(key, [b'"', b'$' | b'\\', ..])
@@ -46,6 +47,7 @@ mod tests {
             let unchecked: Value = serde_json::from_str(&json).expect("JSON");
             assert_eq!(unchecked[0], 7, "serde_json no longer reserves the key");
             assert!(parse(json.as_bytes()).is_err());
+            assert!(parse(format!(r#"{{"a":0,"{key}":"7"}}"#).as_bytes()).is_err());
         }
         assert!(parse(format!(r#"{{"$ref":"{RESERVED_KEY}"}}"#).as_bytes()).is_ok());
     }

@@ -19,8 +19,10 @@ use crate::protocol::oncall::{
     RotationReply, RotationsReply,
 };
 use crate::protocol::people::{InviteInfo, InvitesReply, MembersReply, PeopleReply, QrReply};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use std::collections::BTreeMap;
 
 macro_rules! replies {
     ($($kind:ident($type:ty),)*) => {
@@ -131,7 +133,7 @@ impl Reply {
         for kind in kinds {
             // `Done` fits any object, so it would hide a malformed reply of another kind.
             if kinds.len() > 1 && matches!(kind, ReplyKind::Done) {
-                let fields: serde_json::Map<_, _> = serde_json::from_str(json)?;
+                let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(json)?;
                 if fields
                     .keys()
                     .any(|key| key != "warning" && key != "unchanged")

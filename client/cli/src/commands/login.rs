@@ -10,7 +10,8 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::prompt;
 use hubbub_shared::encoding::escape::escape_text;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
 
 /// Log in to a hub and save the credentials
 #[derive(Debug, Args)]
@@ -177,7 +178,7 @@ async fn revoke_token(globals: &Globals, login: &SavedLogin) -> Result<(), Failu
     };
     let delete = async {
         let client = globals.connect(OnDisconnect::Exit).await?;
-        let _: Value = client
+        let _: IgnoredAny = client
             .command("token", json!({ "action": "delete", "of": login.token }))
             .await?;
         Ok(())

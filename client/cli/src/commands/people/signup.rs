@@ -8,6 +8,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::link::INVITE_INFIX;
 use hubbub_console::prompt;
 use hubbub_shared::names::validate_client_name;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 /// Create your account with an invitation link, and log in
@@ -83,7 +84,7 @@ async fn send_signup(globals: &Globals, params: Value) -> Result<(), Failure> {
     let client = globals
         .connect_with(OnDisconnect::Exit, Options::no_login)
         .await?;
-    let _: Value = client.command("signup", params).await?;
+    let _: IgnoredAny = client.command("signup", params).await?;
     let _ = client.close().await;
     Ok(())
 }

@@ -305,6 +305,11 @@ impl RelyingParty {
         key_set: KeySet,
         nonce: &str,
     ) -> std::result::Result<Claims, String> {
+        for part in token.split('.') {
+            let json = BASE64_URL_SAFE_NO_PAD.decode(part).unwrap_or_default();
+            tree::check_keys(&json).map_err(|error| error.to_string())?;
+        }
+
         let unsigned = || "it needs a signature with a public key algorithm, such as RS256";
         let header = jsonwebtoken::decode_header(token).map_err(|_| unsigned())?;
         if header.alg.family() == AlgorithmFamily::Hmac {
