@@ -350,6 +350,14 @@ fn json_within_json_cannot_overflow_the_stack() {
 }
 
 #[test]
+fn character_literals_cannot_hide_the_nesting_of_a_template() {
+    let level = format!("{}(1).a{} ", "(".repeat(30), "'a'end".repeat(30));
+    let message = format!("Message: {{{{{}", level.repeat(40));
+    let response = Hub::start().http("POST /ops", &["Template: yes", &message], "{}");
+    assert_eq!(response.code(), 40043);
+}
+
+#[test]
 fn path_or_token_selects_the_channel() {
     let hub = Hub::start();
     let ann = add_ann(&hub);

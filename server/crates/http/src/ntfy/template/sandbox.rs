@@ -192,6 +192,8 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                     outer_depths.push(depth);
                     depth += 1;
                 }
+                // Only a `)` closes a parenthesis, whatever gtmpl takes this word for.
+                "end" if has_parenthesis => {}
                 "end" | ")" => depth = outer_depths.pop().unwrap_or(depth),
                 _ => {}
             }
@@ -246,7 +248,8 @@ fn requote(literal: &str) -> Option<String> {
         unescape(body)?
     };
     if quote == "'" {
-        return text.parse::<char>().ok().map(|c| u32::from(c).to_string());
+        // The spaces keep the number from joining an adjacent word.
+        return Some(format!(" {} ", u32::from(text.parse::<char>().ok()?)));
     }
 
     let escaped = text
