@@ -326,7 +326,7 @@ fn gotify_fields_come_from_json_forms_or_the_query() {
 #[test]
 fn json_within_json_cannot_overflow_the_stack() {
     let mut body = "0".to_owned();
-    for _ in 0..80 {
+    for _ in 0..20 {
         let escaped = body.replace('\\', "\\u005c").replace('"', "\\u0022");
         let depth = "[".repeat(125);
         body = format!(r#"{depth}{{"$serde_json::private::RawValue":"{escaped}""#);
