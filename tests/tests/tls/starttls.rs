@@ -71,9 +71,9 @@ fn plaintext_in_place_of_the_handshake_is_not_executed() {
 #[test]
 fn login_before_starttls_is_forgotten() {
     let hub = start();
-    let assert_forgotten = |login: &str| {
+    let assert_forgotten = |login: &str, recipient: &str| {
         let mut socket = Socket::connect(hub.protocol_addr("smtp"));
-        let envelope = "MAIL FROM:<a@nas>\r\nRCPT TO:<ops@example.org>\r\n";
+        let envelope = format!("MAIL FROM:<a@nas>\r\nRCPT TO:<{recipient}>\r\n");
         socket.send(format!(
             "HELO nas\r\nAUTH PLAIN {login}\r\n{envelope}STARTTLS\r\n"
         ));
@@ -90,11 +90,11 @@ fn login_before_starttls_is_forgotten() {
     };
 
     // "ops@localhost" and "tk_any" select an address, as long as the hub has no accounts.
-    assert_forgotten("AG9wc0Bsb2NhbGhvc3QAdGtfYW55");
+    assert_forgotten("AG9wc0Bsb2NhbGhvc3QAdGtfYW55", "ops@example.org");
     let account = json!({
         "op": "account", "action": "add", "name": "root", "role": "admin", "password": "password1",
     });
     hub.operator().call_json(account).ok();
     // "root" and "password1".
-    assert_forgotten("AHJvb3QAcGFzc3dvcmQx");
+    assert_forgotten("AHJvb3QAcGFzc3dvcmQx", "ops@hub.lan");
 }
