@@ -55,7 +55,10 @@ pub(super) fn start(spawner: &mut Spawner<'_>, operator: &mut Client) {
         (ORDINARY_CHANNELS, Promise::OrdinaryHistory),
     ] {
         for channel in channels {
-            operator.call(&format!("create {channel}")).ok();
+            // A channel that a person creates would otherwise be durable, and keep its history.
+            let is_ordinary = ORDINARY_CHANNELS.contains(&channel);
+            let keep = if is_ordinary { " keep=none" } else { "" };
+            operator.call(&format!("create {channel}{keep}")).ok();
             let mut after = MessageId::default();
             let name = format!("history: {channel}");
             spawner.spawn(&name, Role::Consumer, move |worker, tokens| {
