@@ -98,18 +98,19 @@ impl Address {
     }
 
     /// Returns this address with the `+alert` or the signal of `recipient`, if that names the same
-    /// channel and this address has neither.
-    pub(crate) fn with_suffix_of(&self, recipient: &str) -> Address {
+    /// channel and has one. Fails like [`Address::parse`] if it names the channel and is malformed.
+    pub(crate) fn with_suffix_of(&self, recipient: &str) -> Result<Address> {
         let mut address = self.clone();
-        if let Ok(recipient) = Address::parse(recipient)
-            && recipient.channel == self.channel
-            && !self.is_alert
-            && self.signal.is_none()
-        {
-            address.is_alert = recipient.is_alert;
-            address.signal = recipient.signal;
+        let channel = recipient.split(['+', '@']).next().unwrap_or_default();
+        // Some mail programs change the case of an address.
+        if channel.to_lowercase() == self.channel.to_lowercase() {
+            let recipient = Address::parse(recipient)?;
+            if recipient.is_alert || recipient.signal.is_some() {
+                address.is_alert = recipient.is_alert;
+                address.signal = recipient.signal;
+            }
         }
-        address
+        Ok(address)
     }
 
     pub(crate) fn has_ping_key(&self) -> bool {

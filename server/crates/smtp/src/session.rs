@@ -347,7 +347,7 @@ impl SmtpSession {
             return self.reply("503 5.5.1 send MAIL first", turn);
         };
         let address = match &self.login_address {
-            Some(selected) => Ok(selected.with_suffix_of(address)),
+            Some(selected) => selected.with_suffix_of(address),
             None => Address::parse(address),
         };
         let recipients = &transaction.recipients;

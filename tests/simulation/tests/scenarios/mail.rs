@@ -458,12 +458,20 @@ fn mail_pings_a_monitor(world: &World) {
         assert!(sender.probe(&address).starts_with("550 "));
     }
 
-    let mut device = Sender::connect(&fixture.hub);
-    assert_eq!(device.log_in("job@localhost", key), 235);
-    for (recipient, state) in [("me+1@gmail.com", "up"), ("job+fail@localhost", "down")] {
-        assert_eq!(device.send(recipient, "done"), 250);
-        world.advance(SECOND);
-        assert_eq!(fixture.monitor("job")["state"], state);
+    for login in ["job@localhost", "job+ping@localhost"] {
+        let mut device = Sender::connect(&fixture.hub);
+        assert_eq!(device.log_in(login, key), 235);
+        for (recipient, state) in [
+            ("me+1@gmail.com", "up"),
+            ("job+fail@localhost", "down"),
+            ("job@localhost", "up"),
+            ("JOB+FAIL@LOCALHOST", "down"),
+        ] {
+            assert_eq!(device.send(recipient, "done"), 250);
+            world.advance(SECOND);
+            assert_eq!(fixture.monitor("job")["state"], state, "{recipient}");
+        }
+        assert!(device.probe("job+fial@localhost").starts_with("550 "));
     }
 
     sender.begin("a@nas", &[&format!("job+{key}@hub")]);
