@@ -15,6 +15,9 @@ pub const PING_KEY_PREFIX: &str = "hb_";
 /// The length of a token or a ping key in bytes, with its prefix.
 pub const SECRET_BYTES: usize = 32;
 
+/// The characters of a token or a ping key after its prefix. No two of them look alike.
+pub const SECRET_ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+
 /// The subject that stands for the topics of UnifiedPush, spelled as in ntfy's access rules. It is
 /// not a pattern: only rules can name it, and it matches only what [`is_push_topic`] accepts.
 pub const PUSH_TOPICS: &str = "up*";

@@ -7,7 +7,9 @@ use argon2::password_hash::phc::{Output, Salt};
 use argon2::password_hash::{self, try_generate_salt};
 use argon2::{Algorithm, Argon2, Params, PasswordHash, Version};
 use hubbub_hub::quota::memory;
-use hubbub_shared::protocol::access::{PING_KEY_PREFIX, SECRET_BYTES, TOKEN_PREFIX};
+use hubbub_shared::protocol::access::{
+    PING_KEY_PREFIX, SECRET_ALPHABET, SECRET_BYTES, TOKEN_PREFIX,
+};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 
@@ -15,7 +17,6 @@ use sha2::{Digest, Sha256};
 const SECRET_LEN: usize = SECRET_BYTES - TOKEN_PREFIX.len();
 /// Length of the hash prefix that serves as a token's id, in characters.
 const ID_LEN: usize = 12;
-const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
 /// Generates a token: `tk_` followed by 29 random characters (145 bits).
 pub fn new_token() -> Result<String, ProtocolError> {
@@ -28,7 +29,7 @@ pub fn random_secret() -> Result<String, ProtocolError> {
     getrandom::fill(&mut random).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
     Ok(random
         .iter()
-        .map(|byte| ALPHABET[usize::from(byte % 32)] as char)
+        .map(|byte| SECRET_ALPHABET[usize::from(byte % 32)] as char)
         .collect())
 }
 

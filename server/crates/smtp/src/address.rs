@@ -5,7 +5,7 @@ use hubbub_core::{Caller, PingSignal, Result};
 use hubbub_hub::{Client, Now, Principal};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::{
-    PING_KEY_PREFIX, Permission, SECRET_BYTES, SubjectKind, TOKEN_PREFIX,
+    PING_KEY_PREFIX, Permission, SECRET_ALPHABET, SECRET_BYTES, SubjectKind, TOKEN_PREFIX,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::net::IpAddr;
@@ -225,7 +225,7 @@ pub(crate) fn find_secret(bytes: &[u8]) -> Option<Range<usize>> {
         let is_prefix = |known: &str| prefix.eq_ignore_ascii_case(known.as_bytes());
         let has_prefix = is_prefix(TOKEN_PREFIX) || is_prefix(PING_KEY_PREFIX);
         // Secrets have no look-alike characters, which tells them from `gtk_` and a hash.
-        let is_random = |byte: &u8| byte.is_ascii_alphanumeric() && !b"01loLO".contains(byte);
+        let is_random = |byte: &u8| SECRET_ALPHABET.contains(&byte.to_ascii_lowercase());
         (has_prefix && random.iter().all(is_random)).then_some(range)
     })
 }
