@@ -58,7 +58,8 @@ impl<'r> Endpoint<'r> {
     /// Returns the endpoint that a request addresses, or `None` for any other request.
     pub(super) fn parse(request: &'r HttpRequest<'_>) -> Option<Endpoint<'r>> {
         let (prefix, rest) = request.path.split_first()?;
-        // With anything but a token, this is ntfy's path for a sequence id in the channel `hooks`.
+        // Without a token's prefix, this is ntfy's path for a sequence id in the channel `hooks`. A
+        // truncated token must fail, and not be published as that id.
         if let ("hooks", [token, ..]) = (&**prefix, rest)
             && request.method != "OPTIONS"
             && token.starts_with(TOKEN_PREFIX)
