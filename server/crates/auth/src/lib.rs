@@ -52,6 +52,9 @@ const MAX_RECORDS: usize = 100_000;
 /// The default name of the operator's connections. Other clients cannot choose it.
 pub const OPERATOR_NAME: &str = "operator";
 
+/// The end of a denial's message, if the caller is anonymous and there is no better advice.
+pub const LOGIN_HINT: &str = "; log in first";
+
 /// The permissions of anonymous clients until the first account is created. After that, anonymous
 /// clients have only the permissions that rules grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -470,10 +473,11 @@ impl AccessControl {
         if let Some(allowed) = suggestion {
             message += &format!("; {} is allowed", quote(&allowed.to_string()));
         } else if login.and_then(Login::account).is_none() {
-            message += if permission == Permission::Write && is_push_topic(&subject.pattern) {
+            let is_push = permission == Permission::Write && is_push_topic(&subject.pattern);
+            message += if is_push && !cache.has_push_rule() {
                 "; for UnifiedPush, an admin must run: hubbub allow everyone 'up*' write"
             } else {
-                "; log in first"
+                LOGIN_HINT
             };
             reason = DenialReason::LoginRequired;
         }

@@ -21,6 +21,7 @@ use crate::ntfy::template::alert_group::hash_key;
 use crate::request::{HttpRequest, check_json_size};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
+use hubbub_auth::LOGIN_HINT;
 use hubbub_hub::LogLimit;
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
@@ -147,7 +148,8 @@ impl HttpSession {
         result.map(|()| channel).map_err(|denial| {
             let mut error = HttpError::from(denial);
             if !self.is_authenticated() {
-                *error.message.to_mut() += &format!("; send a token {token_place}");
+                let denial = error.message.trim_end_matches(LOGIN_HINT);
+                error.message = format!("{denial}; send a token {token_place}").into();
             } else if in_path.is_none() {
                 let hint = format!(
                     "; to choose the channel, add /v1/{format}/CHANNEL to the server's URL"
