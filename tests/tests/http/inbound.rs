@@ -350,11 +350,31 @@ fn json_within_json_cannot_overflow_the_stack() {
 }
 
 #[test]
-fn character_literals_cannot_hide_the_nesting_of_a_template() {
-    let level = format!("{}(1).a{} ", "(".repeat(30), "'a'end".repeat(30));
-    let message = format!("Message: {{{{{}", level.repeat(40));
-    let response = Hub::start().http("POST /ops", &["Template: yes", &message], "{}");
-    assert_eq!(response.code(), 40043);
+fn templates_cannot_exhaust_the_parser() {
+    let hub = Hub::start();
+    let publish = |title: &str| {
+        let body = json!({"topic": "ops", "message": "{}", "alert": "open", "title": title});
+        hub.http("POST /", &["Template: yes"], body.to_string())
+    };
+
+    let parentheses = format!("{}(1).a{} ", "(".repeat(30), "'a'end".repeat(30));
+    for title in [
+        format!("{{{{{}", parentheses.repeat(40)),
+        format!("{{{{if 0}}}}{}{{{{end}}}}", "{{else if 0}}".repeat(1_200)),
+        format!("{{{{list {}}}}}", ". ".repeat(250_000)),
+    ] {
+        assert_eq!(publish(&title).code(), 40043, "{title:.40}");
+    }
+
+    // The deepest templates that are allowed.
+    for innermost in [
+        format!("{{{{{}1{}}}}}", "(print ".repeat(100), ")".repeat(100)),
+        format!("{{{{if 0}}}}{}{{{{end}}}}", "{{else if 0}}".repeat(100)),
+    ] {
+        let title = "{{with 1}}".repeat(63) + &innermost + &"{{end}}".repeat(63);
+        let response = publish(&title);
+        assert!(response.status == 200 || response.code() == 40045);
+    }
 }
 
 #[test]

@@ -94,8 +94,9 @@ pub fn spawn_thread<T: Send + 'static>(
         return Ok(output);
     }
 
-    let thread = std::thread::Builder::new().name(name.to_owned());
-    thread.spawn(move || {
+    // As much as a main thread has, because the parser of templates recurses deeply.
+    let thread = std::thread::Builder::new().stack_size(8 << 20);
+    thread.name(name.to_owned()).spawn(move || {
         // On Linux this sets the priority of this thread only.
         if let Some(niceness) = niceness
             && let Err(error) = rustix::process::setpriority_process(None, niceness)

@@ -1,11 +1,11 @@
 //! Runs untrusted Go templates within limits on time, output, memory and stack.
 //!
-//! The gtmpl template engine bounds output, iterations and time, but it copies a value on each use
-//! and recurses without limit. `{{print . . .}}` could thus exhaust memory, and `{{(((…` could
-//! overflow the stack.
+//! The gtmpl template engine bounds output, iterations, time and the nesting of blocks. But it
+//! copies a value on each use, and recurses without limit on parentheses and `else if`.
+//! `{{print . . .}}` could thus exhaust memory, and `{{(((…` could overflow the stack.
 //!
-//! [`instrument`] therefore rewrites each template first. It checks the nesting depth, and wraps
-//! every data reference in a function that charges the copy to a memory budget.
+//! [`check_size`] therefore bounds the recursion, and [`instrument`] wraps every data reference in a
+//! function that charges the copy to a memory budget.
 
 use super::{dates, functions, regex};
 use crate::error::HttpError;
@@ -23,9 +23,11 @@ const MAX_COPIED: usize = 16 << 20;
 const MAX_ITERATIONS: usize = 100_000;
 /// The time limit for all templates of one message. Typical templates take a millisecond.
 const MAX_TIME: Duration = Duration::from_secs(2);
-/// The maximum combined nesting of blocks, `else` branches and parentheses. This depth fits in a 2
-/// MiB stack even in debug builds.
-const MAX_DEPTH: usize = 32;
+/// The maximum length of a template, in bytes. Parsing can take a thousand times as much memory.
+const MAX_SOURCE: usize = 16 << 10;
+/// The maximum number of `(` and `else` in a template. If they are all nested, inside as many blocks
+/// as gtmpl allows, a debug build needs about 3 MiB of stack.
+const MAX_BRANCHES: usize = 100;
 /// The maximum length in bytes of a gtmpl error message, which may quote the data.
 const MAX_ERROR: usize = 300;
 /// The name under which templates call [`meter`]. [`instrument`] inserts these calls.
@@ -60,6 +62,7 @@ impl Sandbox {
         if !source.contains("{{") {
             return Ok(source.to_owned());
         }
+        check_size(source)?;
 
         // gtmpl's size limit on function results is not needed, because the memory budget covers
         // them.
@@ -153,13 +156,24 @@ fn template_error(code: u32, error: &impl ToString) -> HttpError {
     HttpError::new(code, message)
 }
 
-/// Wraps each use of `.`, a field or a variable in a call to [`meter`]. Rejects deep nesting. Like
-/// ntfy, it also rejects the keywords that allow recursion.
+/// Rejects a template that could exhaust the memory or the stack of gtmpl's parser. This counts text
+/// instead of levels, so that it does not depend on how gtmpl reads malformed templates.
+fn check_size(source: &str) -> Result<(), HttpError> {
+    let branches = source.matches('(').count() + source.matches("else").count();
+    if source.len() > MAX_SOURCE || branches > MAX_BRANCHES {
+        let message = format!(
+            "a template may have up to {MAX_SOURCE} bytes, and contain ( and else up to \
+             {MAX_BRANCHES} times in total"
+        );
+        return Err(HttpError::new(40043, message));
+    }
+    Ok(())
+}
+
+/// Wraps each use of `.`, a field or a variable in a call to [`meter`]. Like ntfy, it rejects the
+/// keywords that allow recursion.
 fn instrument(mut rest: &str) -> Result<String, HttpError> {
     let mut out = String::new();
-    // `outer_depths` holds the depth to restore at the end of each open block or parenthesis.
-    let mut depth = 0;
-    let mut outer_depths = Vec::new();
     while let Some(start) = rest.find("{{") {
         out.push_str(&rest[..start + 2]);
         rest = &rest[start + 2..];
@@ -179,29 +193,7 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                 "define" | "template" | "block" | "call" => {
                     return Err(HttpError::new(40044, format!("{token} is not allowed")));
                 }
-                // An `else if` has no `end` of its own, so no depth is saved for it.
-                "if" | "with"
-                    if out
-                        .trim_end()
-                        .strip_suffix("else")
-                        .is_some_and(ends_with_open_delimiter) =>
-                {
-                    depth += 1
-                }
-                "if" | "with" | "range" | "(" => {
-                    outer_depths.push(depth);
-                    depth += 1;
-                }
-                // Only a `)` closes a parenthesis, whatever gtmpl takes this word for.
-                "end" if has_parenthesis => {}
-                "end" | ")" => depth = outer_depths.pop().unwrap_or(depth),
                 _ => {}
-            }
-            if depth > MAX_DEPTH {
-                return Err(HttpError::new(
-                    40043,
-                    format!("nesting exceeds the limit of {MAX_DEPTH} levels"),
-                ));
             }
 
             let is_assigned = || {
@@ -289,11 +281,6 @@ fn unescape(mut rest: &str) -> Option<String> {
     }
     bytes.extend(rest.bytes());
     String::from_utf8(bytes).ok()
-}
-
-/// Returns `true` if `text` ends with `{{` or `{{-`, ignoring white space.
-fn ends_with_open_delimiter(text: &str) -> bool {
-    text.trim_end().trim_end_matches('-').ends_with("{{")
 }
 
 /// Returns the length in bytes of the first token in a `{{ }}` action. A token is a literal, a
@@ -427,11 +414,11 @@ mod tests {
             );
         }
         assert_eq!(
-            render(&nested("{{range 1}}", "{{end}}", MAX_DEPTH)).as_deref(),
+            render(&nested("{{range 1}}", "{{end}}", 32)).as_deref(),
             Ok("1")
         );
         assert_eq!(
-            render(&format!("{{{{{}}}}}", nested("(add ", ")", MAX_DEPTH))).as_deref(),
+            render(&format!("{{{{{}}}}}", nested("(add ", ")", 32))).as_deref(),
             Ok("1")
         );
         assert_eq!(
