@@ -52,6 +52,20 @@ fn reply_inboxes_do_not_leak_channels() {
 }
 
 #[test]
+fn message_reaches_a_thousand_groups_on_another_server() {
+    let cluster = Cluster::with(2, |_, hub| hub.args(LISTENER_ARGS));
+    let mut member = Nats::connect(cluster.hub(1), "");
+    let patterns = ["a.b", "a.*", "*.b", "*.*", "a.>"];
+    let subscriptions = (0..1_250).map(|n| format!("SUB {} g{n} {n}", patterns[n % 5]));
+    member.exchange(&Vec::from_iter(subscriptions).join("|"));
+    cluster.wait_joined();
+
+    let mut publisher = cluster.client(0, Encoding::Json);
+    assert_eq!(publisher.call("publish a.b x").json()["subscribers"], 1_250);
+    assert_eq!(member.lines(2 * 1_250).matches("MSG a.b ").count(), 1_250);
+}
+
+#[test]
 fn info_announces_new_servers_and_shutdown() {
     let cluster = Cluster::with(1, |_, hub| hub.args(LISTENER_ARGS));
     let mut client = Nats::connect(cluster.hub(0), "");

@@ -148,7 +148,7 @@ impl PublishOutcome {
 pub struct Audience<'a> {
     /// Whether subscribers outside any group are included.
     pub ungrouped: bool,
-    /// The groups to deliver to. Each message goes to one member of each group.
+    /// The groups to deliver to, sorted. Each message goes to one member of each group.
     pub groups: &'a [&'a str],
 }
 

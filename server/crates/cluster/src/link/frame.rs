@@ -21,8 +21,6 @@ use std::time::Duration;
 
 /// The maximum size of a frame, in bytes. Twice the largest configurable message size.
 const MAX_FRAME: usize = 256 << 20;
-/// The maximum number of queue groups in one frame. Further groups go into additional frames.
-const MAX_FRAME_GROUPS: usize = 1_000;
 /// The maximum number of rows in one [`Control::Rows`] frame.
 pub const MAX_ROWS: usize = 1_000;
 
@@ -38,7 +36,7 @@ const UNGROUPED: u8 = 1;
 const HAS_KEYS: u8 = 2;
 
 /// The typical size of a batch's header, used to reserve capacity.
-const BATCH_HEADER_LEN: usize = 74;
+const BATCH_HEADER_LEN: usize = 76;
 /// The size of a message's flags and payload length.
 const ITEM_HEADER_LEN: usize = 5;
 
@@ -248,31 +246,10 @@ fn kind_flag(payload: Payload<'_>) -> u8 {
     }
 }
 
-/// Appends a message batch, split into several frames if it targets more than `MAX_FRAME_GROUPS`
-/// groups.
+/// Appends a message batch.
 pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>) {
-    let mut groups = audience.groups.chunks(MAX_FRAME_GROUPS);
-    encode_batch_frame(
-        batch,
-        audience.ungrouped,
-        groups.next().unwrap_or_default(),
-        batch.idempotency_keys,
-        out,
-    );
-    // Only the first frame carries the idempotency keys. Otherwise the receiver would drop the
-    // later frames as duplicates.
-    for chunk in groups {
-        encode_batch_frame(batch, /* ungrouped */ false, chunk, &[], out);
-    }
-}
-
-fn encode_batch_frame(
-    batch: &hub::MessageBatch<'_>,
-    ungrouped: bool,
-    groups: &[&str],
-    keys: &[IdempotencyKeys<'_>],
-    out: &mut Vec<u8>,
-) {
+    let Audience { ungrouped, groups } = audience;
+    let keys = batch.idempotency_keys;
     // Reserve up front, because `out` may have no capacity yet.
     out.reserve(
         BATCH_HEADER_LEN
@@ -291,7 +268,7 @@ fn encode_batch_frame(
                 .map(|(_, flag)| flag)
                 .sum(),
         );
-        out.extend_from_slice(&(groups.len() as u16).to_be_bytes());
+        out.extend_from_slice(&(groups.len() as u32).to_be_bytes());
         for group in groups {
             encode_short_str(group, out);
         }
@@ -376,7 +353,7 @@ fn encode_long_bytes(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
 fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
     let mut reader = FrameReader { rest: body };
     let flags = reader.byte()?;
-    let groups = u16::from_be_bytes(reader.array()?);
+    let groups = u32::from_be_bytes(reader.array()?);
     // Collecting does not preallocate, so a forged count cannot cause a large allocation.
     let groups = (0..groups)
         .map(|_| reader.name())

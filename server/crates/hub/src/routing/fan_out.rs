@@ -601,7 +601,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     self.per_message_load += 1;
                     self.turn.matched_queues += 1;
                 }
-            } else if selected_groups.is_none_or(|names| names.contains(&&*group.name)) {
+            } else if selected_groups.is_none_or(|names| names.binary_search(&&*group.name).is_ok())
+            {
                 by_name.entry(&group.name).or_default().push(group);
             }
         }

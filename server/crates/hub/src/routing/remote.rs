@@ -103,11 +103,6 @@ impl<'a> Targets<'a> {
             });
         &mut self.0[index]
     }
-
-    /// Returns `true` if a peer was already selected for `group`.
-    fn serves(&self, group: &str) -> bool {
-        self.0.iter().any(|target| target.groups.contains(&group))
-    }
 }
 
 /// Forwards a batch to every peer that has ungrouped subscribers. For each group, it also selects
@@ -117,13 +112,14 @@ impl<'a> Targets<'a> {
 /// Returns the expected number of remote receivers.
 pub(crate) fn forward<'a>(
     batch: &MessageBatch<'_>,
-    interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
+    interests: impl Iterator<Item = &'a RemoteInterest>,
     is_served: impl Fn(&str) -> bool,
     turn: &mut TurnContext,
 ) -> u64 {
     let mut targets = Targets::default();
     let mut receivers = 0;
-    for RemoteInterest { peer, interest } in interests.clone() {
+    let mut candidates = SmallVec::<[(&str, &RemoteInterest); 4]>::new();
+    for entry @ RemoteInterest { peer, interest } in interests {
         if interest.ungrouped > 0 {
             // Durable batches are already broadcast to all peers.
             if batch.first_id.position().is_none() {
@@ -131,21 +127,24 @@ pub(crate) fn forward<'a>(
             }
             receivers += u64::from(interest.ungrouped);
         }
-        for group in interest.groups.keys() {
-            if is_served(group) || targets.serves(group) {
-                continue;
-            }
-            // Transient messages all have the same sequence number, so it cannot drive the
-            // round-robin.
-            let rotation = if batch.first_seq == TRANSIENT_SEQ {
-                fastrand::u64(..)
-            } else {
-                batch.first_seq.get()
-            };
-            if let Some(peer) = select_peer(interests.clone(), group, rotation) {
-                targets.get_or_insert(peer).groups.push(group);
-                receivers += 1;
-            }
+        let groups = interest.groups.keys().filter(|group| !is_served(group));
+        candidates.extend(groups.map(|group| (group.as_str(), entry)));
+    }
+
+    // The patterns that match a channel can have thousands of groups between them.
+    candidates.sort_by_key(|(group, _)| *group);
+    for candidates in candidates.chunk_by(|(a, _), (b, _)| a == b) {
+        let (group, _) = candidates[0];
+        // Transient messages all have the same sequence number, so it cannot drive the round-robin.
+        let rotation = if batch.first_seq == TRANSIENT_SEQ {
+            fastrand::u64(..)
+        } else {
+            batch.first_seq.get()
+        };
+        let interests = candidates.iter().map(|(_, entry)| *entry);
+        if let Some(peer) = select_peer(interests, group, rotation) {
+            targets.get_or_insert(peer).groups.push(group);
+            receivers += 1;
         }
     }
 
