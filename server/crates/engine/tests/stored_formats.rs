@@ -64,7 +64,7 @@ fn job_and_dead_letter_formats_are_stable() {
         r#""id":"VeuDAV4000Kk","origin":"alpha-3acd07","seq":1,"at_ms":1798283229830,"from":"bob""#;
     check_round_trip::<hubbub_engine::Envelope>(job);
     check_round_trip::<hubbub_engine::Envelope>(&format!(
-        r#"{job},"failure":{{"group":"workers","reason":"no","attempts":2}}"#
+        r#"{job},"failure":{{"group":"workers","pattern":"jobs","reason":"no","attempts":2}}"#
     ));
 }
 

@@ -110,7 +110,7 @@ fn job_is_dead_lettered_after_last_attempt(encoding: Encoding) {
     let history = hub.client(Encoding::Json).call("history jobs");
     let headers = json!({
         "channel": "jobs", "source-id": history.json()["messages"][0]["id"],
-        "attempts": "2", "reason": "not acknowledged within 3 s",
+        "pattern": "jobs", "attempts": "2", "reason": "not acknowledged within 3 s",
     });
     assert_eq!(dead_letter.get("headers"), &headers);
     member.assert_no_events();

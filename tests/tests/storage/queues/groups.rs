@@ -102,7 +102,7 @@ fn deleting_group_removes_jobs_and_subscriptions(storage: &Storage) {
 fn dead_letters_are_retried_once_and_only_by_their_group(storage: &Storage) {
     let hub = storage.hub().start();
     let mut watcher = connect_subscriber(&hub, "subscribe $dead.workers");
-    let [mut worker, mut other_worker] = ["jobs", "other"].map(|channel| {
+    let [mut worker, mut other_worker] = ["jobs", "*"].map(|channel| {
         connect_subscriber(
             &hub,
             &format!("subscribe {channel} group=workers ack=on attempts=1"),
@@ -113,7 +113,6 @@ fn dead_letters_are_retried_once_and_only_by_their_group(storage: &Storage) {
     operator
         .call_json(json!({"op": "publish", "channel": "jobs", "data": [1], "headers": headers}))
         .ok();
-    operator.call("publish other x").ok();
     for member in [&mut worker, &mut other_worker] {
         settle_next(member, "nack");
         watcher.event();

@@ -125,8 +125,8 @@ impl Engine {
     }
 }
 
-/// Converts a dead letter back to a job. Returns `None` if its original channel does not match
-/// `pattern`, which is possible because groups with the same name share a dead-letter channel.
+/// Converts a dead letter back to a job. Returns `None` if it has failed in a group on another
+/// pattern, because groups with the same name share a dead-letter channel.
 fn dead_letter_to_job(
     letter: &Record<'_>,
     server: u16,
@@ -135,7 +135,7 @@ fn dead_letter_to_job(
 ) -> Option<GroupJob> {
     let mut envelope = Envelope::new(letter, server);
     let mut message = letter.item().to_message();
-    let (channel, headers) = JobFailure::remove_headers(&message.headers)
+    let (channel, headers) = JobFailure::remove_headers(&message.headers, &pattern.to_string())
         .filter(|(channel, _)| private.matches(pattern, channel))?;
     // With the id of its message, the job can be edited and deleted like a new one.
     let source_id = message.headers.get(SOURCE_ID);

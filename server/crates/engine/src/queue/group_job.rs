@@ -32,6 +32,9 @@ pub struct Envelope {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JobFailure {
     pub group: String,
+    /// The group's channel or pattern, which tells it from others of its name. For a route, its
+    /// source.
+    pub pattern: String,
     /// Why the last attempt failed.
     pub reason: String,
     pub attempts: u32,
@@ -39,7 +42,7 @@ pub struct JobFailure {
 
 /// The headers added to a dead letter. If the job already has such a header, that header is renamed
 /// with [`ORIGINAL_PREFIX`].
-const FAILURE_HEADERS: [&str; 4] = ["attempts", "channel", "reason", SOURCE_ID];
+const FAILURE_HEADERS: [&str; 5] = ["attempts", "channel", "pattern", "reason", SOURCE_ID];
 const ORIGINAL_PREFIX: &str = "original-";
 
 impl JobFailure {
@@ -62,6 +65,7 @@ impl JobFailure {
         let values = [
             &self.attempts.to_string(),
             channel,
+            &self.pattern,
             &self.reason,
             &id.to_string(),
         ];
@@ -103,7 +107,14 @@ impl JobFailure {
     }
 
     /// Reverses [`JobFailure::add_headers`], returning the job's original channel and headers.
-    pub fn remove_headers(dead_letter_headers: &Headers<'_>) -> Option<(String, Headers<'static>)> {
+    /// Returns `None` unless the job has failed in the group on `pattern`.
+    pub fn remove_headers(
+        dead_letter_headers: &Headers<'_>,
+        pattern: &str,
+    ) -> Option<(String, Headers<'static>)> {
+        if dead_letter_headers.get("pattern")? != pattern {
+            return None;
+        }
         let mut job_headers = Headers::default();
         dead_letter_headers.for_each(|name, value| {
             if !is_reserved(name) {

@@ -211,6 +211,7 @@ impl GroupDispatcher {
                     JobUpdate::DeadLetter(
                         JobFailure {
                             group,
+                            pattern: job.group.key.0.to_string(),
                             reason,
                             attempts: job.attempt,
                         },

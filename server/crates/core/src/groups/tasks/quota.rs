@@ -75,7 +75,7 @@ impl TaskContext {
     async fn evict(&self, group: &ConsumerGroup, last: JobOrder) -> Result<()> {
         loop {
             let id = group.id;
-            let name = group.key.1.clone();
+            let (pattern, name) = group.key.clone();
             let quotas = self.server.dead_letter_quotas(group);
             let evict = self.server.store.transact_without_fsync(move |sql| {
                 let mut staged = Vec::new();
@@ -86,6 +86,7 @@ impl TaskContext {
                         lease,
                         &JobFailure {
                             group: name.to_string(),
+                            pattern: pattern.to_string(),
                             reason,
                             attempts,
                         },

@@ -220,6 +220,7 @@ impl<'a> Recorder<'a> {
         let destination = &attempt.destination;
         let failure = JobFailure {
             group: format!("route-{}", destination.id),
+            pattern: destination.definition.source.clone().unwrap_or_default(),
             reason: reason.to_owned(),
             attempts: attempt.attempts,
         };
