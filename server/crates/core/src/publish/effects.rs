@@ -85,8 +85,7 @@ impl EffectContext {
             return Ok(false);
         };
         // Loading the ACLs can be slow, so skip an acknowledgment that changes nothing.
-        let is_timed = Headers::trusted(item.headers).get(ACK_FOR).is_some();
-        if alert.resolved_ms.is_some() || alert.acked_ms.is_some() && !is_timed {
+        if !transition::is_changed_by_ack(&alert, &Headers::trusted(item.headers)) {
             return Ok(false);
         }
         let newer = acl::load_if_changed(sql, &self.access)?;

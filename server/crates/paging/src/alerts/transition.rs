@@ -432,8 +432,7 @@ fn acknowledge(
     headers: &Headers<'_>,
 ) -> Result<bool, Error> {
     let was_open = alert.state() == AlertState::Open;
-    let duration = ack_duration(headers);
-    if was_open || duration.is_some() {
+    if is_changed_by_ack(alert, headers) {
         alert.acked_by = Some(message.author.to_owned());
         alert.acked_principal = message.principal.map(Principal::to_json);
         alert.acked_ms = Some(pager.now_ms);
@@ -441,7 +440,7 @@ fn acknowledge(
     if was_open {
         alert.announced_priority = alert.priority;
     }
-    if let Some(time) = duration {
+    if let Some(time) = ack_duration(headers) {
         alert.acked_until_ms = Some(pager.now_ms + time.as_millis() as i64);
     }
     alerts::update(pager.sql, alert)?;
@@ -451,6 +450,15 @@ fn acknowledge(
     }
     pager.advance(alert)?;
     Ok(was_open)
+}
+
+/// Returns `true` if an acknowledgment with these headers changes `alert`.
+pub fn is_changed_by_ack(alert: &Alert, headers: &Headers<'_>) -> bool {
+    match alert.state() {
+        AlertState::Open => true,
+        AlertState::Acked => ack_duration(headers).is_some(),
+        AlertState::Resolved => false,
+    }
 }
 
 /// Returns how long the acknowledgment with these headers lasts, if it expires.
