@@ -83,16 +83,15 @@ impl<'a> Part<'a> {
     /// Returns the first header with this name, decoded (RFC 2047).
     pub(super) fn header(&self, name: &str) -> Option<String> {
         let raw = self.headers.get_first_header(name)?.get_value_raw();
-        let folded = match (str::from_utf8(raw), self.decode_text(raw)) {
-            (Ok(text), _) => text.into(),
-            // The header was cut within a character.
-            (Err(error), _)
-                if raw.len() > MAX_DECODED_HEADER_BYTES / 2 && error.error_len().is_none() =>
-            {
-                String::from_utf8_lossy(raw)
+        let may_be_truncated = raw.len() > MAX_DECODED_HEADER_BYTES / 2;
+        let folded = match str::from_utf8(raw) {
+            // Without an `error_len`, the only error is a last character that is incomplete.
+            Err(error) if error.error_len().is_some() || !may_be_truncated => {
+                Some(self.decode_text(raw))
+                    .filter(|text| !text.contains(char::REPLACEMENT_CHARACTER))
+                    .unwrap_or_else(|| decode_latin1(raw))
             }
-            (_, text) if text.contains(char::REPLACEMENT_CHARACTER) => decode_latin1(raw),
-            (_, text) => text,
+            _ => String::from_utf8_lossy(raw),
         };
         let value = Vec::from_iter(folded.lines().map(str::trim)).join(" ");
         // The library decodes only words that are surrounded by spaces, which devices omit.
