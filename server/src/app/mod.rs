@@ -239,9 +239,10 @@ fn announce_ready(
     let addr = ready_info.client_addr;
     let peer_addr = ready_info.peer_addr.map(|addr| addr.to_string());
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let state = match (config.acme(), &config.web.base_url) {
-        (Some(_), Some(url)) => format!("ready to serve {url}"),
-        _ => format!("ready; open {scheme}://{} in a browser", on_loopback(addr)),
+    let state = match &config.web.base_url {
+        Some(url) if config.acme().is_some() => format!("ready to serve {url}"),
+        Some(url) => format!("ready; open {url} in a browser"),
+        None => format!("ready; open {scheme}://{} in a browser", on_loopback(addr)),
     };
     log::info!(
         name = ready_info.name.as_str(),
