@@ -373,7 +373,9 @@ export function contactsPage(context, redraw) {
         "span",
         {},
         `${kind === "call" ? "Calls are" : `${targetName(kind)} is`} not set up on this hub. `,
-        isAdmin && h("a", { href: adminUrl("providers") }, "Set up mail and phone"),
+        isAdmin
+          ? h("a", { href: adminUrl("providers") }, "Set up mail and phone")
+          : "Ask an admin to set it up, or choose another method.",
       );
 
     const submit = () =>
