@@ -483,6 +483,28 @@ mod tests {
     }
 
     #[test]
+    fn cut_off_server_lets_the_others_claim_first() {
+        let mut scheduler = Scheduler::default();
+        let now = clock::now();
+        responsive_destination(&mut scheduler, 0, now);
+        let failing = Profile {
+            should_yield: true,
+            ..WEBHOOK
+        };
+
+        // Further alerts do not extend the wait, because the others may be cut off too.
+        for time in [now, now + YIELD_TIME / 2] {
+            scheduler.mark_due(0, failing, true, time);
+            assert_eq!(scheduler.take_claims(time), []);
+        }
+        let later = now + YIELD_TIME;
+        assert_eq!(scheduler.take_claims(later), [(0, 1)]);
+
+        scheduler.mark_due(0, WEBHOOK, true, later);
+        assert_eq!(scheduler.take_claims(later), [(0, MAX_PREFETCH)]);
+    }
+
+    #[test]
     fn alert_overtakes_claimed_jobs() {
         let mut scheduler = Scheduler::default();
         let now = clock::now();
