@@ -350,6 +350,25 @@ fn durations_use_checked_parser() {
     assert_eq!(callers, [Path::new("shared/src/duration.rs")]);
 }
 
+/// Untrusted JSON must pass through `hubbub_shared::encoding::tree` before it becomes a `Value`.
+#[test]
+fn json_values_use_checked_parser() {
+    let mut callers = files_where(|text| {
+        let code = text.split("#[cfg(test)]\nmod ").next().unwrap();
+        let has_value = |line: &str| {
+            line.contains("serde_json::Value")
+                || line.starts_with("use serde_json::{") && line.contains("Value")
+        };
+        let parses = |source| code.contains(&format!("serde_json::from_{source}"));
+        code.replace("RawValue", "").lines().any(has_value)
+            && ["str", "slice", "reader"].into_iter().any(parses)
+            && !code.contains("tree::")
+    });
+    // The logger parses only its own output.
+    callers.retain(|path| path.starts_with("server") && !path.ends_with("logging/render.rs"));
+    assert!(callers.is_empty(), "{callers:?}");
+}
+
 #[test]
 fn hub_crate_has_no_io_or_runtime() {
     let manifest =

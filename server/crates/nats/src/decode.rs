@@ -331,6 +331,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    #[test]
+    fn connect_cannot_hide_json_in_a_string() {
+        assert!(parse_json_object(br#"{"a":{"$serde_json::private::RawValue":"1"}}"#).is_err());
+    }
+
     proptest! {
         #[test]
         fn fast_path_matches_general_decoder(text in "PUB [aü\t]{0,2} [0-2]{0,2}\r\nx{0,2}\r\n") {
