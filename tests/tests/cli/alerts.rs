@@ -54,7 +54,7 @@ fn alert_is_opened_acknowledged_and_resolved() {
     let open = "-n ci alert ops disk full --key db1 --title Disk";
     assert_eq!(
         run(&hub, open).ok(),
-        "opened alert db1 in ops, 2 subscribers, 0 targets\n"
+        "opened alert db1 in ops, 2 subscribers, 0 targets of its policy and routes\n"
     );
     assert_eq!(
         sub.expect_line(),

@@ -149,7 +149,7 @@ fn confirmation(reply: &AlertReply) -> String {
         (_, count) if reply.duplicate => format!("{name} is already open (count {count})"),
         (_, count @ 2..) => format!("reported news about {name} (count {count})"),
         _ => format!(
-            "opened {name}, {}, {}",
+            "opened {name}, {}, {} of its policy and routes",
             pluralize(reply.subscribers, "subscriber"),
             pluralize(reply.targets, "target")
         ),
