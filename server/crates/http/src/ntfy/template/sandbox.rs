@@ -190,6 +190,10 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                         "assign a variable at the start of an action, not in parentheses",
                     ));
                 }
+                // gtmpl would skip any other word, and could then read the rest differently.
+                "," if !after.trim_start().starts_with('$') => {
+                    return Err(HttpError::new(40043, "expected a variable after the comma"));
+                }
                 "define" | "template" | "block" | "call" => {
                     return Err(HttpError::new(40044, format!("{token} is not allowed")));
                 }
@@ -400,6 +404,7 @@ mod tests {
             (r#"{{"\x"}}"#.to_owned(), 40043),
             ("{{print (1).(1).}}".to_owned(), 40043),
             ("{{print 1..}}".to_owned(), 40043),
+            ("{{range $a,1..|list}}{{end}}".to_owned(), 40043),
             (format!("{{{{{}}}}}", nested("(", ")", 8000)), 40043),
             (
                 format!("{{{{if 0}}}}{}{{{{end}}}}", "{{else if 0}}".repeat(4000)),
