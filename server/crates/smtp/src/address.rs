@@ -97,22 +97,6 @@ impl Address {
         (address.domain == "localhost" && address.secret.is_some()).then_some(address)
     }
 
-    /// Returns this address with the `+alert` or the signal of `recipient`, if that names the same
-    /// channel and has one. Fails like [`Address::parse`] if it names the channel and is malformed.
-    pub(crate) fn with_suffix_of(&self, recipient: &str) -> Result<Address> {
-        let mut address = self.clone();
-        let channel = recipient.split(['+', '@']).next().unwrap_or_default();
-        // Some mail programs change the case of an address.
-        if channel.to_lowercase() == self.channel.to_lowercase() {
-            let recipient = Address::parse(recipient)?;
-            if recipient.is_alert || recipient.signal.is_some() {
-                address.is_alert = recipient.is_alert;
-                address.signal = recipient.signal;
-            }
-        }
-        Ok(address)
-    }
-
     pub(crate) fn has_ping_key(&self) -> bool {
         let secret = self.secret.as_deref();
         secret.is_some_and(|secret| secret.starts_with(PING_KEY_PREFIX))
@@ -120,6 +104,41 @@ impl Address {
 }
 
 impl Smtp {
+    /// Returns the address that a login has `selected`, with the `+alert` or the signal of
+    /// `recipient` if that names the same channel.
+    ///
+    /// # Errors
+    /// `bad-argument`, if what follows a `+` may be meant for the hub but cannot be applied.
+    /// Otherwise, a mistyped `+fail` would count as a success.
+    pub(crate) fn apply_suffix(&self, selected: &Address, recipient: &str) -> Result<Address> {
+        let mut address = selected.clone();
+        let (local_part, domain) = recipient.rsplit_once('@').unwrap_or((recipient, ""));
+        let channel = match local_part.split_once('+') {
+            Some((channel, _)) if !selected.is_alert => channel,
+            _ => return Ok(address),
+        };
+        // Some mail programs change the case of an address.
+        let is_selected = |name: &str| name.to_lowercase() == selected.channel.to_lowercase();
+        let is_ping = selected.has_ping_key() || selected.signal.is_some();
+        match Address::parse(recipient) {
+            Ok(other) if is_selected(&other.channel) => {
+                if other.is_alert || other.signal.is_some() {
+                    address.is_alert = other.is_alert;
+                    address.signal = other.signal;
+                }
+                Ok(address)
+            }
+            _ if self.is_own_domain(&normalize(domain)) || is_ping && is_selected(channel) => {
+                Err(ProtocolError::bad_argument(format!(
+                    "the login selects {0}; expected {0}, optionally with +ping, +start, +fail, \
+                     +log or +STATUS, or with a token, +alert",
+                    selected.channel
+                )))
+            }
+            _ => Ok(address),
+        }
+    }
+
     /// Checks that `client` may send mail to `address`.
     ///
     /// # Errors

@@ -347,12 +347,12 @@ impl SmtpSession {
             return self.reply("503 5.5.1 send MAIL first", turn);
         };
         let address = match &self.login_address {
-            Some(selected) => selected.with_suffix_of(address),
+            Some(selected) => self.smtp.apply_suffix(selected, address),
             None => Address::parse(address),
         };
         let recipients = &transaction.recipients;
         match address {
-            Err(error) => self.reply(&refusal(&error), turn),
+            Err(error) => self.refuse_recipient(&error, turn),
             Ok(address) if recipients.iter().any(|other| other.address == address) => {
                 self.reply(OK, turn);
             }
@@ -361,6 +361,14 @@ impl SmtpSession {
             }
             Ok(address) => self.authorize(address, Completion::Recipient),
         }
+    }
+
+    fn refuse_recipient(&mut self, error: &ProtocolError, turn: &mut TurnContext) {
+        // The other recipients would stand for the login's address, and could report a success.
+        if self.login_address.is_some() {
+            self.reset();
+        }
+        self.reply(&refusal(error), turn);
     }
 
     fn authorize(&mut self, address: Address, completion: fn(Result<Recipient>) -> Completion) {
@@ -372,7 +380,13 @@ impl SmtpSession {
     fn publish(&mut self, mail: Result<RawMail>) {
         let smtp = self.smtp.clone();
         let client = self.client.clone();
-        let transaction = self.transaction.take().expect("DATA needs a transaction");
+        let mut transaction = self.transaction.take().expect("DATA needs a transaction");
+        // A copy to somebody else must not follow a `+fail` with the login's success.
+        if let Some(selected) = &self.login_address
+            && transaction.recipients.len() > 1
+        {
+            transaction.recipients.retain(|it| it.address != *selected);
+        }
         let published = async move { smtp.publish(&client, transaction, mail?).await };
         self.spawn(published.map(Completion::Mail));
     }
@@ -394,7 +408,7 @@ impl SmtpSession {
                 transaction.recipients.push(recipient);
                 self.reply(OK, turn);
             }
-            Completion::Recipient(Err(error)) => self.reply(&refusal(&error), turn),
+            Completion::Recipient(Err(error)) => self.refuse_recipient(&error, turn),
             Completion::Mail(result) => {
                 self.reset();
                 self.mail_deadline = turn.now.instant + MAX_MAIL_TIME;

@@ -471,7 +471,19 @@ fn mail_pings_a_monitor(world: &World) {
             world.advance(SECOND);
             assert_eq!(fixture.monitor("job")["state"], state, "{recipient}");
         }
-        assert!(device.probe("job+fial@localhost").starts_with("550 "));
+        for typo in [
+            "job+fial@localhost",
+            "job+fial@example.org",
+            "jbo+fail@hub.lan",
+            "job+alert@localhost",
+        ] {
+            assert!(device.probe(typo).starts_with("550 "), "{typo}");
+            assert_eq!(device.say("RCPT TO:<me@gmail.com>"), 503);
+        }
+        device.begin("a@nas", &["#job+fail@localhost", "me@gmail.com"]);
+        assert_eq!(device.say("failed\r\n."), 250);
+        world.advance(SECOND);
+        assert_eq!(fixture.monitor("job")["state"], "down");
     }
 
     sender.begin("a@nas", &[&format!("job+{key}@hub")]);
