@@ -439,11 +439,9 @@ fn indent(args: &[Value], prefix: &str) -> Result {
     let count = usize::try_from(integer(count)).unwrap_or(0);
     let text = text(value);
     charge(count.saturating_mul(text.split('\n').count()))?;
-    let lines: Vec<_> = text
-        .split('\n')
-        .map(|line| " ".repeat(count) + line)
-        .collect();
-    Ok(format!("{prefix}{}", lines.join("\n")).into())
+    let padding = " ".repeat(count);
+    let indented = text.replace('\n', &format!("\n{padding}"));
+    Ok(format!("{prefix}{padding}{indented}").into())
 }
 
 /// Pretty-prints JSON. Indentation grows with nesting depth, so the output is charged as it is
