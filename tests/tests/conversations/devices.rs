@@ -106,7 +106,7 @@ struct Browsers {
 impl Browsers {
     /// Opens the web client on both devices.
     fn start(desktop: &Hub, phone: &Hub, token: &str) -> Browsers {
-        let chromium = program("chromium");
+        let chromium = program("chromium-headless-shell");
         let mut python = program("python/bin/python");
         python
             .args(PYTHON_ARGS)

@@ -9,9 +9,14 @@ use std::process::Command;
 
 pub(super) const AXE: &str = "node/node_modules/axe-core/axe.min.js";
 
-/// Returns a command that runs the Python script at `path`, which drives Chromium.
+/// Returns a command that runs the Python script at `path`, which drives Chromium's headless shell.
+/// That needs half the CPU time of the full browser, but cannot show notifications.
 pub(super) fn browser_script(path: &Path) -> Command {
-    let chromium = program("chromium");
+    script_in("chromium-headless-shell", path)
+}
+
+fn script_in(browser: &str, path: &Path) -> Command {
+    let chromium = program(browser);
     let mut python = program("python/bin/python");
     python
         .args(PYTHON_ARGS)
@@ -116,7 +121,7 @@ fn web_client_handles_login_and_revocation() {
 fn web_client_manages_alerts_monitors_routes_and_devices() {
     wait::allow_long_operations();
     let hub = Hub::start();
-    let mut chromium = browser_script(&script("../web/alerts.py"));
+    let mut chromium = script_in("chromium", &script("../web/alerts.py"));
     let axe = program(AXE);
     chromium
         .args([url(&hub, ""), hub.token()])
@@ -200,7 +205,7 @@ fn new_public_hub_pages_an_invited_member_without_a_shell() {
         .split([' ', '"'])
         .find(|word| word.contains("/?invite#"));
 
-    let mut chromium = browser_script(&script("../web/first_visit.py"));
+    let mut chromium = script_in("chromium", &script("../web/first_visit.py"));
     chromium
         .arg(link.unwrap())
         .arg(pebble.root())
