@@ -340,5 +340,8 @@ impl Drop for Postgres {
 /// their own.
 pub fn shared() -> &'static Postgres {
     static SHARED: OnceLock<Postgres> = OnceLock::new();
-    SHARED.get_or_init(|| Postgres::start(&["fsync=off"]))
+    // Autovacuum would keep visiting the databases of hundreds of finished tests. Benchmarks, which
+    // are optimized, need it.
+    let autovacuum = format!("autovacuum={}", !cfg!(debug_assertions));
+    SHARED.get_or_init(|| Postgres::start(&["fsync=off", &autovacuum]))
 }
