@@ -7,6 +7,10 @@ updates:
     groups:
       crates:
         patterns: ["*"]
+    ignore:
+      # See deny.toml.
+      - dependency-name: blocking
+        versions: ["=1.7.0"]
   - package-ecosystem: github-actions
     directory: /
     schedule:

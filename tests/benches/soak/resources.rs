@@ -102,14 +102,6 @@ impl Resources {
             let note = if server == STEADY { "" } else { " (restarts)" };
             self.sample_server(&format!("{}{note}", NAMES[server]), hub);
         }
-        // A busy pool keeps the threads of its largest burst. On a server that restarts, their
-        // number shows only the size of the last backlog that it has taken over.
-        let threads = rig.cluster.hub(STEADY).process().threads() as u64;
-        self.push(
-            format!("{}: threads", NAMES[STEADY]),
-            Unit::Handles,
-            threads,
-        );
         self.sample_database(&rig.storage);
     }
 
@@ -138,6 +130,7 @@ impl Resources {
             ("heap", Unit::Bytes, heap.expect("stats has memory_bytes")),
             ("resident memory", Unit::ResidentBytes, process.rss()),
             ("descriptors", Unit::Handles, process.descriptors() as u64),
+            ("threads", Unit::Handles, process.threads() as u64),
         ] {
             self.push(format!("{server}: {name}"), unit, value);
         }
