@@ -152,6 +152,13 @@ pub struct Audience<'a> {
     pub groups: &'a [&'a str],
 }
 
+impl Audience<'_> {
+    /// Returns `true` if `name` is one of the groups. Takes logarithmic time.
+    pub fn has_group(&self, name: &str) -> bool {
+        self.groups.binary_search(&name).is_ok()
+    }
+}
+
 /// The result of publishing a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PublishOutcome {

@@ -590,19 +590,17 @@ impl<'a, 'b> FanOut<'a, 'b> {
         }
 
         let mut served = HashSet::default();
-        let selected_groups = self.audience.map(|audience| audience.groups);
         let mut by_name: IndexMap<&str, SmallVec<[&QueueGroup; 1]>, foldhash::fast::RandomState> =
             IndexMap::default();
         for group in sources.iter().flat_map(|subscribers| subscribers.groups()) {
             if group.consumer_group.is_some() {
                 // Jobs are enqueued by the server that accepted the message.
-                if selected_groups.is_none() && self.publisher.scope != DeliveryScope::Transient {
+                if self.audience.is_none() && self.publisher.scope != DeliveryScope::Transient {
                     self.receivers += 1;
                     self.per_message_load += 1;
                     self.turn.matched_queues += 1;
                 }
-            } else if selected_groups.is_none_or(|names| names.binary_search(&&*group.name).is_ok())
-            {
+            } else if self.audience.is_none_or(|it| it.has_group(&group.name)) {
                 by_name.entry(&group.name).or_default().push(group);
             }
         }

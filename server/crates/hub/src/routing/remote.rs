@@ -177,6 +177,7 @@ pub(crate) fn forward_to_group<'a>(
 
 fn enqueue(batch: &MessageBatch<'_>, targets: &[ForwardTarget<'_>], turn: &mut TurnContext) {
     let encode = |target: &ForwardTarget<'_>, out: &mut Vec<u8>| {
+        debug_assert!(target.groups.is_sorted());
         let audience = Audience {
             ungrouped: target.ungrouped,
             groups: &target.groups,

@@ -67,12 +67,12 @@ impl PublishHook for Mqtt {
     fn on_forwarded(
         &self,
         batch: &hubbub_hub::MessageBatch<'_>,
-        Audience { ungrouped, groups }: Audience<'_>,
+        audience: Audience<'_>,
         turn: &mut TurnContext,
     ) {
         // Without a shared database, the sending peer has no record of this server's sessions.
-        let ungrouped = ungrouped && !self.server.has_shared_database();
-        if !self.has_targets.load(Ordering::Acquire) || !ungrouped && groups.is_empty() {
+        let ungrouped = audience.ungrouped && !self.server.has_shared_database();
+        if !self.has_targets.load(Ordering::Acquire) || !ungrouped && audience.groups.is_empty() {
             return;
         }
         let hubbub_hub::MessageBatch {
@@ -91,7 +91,7 @@ impl PublishHook for Mqtt {
         // A group's last local member may have disconnected while the batch was in transit. In that
         // case, queue the batch for an offline member.
         let skip_group = |target: &SessionTarget, group: &str| {
-            !groups.contains(&group)
+            !audience.has_group(group)
                 || self
                     .server
                     .hub
