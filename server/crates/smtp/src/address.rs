@@ -105,7 +105,7 @@ impl Address {
 
 impl Smtp {
     /// Returns the address that a login has `selected`, with the `+alert` or the signal of
-    /// `recipient` if that names the same channel.
+    /// `recipient` if that names the same channel. Nothing replaces a login's `+alert`.
     ///
     /// # Errors
     /// `bad-argument`, if what follows a `+` may be meant for the hub but cannot be applied.

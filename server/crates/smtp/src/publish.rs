@@ -59,11 +59,14 @@ impl Smtp {
             mail.hops = Some(MAX_HOPS);
         }
 
+        let recipients = merge_recipients(recipients);
         let total = recipients.len();
         let mut errors = Vec::new();
         let mut stored_bytes = 0;
         for mut recipient in recipients {
             recipient.caller.hops = mail.hops;
+            // A bounce or a vacation notice is no sign of life.
+            recipient.caller.skips_monitor |= mail.hops == Some(MAX_HOPS);
             let published = match recipient.ping.take() {
                 Some((signal, owner)) => {
                     self.publish_ping(client, &recipient, signal, owner, &mail)
@@ -267,6 +270,34 @@ impl Smtp {
         flush.wait(&server.writer).await;
         result
     }
+}
+
+/// Reduces the recipients of a mail to at most one message and one ping for each channel.
+///
+/// Bad news wins. In particular, a monitor records no success beside an alert or another ping.
+fn merge_recipients(mut recipients: Vec<Recipient>) -> Vec<Recipient> {
+    recipients.sort_by_key(|recipient| match recipient.ping {
+        Some((PingSignal::Fail | PingSignal::Exit(_), _)) => 0,
+        Some((PingSignal::Start, _)) => 1,
+        Some((PingSignal::Log, _)) => 2,
+        None if recipient.address.is_alert => 3,
+        Some((PingSignal::Success, _)) => 4,
+        None => 5,
+    });
+
+    let mut merged: Vec<Recipient> = Vec::new();
+    for mut recipient in recipients {
+        let channel = &recipient.address.channel;
+        match merged.iter().rfind(|to| to.address.channel == *channel) {
+            None => {}
+            Some(previous) if previous.ping.is_some() && recipient.ping.is_none() => {
+                recipient.caller.skips_monitor = true;
+            }
+            Some(_) => continue,
+        }
+        merged.push(recipient);
+    }
+    merged
 }
 
 /// Returns the words of a header such as `To`, among which are its addresses.

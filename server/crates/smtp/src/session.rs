@@ -380,13 +380,7 @@ impl SmtpSession {
     fn publish(&mut self, mail: Result<RawMail>) {
         let smtp = self.smtp.clone();
         let client = self.client.clone();
-        let mut transaction = self.transaction.take().expect("DATA needs a transaction");
-        // A copy to somebody else must not follow a `+fail` with the login's success.
-        if let Some(selected) = &self.login_address
-            && transaction.recipients.len() > 1
-        {
-            transaction.recipients.retain(|it| it.address != *selected);
-        }
+        let transaction = self.transaction.take().expect("DATA needs a transaction");
         let published = async move { smtp.publish(&client, transaction, mail?).await };
         self.spawn(published.map(Completion::Mail));
     }

@@ -14,6 +14,7 @@ simulate!(
     malformed_mail_is_read_as_far_as_possible,
     no_file_is_lost_silently,
     mail_pings_a_monitor,
+    recipients_in_one_channel_are_merged_in_any_order,
     mail_opens_one_alert_for_each_subject,
     responses_and_looped_mail_are_not_forwarded,
     limits_bound_size_nesting_and_time,
@@ -490,6 +491,50 @@ fn mail_pings_a_monitor(world: &World) {
     fixture.run("monitor delete job");
     fixture.run("monitor add job every=1h");
     assert_eq!(sender.say("revoked\r\n."), 550);
+}
+
+fn recipients_in_one_channel_are_merged_in_any_order(world: &World) {
+    let mut fixture = Fixture::with_accounts(world.hub());
+    let token = fixture.token("root");
+    // The login has a suffix if it selects the channel. A recipient without one is a copy to a person.
+    let cases = [
+        ("", None, ["+fail", "+ping"], "down", 1),
+        ("", Some("+fail"), ["", "+log"], "down", 1),
+        ("", Some("+ping"), ["", "+3"], "down", 1),
+        ("", Some("+ping"), ["", "+start"], "running", 1),
+        ("", Some("+ping"), ["", "+log"], "new", 1),
+        ("", Some(""), ["", "+ping"], "up", 2),
+        ("", Some(""), ["", "+alert"], "new", 1),
+        ("kind=activity", Some(""), ["", "+fail"], "down", 2),
+        ("kind=activity", Some(""), ["", "+log"], "new", 2),
+        ("", Some("+ping"), ["", "+alert"], "new", 1),
+    ];
+    for (index, (kind, login, suffixes, state, copies)) in cases.into_iter().enumerate() {
+        for first in [0, 1] {
+            let channel = format!("job{index}-{first}");
+            fixture.run(&format!("monitor add {channel} every=1h {kind}"));
+            let address = |suffix| format!("{channel}{suffix}@localhost");
+            let user = login.map_or("nas".to_owned(), address);
+            let recipients = suffixes.map(|suffix| match suffix {
+                "" => "boss@example.com".to_owned(),
+                _ => address(suffix),
+            });
+
+            let mut device = Sender::connect(&fixture.hub);
+            assert_eq!(device.log_in(&user, &token), 235);
+            device.begin("a@nas", &[&recipients[first], &recipients[1 - first]]);
+            assert_eq!(device.say("report\r\n."), 250);
+            world.advance(SECOND);
+
+            assert_eq!(fixture.monitor(&channel)["state"], state, "{channel}");
+            let alerts = fixture.run(&format!("alerts {channel}"));
+            let pages = state == "down" || suffixes.contains(&"+alert");
+            assert_eq!(alerts["alerts"][0].is_object(), pages, "{channel}");
+            let texts = history_texts(&mut fixture.operator, &channel);
+            let is_copy = |text: &&String| text.trim_start_matches("exit status 3\n") == "report";
+            assert_eq!(texts.iter().filter(is_copy).count(), copies, "{texts:?}");
+        }
+    }
 }
 
 fn mail_opens_one_alert_for_each_subject(world: &World) {

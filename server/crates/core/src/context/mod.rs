@@ -432,6 +432,8 @@ pub struct Caller {
     /// Whether the caller is sending a UnifiedPush message, for which
     /// [`AccessControl::may_only_push`] is sufficient.
     pub is_pushing: bool,
+    /// Whether activity monitors ignore the caller's messages.
+    pub skips_monitor: bool,
     /// The current command's place in the [`ReadQueue`], if it runs in [`run_bulk_read`].
     read_ticket: Option<Arc<ReadTicket>>,
 }
@@ -447,6 +449,7 @@ impl Caller {
             pipeline_receipt: None,
             hops: None,
             is_pushing: false,
+            skips_monitor: false,
             read_ticket: None,
         }
     }
@@ -478,6 +481,7 @@ impl Caller {
             pipeline_receipt: None,
             hops: None,
             is_pushing: false,
+            skips_monitor: false,
             read_ticket: None,
         })
     }

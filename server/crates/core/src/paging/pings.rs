@@ -13,7 +13,6 @@ use hubbub_paging::alerts::monitor::Source;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::MAX_HOPS;
 use hubbub_store::repository::monitors::{self, Monitor};
 use sha2::{Digest, Sha256};
 
@@ -123,11 +122,11 @@ impl Server {
         let Some(client) = &caller.client else {
             return Source::Other;
         };
-        match client.format().name {
-            // A bounce or a vacation notice is no sign of life.
-            "smtp" if caller.hops == Some(MAX_HOPS) => return Source::Other,
-            "mqtt" | "nats" | "smtp" => return Source::Program,
-            _ => {}
+        if caller.skips_monitor {
+            return Source::Other;
+        }
+        if matches!(client.format().name, "mqtt" | "nats" | "smtp") {
+            return Source::Program;
         }
 
         let role = |id: &AccountId| self.access.cache().account(&id.name).map(|own| own.role);
