@@ -435,6 +435,7 @@ fn path_or_token_selects_the_channel() {
 
     let refusal = hub.http("POST /v1/slack/ops", &[], "text=x").body;
     assert!(refusal.contains("token at the end of the URL"), "{refusal}");
+    assert!(!refusal.contains("log in"), "{refusal}");
 
     hub.http(&format!("PUT /hooks/{db}"), &[&bearer], "text=put");
     assert_eq!(last_message(&hub, "ops.db")["data"], "put");

@@ -52,9 +52,6 @@ const MAX_RECORDS: usize = 100_000;
 /// The default name of the operator's connections. Other clients cannot choose it.
 pub const OPERATOR_NAME: &str = "operator";
 
-/// The end of a denial's message, if the caller is anonymous and there is no better advice.
-pub const LOGIN_HINT: &str = "; log in first";
-
 /// The permissions of anonymous clients until the first account is created. After that, anonymous
 /// clients have only the permissions that rules grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -477,7 +474,7 @@ impl AccessControl {
             message += if is_push && !cache.has_push_rule() {
                 "; for UnifiedPush, an admin must run: hubbub allow everyone 'up*' write"
             } else {
-                LOGIN_HINT
+                "; log in first"
             };
             reason = DenialReason::LoginRequired;
         }

@@ -21,7 +21,6 @@ use crate::ntfy::template::alert_group::hash_key;
 use crate::request::{HttpRequest, check_json_size};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
-use hubbub_auth::LOGIN_HINT;
 use hubbub_hub::LogLimit;
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
@@ -29,6 +28,7 @@ use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::DenialReason;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::sync::LazyLock;
@@ -145,11 +145,14 @@ impl HttpSession {
         let result =
             self.caller
                 .authorize(Permission::Write, SubjectKind::Channel, &channel, access);
-        result.map(|()| channel).map_err(|denial| {
+        result.map_err(|mut denial| {
+            if denial.reason == Some(DenialReason::LoginRequired) {
+                // The usual advice is to log in, which a webhook cannot do.
+                denial.message = format!("anonymous clients may not publish to {channel}").into();
+            }
             let mut error = HttpError::from(denial);
             if !self.is_authenticated() {
-                let denial = error.message.trim_end_matches(LOGIN_HINT);
-                error.message = format!("{denial}; send a token {token_place}").into();
+                *error.message.to_mut() += &format!("; send a token {token_place}");
             } else if in_path.is_none() {
                 let hint = format!(
                     "; to choose the channel, add /v1/{format}/CHANNEL to the server's URL"
@@ -157,7 +160,8 @@ impl HttpSession {
                 error.message.to_mut().push_str(&hint);
             }
             error
-        })
+        })?;
+        Ok(channel)
     }
 
     async fn convert(
