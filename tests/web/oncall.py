@@ -161,6 +161,8 @@ def admin_adds_phone_for_member(ann, bob):
 
 def member_adds_and_verifies_mail_address(ann, bob):
     log_in(bob, f"{HUB}/?contacts", "bob")
+    bob.get_by_role("radio", name="Telegram").check()
+    expect(bob.get_by_text("Ask an admin to set it up")).to_be_visible()
     bob.get_by_role("radio", name="E-mail").check()
     bob.get_by_label("Address").fill("bob@example.org")
     click(bob, "Add and send a code")

@@ -74,6 +74,8 @@ fn push_rule_takes_nothing_away_and_hides_its_topics() {
     let mut f = Fixture::with_accounts(hubbub_tests::hub::builder());
     f.run("allow everyone > read");
     f.run(&format!("create {TOPIC}"));
+    let refusal = f.hub.http(&format!("POST /{TOPIC}"), &[], "x").body;
+    assert!(refusal.contains("allow everyone 'up*' write"), "{refusal}");
     assert!(text(&f.run("allow everyone up* write")["warning"]).contains(TOPIC));
     f.run("create ops");
     let mut ann = f.account("ann", "role=member");

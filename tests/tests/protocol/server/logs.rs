@@ -132,3 +132,9 @@ fn server_survives_broken_log_pipe() {
     );
     shell.wait().unwrap();
 }
+
+#[test]
+fn ready_line_names_the_base_url() {
+    let hub = Hub::with(["--base-url", "https://hub.example.org"]);
+    hub.wait_for_log("ready; open https://hub.example.org in a browser");
+}
