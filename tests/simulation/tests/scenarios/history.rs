@@ -24,6 +24,7 @@ simulate!(
     queue_group_receives_a_message_whose_commit_was_not_confirmed,
     ordered_publish_does_not_overtake_a_failed_one,
     late_flush_does_not_bring_back_a_deleted_channel,
+    new_durable_channel_exists_before_its_broadcast_arrives,
     idempotency_keys_last_two_minutes_across_a_crash,
     omitted_history_limit_keeps_stored_value,
     gap_is_reported_before_expired_messages_are_deleted,
@@ -449,6 +450,25 @@ fn late_flush_does_not_bring_back_a_deleted_channel(world: &World) {
         world.sql("SELECT message FROM history WHERE channel = 'ops'"),
         NOTHING
     );
+}
+
+fn new_durable_channel_exists_before_its_broadcast_arrives(world: &World) {
+    let start = |name| Fixture::start(world.hub_named(name).args(["--keep=logs.>=1d"]));
+    let mut alpha = start("alpha");
+    let mut beta = start("beta");
+    world.partition();
+
+    let id = text(&alpha.run("publish logs.shop first")["id"]);
+    let reads = ["after", "since"].map(|bound| format!("history logs.shop {bound}={id}"));
+    for read in &reads {
+        assert_eq!(beta.run(read)["messages"], json!([]));
+    }
+    assert_eq!(beta.run("topic logs.shop")["topic"], "");
+
+    beta.run("delete logs.shop");
+    for read in [&reads[0], &reads[1], "topic logs.shop", "history logs.new"] {
+        assert_eq!(beta.operator.call(read).code(), "no-such-channel", "{read}");
+    }
 }
 
 fn idempotency_keys_last_two_minutes_across_a_crash(world: &World) {

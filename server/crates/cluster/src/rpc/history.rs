@@ -15,8 +15,8 @@ pub struct HistoryPage {
     pub messages: Vec<Message>,
     /// The last ID covered by this page, or `None` if no messages follow.
     pub until: Option<MessageId>,
-    /// Whether at least one of the requested channels exists on some server, even if it has no
-    /// messages.
+    /// Whether at least one of the requested channels exists on some server or in the database,
+    /// even if it has no messages.
     pub is_known: bool,
     /// Whether a read of the latest messages has left out older ones that were requested.
     pub truncated: bool,

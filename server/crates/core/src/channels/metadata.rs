@@ -13,7 +13,7 @@ use crate::paging::alerts::resolve_all;
 use futures::TryFutureExt;
 use hubbub_engine::channel_sync::ChannelChange;
 use hubbub_hub::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
-use hubbub_hub::{Hub, Now, Retention, Timestamp, retention};
+use hubbub_hub::{Now, Retention, Timestamp, retention};
 use hubbub_persistence::acl::channel_owner_name;
 use hubbub_persistence::to_stored_retention;
 use hubbub_shared::Topic;
@@ -114,7 +114,7 @@ pub(crate) async fn topic(call: Arc<OwnedCall>) -> Result<Reply> {
     let name = call.command().required("channel")?;
     let name = validate_channel_name(&name)?.to_owned();
     let Some(text) = call.command().text("topic")? else {
-        return topic_reply(&server.hub, name);
+        return read_topic(&call, name).await;
     };
     let topic = Some(validate_short_text(&text, "a topic")?);
     reject_system_channel(&name, "set the topic of")?;
@@ -131,14 +131,22 @@ pub(crate) async fn topic(call: Arc<OwnedCall>) -> Result<Reply> {
         ..ChannelUpdate::default()
     };
     let committed = server.update_channel(Some(&call.caller), &name, update, Now::read())?;
-    topic_reply(&server.hub, committed.await?.name)
+    read_topic(&call, committed.await?.name).await
 }
 
-fn topic_reply(hub: &Hub, channel: String) -> Result<Reply> {
-    if hub.channels.find(&channel).is_none() && !hub.channels.metadata.is_permanent(&channel) {
-        return Err(no_such_channel(&channel));
-    }
-    let topic = hub.channels.metadata.topic(&channel);
+/// Fails with `no-such-channel` unless the channel is in this server's memory or in the database.
+async fn read_topic(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
+    let cache = &call.server.hub.channels;
+    let topic = if cache.find(&channel).is_some() || cache.metadata.is_permanent(&channel) {
+        cache.metadata.topic(&channel)
+    } else {
+        let name = channel.clone();
+        let stored = call.query(move |sql, _| channels::get(sql, &name)).await?;
+        if !stored.is_used() {
+            return Err(no_such_channel(&channel));
+        }
+        stored.metadata.topic
+    };
     Ok(Reply::Topic(TopicReply {
         channel,
         set_by: topic.as_ref().map(|topic| topic.by.clone()),

@@ -15,7 +15,7 @@ use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::history;
+use hubbub_store::repository::{channels, history};
 use hubbub_store::{Error, Reader};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -60,10 +60,20 @@ where
         let number = server.store.server;
         let is_failing = server.is_history_failing.clone();
         let requester = client.clone();
+        // The cache may not have received the commit that created the channel yet.
+        let uncached = match patterns {
+            [channel] if !cached.is_known => Some(channel.to_string()),
+            _ => None,
+        };
         let page = server.store.query(client.tenant().id, move |reader| {
             // A canceled read stays queued. The socket lease of its client bounds their number.
             let _requester = requester;
-            let result = query(reader, number);
+            let result = query(reader, number).and_then(|mut page| {
+                if let Some(channel) = &uncached {
+                    page.is_known = channels::get(reader, channel)?.is_used();
+                }
+                Ok(page)
+            });
             if !is_failing.swap(result.is_err(), Ordering::Relaxed)
                 && let Err(error) = &result
             {
