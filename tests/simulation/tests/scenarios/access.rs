@@ -11,6 +11,7 @@ simulate!(
     invitation_admits_its_limit_across_servers_and_restarts,
     password_changes_have_their_own_quota,
     setup_link_creates_one_admin_once,
+    member_cannot_claim_an_empty_channel_that_others_rely_on,
 );
 
 fn deleted_rule_grants_nothing_on_a_peer_or_after_a_crash(world: &World) {
@@ -118,4 +119,26 @@ fn setup_link_creates_one_admin_once(world: &World) {
         assert_eq!(race_to_sign_up([&hub, &peer], old, ["kim", "lee"]), 0);
     }
     check(&hub, &setup_token(&peer).unwrap()).ok();
+}
+
+fn member_cannot_claim_an_empty_channel_that_others_rely_on(world: &World) {
+    let mut alpha = Fixture::with_accounts(world.hub());
+    let beta = Fixture::start(world.hub_named("beta"));
+    let mut eve = alpha.account("eve", "role=member");
+    alpha.run("account add ann role=member");
+    alpha.run("allow everyone anonymous.> write");
+    alpha.run("account add sensor can=read-write=program.>");
+    alpha.token("ann can=write=token.>");
+    alpha.token("eve can=write=own.>");
+    alpha.token("sensor can=write=own.>");
+    let _subscriber = beta.subscriber("remote");
+    eve.call("subscribe remote").ok();
+
+    for channel in ["anonymous.db", "program.db", "token.db", "remote"] {
+        let reply = eve.call(&format!("private create {channel}"));
+        assert_eq!(reply.code(), "not-allowed", "{channel}");
+    }
+    eve.call("private create own.db").ok();
+    let reply = eve.call("private create token.db ann");
+    assert_eq!(reply.code(), "not-allowed");
 }

@@ -5,8 +5,8 @@ use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, i
 use crate::channels::metadata::ChannelUpdate;
 use crate::channels::team::TEAM_RETENTION;
 use crate::context::{OwnedCall, Result, Server, SqlResult};
-use hubbub_auth::AclCache;
-use hubbub_auth::records::{Account, AclChanges, Invitation, PrivateChannel, Role};
+use hubbub_auth::records::{AclChanges, EVERYONE, Invitation, PrivateChannel, Role};
+use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::{Now, SubscriberSet};
 use hubbub_shared::names::{
     fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
@@ -413,48 +413,75 @@ impl PrivacyChange {
         let local = hub.channels.find(channel).map(SubscriberSet::Channel);
         let local = local.map_or(Vec::new(), |set| set.clients(MAX_LIST_ROWS));
         let is_member = |name: &str| self.names.contains(&*fold_case(name));
-        if local.is_empty() {
-            // The accounts of a peer's subscribers are unknown.
-            hub.channels.is_subscribed(channel)
-        } else {
-            local
+        // The accounts of a peer's subscribers are unknown.
+        hub.channels.is_subscribed_on_peer(channel)
+            || local
                 .iter()
                 .any(|client| !client.account().is_some_and(|name| is_member(&name)))
-        }
     }
 
     /// Returns `true` if the hub is set up to use the channel: it is a default channel, it has a
-    /// consumer group, a route or a policy, or a script's rules let it only publish there.
+    /// consumer group, a route or a policy, or somebody else is expected to publish there.
     fn is_configured(&self, server: &Server) -> bool {
-        let hub = &server.hub;
-        let channel = self.channel.as_str();
-        let is_member = |name: &str| self.names.contains(&*fold_case(name));
-        let groups = hub.groups.all();
+        let groups = server.hub.groups.all();
         let table = server.delivery.table();
-        // A pattern that starts with a wildcard expects no particular channel.
-        let expects =
-            |pattern: &str| !pattern.starts_with(['*', '>']) && overlap(pattern, channel).is_some();
         let sources = table.destinations().filter_map(|route| route.source());
         let policies = table.policies.iter().flat_map(|policy| &policy.channels);
-        let cache = server.access.cache();
-        let is_publisher = |account: &Account| {
-            cache
-                .rules_of(&account.name)
+        self.has_other_publisher(&server.access)
+            || groups
                 .iter()
-                .any(|Rule { access, subject }| {
-                    *access == Access::Write
-                        && subject.kind == SubjectKind::Channel
-                        && expects(&subject.pattern)
-                })
-        };
-        groups.iter().any(|group| expects(group.pattern().as_str()))
+                .any(|group| self.is_named_by(group.pattern().as_str()))
             || sources
                 .chain(policies)
-                .any(|pattern| expects(pattern.as_str()))
-            || cache
-                .accounts()
-                .any(|account| !is_member(&account.name) && is_publisher(account))
+                .any(|pattern| self.is_named_by(pattern.as_str()))
             || server.is_default_channel(&self.channel)
+    }
+
+    /// Returns `true` if somebody else has a `write` rule that names the channel. For a program or a
+    /// restricted token, `read-write` counts too.
+    fn has_other_publisher(&self, access: &AccessControl) -> bool {
+        // Other members get no exemption, because the caller could remove them afterward.
+        let is_caller = |name: &str| self.caller.as_deref() == Some(&*fold_case(name));
+        let publishes = |rules: &[Rule], is_script: bool| {
+            rules.iter().any(|Rule { access, subject }| {
+                (*access == Access::Write || is_script && *access == Access::ReadWrite)
+                    && subject.kind == SubjectKind::Channel
+                    && self.is_named_by(&subject.pattern)
+            })
+        };
+
+        let cache = access.cache();
+        let has_rule = publishes(cache.rules_of(EVERYONE), false)
+            || cache.accounts().any(|account| {
+                publishes(cache.rules_of(&account.name), !account.is_person())
+                    && !is_caller(&account.name)
+            });
+        let tokens = cache.tokens().filter(|(_, token)| {
+            publishes(token.restrictions.as_deref().unwrap_or_default(), true)
+                && !is_caller(&token.account)
+        });
+        let logins: Vec<_> = tokens
+            .map(|(id, token)| access.login(token.principal(id)))
+            .collect();
+        drop(cache);
+
+        // A token's restrictions can name channels that its account may not use.
+        let now_ms = Now::read().unix_ms;
+        has_rule
+            || logins.iter().any(|login| {
+                access.validate_login(login, None, now_ms).is_ok()
+                    && access.allows(
+                        Some(login),
+                        Permission::Write,
+                        SubjectKind::Channel,
+                        &self.channel,
+                    )
+            })
+    }
+
+    /// Returns `true` if `pattern` matches the channel, and does not start with a wildcard.
+    fn is_named_by(&self, pattern: &str) -> bool {
+        !pattern.starts_with(['*', '>']) && overlap(pattern, &self.channel).is_some()
     }
 }
 

@@ -526,9 +526,14 @@ impl ChannelManager {
             .sum()
     }
 
+    /// Returns `true` if the channel has a non-wildcard subscriber on a peer.
+    pub fn is_subscribed_on_peer(&self, name: &str) -> bool {
+        self.remote.contains_key(name)
+    }
+
     /// Returns `true` if the channel has a non-wildcard subscriber on any server.
     pub fn is_subscribed(&self, name: &str) -> bool {
-        self.remote.contains_key(name)
+        self.is_subscribed_on_peer(name)
             || self
                 .find(name)
                 .is_some_and(|channel| channel.subscriber_count() > 0)
