@@ -26,7 +26,7 @@ const MAX_TIME: Duration = Duration::from_secs(2);
 /// The maximum length of a template, in bytes. Parsing can take a thousand times as much memory.
 const MAX_SOURCE: usize = 16 << 10;
 /// The maximum number of `(` and `else` in a template. If they are all nested, inside as many blocks
-/// as gtmpl allows, a debug build needs about 3 MiB of stack.
+/// as gtmpl allows, they must still fit the 8 MiB stack of a worker thread.
 const MAX_BRANCHES: usize = 100;
 /// The maximum length in bytes of a gtmpl error message, which may quote the data.
 const MAX_ERROR: usize = 300;
