@@ -83,9 +83,9 @@ impl Database for Inert {
 }
 
 impl Reader for Inert {
-    fn snapshot(
+    fn with_snapshot(
         &mut self,
-        _: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>,
+        _: &mut dyn FnMut(&mut dyn Reader) -> Result<(), Error>,
     ) -> Result<(), Error> {
         unreachable!()
     }

@@ -221,7 +221,7 @@ impl Reader for Faulty<dyn Reader> {
     }
 
     delegate! {
-        fn snapshot(work: &mut dyn FnMut(&mut dyn Sql) -> Result<()>) -> ();
+        fn with_snapshot(work: &mut dyn FnMut(&mut dyn Reader) -> Result<()>) -> ();
         fn for_each_channel(visit: &mut dyn FnMut(ChannelRow<'_>)) -> ();
     }
 }

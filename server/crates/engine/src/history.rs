@@ -11,7 +11,7 @@ use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::HistoryReply;
 use hubbub_store::repository::channels;
 use hubbub_store::repository::history::{self, HistoryQuery};
-use hubbub_store::{Error, HlcRange, Page, Reader, Record};
+use hubbub_store::{Error, HlcRange, Page, Reader, Record, snapshot};
 
 /// The maximum number of messages and bytes in a page of a [`ForwardRead`]. Reading a full page takes
 /// roughly a millisecond.
@@ -113,7 +113,9 @@ pub fn read_latest(
         after,
         ..HlcRange::ALL
     };
-    let page = history::newest(reader, channel, range, limit, LATEST_BYTES)?;
+    let page = snapshot(reader, |reader| {
+        history::newest(reader, channel, range, limit, LATEST_BYTES)
+    })?;
     let mut truncated = page.has_more() && page.len() < limit;
     let selected = page
         .iter()
@@ -154,28 +156,31 @@ pub fn read_before(
         after: Hlc::ZERO,
         before,
     };
-    let mut page = history::newest(reader, channel, range, limit, BACKWARD_PAGE_BYTES)?;
-    let oldest = |page: &Page| Some(message_id(&page.iter().next()?.1, server));
-    let mut older = None;
-    if page.has_more()
-        && let Some(MessageId { hlc, .. }) = oldest(&page)
-    {
-        // The limit may have split the messages that share an HLC value. Include all of them.
-        let after = hlc.saturating_sub(1);
-        let range = HlcRange { after, before };
-        page = history::newest(reader, channel, range, usize::MAX, usize::MAX)?;
-        // If the page holds nothing before `id`, the next one must skip this HLC value.
-        let earlier = oldest(&page).filter(|oldest| *oldest < id);
-        older = earlier.or(Some(MessageId { hlc, server: 0 }));
-    }
-    let mut messages = to_messages(page.iter(), server);
-    messages.retain(|message| message.id < Some(id));
-    let end = oldest(&page).unwrap_or(id).hlc;
-    Ok(HistoryReply {
-        messages,
-        older,
-        expired: older.is_none() && history::had_messages_before(reader, channel, end)?,
-        ..HistoryReply::default()
+    // Without a snapshot, a message that is committed meanwhile would look like an expired one.
+    snapshot(reader, |reader| {
+        let mut page = history::newest(reader, channel, range, limit, BACKWARD_PAGE_BYTES)?;
+        let oldest = |page: &Page| Some(message_id(&page.iter().next()?.1, server));
+        let mut older = None;
+        if page.has_more()
+            && let Some(MessageId { hlc, .. }) = oldest(&page)
+        {
+            // The limit may have split the messages that share an HLC value. Include all of them.
+            let after = hlc.saturating_sub(1);
+            let range = HlcRange { after, before };
+            page = history::newest(reader, channel, range, usize::MAX, usize::MAX)?;
+            // If the page holds nothing before `id`, the next one must skip this HLC value.
+            let earlier = oldest(&page).filter(|oldest| *oldest < id);
+            older = earlier.or(Some(MessageId { hlc, server: 0 }));
+        }
+        let mut messages = to_messages(page.iter(), server);
+        messages.retain(|message| message.id < Some(id));
+        let end = oldest(&page).unwrap_or(id).hlc;
+        Ok(HistoryReply {
+            messages,
+            older,
+            expired: older.is_none() && history::had_messages_before(reader, channel, end)?,
+            ..HistoryReply::default()
+        })
     })
 }
 

@@ -41,7 +41,7 @@ impl ChangedKeys {
 
 /// Fills the cache at startup. Fails with [`ErrorKind::Corrupt`] if any row is invalid.
 pub fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
-    reader.snapshot(&mut |sql| reload(sql, access))
+    hubbub_store::snapshot(reader, |sql| reload(sql, access))
 }
 
 /// Updates the cache if the database has changed. Must not run concurrently for the same cache.
@@ -49,7 +49,7 @@ pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Er
     if feed::etag(reader, FEED)? == access.cache().version() {
         return Ok(());
     }
-    reader.snapshot(&mut |sql| catch_up(sql, access))
+    hubbub_store::snapshot(reader, |sql| catch_up(sql, access))
 }
 
 /// Takes the hub lock for the rest of the transaction and brings the cache up to date.

@@ -49,7 +49,7 @@ pub use sql::{Param, Row, Sql, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check};
 pub use traits::{
     BatchSize, Database, DiskSpace, Durability, HlcRange, Reader, Replication, Transaction,
-    Urgency, Watch, WriteIntent,
+    Urgency, Watch, WriteIntent, snapshot,
 };
 
 use hubbub_shared::message::id::Hlc;

@@ -281,13 +281,13 @@ pub trait Transaction: Sql {
     fn commit(self: Box<Self>) -> Result<(), Error>;
 }
 
-/// A read-only connection that runs concurrently with the writer. Each call reads a consistent
-/// snapshot.
+/// A read-only connection that runs concurrently with the writer. Each statement sees the
+/// latest commit, unless it runs in a [`snapshot`].
 pub trait Reader: Sql + Send {
-    /// Runs several statements on one consistent snapshot of the database.
-    fn snapshot(
+    /// The dyn-compatible form of [`snapshot`]. Calls `work` once, or fails.
+    fn with_snapshot(
         &mut self,
-        work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>,
+        work: &mut dyn FnMut(&mut dyn Reader) -> Result<(), Error>,
     ) -> Result<(), Error>;
     /// Returns a number that changes on every reconnect. After a failover, the new primary may be
     /// missing recent commits.
@@ -300,6 +300,19 @@ pub trait Reader: Sql + Send {
     fn expiry(&self) -> Expiry;
     /// Calls `visit` for every channel, including deleted ones.
     fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error>;
+}
+
+/// Runs `work` on one consistent snapshot of the database. Snapshots must not be nested.
+///
+/// # Errors
+/// Fails if `work` does, or if the database is unavailable.
+pub fn snapshot<T>(
+    reader: &mut dyn Reader,
+    mut work: impl FnMut(&mut dyn Reader) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let mut output = None;
+    reader.with_snapshot(&mut |reader| work(reader).map(|value| output = Some(value)))?;
+    Ok(output.expect("the work has succeeded"))
 }
 
 /// The replication state of the database, which determines the failures that a commit survives.

@@ -1,11 +1,14 @@
 //! Replay, expiry and eviction of stored messages, on both SQLite and PostgreSQL.
 
+use hubbub_engine::history::read_before;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::channels::sequence_watermark;
 use hubbub_store::repository::history::{self, HistoryQuery};
+use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    Budget, Database, Durability, Expiry, HlcRange, Payload, Reader, Record, WriteIntent,
+    Budget, ChannelRow, Database, Durability, Error, Expiry, HlcRange, Payload, Reader, Record,
+    Row, Sql, ToParam, WriteIntent,
 };
 use hubbub_tests::{Encoding, Storage, on_every_store, wait};
 use std::cell::Cell;
@@ -21,6 +24,7 @@ on_every_store!(
     empty_channels_are_evicted_near_channel_limit,
     abandoned_durable_channels_are_evicted_near_channel_limit,
     server_applies_retention_options,
+    message_committed_during_a_read_does_not_look_expired,
 );
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -523,4 +527,72 @@ fn server_applies_retention_options(storage: &Storage) {
         (storage.sql("SELECT seq FROM history WHERE channel = 'ops' ORDER BY seq") == ["9", "10"])
             .then_some(())
     });
+}
+
+/// A reader after each of whose queries another message is committed to `ops`.
+struct RacingReader<'a> {
+    reader: &'a mut dyn Reader,
+    writer: &'a mut dyn Database,
+    commits: &'a mut u64,
+}
+
+impl Sql for RacingReader<'_> {
+    fn dialect(&self) -> SqlDialect {
+        self.reader.dialect()
+    }
+
+    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
+        let rows = self.reader.query(sql, params);
+        *self.commits += 1;
+        save(self.writer, &[("ops".into(), record(*self.commits))]);
+        rows
+    }
+
+    fn execute(&mut self, _: &'static str, _: &[&dyn ToParam]) -> Result<u64, Error> {
+        unreachable!()
+    }
+}
+
+impl Reader for RacingReader<'_> {
+    fn with_snapshot(
+        &mut self,
+        work: &mut dyn FnMut(&mut dyn Reader) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.reader.with_snapshot(&mut |reader| {
+            work(&mut RacingReader {
+                reader,
+                writer: self.writer,
+                commits: self.commits,
+            })
+        })
+    }
+
+    fn set_expiry(&mut self, _: Expiry) {
+        unreachable!()
+    }
+
+    fn expiry(&self) -> Expiry {
+        self.reader.expiry()
+    }
+
+    fn for_each_channel(&mut self, _: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
+        unreachable!()
+    }
+}
+
+fn message_committed_during_a_read_does_not_look_expired(storage: &Storage) {
+    let mut database = storage.open("alpha");
+    let mut reader = database.reader().unwrap();
+    let mut reader = RacingReader {
+        reader: &mut *reader,
+        writer: &mut *database,
+        commits: &mut 0,
+    };
+    let end = MessageId::durable(Position::MAX);
+    for _ in 0..2 {
+        let stored = *reader.commits;
+        let page = read_before(&mut reader, "ops", end, 10, 7).unwrap();
+        assert_eq!(page.messages.len() as u64, stored);
+        assert!(!page.expired);
+    }
 }

@@ -165,11 +165,8 @@ impl UnreadCounter {
 
     async fn query(self: Arc<Self>, parts: Vec<Part>) -> Result<Vec<ConversationInfo>> {
         let call = self.call.clone();
-        let counted = call.query(move |reader, _| {
-            let mut rows = Vec::new();
-            reader.snapshot(&mut |sql| self.count(sql, &parts).map(|new| rows = new))?;
-            Ok(rows)
-        });
+        let counted = call
+            .query(move |reader, _| hubbub_store::snapshot(reader, |sql| self.count(sql, &parts)));
         counted.await
     }
 

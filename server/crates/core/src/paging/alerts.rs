@@ -26,8 +26,8 @@ use hubbub_shared::protocol::delivery::{
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::Sql;
 use hubbub_store::repository::alerts::{self, Alert, AlertId};
+use hubbub_store::{Sql, snapshot};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -202,10 +202,10 @@ pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let max_bytes = lists::max_bytes(caller)?;
     let read = call.query(move |sql, call| {
-        let mut alerts = match selector {
-            Some(selector) => show(sql, call, &selector)?.into_iter().collect(),
-            None => list(sql, call, pattern.as_ref(), states)?,
-        };
+        let mut alerts = snapshot(sql, |sql| match &selector {
+            Some(selector) => show(sql, call, selector).map(Vec::from_iter),
+            None => list(sql, call, pattern.as_ref(), states),
+        })?;
         let truncated = lists::truncate(&mut alerts, max_bytes);
         Ok(AlertsReply { alerts, truncated })
     });

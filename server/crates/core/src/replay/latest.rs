@@ -7,8 +7,8 @@ use hubbub_hub::{ClientSubscription, ReadStart};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::event::Message;
-use hubbub_store::HlcRange;
 use hubbub_store::repository::history;
+use hubbub_store::{HlcRange, snapshot};
 
 /// Sends the latest message of each subscribed channel, oldest first, and then replays all later
 /// messages. No latest message is sent for wildcard patterns.
@@ -50,17 +50,14 @@ pub fn replay_latest(
     let stored = server.store.query(client.tenant().id, move |reader| {
         let mut messages = Vec::new();
         let mut bytes = 0;
+        let range = HlcRange {
+            after: Hlc::ZERO,
+            before: start_id.hlc,
+        };
         for name in &names {
-            let page = history::newest(
-                reader,
-                name,
-                HlcRange {
-                    after: Hlc::ZERO,
-                    before: start_id.hlc,
-                },
-                1,
-                max_bytes,
-            )?;
+            let page = snapshot(reader, |sql| {
+                history::newest(sql, name, range, 1, max_bytes)
+            })?;
             bytes += page
                 .iter()
                 .map(|(_, record)| record.bytes() as usize)

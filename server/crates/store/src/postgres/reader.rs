@@ -20,6 +20,8 @@ pub(super) struct PostgresReader {
     /// Incremented on each connect. See [`Reader::generation`].
     generation: u64,
     connect_failed_at: Option<Instant>,
+    /// Prevents a reconnect, which would silently leave the snapshot.
+    is_in_snapshot: bool,
     expiry: Expiry,
     /// The number that identifies this server in message ids.
     server: i32,
@@ -32,6 +34,7 @@ impl PostgresReader {
             connection: None,
             generation: 0,
             connect_failed_at: None,
+            is_in_snapshot: false,
             expiry: Expiry::NEVER,
             server,
         }
@@ -40,6 +43,7 @@ impl PostgresReader {
     fn connection(&mut self) -> Result<&mut PgConnection, Error> {
         self.connection.take_if(|connection| !connection.is_open());
         if self.connection.is_none()
+            && !self.is_in_snapshot
             && self
                 .connect_failed_at
                 .is_none_or(|at| clock::since(at) > RECONNECT_DELAY)
@@ -71,14 +75,19 @@ impl Sql for PostgresReader {
 }
 
 impl Reader for PostgresReader {
-    fn snapshot(
+    fn with_snapshot(
         &mut self,
-        work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>,
+        work: &mut dyn FnMut(&mut dyn Reader) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let connection = self.connection()?;
         connection.execute_batch("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
-        let result = work(connection);
-        result.and(connection.execute_batch("ROLLBACK"))
+        self.is_in_snapshot = true;
+        let result = work(self);
+        let ended = self
+            .connection()
+            .and_then(|it| it.execute_batch("ROLLBACK"));
+        self.is_in_snapshot = false;
+        result.and(ended)
     }
 
     fn generation(&self) -> u64 {

@@ -272,6 +272,8 @@ pub fn evictions(
 
 /// Returns the newest messages of a channel within `range`, up to `max_messages` and `max_bytes`.
 /// The newest message is returned even if it exceeds `max_bytes`.
+///
+/// Outside a [`crate::snapshot`], a concurrent commit can leave the page incomplete.
 pub fn newest(
     reader: &mut dyn Reader,
     channel: &str,
@@ -361,10 +363,9 @@ pub fn read(reader: &mut dyn Reader, query: &HistoryQuery<'_>) -> Result<Page, E
             .map_or_else(|| (query.accept)(name), |names| names.contains(name))
     };
     let query = &HistoryQuery { accept, ..*query };
-    let mut page = Page::default();
 
     // Without a snapshot, a later statement could see a commit that an earlier one missed.
-    reader.snapshot(&mut |sql| {
+    crate::snapshot(reader, |sql| {
         let mut search = PageSearch {
             sql,
             query,
@@ -378,10 +379,8 @@ pub fn read(reader: &mut dyn Reader, query: &HistoryQuery<'_>) -> Result<Page, E
             search.find_write_behind(after)?;
         }
         search.find_durable()?;
-        page = search.fetch(expiry)?;
-        Ok(())
-    })?;
-    Ok(page)
+        search.fetch(expiry)
+    })
 }
 
 /// Returns how many messages with these sizes fit in a page. The first may exceed `max_bytes`.

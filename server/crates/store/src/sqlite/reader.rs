@@ -122,9 +122,9 @@ impl Sql for SqliteReader {
 }
 
 impl Reader for SqliteReader {
-    fn snapshot(
+    fn with_snapshot(
         &mut self,
-        work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>,
+        work: &mut dyn FnMut(&mut dyn Reader) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.execute("BEGIN", &[])?;
         let result = work(self);

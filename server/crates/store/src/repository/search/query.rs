@@ -59,8 +59,7 @@ pub struct SearchMatches {
 /// Returns the newest unexpired messages that match `query`, whether or not they are indexed yet.
 pub fn find(reader: &mut dyn Reader, query: &SearchQuery<'_>) -> Result<SearchMatches, Error> {
     let expiry = reader.expiry();
-    let mut matches = SearchMatches::default();
-    reader.snapshot(&mut |sql| {
+    crate::snapshot(reader, |sql| {
         let mut search = IndexSearch {
             sql,
             query,
@@ -77,10 +76,8 @@ pub fn find(reader: &mut dyn Reader, query: &SearchQuery<'_>) -> Result<SearchMa
             channels: HashMap::new(),
         };
         search.run()?;
-        matches = search.fetch()?;
-        Ok(())
-    })?;
-    Ok(matches)
+        search.fetch()
+    })
 }
 
 struct IndexSearch<'a> {
