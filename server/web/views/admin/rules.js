@@ -38,6 +38,12 @@ const ACCESS_LABELS = {
     none: "Nothing",
   },
   service: { write: "Call", read: "Offer", "read-write": "Offer and call", none: "Nothing" },
+  all: {
+    write: "Publish, message, call services",
+    read: "Read, look up, offer services",
+    "read-write": "Do all, even offer services",
+    none: "Nothing",
+  },
 };
 /** @type {Options} */
 const KINDS = [
@@ -49,7 +55,7 @@ const KINDS = [
 /** @param {string} subject */
 function parseSubject(subject) {
   const [, kind = "channel", name = subject] = /^(person|service):(.*)$/s.exec(subject) ?? [];
-  return { kind, name };
+  return { kind, name: kind === "channel" ? name.replace(/^#/, "") : name };
 }
 
 /**
@@ -65,10 +71,11 @@ export const describePermission = (access, subject) =>
  * @param {string} subject
  */
 const describeAccess = (access, subject) =>
-  ACCESS_LABELS[parseSubject(subject).kind]?.[access] ?? access;
+  ACCESS_LABELS[subject === ">" ? "all" : parseSubject(subject).kind]?.[access] ?? access;
 
 /** @param {string} subject */
 function describeSubject(subject) {
+  if (subject === ">") return "All channels, people and services";
   const { kind, name } = parseSubject(subject);
   if (kind === "channel") return describeChannels(name);
   if (name === ">") return kind === "person" ? "All people" : "All services";
@@ -107,13 +114,14 @@ export class PermissionFields {
     if (this.kind === "person") return `person:${this.person}`;
     if (this.kind === "service") return `service:${this.service.trim() || ">"}`;
     if (!this.channel) throw new FieldError("subject", "Choose a channel.");
-    return this.channel;
+    return parseSubject(this.channel).kind === "channel" ? this.channel : `#${this.channel}`;
   }
 
   /** @param {string[]} accesses */
   renderAccess(accesses) {
+    const kind = this.kind === "channel" && this.channel === ">" ? "all" : this.kind;
     /** @type {Options} */
-    const options = accesses.map((value) => [value, ACCESS_LABELS[this.kind]?.[value] ?? value]);
+    const options = accesses.map((value) => [value, ACCESS_LABELS[kind]?.[value] ?? value]);
     return line("May", select(this, "access", "May", options));
   }
 
