@@ -158,10 +158,11 @@ export function offerChannels(state, text, branches) {
     return [name, branches === "with-below" ? `${name},${name}.>` : `${name}.>`];
   });
   // What has been typed is always on offer, because a channel need not exist yet.
-  return [...values, ">"].map((value) => ({
+  return [...new Set([...values, ">"])].map((value) => ({
     ...channelItem(state, value),
     isAlwaysListed:
-      !known.includes(text) && [text, `${text}.>`].includes(value.split(",")[0] ?? ""),
+      (!text && value === ">") ||
+      (!known.includes(text) && [text, `${text}.>`].includes(value.split(",")[0] ?? "")),
   }));
 }
 
