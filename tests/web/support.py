@@ -101,6 +101,8 @@ def auditor(axe_path, screenshot_directory=None):
                 page.evaluate(source.read())
         violations = page.evaluate(AUDIT)
         assert not violations, "\n".join([name, *violations])
+        if page.locator(".page:visible").count():
+            assert page.evaluate("document.documentElement.scrollHeight <= innerHeight"), f"{name}: the document scrolls"
         if screenshot_directory:
             original = page.viewport_size
             for suffix, size in (("phone", PHONE), ("desktop", DESKTOP)):
