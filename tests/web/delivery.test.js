@@ -264,6 +264,21 @@ test("the alerts that came with a page outlast it until none is open", async (t)
   assert.equal(delivery.morePages, 0);
 });
 
+test("a storm of pages is followed with a bounded number of requests", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  globalThis.document = { hidden: false };
+  t.after(() => delete globalThis.document);
+  const alerts = Array.from({ length: 50 }, (_, id) => ({ id, state: id < 30 ? "open" : "acked" }));
+  const pages = alerts.map(({ id }) => ({ alert_id: id, more: 0 }));
+  const delivery = { ...createDeliveryData(), pages };
+  const state = { delivery, connection: { isOnline: true }, user: {}, query: {} };
+  const request = t.mock.fn(async () => ({ alerts }));
+
+  await new DeliveryController({ state, on() {}, emit() {} }, { request }).refresh();
+  assert.deepEqual(delivery.pages, pages.slice(0, 30));
+  assert.ok(request.mock.callCount() < 30);
+});
+
 test("coverage is polled often only on the On call page", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
   globalThis.document = { hidden: false };

@@ -51,7 +51,9 @@ const MESSAGE_REFRESH_DELAY_MS = 1000;
 /** The poll interval is at least this multiple of the last poll's duration. */
 const POLL_DURATION_MULTIPLIER = 20;
 
-const MAX_PAGES = 20;
+const MAX_PAGES = 1000;
+/** How many pages a poll checks, with one request each. */
+const MAX_PAGE_CHECKS = 20;
 /** How many open alerts a new connection checks for pages, with one request each. */
 const MAX_PAGE_LOOKUPS = 100;
 
@@ -338,8 +340,9 @@ export class DeliveryController {
   async #fetchAlerts() {
     const { delivery } = this.#store.state;
     const { request } = this.#connection;
-    // The list may be truncated, so each page's alert is looked up by itself.
-    const checks = delivery.pages.map(async (page) => {
+    // The list may be truncated, so the alerts of the worst pages are looked up one by one.
+    const unchecked = new Set(delivery.pages.slice(MAX_PAGE_CHECKS));
+    const checks = delivery.pages.slice(0, MAX_PAGE_CHECKS).map(async (page) => {
       const reply = await request("alerts", { alert_id: page.alert_id }).catch(() => null);
       if (!reply || reply.alerts[0]?.state === "open") return;
       delivery.pages = delivery.pages.filter((other) => other !== page);
@@ -349,8 +352,9 @@ export class DeliveryController {
 
     const { items, isLoaded, isTruncated, error } = delivery.unresolved;
     if (!isLoaded || isTruncated || error) return;
-    const open = items.filter(({ state }) => state === "open");
-    delivery.morePages = Math.min(delivery.morePages, open.length);
+    const open = new Set(items.filter(({ state }) => state === "open").map(({ id }) => id));
+    delivery.pages = delivery.pages.filter((it) => !unchecked.has(it) || open.has(it.alert_id));
+    delivery.morePages = Math.min(delivery.morePages, open.size);
   }
 
   /** @param {string} person The user's account. */
