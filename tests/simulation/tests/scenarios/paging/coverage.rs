@@ -10,6 +10,7 @@ simulate!(
     change_that_keeps_coverage_has_no_warning,
     dry_run_of_an_account_change_warns_like_the_change,
     policy_that_leaves_alerts_to_an_unreachable_default_says_so,
+    repeats_outlast_new_hours_and_notification_levels,
     admins_hear_of_a_gap_two_weeks_ahead,
     repeated_commands_and_dry_runs_write_nothing,
     unknown_people_zones_and_times_are_rejected_with_an_example,
@@ -173,6 +174,20 @@ fn policy_that_leaves_alerts_to_an_unreachable_default_says_so(world: &World) {
         let is_warned = warning.contains("policy default pages nobody");
         assert_eq!(is_warned, is_reduction, "{change}: {warning}");
     }
+}
+
+fn repeats_outlast_new_hours_and_notification_levels(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    let phone = f.contact("ann", "phone", "");
+    f.run("policy set ops channels=ops repeat=2m person:ann");
+    f.run("policy set ops hours=0-22 tz=UTC");
+    ann.call("conversation add ops notify=all").ok();
+
+    f.run("alert open ops disk");
+    assert_eq!(f.sent(&phone).len(), 1);
+    world.fast_forward(130 * SECOND);
+    assert_eq!(f.sent(&phone).len(), 1);
 }
 
 fn admins_hear_of_a_gap_two_weeks_ahead(world: &World) {
