@@ -28,7 +28,9 @@ fn script_in(browser: &str, path: &Path) -> Command {
 /// Collects the output of a long-running program. The timeout applies to each line, not to the
 /// whole run.
 pub(super) fn collect_lines(mut program: Program) -> Vec<String> {
-    let lines = std::iter::from_fn(|| program.line()).collect();
+    let lines: Vec<String> = std::iter::from_fn(|| program.line()).collect();
+    // Shown if the test fails.
+    println!("{}", lines.join("\n"));
     program.finish().ok();
     lines
 }
