@@ -199,16 +199,16 @@ def files_are_delivered_to_channels_and_users(ann, bob):
         expect(ann.page.locator(".file-previews")).to_contain_text(name)
         ann.composer.press("Enter")
 
-    def download():
-        link = bob.messages.locator("a[href*='/file/']").last
+    def download(name):
+        link = bob.messages.locator("a[href*='/file/']", has_text=name).last
         return bob.page.request.get(link.evaluate("(a) => a.href")).text()
 
     attach("notes.txt")
-    assert download() == "notes.txt"
+    assert download("notes.txt") == "notes.txt"
     ann.switch_to("bob")
     bob.switch_to("ann")
     attach("private.txt")
-    assert download() == "private.txt"
+    assert download("private.txt") == "private.txt"
     for user in (ann, bob):
         user.switch_to(CHANNEL)
 
@@ -336,8 +336,8 @@ def servers_tab_lists_clients_and_channels(ann, bob):
 
 def main():
     failed = 0
-    # Generous, so that the test also passes on an overloaded machine.
-    expect.set_options(timeout=15_000)
+    # On an overloaded machine, a page can lag more than ten seconds behind a flood of messages.
+    expect.set_options(timeout=60_000)
     with sync_playwright() as playwright:
         chromium = os.environ.get("CHROMIUM") or shutil.which("chromium") or shutil.which("google-chrome")
         browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])

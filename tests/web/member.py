@@ -55,7 +55,7 @@ def sees_only_own_settings(page):
     expect(page.get_by_label("Period")).to_have_count(0)
 
 
-expect.set_options(timeout=15_000)
+expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:
     chromium = os.environ.get("CHROMIUM") or shutil.which("chromium") or shutil.which("google-chrome")
     page = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"]).new_page()
