@@ -281,7 +281,8 @@ fn documentation_screenshot_is_current() {
     );
     bob.wait_for_text("Go ahead");
     bob.type_line("eu-1 first then. Starting now");
-    bob.wait_for_text("Starting now");
+    // The text is on Bob's screen while he types it, so only a subscriber can confirm it.
+    while ann.event().get("data") != "eu-1 first then. Starting now" {}
     publish(build, json!("eu-1: 8 of 8 machines run 4.2"));
     publish(ann, json!("bob: p99 on eu-1 fell by a quarter, nice"));
     publish(carol, json!("/me prepares the announcement"));
