@@ -23,7 +23,7 @@ macro_rules! may_mention {
 }
 
 /// Returns, for each channel name and read marker, the number of stored messages after the marker
-/// that mention `name`. The counts are exact if `sql` reads a [`crate::Reader::snapshot`].
+/// that mention `name`. The counts are exact if `sql` reads a [`crate::snapshot`].
 pub fn count_mentions(
     sql: &mut dyn Sql,
     name: &str,
