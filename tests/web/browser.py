@@ -199,16 +199,17 @@ def files_are_delivered_to_channels_and_users(ann, bob):
         expect(ann.page.locator(".file-previews")).to_contain_text(name)
         ann.composer.press("Enter")
 
-    def download(name):
-        link = bob.messages.locator("a[href*='/file/']", has_text=name).last
+    def download():
+        link = bob.messages.locator("a[href*='/file/']").last
         return bob.page.request.get(link.evaluate("(a) => a.href")).text()
 
     attach("notes.txt")
-    assert download("notes.txt") == "notes.txt"
+    assert download() == "notes.txt"
     ann.switch_to("bob")
     bob.switch_to("ann")
+    bob.expect_message("lunch?")
     attach("private.txt")
-    assert download("private.txt") == "private.txt"
+    assert download() == "private.txt"
     for user in (ann, bob):
         user.switch_to(CHANNEL)
 
