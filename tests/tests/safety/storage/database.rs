@@ -321,6 +321,7 @@ fn data_files_are_private_in_existing_directory() {
             "hubbub.db-wal",
             "hubbub.db-shm",
             "hubbub.db.lock",
+            "hubbub.db.turnstile",
             "store",
             "tls-key.pem",
             acme_key,

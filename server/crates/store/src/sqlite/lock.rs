@@ -10,15 +10,45 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of processes per database. Arbitrary, but far above the number of cores.
 const MAX_SLOTS: u16 = 1_024;
 
+/// A writer waits at the turnstile for at most its timeout divided by this value.
+const TURNSTILE_DIVISOR: u32 = 50;
+
 /// The lock that a process holds during each write transaction.
 #[derive(Debug)]
 pub(super) struct WriteLock {
+    lock: FileLock,
+    /// Held while waiting for `lock`. `flock` only wakes a waiter and does not hand the lock over, so
+    /// a busy process could otherwise take it again and again before that waiter runs.
+    turnstile: FileLock,
+}
+
+impl WriteLock {
+    pub(super) fn open(files: &Files) -> Result<WriteLock, Error> {
+        Ok(WriteLock {
+            lock: FileLock::open(files.companion(".lock"))?,
+            turnstile: FileLock::open(files.companion(".turnstile"))?,
+        })
+    }
+
+    /// Acquires the lock. After `timeout`, fails with [`ErrorKind::Unavailable`] and a message that
+    /// names the process holding the lock.
+    pub(super) fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
+        // A waiter that is suspended in the turnstile delays each other process only once.
+        let _place = (!self.turnstile.is_overdue())
+            .then(|| self.turnstile.acquire(timeout / TURNSTILE_DIVISOR));
+        self.lock.acquire(timeout)
+    }
+}
+
+/// An exclusive `flock` with a timeout.
+#[derive(Debug)]
+struct FileLock {
     path: PathBuf,
     shared: Arc<LockShared>,
 }
@@ -41,7 +71,7 @@ enum Waiter {
     Done(io::Result<()>),
 }
 
-/// Holds the [`WriteLock`] until it is dropped.
+/// Holds a lock until it is dropped.
 #[derive(Debug)]
 pub(super) struct WriteGuard(Arc<LockShared>);
 
@@ -51,9 +81,8 @@ impl Drop for WriteGuard {
     }
 }
 
-impl WriteLock {
-    pub(super) fn open(files: &Files) -> Result<WriteLock, Error> {
-        let path = files.companion(".lock");
+impl FileLock {
+    fn open(path: PathBuf) -> Result<FileLock, Error> {
         let file = private_file_options()
             .open(&path)
             .map_err(|error| lock_error(&path, error))?;
@@ -62,17 +91,16 @@ impl WriteLock {
             waiter: Mutex::new(Waiter::Idle),
             acquired: Condvar::new(),
         });
-        Ok(WriteLock { path, shared })
+        Ok(FileLock { path, shared })
     }
 
-    /// Acquires the lock. After `timeout`, fails with [`ErrorKind::Unavailable`] and a message that
-    /// names the process holding the lock.
-    pub(super) fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
-        let mut waiter = self
-            .shared
-            .waiter
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+    /// Returns `true` if the last attempt timed out, and the lock has not been free since.
+    fn is_overdue(&self) -> bool {
+        matches!(*self.shared.waiter(), Waiter::Abandoned)
+    }
+
+    fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
+        let mut waiter = self.shared.waiter();
         if matches!(*waiter, Waiter::Idle) {
             match self.shared.file.try_lock() {
                 Ok(()) => return Ok(WriteGuard(self.shared.clone())),
@@ -129,6 +157,10 @@ impl WriteLock {
 }
 
 impl LockShared {
+    fn waiter(&self) -> MutexGuard<'_, Waiter> {
+        self.waiter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn wait_for_lock(&self) {
         let result = loop {
             match self.file.lock() {
@@ -137,7 +169,7 @@ impl LockShared {
             }
         };
 
-        let mut waiter = self.waiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiter = self.waiter();
         if matches!(*waiter, Waiter::Waiting) {
             *waiter = Waiter::Done(result);
             drop(waiter);
@@ -231,6 +263,43 @@ mod tests {
         drop(guard);
         drop(first.acquire(TIMEOUT).unwrap());
         drop(second.acquire(TIMEOUT).unwrap());
+    }
+
+    #[test]
+    fn busy_writer_cannot_overtake_a_waiter() {
+        let directory = tempfile::tempdir().unwrap();
+        let [mut busy, mut waiter] =
+            [(); 2].map(|()| WriteLock::open(&Files::new(directory.path())).unwrap());
+        let waiter_state = waiter.lock.shared.clone();
+        for _ in 0..20 {
+            let order = Mutex::new(Vec::new());
+            let write = |lock: &mut WriteLock, name| {
+                let _guard = lock.acquire(TIMEOUT * TURNSTILE_DIVISOR).unwrap();
+                order.lock().unwrap().push(name);
+            };
+            let guard = busy.acquire(TIMEOUT).unwrap();
+            std::thread::scope(|scope| {
+                scope.spawn(|| write(&mut waiter, "waiter"));
+                while !matches!(*waiter_state.waiter(), Waiter::Waiting) {
+                    std::thread::yield_now();
+                }
+                drop(guard);
+                write(&mut busy, "busy");
+            });
+            assert_eq!(order.into_inner().unwrap(), ["waiter", "busy"]);
+        }
+    }
+
+    #[test]
+    fn suspended_waiter_blocks_nobody() {
+        let directory = tempfile::tempdir().unwrap();
+        let [mut suspended, mut other] =
+            [(); 2].map(|()| WriteLock::open(&Files::new(directory.path())).unwrap());
+        let _place = suspended.turnstile.acquire(TIMEOUT).unwrap();
+
+        drop(other.acquire(Duration::from_secs(1)).unwrap());
+        assert!(other.turnstile.is_overdue());
+        drop(other.acquire(Duration::MAX).unwrap());
     }
 
     #[test]
