@@ -4,6 +4,7 @@
 
 mod access;
 mod attachments;
+mod direct;
 mod fixture;
 mod history;
 mod mail;

@@ -121,10 +121,19 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
             _ => return send_to_recipient(ctx, direct),
         };
         direct.stored = Some(StoredDirect { channel, id });
-        // The message is safe, so the command succeeds whatever happens to its copies.
-        let reply = direct.undelivered_reply();
-        send_to_recipient(ctx, direct).or(Ok(Outcome::Reply(reply)))
+        let attempt = RequestContext {
+            turn: ctx.turn,
+            ..ctx
+        };
+        send_to_recipient(attempt, direct.clone()).or_else(|_| fall_back_to_inbox(ctx, direct))
     })
+}
+
+/// Completes the command for a stored message that no connection is known to have received. The
+/// message is safe in its conversation, so the command succeeds whatever happens to this copy.
+fn fall_back_to_inbox(ctx: RequestContext<'_>, direct: OutgoingDirect) -> Result<Outcome> {
+    let reply = direct.undelivered_reply();
+    offline::store(ctx, direct, None).or(Ok(Outcome::Reply(reply)))
 }
 
 /// Charges the caller's daily quota for storing a direct message of `bytes` bytes. Returns `false`
@@ -282,11 +291,11 @@ fn send_to_connections(
         return scatter_gather(ctx, &request, remote, collect);
     }
     let finish = move |ctx: RequestContext<'_>, result: Result<Reply>| match result {
+        Err(_) if direct.stored.is_some() => fall_back_to_inbox(ctx, direct),
         // The account's connections on peers have closed, or none of them accepts direct messages.
         Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
             offline::store(ctx, direct, None)
         }
-        Err(_) if direct.stored.is_some() => Ok(Outcome::Reply(direct.undelivered_reply())),
         result => result.map(Outcome::Reply),
     };
     scatter_gather_then(ctx, &request, remote, collect, finish)

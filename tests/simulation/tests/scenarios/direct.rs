@@ -1,0 +1,34 @@
+//! Direct messages that are stored, but reach no connection at first.
+
+use crate::fixture::Fixture;
+use hubbub_simulation::{HOUR, SECOND, World, simulate};
+use serde_json::json;
+
+simulate!(
+    message_waits_in_the_inbox_if_the_server_of_its_recipient_dies,
+    message_for_the_wrong_server_reaches_the_account,
+);
+
+fn message_waits_in_the_inbox_if_the_server_of_its_recipient_dies(world: &World) {
+    let mut alpha = Fixture::with_accounts(world.hub());
+    let mut beta = Fixture::start(world.hub_named("beta"));
+    let mut ann = alpha.account("ann", "role=member");
+    let _bob = beta.account("bob", "role=member");
+    world.advance(SECOND);
+
+    beta.hub.freeze(HOUR);
+    assert_eq!(ann.call("msg bob lunch?").json()["delivered_to"], json!([]));
+    beta.hub.kill();
+
+    let token = alpha.token("bob");
+    assert_eq!(alpha.login(&token).event().get("data"), "lunch?");
+}
+
+fn message_for_the_wrong_server_reaches_the_account(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    let mut bob = f.account("bob", "role=member");
+
+    ann.call("msg bob@gone lunch?").ok();
+    assert_eq!(bob.event().get("data"), "lunch?");
+}
