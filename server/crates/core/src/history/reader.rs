@@ -70,7 +70,8 @@ where
             let _requester = requester;
             let result = query(reader, number).and_then(|mut page| {
                 if let Some(channel) = &uncached {
-                    page.is_known = channels::get(reader, channel)?.is_used();
+                    page.is_known =
+                        !page.messages.is_empty() || channels::get(reader, channel)?.is_used();
                 }
                 Ok(page)
             });
