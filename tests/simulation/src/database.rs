@@ -41,7 +41,7 @@ pub(crate) struct Injector {
     /// stamp must advance before a server next reads it.
     pub skipped_ms: i64,
     /// The connection that sets PostgreSQL's clock, and the Unix milliseconds that it last set.
-    postgres_clock: Option<(Box<dyn Database>, i64)>,
+    postgres_clock: Option<(Box<dyn Reader>, i64)>,
 }
 
 impl Injector {
@@ -67,7 +67,7 @@ impl Injector {
             disk: None,
             commits: 0,
             skipped_ms: 0,
-            postgres_clock: is_postgres.then_some((database, 0)),
+            postgres_clock: is_postgres.then(|| (database.reader().expect("failed to connect"), 0)),
         }
     }
 
@@ -75,13 +75,11 @@ impl Injector {
         if self.fault == Some(DatabaseFault::Down) {
             return Err(injected(ErrorKind::Unavailable));
         }
-        if let Some((database, now_ms)) = &mut self.postgres_clock
+        if let Some((connection, now_ms)) = &mut self.postgres_clock
             && *now_ms != clock::unix_ms()
         {
             *now_ms = clock::unix_ms();
-            let mut transaction = database.begin(Durability::Relaxed, &[])?;
-            transaction.query("SELECT setval('virtual_clock', $1)", &[&*now_ms])?;
-            transaction.commit()?;
+            connection.query("SELECT setval('virtual_clock', $1)", &[&*now_ms])?;
         }
         Ok(())
     }
