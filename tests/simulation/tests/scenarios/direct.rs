@@ -1,12 +1,13 @@
 //! Direct messages that are stored, but reach no connection at first.
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, text};
 use hubbub_simulation::{HOUR, SECOND, World, simulate};
 use serde_json::json;
 
 simulate!(
     message_waits_in_the_inbox_if_the_server_of_its_recipient_dies,
     message_for_the_wrong_server_reaches_the_account,
+    inbox_copy_has_the_text_of_the_conversation,
 );
 
 fn message_waits_in_the_inbox_if_the_server_of_its_recipient_dies(world: &World) {
@@ -31,4 +32,27 @@ fn message_for_the_wrong_server_reaches_the_account(world: &World) {
 
     ann.call("msg bob@gone lunch?").ok();
     assert_eq!(bob.event().get("data"), "lunch?");
+}
+
+fn inbox_copy_has_the_text_of_the_conversation(world: &World) {
+    let mut alpha = Fixture::with_accounts(world.hub());
+    let mut beta = Fixture::start(world.hub_named("beta"));
+    let mut ann = alpha.account("ann", "role=member");
+    let mut bob = beta.account("bob", "role=member");
+    world.advance(SECOND);
+
+    let msg = |data, key| json!({"op": "msg", "to": "bob", "data": data, "once": key});
+    let sent = ann.call_json(msg("secret", "a"));
+    let [channel, id] = ["channel", "id"].map(|field| text(&sent.json()[field]));
+    ann.call_json(msg("original", "b")).ok();
+    for data in ["secret", "original"] {
+        assert_eq!(bob.event().get("data"), data);
+    }
+    ann.call(&format!("redact {channel} {id}")).ok();
+    beta.hub.kill();
+
+    ann.call_json(msg("secret", "a")).ok();
+    ann.call_json(msg("forged", "b")).ok();
+    let token = alpha.token("bob");
+    assert_eq!(alpha.login(&token).event().get("data"), "original");
 }

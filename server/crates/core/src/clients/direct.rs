@@ -146,7 +146,10 @@ pub(crate) fn charge_storage(server: &Server, caller: &Caller, bytes: usize) -> 
 }
 
 /// Returns the payload of a `direct` event, which has no headers to describe an attachment.
-fn with_attachment_url(payload: Payload<'_>, headers: &Headers<'_>) -> PayloadBuf<'static> {
+pub(super) fn with_attachment_url(
+    payload: Payload<'_>,
+    headers: &Headers<'_>,
+) -> PayloadBuf<'static> {
     match Notification::from_headers(headers).attachment {
         Some(file) => Payload::Text(format!("{} {}", payload.to_text(), file.url).trim()).to_buf(),
         None => payload.to_buf(),

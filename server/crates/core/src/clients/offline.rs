@@ -1,7 +1,7 @@
 //! Stores direct messages for offline accounts. [`hubbub_engine::Inboxes`] delivers them at the
 //! next login.
 
-use super::direct::OutgoingDirect;
+use super::direct::{OutgoingDirect, with_attachment_url};
 use crate::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_hub::Item;
@@ -9,12 +9,14 @@ use hubbub_hub::quota::Tenant;
 use hubbub_paging::delivery::job::message_job_key;
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use hubbub_shared::clock;
-use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::ItemBuf;
+use hubbub_shared::encoding::{Payload, PayloadBuf};
+use hubbub_shared::message::amendment::DELETED_BY;
+use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::inbox::{self, InboxUsage, OfflineEnvelope};
-use hubbub_store::repository::{lock_hub, queue};
+use hubbub_store::repository::{amendments, lock_hub, queue};
+use hubbub_store::{Error, Sql};
 
 /// Maximum payload size, in bytes.
 const MAX_BYTES: usize = 16 << 10;
@@ -46,7 +48,6 @@ pub(super) fn store(
     let hub = server.hub.clone();
     let now = ctx.turn.now;
     let to = direct.account();
-    let payload = direct.payload.get();
     let reply = direct.undelivered_reply();
     let idempotency_key = direct.idempotency_key.clone();
     let is_copy = direct.stored.is_some();
@@ -56,7 +57,7 @@ pub(super) fn store(
     {
         return Ok(Outcome::Reply(reply));
     }
-    if payload.len() > MAX_BYTES && !is_copy {
+    if direct.payload.get().len() > MAX_BYTES && !is_copy {
         return Err(over_quota(to));
     }
 
@@ -68,20 +69,17 @@ pub(super) fn store(
         .serial;
     let sender = server.tenant_of(caller);
     let capacity = hub.limits.max_memory / MEMORY_DIVISOR;
-    let message = (
-        OfflineEnvelope {
-            from: caller.name.to_string(),
-            at_ms: now.unix_ms,
-            stored: direct.stored.clone(),
-        },
-        Item::new(payload).to_message(),
-    );
+    let envelope = OfflineEnvelope {
+        from: caller.name.to_string(),
+        at_ms: now.unix_ms,
+        stored: direct.stored.clone(),
+    };
     let key = match &direct.stored {
         Some(stored) => Some(message_job_key(stored.id)),
         None => idempotency_key.clone(),
     };
     let name = to.to_owned();
-    let bytes = payload.len();
+    let hint = Hint::Inbox(fold_case(to).into());
     let delivery = server.delivery.clone();
     let table = delivery.table();
     let transaction = engine.store.transact(move |sql| {
@@ -101,14 +99,18 @@ pub(super) fn store(
         {
             return Ok(Ok(wakeups));
         }
+        let Some(payload) = current_payload(sql, &direct)? else {
+            return Ok(Ok(wakeups));
+        };
         let usage = inbox::usage(sql, id, sender.id)?;
-        if !is_within_quota(usage, sender, bytes, capacity) {
+        if !is_within_quota(usage, sender, payload.get().len(), capacity) {
             if !is_copy || usage.messages >= MAX_MESSAGES {
                 return Ok(Err(over_quota(&name)));
             }
-            let (key, note) = overflow_note(&message.0);
+            let (key, note) = overflow_note(&envelope);
             return inbox::push(sql, id, sender.id, Some(&key), &note).map(|()| Ok(wakeups));
         }
+        let message = (envelope.clone(), Item::new(payload.get()).to_message());
         inbox::push(sql, id, sender.id, key.as_deref(), &message)?;
         if let Some(routed) = &routed {
             enqueue_direct(sql, &table, routed, None, &mut wakeups)?;
@@ -118,7 +120,6 @@ pub(super) fn store(
 
     // After the commit, send a hint (a best-effort notification) to all servers, in case the
     // recipient has logged in meanwhile.
-    let hint = Hint::Inbox(fold_case(to).into());
     let stored = async move {
         delivery.wake(transaction.await??);
         if let Some(key) = idempotency_key {
@@ -131,6 +132,23 @@ pub(super) fn store(
         Err(error) if !is_copy => Err(error),
         _ => Ok(Outcome::Reply(reply)),
     })
+}
+
+/// Returns the payload for the inbox, or `None` if the message has been deleted. The conversation
+/// takes precedence over the command, which may be a retry or may have been overtaken by an edit.
+fn current_payload(
+    sql: &mut dyn Sql,
+    direct: &OutgoingDirect,
+) -> std::result::Result<Option<PayloadBuf<'static>>, Error> {
+    if let Some(stored) = &direct.stored {
+        let page = amendments::get(sql, &stored.channel, stored.id)?;
+        if let Some((_, record)) = page.iter().next() {
+            let headers = Headers::trusted(record.headers);
+            let is_live = headers.get(DELETED_BY).is_none();
+            return Ok(is_live.then(|| with_attachment_url(record.payload, &headers)));
+        }
+    }
+    Ok(Some(direct.payload.clone()))
 }
 
 /// Returns the key and the message that stand in for the copies that an inbox cannot hold.
