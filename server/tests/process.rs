@@ -142,6 +142,10 @@ fn status_and_shutdown_commands_reach_running_server() {
         );
     }
 
+    let (code, _, stderr) = run(data, &["shutdown", "--name", "beta"]);
+    assert_ne!(code, Some(0));
+    assert!(stderr.contains("belongs to alpha, not to beta"), "{stderr}");
+
     let (code, text, _) = run(data, &["shutdown"]);
     assert_eq!(
         (code, text),

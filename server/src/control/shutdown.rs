@@ -23,8 +23,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// machine, one at a time. Waits up to `timeout` for each server, and returns the exit code.
 ///
 /// # Errors
-/// Fails without stopping anything if the selection is ambiguous: either several servers match and
-/// `all` is not set, or the matching servers belong to different clusters.
+/// Fails without stopping anything if the selection is ambiguous: several servers match and `all`
+/// is not set, they belong to different clusters, or the pid file is not that of the named server.
 pub fn shutdown(
     selector: &ServerSelector,
     all: bool,
@@ -50,6 +50,15 @@ pub fn shutdown(
     let selected = running
         .iter()
         .find(|server| server.pid_file == absolute_pid_file);
+    if let (Some(server), Some(name)) = (selected, &selector.name)
+        && !server.ready.name.eq_ignore_ascii_case(name)
+    {
+        let actual = &server.ready.name;
+        bail!(
+            "{} belongs to {actual}, not to {name}; pass --name {actual}, or the --data-dir of {name}",
+            pid_file.display()
+        );
+    }
     if let (Some(server), Some(cluster), false) =
         (selected, &selector.cluster, selector.has_explicit_path)
     {
