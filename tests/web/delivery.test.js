@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { DISCONNECTED, ProtocolError } from "../../server/web/core/connection.js";
 import {
   createDeliveryData,
   DeliveryController,
@@ -277,6 +278,20 @@ test("a storm of pages is followed with a bounded number of requests", async (t)
   await new DeliveryController({ state, on() {}, emit() {} }, { request }).refresh();
   assert.deepEqual(delivery.pages, pages.slice(0, 30));
   assert.ok(request.mock.callCount() < 30);
+});
+
+test("a lost connection ends no page", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  globalThis.document = { hidden: false };
+  t.after(() => delete globalThis.document);
+  const pages = Array.from({ length: 50 }, (_, id) => ({ alert_id: id, more: 0 }));
+  const delivery = { ...createDeliveryData(), pages };
+  delivery.unresolved.isLoaded = true;
+  const state = { delivery, connection: { isOnline: true }, user: {}, query: {} };
+  const request = () => Promise.reject(new ProtocolError({ code: DISCONNECTED, message: "lost" }));
+
+  await new DeliveryController({ state, on() {}, emit() {} }, { request }).refresh();
+  assert.deepEqual(delivery.pages, pages);
 });
 
 test("coverage is polled often only on the On call page", async (t) => {

@@ -340,20 +340,26 @@ export class DeliveryController {
   async #fetchAlerts() {
     const { delivery } = this.#store.state;
     const { request } = this.#connection;
-    // The list may be truncated, so the alerts of the worst pages are looked up one by one.
-    const unchecked = new Set(delivery.pages.slice(MAX_PAGE_CHECKS));
-    const checks = delivery.pages.slice(0, MAX_PAGE_CHECKS).map(async (page) => {
-      const reply = await request("alerts", { alert_id: page.alert_id }).catch(() => null);
-      if (!reply || reply.alerts[0]?.state === "open") return;
+    /** @param {PageEvent} page */
+    const endPage = (page) => {
       delivery.pages = delivery.pages.filter((other) => other !== page);
       delivery.morePages = Math.max(delivery.morePages, page.more);
+    };
+    // The list may be truncated, so the alerts of the worst pages are looked up one by one.
+    const unchecked = delivery.pages.slice(MAX_PAGE_CHECKS);
+    const checks = delivery.pages.slice(0, MAX_PAGE_CHECKS).map(async (page) => {
+      const reply = await request("alerts", { alert_id: page.alert_id }).catch(() => null);
+      if (reply && reply.alerts[0]?.state !== "open") endPage(page);
     });
-    await Promise.all([load(delivery.unresolved, "alerts", request("alerts")), ...checks]);
+    const pendingList = request("alerts");
+    await Promise.all([load(delivery.unresolved, "alerts", pendingList), ...checks]);
 
-    const { items, isLoaded, isTruncated, error } = delivery.unresolved;
-    if (!isLoaded || isTruncated || error) return;
-    const open = new Set(items.filter(({ state }) => state === "open").map(({ id }) => id));
-    delivery.pages = delivery.pages.filter((it) => !unchecked.has(it) || open.has(it.alert_id));
+    const list = await pendingList.catch(() => null);
+    if (!list || list.truncated) return;
+    const open = new Set(list.alerts.filter(({ state }) => state === "open").map(({ id }) => id));
+    for (const page of unchecked) {
+      if (!open.has(page.alert_id)) endPage(page);
+    }
     delivery.morePages = Math.min(delivery.morePages, open.size);
   }
 
