@@ -11,8 +11,12 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The data that the hub retains for longer than a run, whatever its options, and why. Its growth
-/// is reported but is not a failure. The tables still count toward the size of the database.
-const LONG_RETENTION: [(&str, &str); 8] = [
+/// is reported but is not a failure. On SQLite, the tables still count toward the database's size.
+const LONG_RETENTION: [(&str, &str); 9] = [
+    (
+        "database: channel and feed tables",
+        "each retained row can pin a page of each B-tree",
+    ),
     (
         "database: search terms",
         "GIN keeps the hashes of expired words",
@@ -48,6 +52,8 @@ pub(crate) enum Unit {
     ResidentBytes,
     /// Bytes of PostgreSQL's write-ahead log.
     WalBytes,
+    /// Bytes of SQLite's write-ahead log, which is truncated after each edit or deletion.
+    WalFileBytes,
     /// Descriptors, threads or database connections.
     Handles,
     Rows,
@@ -61,6 +67,7 @@ impl Unit {
             Unit::ResidentBytes => 1 << 20,
             // One segment.
             Unit::WalBytes => 16 << 20,
+            Unit::WalFileBytes => 2 << 20,
             // Less than one for each restart in a third of an hour.
             Unit::Handles => return 5,
             Unit::Rows => 50,
@@ -139,14 +146,18 @@ impl Resources {
     fn sample_database(&mut self, storage: &Storage) {
         let tables = if storage.postgres_url().is_some() {
             let row = storage.sql(
-                "SELECT pg_database_size(current_database()) - terms, terms,
+                "SELECT pg_database_size(current_database()) - terms - retained, terms, retained,
                     (SELECT sum(size) FROM pg_ls_waldir()),
                     (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')
-                FROM pg_relation_size('search_index_terms') AS terms",
+                FROM pg_relation_size('search_index_terms') AS terms,
+                    (SELECT sum(pg_total_relation_size(name)) AS retained FROM unnest(
+                        '{channel, channel_counter, feed_change, feed_tombstone}'::regclass[]
+                    ) AS name) AS tables",
             );
             let columns = [
-                ("size without search terms", Unit::Bytes),
+                ("size of the rest", Unit::Bytes),
                 ("search terms", Unit::Bytes),
+                ("channel and feed tables", Unit::Bytes),
                 ("write-ahead log", Unit::WalBytes),
                 ("connections", Unit::Handles),
             ];
@@ -158,9 +169,8 @@ impl Resources {
             let size = |name| std::fs::metadata(storage.path().join(name)).map_or(0, |m| m.len());
             let file = size("hubbub.db");
             let log = size("hubbub.db-wal");
-            // The file has its own series, so that a large log cannot hide its growth.
             self.push("database: size".into(), Unit::Bytes, file);
-            self.push("database: size with WAL".into(), Unit::Bytes, file + log);
+            self.push("database: WAL file".into(), Unit::WalFileBytes, log);
             storage.sql("SELECT name FROM sqlite_schema WHERE type = 'table'")
         };
 
