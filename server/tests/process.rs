@@ -142,9 +142,11 @@ fn status_and_shutdown_commands_reach_running_server() {
         );
     }
 
-    let (code, _, stderr) = run(data, &["shutdown", "--name", "beta"]);
-    assert_ne!(code, Some(0));
-    assert!(stderr.contains("belongs to alpha, not to beta"), "{stderr}");
+    for command in ["status", "shutdown"] {
+        let (code, _, stderr) = run(data, &[command, "--name", "beta"]);
+        assert_eq!(code, Some(2));
+        assert!(stderr.contains("belongs to alpha, not to beta"), "{stderr}");
+    }
 
     let (code, text, _) = run(data, &["shutdown"]);
     assert_eq!(

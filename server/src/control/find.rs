@@ -24,7 +24,28 @@ pub(super) enum FoundServer {
 }
 
 /// Finds the servers that match `selector`.
+///
+/// # Errors
+/// Fails if a pid file or the runtime directory cannot be read, or if the selected pid file belongs
+/// to a running server other than the named one.
 pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<FoundServer> {
+    let found = find_candidates(selector)?;
+    if let Some(name) = &selector.name
+        && let FoundServer::PidFile(pid_file) = &found
+        && let PidFileState::Running(server) = pid_file::probe(pid_file)?
+        && let Some(ready) = &server.ready_info
+        && !ready.name.eq_ignore_ascii_case(name)
+    {
+        let actual = &ready.name;
+        bail!(
+            "{} belongs to {actual}, not to {name}; pass --name {actual}, or the --data-dir of {name}",
+            pid_file.display()
+        );
+    }
+    Ok(found)
+}
+
+fn find_candidates(selector: &ServerSelector) -> anyhow::Result<FoundServer> {
     let has_filter =
         selector.name.is_some() || selector.cluster.is_some() || !selector.run_dir.is_default;
     let default_target = || {

@@ -50,17 +50,6 @@ pub fn shutdown(
     let selected = running
         .iter()
         .find(|server| server.pid_file == absolute_pid_file);
-    if let Some(name) = &selector.name
-        && let PidFileState::Running(server) = pid_file::probe(&pid_file)?
-        && let Some(ready) = &server.ready_info
-        && !ready.name.eq_ignore_ascii_case(name)
-    {
-        let actual = &ready.name;
-        bail!(
-            "{} belongs to {actual}, not to {name}; pass --name {actual}, or the --data-dir of {name}",
-            pid_file.display()
-        );
-    }
     if let (Some(server), Some(cluster), false) =
         (selected, &selector.cluster, selector.has_explicit_path)
     {
