@@ -22,6 +22,7 @@ on_every_store!(
     byte_limit_of_written_channel_needs_no_sweep,
     disk_budget_evicts_from_largest_non_durable_channels,
     empty_channels_are_evicted_near_channel_limit,
+    reused_channel_is_evicted_once_its_tombstone_has_expired,
     abandoned_durable_channels_are_evicted_near_channel_limit,
     server_applies_retention_options,
     message_committed_during_a_read_does_not_look_expired,
@@ -429,6 +430,31 @@ fn empty_channels_are_evicted_near_channel_limit(storage: &Storage) {
     assert_eq!(channels_after_clean(100), "c0 c1 c2 c3 c4 c5 c6 c7");
     assert_eq!(channels_after_clean(8), "c0 c3 c4 c5 c6 c7");
     assert_eq!(channels_after_clean(1), "c0 c6 c7");
+}
+
+fn reused_channel_is_evicted_once_its_tombstone_has_expired(storage: &Storage) {
+    let mut database = storage.open("alpha");
+    save(&mut *database, &[("reused".into(), record(1))]);
+    storage.sql(&format!(
+        "UPDATE channel
+        SET version = 1, deleted_version = 1, created_ms = {NOW_MS}, deleted_ms = {NOW_MS}"
+    ));
+
+    let mut sweep = |day: i64| {
+        let expiry = Expiry {
+            now_ms: NOW_MS + day * 86_400_000,
+            max_age_ms: 1,
+        };
+        let budget = Budget {
+            channels: 0,
+            ..Budget::UNLIMITED
+        };
+        clean(&mut *database, expiry, Some(budget));
+        storage.sql("SELECT count(*) FROM channel WHERE evicted_hlc > 0")
+    };
+    assert_eq!(sweep(1), ["1"]);
+    assert_eq!(sweep(29), ["1"]);
+    assert_eq!(sweep(31), ["0"]);
 }
 
 fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) {

@@ -460,7 +460,8 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
     if excess > 0 {
         let delete = "DELETE FROM channel WHERE id IN (
                 SELECT id FROM channel
-                WHERE messages = 0 AND NOT is_permanent AND NOT is_durable AND deleted_ms IS NULL
+                WHERE messages = 0 AND NOT is_permanent AND NOT is_durable
+                    AND (deleted_ms IS NULL OR deleted_ms < $3)
                     AND (version = 0 OR created_ms < $2)
                     AND id NOT IN (SELECT channel FROM staged_message)
                 ORDER BY last_hlc LIMIT $1 FOR UPDATE SKIP LOCKED)
@@ -470,6 +471,7 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
             &[
                 &excess.min(MAX_SWEEP_CHANNELS),
                 &(now_ms - RELEASE_GRACE_MS),
+                &(now_ms - TOMBSTONE_TTL_MS),
             ],
         )? {
             purged += 1;
