@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// is reported but is not a failure. On SQLite, the tables still count toward the database's size.
 const LONG_RETENTION: [(&str, &str); 9] = [
     (
-        "database: channel and feed tables",
+        "database: channel and feed indexes",
         "each retained row can pin a page of each B-tree",
     ),
     (
@@ -150,14 +150,14 @@ impl Resources {
                     (SELECT sum(size) FROM pg_ls_waldir()),
                     (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')
                 FROM pg_relation_size('search_index_terms') AS terms,
-                    (SELECT sum(pg_total_relation_size(name)) AS retained FROM unnest(
+                    (SELECT sum(pg_indexes_size(name)) AS retained FROM unnest(
                         '{channel, channel_counter, feed_change, feed_tombstone}'::regclass[]
                     ) AS name) AS tables",
             );
             let columns = [
                 ("size of the rest", Unit::Bytes),
                 ("search terms", Unit::Bytes),
-                ("channel and feed tables", Unit::Bytes),
+                ("channel and feed indexes", Unit::Bytes),
                 ("write-ahead log", Unit::WalBytes),
                 ("connections", Unit::Handles),
             ];
