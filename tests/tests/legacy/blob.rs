@@ -180,9 +180,21 @@ fn half_closed_client_receives_response() {
 }
 
 #[test]
-fn concurrent_requests_are_all_served_fairly() {
+fn concurrent_requests_are_all_served() {
     let hub = super::with_legacy_options("blob", &["--workers", "1"]);
-    // The worker has a low priority. On a busy machine, a longer backlog would time out.
+    let mut clients: Vec<Socket> = (0..24).map(|_| hub.legacy("blob")).collect();
+    // The worker has a low priority. On a busy machine, as many slow requests would time out.
+    for socket in &mut clients {
+        socket.send(framed(r#"{"fibonacci": 100000}"#));
+    }
+    for mut socket in clients {
+        assert_eq!(socket.read_to_end().len(), 4 + 20_899);
+    }
+}
+
+#[test]
+fn short_request_overtakes_backlog() {
+    let hub = super::with_legacy_options("blob", &["--workers", "1"]);
     let mut slow_clients: Vec<Socket> = (0..24).map(|_| hub.legacy("blob")).collect();
     for socket in &mut slow_clients {
         socket.send(framed(SLOW_REQUEST));
@@ -190,16 +202,11 @@ fn concurrent_requests_are_all_served_fairly() {
     wait::until("the requests to be queued", || {
         (hub.stat("requests_open") > 16).then_some(())
     });
-    // A short request does not wait for the whole backlog.
     assert_eq!(
         call(&hub, r#"{"factor": 18446744030759878681}"#),
         "[4294967291, 4294967291]"
     );
     assert!(hub.stat("requests_open") > 4);
-    for mut socket in slow_clients {
-        socket.timeout = Duration::from_secs(60);
-        assert_eq!(socket.read_to_end().len(), 4 + SLOW_RESPONSE_DIGITS);
-    }
 }
 
 #[test]
