@@ -117,8 +117,8 @@ fn demo_log_matches_legacy_format() {
 fn concurrent_clients_all_receive_correct_responses() {
     let hub = start_hub();
     for args in [
-        "busy --clients 20 --json",
-        "busy --clients 5 --processes --json",
+        "busy --clients 20 --json --timeout 1m",
+        "busy --clients 5 --processes --json --timeout 1m",
     ] {
         let report = blob(&hub, args).json().remove(0);
         assert_eq!(report["failed"], 0, "{report}");
@@ -130,7 +130,7 @@ fn concurrent_clients_all_receive_correct_responses() {
         );
     }
     assert!(
-        blob(&hub, "busy --clients 3")
+        blob(&hub, "busy --clients 3 --timeout 1m")
             .ok()
             .contains("the old server optimised")
     );

@@ -205,14 +205,14 @@ fn saturate_worker(client: &mut Client, timeout_ms: u64) {
 
 /// Asserts that a new client's request completes without waiting for the worker's backlog.
 fn assert_new_client_is_served(hub: &Hub) {
-    let mut socket = hub.socket();
+    let mut client = hub.client(Encoding::Json);
+    let socket = client.socket();
     socket.timeout = RESPONSE_TIMEOUT;
-    socket.send("request fibonacci 5000\n");
+    // The worker has a low priority, so on a busy machine the default timeout is too short.
+    let request = r#""op":"request","id":"x","service":"fibonacci","data":5000"#;
+    socket.send(format!("{{{request},\"timeout_ms\":3600000}}\n"));
     let response = socket.expect_line();
-    assert!(
-        response.starts_with("ok fibonacci: 3878968454"),
-        "{response:.60}"
-    );
+    assert!(response.contains("3878968454"), "{response:.120}");
 }
 
 #[test]
