@@ -60,8 +60,9 @@ struct LogSegment {
     shared: Vec<(usize, SharedSlice)>,
     /// Total size of the receive buffers that `shared` keeps alive, in bytes.
     pinned_bytes: usize,
-    /// Channels whose oldest unspilled record is in this segment or a later one.
-    channels: Vec<Arc<Channel>>,
+    /// Channels whose oldest unspilled record is in this segment or a later one, in the order of
+    /// their registration.
+    channels: VecDeque<Arc<Channel>>,
 }
 
 /// The shared history log.
@@ -190,7 +191,7 @@ impl Log {
         let index = from.segment().saturating_sub(self.dropped + 1) as usize;
         let last = self.segments.len().saturating_sub(1);
         if let Some(segment) = self.segments.get_mut(index.min(last)) {
-            segment.channels.push(channel);
+            segment.channels.push_back(channel);
         }
     }
 
@@ -202,13 +203,13 @@ impl Log {
             .sum()
     }
 
-    /// Removes and returns a registered channel, from the oldest segment that has one. Call
+    /// Removes and returns the first channel of the oldest segment that has one. Call
     /// [`Log::check_in`] once the channel has been spilled or registered again.
     pub fn check_out(&mut self) -> Option<Arc<Channel>> {
         let channel = self
             .segments
             .iter_mut()
-            .find_map(|segment| segment.channels.pop())?;
+            .find_map(|segment| segment.channels.pop_front())?;
         self.checked_out += 1;
         Some(channel)
     }
@@ -228,7 +229,7 @@ impl Log {
             self.spill_debt = self.spill_debt.saturating_sub(step * self.segment_bytes);
             return None;
         }
-        let channel = self.segments.front_mut()?.channels.pop();
+        let channel = self.segments.front_mut()?.channels.pop_back();
         match channel {
             Some(_) => self.checked_out += 1,
             None if self.checked_out == 0 => self.drop_oldest(),

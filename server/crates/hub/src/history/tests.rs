@@ -193,6 +193,21 @@ fn log_reaches_its_maximum_size_after_few_spills() {
 }
 
 #[test]
+fn channel_that_changes_during_a_flush_waits_for_the_others() {
+    let channels = channel_manager(100, 256 << 10, 1 << 20);
+    channels.history.resume(7, Hlc::ZERO);
+    let names = ["a", "b", "c"];
+    for name in names {
+        publish(&channels, name, &["one".into()]);
+    }
+    for name in names {
+        let channel = channels.history.next_changed().expect("a changed channel");
+        assert_eq!(&*channel.name, name);
+        publish(&channels, name, &["two".into()]);
+    }
+}
+
+#[test]
 fn saved_messages_are_not_saved_again() {
     let channels = channel_manager(100, 256 << 10, 1 << 20);
     channels.history.resume(7, Hlc::ZERO);
