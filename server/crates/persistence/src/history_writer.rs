@@ -197,7 +197,10 @@ impl Writer {
         }
 
         let yielded = self.yielded;
-        let result = self.flush_until(self.background_time() + TIME_SLICE);
+        let deadline = self.background_time() + TIME_SLICE;
+        let result = self
+            .flush_newest()
+            .and_then(|()| self.flush_until(deadline));
         self.flush_pacer
             .pause(started + (self.yielded - yielded), &self.hub);
         let now = clock::now();

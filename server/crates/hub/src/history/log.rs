@@ -214,6 +214,14 @@ impl Log {
         Some(channel)
     }
 
+    /// Like [`Log::check_out`], for the last channel of the newest segment that has one.
+    pub fn check_out_newest(&mut self) -> Option<Arc<Channel>> {
+        let mut segments = self.segments.iter_mut().rev();
+        let channel = segments.find_map(|segment| segment.channels.pop_back())?;
+        self.checked_out += 1;
+        Some(channel)
+    }
+
     /// Takes one step toward shrinking a full log.
     ///
     /// Checks out and returns a channel that is registered with the oldest segment. If none is

@@ -399,18 +399,28 @@ impl History {
     /// Returns the next channel to save. Its new messages are available from [`Channel::unsaved`].
     pub fn next_changed(&self) -> Option<Arc<Channel>> {
         let queued = self.changed.lock().pop_front();
-        let channel = match queued {
-            Some(channel) => channel,
-            None => loop {
-                let channel = self.log.lock().check_out()?;
-                self.spill(&channel, true);
-                if !channel.is_spilled_early() {
-                    break channel;
-                }
-            },
-        };
+        let channel = queued.or_else(|| self.next_in_log(Log::check_out))?;
         channel.is_dirty.store(false, Ordering::Release);
         Some(channel)
+    }
+
+    /// Takes the changed channel that has waited least, to be saved ahead of its turn. Returns `None`
+    /// while a loss to eviction is unrecorded, because the channel may have been reopened since.
+    pub fn newest_changed(&self) -> Option<Arc<Channel>> {
+        if !self.evicted.lock().is_empty() {
+            return None;
+        }
+        self.next_in_log(Log::check_out_newest)
+    }
+
+    fn next_in_log(&self, check_out: fn(&mut Log) -> Option<Arc<Channel>>) -> Option<Arc<Channel>> {
+        loop {
+            let channel = check_out(&mut self.log.lock())?;
+            self.spill(&channel, true);
+            if !channel.is_spilled_early() {
+                return Some(channel);
+            }
+        }
     }
 
     /// Makes a channel's new messages available from [`Channel::unsaved`] ahead of its turn.

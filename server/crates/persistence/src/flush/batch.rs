@@ -22,8 +22,21 @@ const SMALL_FLUSH: usize = 200;
 /// The [`cost`] after which a small batch trims no further channel. It is more than the batch
 /// writes, so the remaining channels catch up in later flushes.
 const SMALL_TRIM: usize = 2 * SMALL_FLUSH;
+/// The number of changed channels that takes a quiet server about half a second to save.
+pub(super) const LONG_BACKLOG: usize = 10_000;
 
 impl Writer {
+    /// Saves one batch from the end of a [`LONG_BACKLOG`], so that a channel that changes after a
+    /// burst does not wait for all of it. This is also known as adaptive LIFO.
+    pub(crate) fn flush_newest(&mut self) -> Result<(), Error> {
+        let hub = self.hub.clone();
+        let history = &hub.channels.history;
+        if history.changed_count() >= LONG_BACKLOG {
+            self.flush_batch(&mut std::iter::from_fn(|| history.newest_changed()), false)?;
+        }
+        Ok(())
+    }
+
     /// Flushes the channels that have changed so far, stopping when
     /// [`Writer::background_time`] passes `deadline`. Returns `true` if all were flushed.
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {

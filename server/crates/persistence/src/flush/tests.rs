@@ -165,6 +165,19 @@ fn flush_yields_to_frequent_commits_after_each_small_batch() {
 }
 
 #[test]
+fn long_backlog_is_saved_from_both_ends() {
+    let (hub, mut writer) = hub_and_writer(Limits::default());
+    for n in 0..2 * batch::LONG_BACKLOG {
+        publish(&hub, &format!("burst.{n}"), "x", 1);
+    }
+    publish(&hub, "ops", "x", 1);
+
+    writer.tick();
+    assert_eq!(stored(&writer, "ops"), 1);
+    assert_eq!(stored(&writer, "burst.0"), 1);
+}
+
+#[test]
 fn batches_are_small_above_five_commits_a_second() {
     for (interval_ms, expected) in [(150, BatchSize::Small), (250, BatchSize::Large)] {
         clock::scope(after(Duration::ZERO), || {
