@@ -466,6 +466,10 @@ fn shutdown_stops_oldest_server_unless_all_is_given() {
         user.run(&["shutdown", "--all", "--cluster", "red"]).0,
         Some(1)
     );
+    // Nor do other commands mistake the holder of the default pid file for a server of that cluster.
+    assert_eq!(user.run(&["status", "--cluster", "red"]).0, Some(1));
+    let (code, _, stderr) = user.run(&["check", "--database", "--cluster", "red"]);
+    assert!(code == Some(2) && stderr.contains("@red"), "{stderr}");
 
     let (code, text, _) = user.run(&["shutdown"]);
     let remaining = format!(

@@ -21,6 +21,8 @@ pub(super) enum FoundServer {
     PidFile(PathBuf),
     /// More than one running server matches.
     Several(Vec<RunFile>),
+    /// No matching server runs in this cluster, and the pid file belongs to one of another cluster.
+    NoneInCluster(String),
 }
 
 /// Finds the servers that match `selector`.
@@ -81,11 +83,19 @@ fn find_candidates(selector: &ServerSelector) -> anyhow::Result<FoundServer> {
             .as_ref()
             .is_none_or(|filter| filter.eq_ignore_ascii_case(value))
     };
+    // The default pid file belongs to whichever server started first.
+    let pid_file = std::path::absolute(&selector.pid_file)?;
+    let is_pid_file_taken = running
+        .iter()
+        .any(|server| server.pid_file == pid_file && !is_match(&selector.cluster, &server.cluster));
     running.retain(|server| {
         is_match(&selector.name, &server.ready.name) && is_match(&selector.cluster, &server.cluster)
     });
     Ok(match running.len() {
-        0 => default_target(),
+        0 => match &selector.cluster {
+            Some(cluster) if is_pid_file_taken => FoundServer::NoneInCluster(cluster.clone()),
+            _ => default_target(),
+        },
         1 => FoundServer::PidFile(running.swap_remove(0).pid_file),
         _ => FoundServer::Several(running),
     })
@@ -111,6 +121,10 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
                 .all(|server| db_dir_of(server) == db_dir_of(&running[0])) =>
         {
             running.swap_remove(0).pid_file
+        }
+        FoundServer::NoneInCluster(_) => {
+            let shared = selector.database_dir.clone();
+            return shared.context("specify the hub with --data-dir");
         }
         FoundServer::Several(running) => bail!(ambiguity_message(&running, selector)),
         FoundServer::PidFile(pid_file) => std::path::absolute(pid_file)?,

@@ -34,6 +34,10 @@ pub fn shutdown(
     let running = find::running_servers(selector)?;
     let pid_file = match find::find(selector)? {
         FoundServer::PidFile(pid_file) => pid_file,
+        FoundServer::NoneInCluster(cluster) => {
+            writeln!(out, "no matching server in cluster {cluster} is running")?;
+            return Ok(EXIT_NOT_RUNNING);
+        }
         FoundServer::Several(servers) if !all => bail!(ambiguity_message(&servers, selector)),
         FoundServer::Several(servers)
             if servers
@@ -50,16 +54,6 @@ pub fn shutdown(
     let selected = running
         .iter()
         .find(|server| server.pid_file == absolute_pid_file);
-    if let (Some(server), Some(cluster), false) =
-        (selected, &selector.cluster, selector.has_explicit_path)
-    {
-        // The default pid file belongs to whichever server started first, which may be in another
-        // cluster.
-        if !in_cluster(server, cluster) {
-            writeln!(out, "no server in cluster {cluster} is running")?;
-            return Ok(EXIT_NOT_RUNNING);
-        }
-    }
 
     let mut code = stop_server(&pid_file, timeout, out)?;
     let cluster = match selected {

@@ -58,7 +58,15 @@ struct Reports<'a> {
 /// Prints the status of every server that matches `selector`, and returns the exit code.
 pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
     match find::find(selector)? {
-        FoundServer::PidFile(pid_file) => print_status(&pid_file, json, out),
+        FoundServer::PidFile(pid_file) => print_status(query_status(&pid_file)?, json, out),
+        FoundServer::NoneInCluster(cluster) => {
+            let status = ServerStatus {
+                report: StatusReport::default(),
+                text: format!("no matching server in cluster {cluster} is running\n"),
+                code: EXIT_NOT_RUNNING,
+            };
+            print_status(status, json, out)
+        }
         FoundServer::Several(running) => {
             let mut statuses = running
                 .iter()
@@ -91,9 +99,9 @@ pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> an
     }
 }
 
-/// Prints the status of the server that holds `pid_file`.
-fn print_status(pid_file: &Path, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
-    let ServerStatus { report, text, code } = query_status(pid_file)?;
+/// Prints the status of one server, and returns the exit code.
+fn print_status(status: ServerStatus, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
+    let ServerStatus { report, text, code } = status;
     if json {
         print_json(out, &report)?;
     } else {
@@ -336,7 +344,7 @@ mod tests {
 
     fn run_status(pid_file: &Path, json: bool) -> (u8, String) {
         let mut out = Vec::new();
-        let code = print_status(pid_file, json, &mut out).unwrap();
+        let code = print_status(query_status(pid_file).unwrap(), json, &mut out).unwrap();
         (code, String::from_utf8(out).unwrap())
     }
 
