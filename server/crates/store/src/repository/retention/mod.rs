@@ -455,6 +455,7 @@ fn level_largest(sizes: &[i64], excess: i64) -> (usize, i64) {
 /// Returns the number of deleted rows, and the greatest HLC value up to which those channels had lost
 /// messages, or 0.
 fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usize, Hlc), Error> {
+    let tombstone_cutoff_ms = now_ms - TOMBSTONE_TTL_MS;
     let mut purged = 0;
     let mut evicted_hlc = Hlc::ZERO;
     if excess > 0 {
@@ -471,7 +472,7 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
             &[
                 &excess.min(MAX_SWEEP_CHANNELS),
                 &(now_ms - RELEASE_GRACE_MS),
-                &(now_ms - TOMBSTONE_TTL_MS),
+                &tombstone_cutoff_ms,
             ],
         )? {
             purged += 1;
@@ -482,6 +483,6 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
     let delete =
         "DELETE FROM channel WHERE deleted_ms < $1 AND last_hlc >> 13 < $1 AND evicted_hlc = 0
         AND messages = 0 AND NOT is_permanent AND NOT is_durable";
-    sql.execute(delete, &[&(now_ms - TOMBSTONE_TTL_MS)])
+    sql.execute(delete, &[&tombstone_cutoff_ms])
         .map(|tombstones| (purged + tombstones as usize, evicted_hlc))
 }
