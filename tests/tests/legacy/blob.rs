@@ -207,6 +207,13 @@ fn short_request_overtakes_backlog() {
         "[4294967291, 4294967291]"
     );
     assert!(hub.stat("requests_open") > 4);
+
+    // The overtaken requests still complete. Waiting for all would time out on a busy machine.
+    let served = slow_clients.len() - hub.stat("requests_open") as usize;
+    for socket in slow_clients.iter_mut().take(served + 1) {
+        socket.timeout = Duration::from_secs(60);
+        assert_eq!(socket.read_to_end().len(), 4 + SLOW_RESPONSE_DIGITS);
+    }
 }
 
 #[test]

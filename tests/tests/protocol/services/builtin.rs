@@ -203,16 +203,17 @@ fn saturate_worker(client: &mut Client, timeout_ms: u64) {
         .send(format!("{{{request},\"timeout_ms\":{timeout_ms}}}\n").repeat(100));
 }
 
-/// Asserts that a new client's request completes without waiting for the worker's backlog.
+/// Asserts that the worker responds to a new client's request.
 fn assert_new_client_is_served(hub: &Hub) {
     let mut client = hub.client(Encoding::Json);
+    // The result has too many digits for a `Value`.
     let socket = client.socket();
     socket.timeout = RESPONSE_TIMEOUT;
     // The worker has a low priority, so on a busy machine the default timeout is too short.
     let request = r#""op":"request","id":"x","service":"fibonacci","data":5000"#;
     socket.send(format!("{{{request},\"timeout_ms\":3600000}}\n"));
     let response = socket.expect_line();
-    assert!(response.contains("3878968454"), "{response:.120}");
+    assert!(response.contains(r#""data":3878968454"#), "{response:.120}");
 }
 
 #[test]
@@ -251,6 +252,9 @@ fn queued_work_is_canceled_on_timeout() {
         "only {timed_out} requests timed out after {:?}",
         started.elapsed()
     );
+    wait::until("the requests to be canceled", || {
+        (hub.stat("requests_open") == 0).then_some(())
+    });
     assert_new_client_is_served(&hub);
 }
 
