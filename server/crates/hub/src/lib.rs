@@ -36,7 +36,9 @@ pub use client::{
 };
 pub use counters::{Counters, Traffic};
 pub use history::clock_monitor::ClockMonitor;
-pub use history::{ActivityIndex, CachedRecord, History, HistoryLimits, ReadStart, RecordBuffer};
+pub use history::{
+    ActivityIndex, Backlog, CachedRecord, History, HistoryLimits, ReadStart, RecordBuffer,
+};
 pub use message::{
     AcceptedBatch, Audience, CommitInfo, DeliveryScope, Item, MessageBatch, PublishOutcome,
     Publisher,

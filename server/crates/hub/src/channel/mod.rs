@@ -643,7 +643,7 @@ impl Channel {
         self.state.lock().history_index.is_spilled_early
     }
 
-    /// Returns the state to save. Call this after [`History::next_changed`] or
+    /// Returns the state to save. Call this on a channel from [`History::backlog`], or after
     /// [`History::prepare_early_save`].
     pub fn unsaved(&self) -> UnsavedState {
         let state = self.state.lock();

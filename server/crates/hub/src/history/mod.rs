@@ -4,7 +4,7 @@
 //! its oldest segment. Records that a channel still needs are first *spilled*, that is, copied to a
 //! per-channel [`RecordBuffer`].
 //!
-//! With a database, the history writer calls [`History::next_changed`] in the background to save
+//! With a database, the history writer calls [`History::backlog`] in the background to save
 //! changed channels. Spilled records are dropped once they are saved.
 //!
 //! Locks are acquired in this order: a channel's state, then the log, then the queues in
@@ -396,12 +396,15 @@ impl History {
         self.changed.lock().len() + self.log.lock().registered_count()
     }
 
-    /// Returns the next channel to save. Its new messages are available from [`Channel::unsaved`].
-    pub fn next_changed(&self) -> Option<Arc<Channel>> {
-        let queued = self.changed.lock().pop_front();
-        let channel = queued.or_else(|| self.next_in_log(Log::check_out))?;
-        channel.is_dirty.store(false, Ordering::Release);
-        Some(channel)
+    /// Returns the channels that have changed so far.
+    pub fn backlog(&self) -> Backlog<'_> {
+        // Channels move from the log to the queue, so count them in that order.
+        let registered = self.log.lock().registered_count();
+        Backlog {
+            history: self,
+            queued: self.changed.lock().len(),
+            registered,
+        }
     }
 
     /// Takes the changed channel that has waited least, to be saved ahead of its turn. Returns `None`
@@ -435,6 +438,46 @@ impl History {
     pub fn mark_saved(&self, channel: &Arc<Channel>, seq: Seq) {
         let delta = channel.mark_saved(seq);
         self.record_spill(channel, delta);
+    }
+}
+
+/// An iterator that takes the channels to save, oldest first. Their new messages are available from
+/// [`Channel::unsaved`]. A channel can occur more than once.
+///
+/// The queue and the log are counted separately, so that a channel that is queued again and again
+/// does not take the place of those in the log.
+pub struct Backlog<'a> {
+    history: &'a History,
+    queued: usize,
+    registered: usize,
+}
+
+impl Backlog<'_> {
+    /// Returns `true` if all channels have been taken.
+    pub fn is_empty(&self) -> bool {
+        self.queued == 0 && self.registered == 0
+    }
+}
+
+impl Iterator for Backlog<'_> {
+    type Item = Arc<Channel>;
+
+    fn next(&mut self) -> Option<Arc<Channel>> {
+        if self.queued > 0 {
+            self.queued -= 1;
+            let channel = self.history.changed.lock().pop_front()?;
+            channel.is_dirty.store(false, Ordering::Release);
+            return Some(channel);
+        }
+
+        self.registered = self.registered.checked_sub(1)?;
+        let channel = self.history.next_in_log(Log::check_out);
+        if channel.is_none() || self.registered == 0 {
+            // A full log may have moved channels to the queue in the meantime.
+            self.registered = 0;
+            self.queued = self.history.changed.lock().len();
+        }
+        channel.or_else(|| self.next())
     }
 }
 

@@ -156,7 +156,7 @@ fn log_does_not_grow_while_the_writer_keeps_up() {
     let history = &channels.history;
     for n in 0..20_000 {
         publish(&channels, "ops", &[format!("{n:0100}")]);
-        while let Some(channel) = history.next_changed() {
+        for channel in history.backlog() {
             history.mark_saved(&channel, channel.unsaved().last_seq);
         }
     }
@@ -200,10 +200,12 @@ fn channel_that_changes_during_a_flush_waits_for_the_others() {
     for name in names {
         publish(&channels, name, &["one".into()]);
     }
+    let mut backlog = channels.history.backlog();
     for name in names {
-        let channel = channels.history.next_changed().expect("a changed channel");
+        let channel = backlog.next().expect("a changed channel");
         assert_eq!(&*channel.name, name);
         publish(&channels, name, &["two".into()]);
+        channels.history.mark_changed(&channel);
     }
 }
 
@@ -214,7 +216,7 @@ fn saved_messages_are_not_saved_again() {
     publish(&channels, "a", &["one".into()]);
     publish(&channels, "b", &["two".into()]);
     let mut seen = HashMap::new();
-    while let Some(channel) = channels.history.next_changed() {
+    for channel in channels.history.backlog() {
         let unsaved = channel.unsaved().records.expect("new messages");
         seen.insert(channel.name.to_string(), unsaved.last_seq().get());
         channels.history.mark_saved(&channel, unsaved.last_seq());
@@ -226,7 +228,8 @@ fn saved_messages_are_not_saved_again() {
     publish(&channels, "a", &["three".into()]);
     let channel = channels
         .history
-        .next_changed()
+        .backlog()
+        .next()
         .expect("channel has changed");
     let unsaved = channel.unsaved().records.expect("a new message");
     assert_eq!(
@@ -261,7 +264,7 @@ proptest! {
             model.entry(name).or_default().extend(texts);
             if n % save_every == 0 {
                 // Simulate a failed save, which spills the records but never marks them as saved.
-                channels.history.next_changed();
+                channels.history.backlog().next();
             }
         }
         for (name, expected) in &model {

@@ -42,29 +42,23 @@ impl Writer {
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let hub = self.hub.clone();
         let history = &hub.channels.history;
-        let mut remaining = history.changed_count();
-        let may_stage = remaining <= MAX_STAGED_CHANNELS;
-        let mut changed = std::iter::from_fn(|| history.next_changed());
-        while remaining > 0 {
-            let count = self.flush_batch(&mut changed.by_ref().take(remaining), may_stage)?;
-            if count == 0 {
-                break;
-            }
-            remaining -= count;
-            if self.background_time() > deadline {
-                return Ok(remaining == 0);
+        let may_stage = history.changed_count() <= MAX_STAGED_CHANNELS;
+        let mut backlog = history.backlog();
+        loop {
+            self.flush_batch(&mut backlog, may_stage)?;
+            if backlog.is_empty() || self.background_time() > deadline {
+                return Ok(backlog.is_empty());
             }
         }
-        Ok(true)
     }
 
     /// Takes channels from `source` until their messages fill a batch, and saves them. Yields to
-    /// commits after each transaction. Returns the number of channels taken.
+    /// commits after each transaction.
     pub(super) fn flush_batch(
         &mut self,
         source: &mut dyn Iterator<Item = Arc<Channel>>,
         may_stage: bool,
-    ) -> Result<usize, Error> {
+    ) -> Result<(), Error> {
         let max_cost = flush_limit(self.batch_size());
         let mut channels = Vec::new();
         let mut total = 0;
@@ -75,13 +69,9 @@ impl Writer {
             total += 1 + unsaved_cost(&unsaved);
             channels.push((channel, unsaved));
         }
-        if channels.is_empty() {
-            return Ok(0);
-        }
 
         // `source` can repeat a channel, whose messages must not be staged twice. Its last state
         // includes the earlier ones.
-        let count = channels.len();
         let mut seen = HashSet::new();
         channels.reverse();
         channels.retain(|(channel, _)| seen.insert(Arc::as_ptr(channel)));
@@ -96,7 +86,7 @@ impl Writer {
                 self.yield_to_commits();
             }
         }
-        result.map(|()| count)
+        result
     }
 
     fn mark_written(&self, channels: &[(Arc<Channel>, UnsavedState)], is_saved: bool) {
