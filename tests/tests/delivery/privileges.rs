@@ -6,6 +6,7 @@ use serde_json::json;
 
 on_every_store!(
     channel_owner_cannot_remove_the_alerts_of_others,
+    channel_owner_cannot_lock_out_the_schedules_of_others,
     one_reporter_cannot_suppress_the_pages_of_another,
     following_a_channel_does_not_let_a_reader_acknowledge,
     channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit,
@@ -211,6 +212,19 @@ fn channel_owner_cannot_remove_the_alerts_of_others(storage: &Storage) {
     }
     eve.call("private create ops").ok();
     eve.call("delete ops").ok();
+}
+
+fn channel_owner_cannot_lock_out_the_schedules_of_others(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut eve = f.account("eve", "role=member");
+    let mut bob = f.account("bob", "role=member");
+    eve.call("create ops").ok();
+    eve.call("schedule ops 1h own").ok();
+    let id = text(&bob.call("schedule ops 1h other").json()["id"]);
+    assert_eq!(eve.call("private create ops").code(), "not-allowed");
+
+    bob.call(&format!("cancel {id}")).ok();
+    eve.call("private create ops").ok();
 }
 
 #[test]

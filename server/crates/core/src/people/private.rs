@@ -19,7 +19,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::people::MembersReply;
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::{alerts, channels, conversations, history, monitors};
+use hubbub_store::repository::{alerts, channels, conversations, history, monitors, schedule};
 use hubbub_store::{HlcRange, Reader};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +42,8 @@ struct StoredUse {
     monitor_owner: Option<String>,
     /// Whether anybody but the caller has reported an unresolved alert.
     has_other_alerts: bool,
+    /// Whether anybody but the caller has scheduled a message, which privacy could reject.
+    has_other_schedules: bool,
     /// Whether a non-admin has chosen the channel's retention.
     has_user_retention: bool,
     /// Whether the channel has settings, messages or jobs.
@@ -157,6 +159,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
         || (stored.is_owner || is_free)
             && !has_other_monitor
             && !stored.has_other_alerts
+            && !stored.has_other_schedules
             && !request.is_configured(server);
 
     // By setting a retention, even the current one, an admin takes the channel over.
@@ -391,12 +394,14 @@ impl PrivacyChange {
 
         let privileges = ChannelPrivileges::of(&call.server, &call.caller, channel);
         let tenant = call.tenant();
+        let namespace = call.caller.principal().namespace();
         let mut other_followers = conversations::followers(sql, channel)?;
         other_followers.retain(|name| !self.names.contains(name));
         Ok(Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
             monitor_owner: monitors::get(sql, channel)?.map(|monitor| monitor.owner),
             has_other_alerts: alerts::has_other_reporters(sql, channel, &tenant.to_string())?,
+            has_other_schedules: schedule::has_other_owners(sql, channel, &namespace)?,
             has_user_retention: stored.metadata.disk_share.is_some(),
             // `is_used` overlooks messages that are still in SQLite's staging table.
             has_data: stored.is_used()

@@ -45,6 +45,13 @@ pub fn get(sql: &mut dyn Sql, id: &str) -> Result<Option<Job>, Error> {
     Ok(queue::load(sql, &[row.get(0)?])?.pop())
 }
 
+/// Returns `true` if a channel has a schedule whose [`NewJob::owner`] is not `owner`.
+pub fn has_other_owners(sql: &mut dyn Sql, channel: &str, owner: &str) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM job JOIN schedule ON schedule.job = job.id
+        WHERE job.channel = $1 AND schedule.owner <> $2)";
+    sql.query_one(select, &[&channel, &owner])?.get(0)
+}
+
 /// Returns up to `limit` schedules after a [`ScheduleSummary::cursor`], excluding any that are
 /// currently being published.
 pub fn summaries(
