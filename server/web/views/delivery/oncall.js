@@ -185,6 +185,8 @@ export function oncallPage(context, redraw) {
    * @param {Readonly<CoverageProblem>} found
    */
   function renderFixes({ person, obstacle, channel, recipient, policy, from }) {
+    if (state.needsSetup && recipient === "admins")
+      return [buttonLink("Create the first admin", "/?setup")];
     const { isAdmin, availableChannels, delivery, user } = state;
     const name = person && displayName(state, person);
     const isOwn = person ? isOwnAccount(state, person) : isAdmin && recipient === "admins";
