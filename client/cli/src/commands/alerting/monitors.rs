@@ -47,7 +47,7 @@ resolves it.")]
 pub(crate) struct AddMonitorArgs {
     /// Channel name or MQTT topic
     channel: String,
-    /// Count only the ping URL, or also messages from devices and programs [default: ping, or
+    /// Count only pings, or also messages from devices and programs [default: ping, or
     /// activity for an MQTT topic]
     #[arg(long, value_parser = ["ping", "activity"])]
     kind: Option<String>,
@@ -140,7 +140,9 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         out.line(&format!("{verb} the monitor of {}", monitor.channel))?;
 
         let kind = match monitor.kind {
-            MonitorKind::Ping => "ping: only the ping URL counts; see --kind",
+            MonitorKind::Ping => {
+                "ping: only the ping URL, or mail with its key, counts; see --kind"
+            }
             MonitorKind::Activity => "activity: messages from devices and programs count",
         };
         let mut details = vec![

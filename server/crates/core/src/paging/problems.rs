@@ -179,8 +179,8 @@ impl Inspection<'_> {
         let Some(mut problem) = Problem::group(
             "unpaged-alerts",
             "Alerts page nobody",
-            "These channels have open alerts whose escalation policy reaches nobody. Acknowledge them, \
-             and see why under On call.",
+            "These channels have open alerts whose escalation policy reaches nobody, or that have \
+             passed through too many hubs. Acknowledge them, and check the page On call.",
             channels,
         ) else {
             return Ok(None);
