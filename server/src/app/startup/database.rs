@@ -169,10 +169,12 @@ fn prepare(
 
     let has_acl = has_acl(&mut *reader).map_err(add_recovery_hint)?;
     if !has_acl && marker.has_acl().with_context(marker_context)? {
-        return Err(add_recovery_hint(Error::new(
-            ErrorKind::Corrupt,
-            "the database has lost its accounts and rules",
-        )));
+        let message = format!(
+            "the database has lost its accounts and rules. To use it anyway, without access \
+             control, delete {}",
+            marker.path().display()
+        );
+        return Err(add_recovery_hint(Error::new(ErrorKind::Corrupt, message)));
     }
     let location = postgres.map_or(Location::Own, |url| Location::Postgres(url.to_string()));
     marker
