@@ -156,7 +156,7 @@ impl Writer {
         // Clean up first, because on a full disk flushing fails until space is freed.
         self.cleanup();
         self.yield_to_commits();
-        if self.next_flush <= clock::now() && self.hub.channels.history.changed_count() > 0 {
+        if self.next_flush <= clock::now() && !self.hub.channels.history.backlog().is_empty() {
             self.flush_slice();
         }
         self.scrub();
@@ -314,7 +314,7 @@ impl Writer {
 
     /// Flushes everything at shutdown. On error, the remaining changes are lost.
     pub(super) fn flush_all(&mut self) -> Result<(), Error> {
-        while self.hub.channels.history.changed_count() > 0 {
+        while !self.hub.channels.history.backlog().is_empty() {
             self.flush_until(self.background_time() + Duration::from_secs(60))?;
         }
         if let Err(error) = self.database.finish() {

@@ -283,7 +283,7 @@ impl ChannelManager {
         let is_new = || !is_inbox(name) && !self.by_name.contains_key(name);
         if memory::fair_share() == 0
             && is_new()
-            && self.history.changed_count() > MAX_UNSAVED_CHANNELS
+            && self.history.backlog().len() > MAX_UNSAVED_CHANNELS
         {
             return Err(memory::exhausted_error());
         }

@@ -373,7 +373,7 @@ impl History {
     /// Starts waiting for the next change. Returns `true` if changes are already pending.
     pub fn request_notification(&self) -> bool {
         self.is_writer_waiting.store(true, Ordering::SeqCst);
-        self.changed_count() > 0
+        !self.backlog().is_empty()
     }
 
     /// Wakes the history writer if it is waiting.
@@ -389,11 +389,6 @@ impl History {
     /// Returns `true` if there is a database, which may hold channels that are not in memory.
     pub fn is_persistent(&self) -> bool {
         self.is_persistent.load(Ordering::Relaxed)
-    }
-
-    /// Returns an upper bound on the number of channels waiting to be saved.
-    pub fn changed_count(&self) -> usize {
-        self.changed.lock().len() + self.log.lock().registered_count()
     }
 
     /// Returns the channels that have changed so far.
@@ -453,9 +448,14 @@ pub struct Backlog<'a> {
 }
 
 impl Backlog<'_> {
+    /// Returns the number of channels that remain, which can count one channel twice.
+    pub fn len(&self) -> usize {
+        self.queued + self.registered
+    }
+
     /// Returns `true` if all channels have been taken.
     pub fn is_empty(&self) -> bool {
-        self.queued == 0 && self.registered == 0
+        self.len() == 0
     }
 }
 

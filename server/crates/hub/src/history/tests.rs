@@ -222,7 +222,7 @@ fn saved_messages_are_not_saved_again() {
         channels.history.mark_saved(&channel, unsaved.last_seq());
     }
     assert_eq!(
-        (seen.len(), seen["a"], channels.history.changed_count()),
+        (seen.len(), seen["a"], channels.history.backlog().len()),
         (2, 1, 0)
     );
     publish(&channels, "a", &["three".into()]);

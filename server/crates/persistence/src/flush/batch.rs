@@ -31,7 +31,7 @@ impl Writer {
     pub(crate) fn flush_newest(&mut self) -> Result<(), Error> {
         let hub = self.hub.clone();
         let history = &hub.channels.history;
-        if history.changed_count() >= LONG_BACKLOG {
+        if history.backlog().len() >= LONG_BACKLOG {
             self.flush_batch(&mut std::iter::from_fn(|| history.newest_changed()), false)?;
         }
         Ok(())
@@ -41,9 +41,8 @@ impl Writer {
     /// [`Writer::background_time`] passes `deadline`. Returns `true` if all were flushed.
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let hub = self.hub.clone();
-        let history = &hub.channels.history;
-        let may_stage = history.changed_count() <= MAX_STAGED_CHANNELS;
-        let mut backlog = history.backlog();
+        let mut backlog = hub.channels.history.backlog();
+        let may_stage = backlog.len() <= MAX_STAGED_CHANNELS;
         loop {
             self.flush_batch(&mut backlog, may_stage)?;
             if backlog.is_empty() || self.background_time() > deadline {
