@@ -1,7 +1,6 @@
 //! Stores scheduled messages as durable timers and enforces their quotas.
 //!
-//! Authorization is the caller's responsibility. Due messages are published by
-//! `crate::app::scheduler`.
+//! Authorization and the publishing of due messages are the caller's responsibility.
 
 use super::{Engine, Queue, Timer};
 use hubbub_hub::Principal;
@@ -40,6 +39,16 @@ pub struct ScheduleEnvelope {
     /// The sender's display name.
     pub from: String,
     pub sender: ScheduleSender,
+}
+
+impl ScheduleEnvelope {
+    /// Returns the name of the sender's account, or the display name if it has none.
+    pub fn sender_name(&self) -> String {
+        match &self.sender {
+            ScheduleSender::Principal(account @ Principal::Account(..)) => account.to_string(),
+            _ => self.from.clone(),
+        }
+    }
 }
 
 /// The identity under which a scheduled message is authorized.

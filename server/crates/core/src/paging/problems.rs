@@ -1,14 +1,16 @@
 //! The hub's own alerts, in the channel [`HUB_ALERTS`].
 //!
 //! They are level-triggered: every server periodically finds the current problems, and publishes
-//! whatever makes the channel's unresolved alerts match them.
+//! whatever makes the channel's unresolved alerts match them. The exception is the alert about
+//! rejected schedules, which reports events and stays until an admin resolves it.
 
 use super::providers;
 use super::timers::TimerMessage;
-use crate::context::{Server, SqlResult};
+use crate::context::{Result, Server, SqlResult};
 use hubbub_auth::digest;
-use hubbub_hub::Timestamp;
+use hubbub_engine::schedules::Schedule;
 use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Now, Timestamp, TurnContext};
 use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, watchdog};
@@ -17,6 +19,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS};
+use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
@@ -33,6 +36,7 @@ const REVISION: &str = "revision";
 const UNPAGED_GRACE_MS: i64 = 20_000;
 /// The number of a problem's members that its text names.
 const MAX_LISTED: usize = 20;
+const REJECTED_SCHEDULES_KEY: &str = "rejected-schedules";
 const DISK_KEY: &str = "disk";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
 const LOW_DISK_BYTES: u64 = 2 << 30;
@@ -77,7 +81,8 @@ impl Inspection<'_> {
             }
         }
         for alert in &unresolved {
-            let persists = problems.iter().any(|problem| problem.key == alert.key);
+            let persists = alert.key == REJECTED_SCHEDULES_KEY
+                || problems.iter().any(|problem| problem.key == alert.key);
             if !persists && !self.belongs_to_peer(sql, alert)? {
                 messages.push(message(&alert.key, Some(alert), resolution(alert)));
             }
@@ -147,7 +152,7 @@ impl Inspection<'_> {
             .problems()
             .filter(|it| it.impact >= Impact::StepSkipped && is_stored(&it.policy));
         for mut gap in gaps.take(MAX_ALERT_MEMBERS) {
-            gap.channel = self.public_name(&gap.channel).to_owned();
+            gap.channel = self.server.public_name(&gap.channel).to_owned();
             let priority =
                 if gap.impact == Impact::NobodyPaged && gap.obstacle != Obstacle::QuietHours {
                     DEFAULT_ALERT_PRIORITY
@@ -172,7 +177,7 @@ impl Inspection<'_> {
         let since_ms = self.now_ms.max(liveness::last_stamp_ms(sql)?) - UNPAGED_GRACE_MS;
         let mut channels = alerts::unpaged_channels(sql, since_ms)?;
         for (channel, priority) in &mut channels {
-            *channel = self.public_name(channel).to_owned();
+            *channel = self.server.public_name(channel).to_owned();
             // Any member can open such an alert, and must not override the admins' quiet hours.
             *priority = DEFAULT_ALERT_PRIORITY.min(*priority);
         }
@@ -252,15 +257,6 @@ impl Inspection<'_> {
         })
     }
 
-    /// Hides the name of a private channel, because the hub's alerts may be routed to outsiders.
-    fn public_name<'a>(&self, channel: &'a str) -> &'a str {
-        if self.server.access.is_private(channel) {
-            "a private channel"
-        } else {
-            channel
-        }
-    }
-
     /// Returns `true` if an alert is about another server that is still running. The registry
     /// decides that, because servers that have lost their link would disagree.
     fn belongs_to_peer(&self, sql: &mut dyn Sql, alert: &Alert) -> SqlResult<bool> {
@@ -269,6 +265,48 @@ impl Inspection<'_> {
                 Ok(peers::list(sql)?.iter().any(|peer| peer.name == name))
             }
             _ => Ok(false),
+        }
+    }
+}
+
+impl Server {
+    /// Alerts the admins to due schedules that were rejected, each with the code of its error.
+    /// Fails if the alert cannot be committed.
+    pub(crate) async fn report_rejected(&self, schedules: &[(Schedule, Code)]) -> Result<()> {
+        let describe = |(schedule, code): &(Schedule, Code)| {
+            let id = schedule.value.id;
+            let sender = schedule.value.sender_name();
+            let channel = self.public_name(schedule.channel());
+            let line = format!("{id} from {sender} to {channel}: {code}");
+            (line, DEFAULT_ALERT_PRIORITY)
+        };
+        let Some(problem) = Problem::group(
+            REJECTED_SCHEDULES_KEY,
+            "Scheduled messages were not published",
+            "The hub has deleted these, because it rejected them when they were due. There may be \
+             earlier ones in the history of $sys.alerts, and the servers' logs have all. Tell the \
+             senders, and then resolve this alert.",
+            schedules.iter().map(describe),
+        ) else {
+            return Ok(());
+        };
+
+        let report = TimerMessage {
+            precondition: Arc::new(|_| Ok(true)),
+            ..message(&problem.key, None, problem.opening())
+        };
+        let mut turn = TurnContext::new(Now::read());
+        let published = self.publish_timer_message(report, &mut turn);
+        self.writer.finish_turn(turn).await;
+        published?.await.map(drop)
+    }
+
+    /// Hides the name of a private channel, because the hub's alerts may be routed to outsiders.
+    fn public_name<'a>(&self, channel: &'a str) -> &'a str {
+        if self.access.is_private(channel) {
+            "a private channel"
+        } else {
+            channel
         }
     }
 }

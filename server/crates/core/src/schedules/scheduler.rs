@@ -4,7 +4,8 @@
 //! Each schedule is a job in a database queue. A server claims the job with a time-limited lease,
 //! publishes the message and deletes the job. For a durable channel, the last two steps are one
 //! transaction, so the message is published exactly once. Any other message is published again if
-//! the server fails between those steps.
+//! the server fails between those steps. A schedule that is rejected is deleted only after the
+//! admins have been alerted.
 
 use crate::context::Server;
 use futures::future::{Either, select};
@@ -97,6 +98,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
         server.writer.finish_turn(turn).await;
 
         let mut rejected = Vec::new();
+        let mut rejections = Vec::new();
         let mut over_capacity = Vec::new();
         let mut storage_failed = Vec::new();
         for (lease, schedule, receipt) in receipts {
@@ -111,12 +113,17 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
             match error.code {
                 Code::TooMany => over_capacity.push(lease),
                 Code::Storage => storage_failed.push(lease),
-                _ => rejected.push(lease),
+                code => {
+                    rejected.push(lease);
+                    rejections.push((schedule, code));
+                }
             }
         }
 
         // Errors can be ignored: the leases then expire, and the jobs are claimed again.
-        let _ = consumer.ack(rejected).await;
+        if server.report_rejected(&rejections).await.is_ok() {
+            let _ = consumer.ack(rejected).await;
+        }
         let _ = consumer.nack(over_capacity, RETRY_WHEN_FULL).await;
         let _ = consumer.nack(storage_failed, RETRY_AFTER_FAILURE).await;
         rt::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
@@ -126,7 +133,8 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
 fn log_failure(schedule: &Schedule, error: &ProtocolError) {
     let will_retry = matches!(error.code, Code::TooMany | Code::Storage);
     log::warn!(
-        channel = schedule.channel(), from = schedule.value.from.as_str(), will_retry;
+        id:% = schedule.value.id, channel = schedule.channel(),
+        from:% = schedule.value.sender_name(), will_retry;
         "cannot publish scheduled message: {error}"
     );
 }

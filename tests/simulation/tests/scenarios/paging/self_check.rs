@@ -15,6 +15,8 @@ simulate!(
     certificate_alert_ends_with_its_server,
     admins_hear_of_failing_targets_unpaged_alerts_and_quotas,
     own_alerts_do_not_name_private_channels,
+    admins_are_paged_for_each_rejected_schedule,
+    rejected_schedule_is_reported_whichever_commit_fails,
     each_database_outage_is_announced_once,
     hanging_database_is_an_outage,
     only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy,
@@ -215,6 +217,64 @@ fn certificate_alert_ends_with_its_server(world: &World) {
     beta.kill();
     world.sql("DELETE FROM peer");
     assert_eq!(alert_after(SECOND)[0], "resolved");
+}
+
+fn admins_are_paged_for_each_rejected_schedule(world: &World) {
+    const OPENED: &str = "alert.opened Scheduled messages were not published";
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut eve = f.account("eve", "role=member");
+    let mut bob = f.account("bob", "role=member");
+    f.contact("root", "root", "");
+    eve.call("private create plans bob").ok();
+    bob.call("name backup").ok();
+    let first = text(&bob.call("schedule plans 1m secret").json()["id"]);
+    let second = text(&bob.call("schedule ops 2m secret").json()["id"]);
+
+    eve.call("private remove plans bob").ok();
+    world.advance(MINUTE + 20 * SECOND);
+    assert_eq!(titles("root"), [OPENED]);
+    let alert = f.alert("$sys.alerts", "rejected-schedules").to_string();
+    let line = format!("{first} from bob to a private channel: not-allowed");
+    assert!(alert.contains(&line), "{alert}");
+    assert!(!alert.contains("secret"), "{alert}");
+
+    // An acknowledgment does not cover later rejections.
+    f.run("alert ack $sys.alerts rejected-schedules");
+    f.run("deny bob ops");
+    world.advance(MINUTE);
+    assert_eq!(titles("root").last().unwrap(), OPENED);
+    let alert = f.alert("$sys.alerts", "rejected-schedules");
+    let line = format!("{second} from bob to ops: not-allowed");
+    assert!(alert.to_string().contains(&line), "{alert}");
+    assert_eq!(f.run("schedules")["schedules"], json!([]));
+
+    f.run("alert resolve $sys.alerts rejected-schedules");
+    world.advance(MINUTE);
+    assert_eq!(f.run("alerts")["alerts"], json!([]));
+}
+
+fn rejected_schedule_is_reported_whichever_commit_fails(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "role=member");
+    // The commits claim the schedule, open the alert, and delete the schedule. Those of the
+    // self-check can come in between.
+    for successes in 0..5 {
+        bob.call(&format!("schedule ops{successes} 7s hello")).ok();
+        f.run(&format!("deny bob ops{successes}"));
+        world.advance(7 * SECOND - SECOND / 10);
+        for _ in 0..successes {
+            world.advance_to_commit();
+        }
+        world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+        world.advance_to_commit();
+        world.set_database_fault(None);
+
+        world.advance(15 * SECOND);
+        let alert = f.alert("$sys.alerts", "rejected-schedules");
+        assert_eq!(alert["state"], "open", "after {successes} commits");
+        assert_eq!(f.run("schedules")["schedules"], json!([]));
+        f.run("alert resolve $sys.alerts rejected-schedules");
+    }
 }
 
 fn each_database_outage_is_announced_once(world: &World) {
