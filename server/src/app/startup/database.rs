@@ -169,12 +169,12 @@ fn prepare(
 
     let has_acl = has_acl(&mut *reader).map_err(add_recovery_hint)?;
     if !has_acl && marker.has_acl().with_context(marker_context)? {
-        let message = format!(
-            "the database has lost its accounts and rules. To use it anyway, without access \
-             control, delete {}",
+        let message = "the database has lost its accounts and rules";
+        bail!(
+            "{}. To use this database anyway, open to every client, delete only {}",
+            add_recovery_hint(Error::new(ErrorKind::Corrupt, message)),
             marker.path().display()
         );
-        return Err(add_recovery_hint(Error::new(ErrorKind::Corrupt, message)));
     }
     let location = postgres.map_or(Location::Own, |url| Location::Postgres(url.to_string()));
     marker
