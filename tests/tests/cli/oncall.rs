@@ -32,6 +32,14 @@ fn run(hub: &Hub, line: &str, input: &str) -> Finished {
 }
 
 #[test]
+fn hub_without_accounts_says_that_no_admin_is_paged() {
+    let oncall = run(&Hub::start(), "oncall ops", "");
+    let text = oncall.ok();
+    assert!(text.contains(" no admin has a contact method"), "{text}");
+    assert!(!text.contains("admins has"), "{text}");
+}
+
+#[test]
 fn mail_relay_is_set_tested_and_replaced_without_a_restart() {
     let hub = Hub::start();
     let closed = port::reserve();
