@@ -140,9 +140,7 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         out.line(&format!("{verb} the monitor of {}", monitor.channel))?;
 
         let kind = match monitor.kind {
-            MonitorKind::Ping => {
-                "ping: only the ping URL, or mail with its key, counts; see --kind"
-            }
+            MonitorKind::Ping => "ping: messages on the channel do not count; see --kind",
             MonitorKind::Activity => "activity: messages from devices and programs count",
         };
         let mut details = vec![
