@@ -119,6 +119,11 @@ impl Terminal {
     pub fn resize(&self, rows: u16, columns: u16) {
         // Resize the screen first, so that it is ready when the program redraws.
         self.shared.resize(rows, columns);
+        self.resize_pty(rows, columns);
+    }
+
+    /// Changes the size that the program sees, but not that of the emulated screen.
+    pub fn resize_pty(&self, rows: u16, columns: u16) {
         lock(&self.master)
             .resize(pty_size(rows, columns))
             .unwrap_or_else(|e| panic!("resizing: {e}"));

@@ -89,7 +89,8 @@ fn extreme_sizes_do_not_crash() {
         // Scroll to the end, because Page Up may have been handled after the message arrived.
         bob.press("ctrl-end");
         bob.wait_for_text("and more words");
-        bob.resize(rows, columns);
+        // A large frame may still be on its way, and `vt100` panics if it wraps in a single row.
+        bob.resize_pty(rows, columns);
         bob.press("ctrl-u");
         bob.type_line("/quit");
         assert_eq!(bob.exit_code(), 0, "{rows} × {columns}");
