@@ -147,11 +147,12 @@ impl Report {
     fn print_resources(&self) {
         println!();
         print_row(
-            "Resource (90th percentile)",
+            "Resource (level)",
             &["first third", "middle third", "last third"],
         );
         for trend in &self.resources {
-            let is_small_table = matches!(trend.unit, Unit::Rows) && trend.levels[2] < 10;
+            let is_small_table =
+                matches!(trend.unit, Unit::Rows | Unit::QueuedRows) && trend.levels[2] < 10;
             if is_small_table {
                 continue;
             }

@@ -2,7 +2,8 @@
 //!
 //! The first third of a run is for warming up. A series *grows* if its level in the last third
 //! exceeds its level in the middle third by more than the slack for its [`Unit`]. The
-//! level is the 90th percentile, which ignores spikes and the phase of a sawtooth.
+//! level is the 90th percentile, which ignores spikes and the phase of a sawtooth. The level of a
+//! queue is its minimum, which stays low for as long as the queue drains.
 
 use crate::rig::{Rig, STEADY};
 use hubbub_tests::cluster::NAMES;
@@ -57,9 +58,22 @@ pub(crate) enum Unit {
     /// Descriptors, threads or database connections.
     Handles,
     Rows,
+    /// Rows of the search indexer's queue, whose peaks depend on how long the indexer was deferred.
+    QueuedRows,
 }
 
 impl Unit {
+    /// Returns the level of `samples`, or 0 if there are none.
+    fn level(self, samples: &[u64]) -> u64 {
+        let mut sorted = samples.to_vec();
+        sorted.sort_unstable();
+        let index = match self {
+            Unit::QueuedRows => 0,
+            _ => sorted.len() * 9 / 10,
+        };
+        sorted.get(index).copied().unwrap_or(0)
+    }
+
     /// Returns the increase from `level` that counts as noise.
     fn slack(self, level: u64) -> u64 {
         let constant = match self {
@@ -70,14 +84,14 @@ impl Unit {
             Unit::WalFileBytes => 2 << 20,
             // Less than one for each restart in a third of an hour.
             Unit::Handles => return 5,
-            Unit::Rows => 50,
+            Unit::Rows | Unit::QueuedRows => 50,
         };
         constant + level / 20
     }
 
     pub(crate) fn format(self, value: u64) -> String {
         match self {
-            Unit::Handles | Unit::Rows => value.to_string(),
+            Unit::Handles | Unit::Rows | Unit::QueuedRows => value.to_string(),
             _ => format!("{:.2} MiB", value as f64 / f64::from(1 << 20)),
         }
     }
@@ -115,7 +129,8 @@ impl Resources {
     pub(crate) fn into_trends(self) -> Vec<Trend> {
         let evaluate = |(name, (unit, samples)): (String, (Unit, Vec<u64>))| {
             let count = samples.len();
-            let levels = [0, 1, 2].map(|n| level(&samples[n * count / 3..(n + 1) * count / 3]));
+            let levels =
+                [0, 1, 2].map(|n| unit.level(&samples[n * count / 3..(n + 1) * count / 3]));
             let exception = LONG_RETENTION.iter().find(|(series, _)| *series == name);
             Trend {
                 name,
@@ -183,7 +198,11 @@ impl Resources {
         let rows = storage.sql(&counts.join(" UNION ALL "));
         assert!(!rows.is_empty(), "failed to count the rows of {tables:?}");
         for (table, count) in rows.iter().filter_map(|row| row.split_once('|')) {
-            self.push(format!("rows: {table}"), Unit::Rows, parse(count));
+            let unit = match table {
+                "search_queue" => Unit::QueuedRows,
+                _ => Unit::Rows,
+            };
+            self.push(format!("rows: {table}"), unit, parse(count));
         }
     }
 
@@ -191,13 +210,6 @@ impl Resources {
         let (_, samples) = self.series.entry(name).or_insert((unit, Vec::new()));
         samples.push(value);
     }
-}
-
-/// Returns the 90th percentile, or 0 without samples.
-fn level(samples: &[u64]) -> u64 {
-    let mut sorted = samples.to_vec();
-    sorted.sort_unstable();
-    sorted.get(sorted.len() * 9 / 10).copied().unwrap_or(0)
 }
 
 fn parse(number: &str) -> u64 {
