@@ -41,16 +41,6 @@ pub struct ScheduleEnvelope {
     pub sender: ScheduleSender,
 }
 
-impl ScheduleEnvelope {
-    /// Returns the name of the sender's account, or the display name if it has none.
-    pub fn sender_name(&self) -> String {
-        match &self.sender {
-            ScheduleSender::Principal(account @ Principal::Account(..)) => account.to_string(),
-            _ => self.from.clone(),
-        }
-    }
-}
-
 /// The identity under which a scheduled message is authorized.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ScheduleSender {

@@ -1,8 +1,8 @@
 //! The hub's own alerts, in the channel [`HUB_ALERTS`].
 //!
 //! They are level-triggered: every server periodically finds the current problems, and publishes
-//! whatever makes the channel's unresolved alerts match them. The exception is the alert about
-//! rejected schedules, which reports events and stays until an admin resolves it.
+//! whatever makes the channel's unresolved alerts match them. The exception is an alert about
+//! rejected schedules, which reports an event and stays until an admin resolves it.
 
 use super::providers;
 use super::timers::TimerMessage;
@@ -10,7 +10,7 @@ use crate::context::{Result, Server, SqlResult};
 use hubbub_auth::digest;
 use hubbub_engine::schedules::Schedule;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, Timestamp, TurnContext};
+use hubbub_hub::{Now, Principal, Timestamp, TurnContext};
 use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, watchdog};
@@ -18,7 +18,7 @@ use hubbub_paging::oncall::policy::Policy;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{ClientName, HUB_ALERTS};
+use hubbub_shared::names::{ClientName, HUB_ALERTS, quote};
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
@@ -36,7 +36,9 @@ const REVISION: &str = "revision";
 const UNPAGED_GRACE_MS: i64 = 20_000;
 /// The number of a problem's members that its text names.
 const MAX_LISTED: usize = 20;
-const REJECTED_SCHEDULES_KEY: &str = "rejected-schedules";
+/// The start of the keys of the alerts about rejected schedules. Each account has its own alert, so
+/// that one cannot hide the rejections of another.
+const REJECTED_SCHEDULES: &str = "rejected-schedules";
 const DISK_KEY: &str = "disk";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
 const LOW_DISK_BYTES: u64 = 2 << 30;
@@ -81,7 +83,7 @@ impl Inspection<'_> {
             }
         }
         for alert in &unresolved {
-            let persists = alert.key == REJECTED_SCHEDULES_KEY
+            let persists = alert.key.starts_with(REJECTED_SCHEDULES)
                 || problems.iter().any(|problem| problem.key == alert.key);
             if !persists && !self.belongs_to_peer(sql, alert)? {
                 messages.push(message(&alert.key, Some(alert), resolution(alert)));
@@ -270,31 +272,37 @@ impl Inspection<'_> {
 }
 
 impl Server {
-    /// Alerts the admins to due schedules that were rejected, each with the code of its error.
-    /// Fails if the alert cannot be committed.
-    pub(crate) async fn report_rejected(&self, schedules: &[(Schedule, Code)]) -> Result<()> {
-        let describe = |(schedule, code): &(Schedule, Code)| {
-            let id = schedule.value.id;
-            let sender = schedule.value.sender_name();
-            let channel = self.public_name(schedule.channel());
-            let line = format!("{id} from {sender} to {channel}: {code}");
-            (line, DEFAULT_ALERT_PRIORITY)
+    /// Alerts the admins that a due schedule of `sender` was rejected with `code`.
+    ///
+    /// # Errors
+    /// `storage` or `too-many` if the alert cannot be committed.
+    pub(crate) async fn report_rejected_schedule(
+        &self,
+        sender: &Principal,
+        schedule: &Schedule,
+        code: Code,
+    ) -> Result<()> {
+        let id = schedule.value.id;
+        let channel = quote(self.public_name(schedule.channel()));
+        let problem = Problem {
+            key: match sender.account() {
+                Some(_) => format!("{REJECTED_SCHEDULES}:{sender}"),
+                None => REJECTED_SCHEDULES.to_owned(),
+            },
+            title: format!("A message that {sender} scheduled was not published"),
+            text: format!(
+                "The message {id} to {channel} was rejected with {code} when it was due, and has \
+                 been deleted. The servers' logs list any others. Tell the sender, and then resolve \
+                 this alert."
+            ),
+            priority: DEFAULT_ALERT_PRIORITY,
+            members: Vec::new(),
         };
-        let Some(problem) = Problem::group(
-            REJECTED_SCHEDULES_KEY,
-            "Scheduled messages were not published",
-            "The hub has deleted these, because it rejected them when they were due. There may be \
-             earlier ones in the history of $sys.alerts, and the servers' logs have all. Tell the \
-             senders, and then resolve this alert.",
-            schedules.iter().map(describe),
-        ) else {
-            return Ok(());
-        };
-
         let report = TimerMessage {
             precondition: Arc::new(|_| Ok(true)),
             ..message(&problem.key, None, problem.opening())
         };
+
         let mut turn = TurnContext::new(Now::read());
         let published = self.publish_timer_message(report, &mut turn);
         self.writer.finish_turn(turn).await;

@@ -297,14 +297,18 @@ async fn list(
 }
 
 fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
-    let from = schedule.value.sender_name();
     let ScheduleEnvelope {
         id,
         key,
         at_ms,
         created_ms,
-        ..
+        from,
+        sender,
     } = schedule.value;
+    let from = match sender {
+        ScheduleSender::Principal(principal @ Principal::Account(..)) => principal.to_string(),
+        _ => from,
+    };
     Some(ScheduleInfo {
         id,
         key,

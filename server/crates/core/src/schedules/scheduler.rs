@@ -7,7 +7,8 @@
 //! the server fails between those steps. A schedule that is rejected is deleted only after the
 //! admins have been alerted.
 
-use crate::context::Server;
+use super::sender_principal;
+use crate::context::{Result, Server};
 use futures::future::{Either, select};
 use hubbub_engine::schedules::Schedule;
 use hubbub_engine::{Consumer, POLL_INTERVAL};
@@ -16,6 +17,7 @@ use hubbub_hub::{Now, TurnContext, escaped_len};
 use hubbub_runtime::rt;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job};
+use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +123,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
         }
 
         // Errors can be ignored: the leases then expire, and the jobs are claimed again.
-        if server.report_rejected(&rejections).await.is_ok() {
+        if report(server, &rejections).await.is_ok() {
             let _ = consumer.ack(rejected).await;
         }
         let _ = consumer.nack(over_capacity, RETRY_WHEN_FULL).await;
@@ -130,11 +132,25 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
     }
 }
 
+/// Alerts the admins to the first rejected schedule of each sender.
+async fn report(server: &Server, rejections: &[(Schedule, Code)]) -> Result<()> {
+    let mut reported = HashSet::new();
+    for (schedule, code) in rejections {
+        let sender = sender_principal(&schedule.value.sender);
+        if reported.insert(sender.namespace()) {
+            server
+                .report_rejected_schedule(&sender, schedule, *code)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
 fn log_failure(schedule: &Schedule, error: &ProtocolError) {
     let will_retry = matches!(error.code, Code::TooMany | Code::Storage);
     log::warn!(
-        id:% = schedule.value.id, channel = schedule.channel(),
-        from:% = schedule.value.sender_name(), will_retry;
+        id:% = schedule.value.id, channel = schedule.channel(), from = schedule.value.from.as_str(),
+        sender:% = sender_principal(&schedule.value.sender), will_retry;
         "cannot publish scheduled message: {error}"
     );
 }

@@ -15,7 +15,7 @@ simulate!(
     certificate_alert_ends_with_its_server,
     admins_hear_of_failing_targets_unpaged_alerts_and_quotas,
     own_alerts_do_not_name_private_channels,
-    admins_are_paged_for_each_rejected_schedule,
+    admins_are_paged_for_each_account_with_rejected_schedules,
     rejected_schedule_is_reported_whichever_commit_fails,
     each_database_outage_is_announced_once,
     hanging_database_is_an_outage,
@@ -219,36 +219,48 @@ fn certificate_alert_ends_with_its_server(world: &World) {
     assert_eq!(alert_after(SECOND)[0], "resolved");
 }
 
-fn admins_are_paged_for_each_rejected_schedule(world: &World) {
-    const OPENED: &str = "alert.opened Scheduled messages were not published";
+fn admins_are_paged_for_each_account_with_rejected_schedules(world: &World) {
+    let opened = |name| format!("alert.opened A message that {name} scheduled was not published");
     let mut f = Fixture::with_accounts(world.hub());
     let mut eve = f.account("eve", "role=member");
     let mut bob = f.account("bob", "role=member");
     f.contact("root", "root", "");
     eve.call("private create plans bob").ok();
     bob.call("name backup").ok();
-    let first = text(&bob.call("schedule plans 1m secret").json()["id"]);
-    let second = text(&bob.call("schedule ops 2m secret").json()["id"]);
-
+    let id = text(&bob.call("schedule plans 2m secret").json()["id"]);
+    let long_name = "x".repeat(200);
+    for delay in ["1m", "2m", "2m", "3m"] {
+        eve.call(&format!("schedule {long_name} {delay} junk")).ok();
+    }
     eve.call("private remove plans bob").ok();
-    world.advance(MINUTE + 20 * SECOND);
-    assert_eq!(titles("root"), [OPENED]);
-    let alert = f.alert("$sys.alerts", "rejected-schedules").to_string();
-    let line = format!("{first} from bob to a private channel: not-allowed");
-    assert!(alert.contains(&line), "{alert}");
-    assert!(!alert.contains("secret"), "{alert}");
+    f.run(&format!("deny eve {long_name}"));
 
-    // An acknowledgment does not cover later rejections.
-    f.run("alert ack $sys.alerts rejected-schedules");
-    f.run("deny bob ops");
-    world.advance(MINUTE);
-    assert_eq!(titles("root").last().unwrap(), OPENED);
-    let alert = f.alert("$sys.alerts", "rejected-schedules");
-    let line = format!("{second} from bob to ops: not-allowed");
-    assert!(alert.to_string().contains(&line), "{alert}");
+    world.advance(MINUTE + 20 * SECOND);
+    assert_eq!(titles("root"), [opened("eve")]);
+    let alert = f.alert("$sys.alerts", "rejected-schedules:eve").to_string();
+    assert!(
+        alert.contains("xxx…") && !alert.contains(&long_name),
+        "{alert}"
+    );
+    f.run("alert ack $sys.alerts rejected-schedules:eve");
+    world.advance(SECOND);
+    Receiver.take("root");
+
+    // Eve's further rejections neither page nor hide Bob's.
+    world.advance(2 * MINUTE);
+    assert_eq!(titles("root"), [opened("bob")]);
+    let alert = f.alert("$sys.alerts", "rejected-schedules:bob").to_string();
+    for part in [&*id, "a private channel", "not-allowed"] {
+        assert!(alert.contains(part), "{alert}");
+    }
+    assert!(
+        !alert.contains("secret") && !alert.contains("plans"),
+        "{alert}"
+    );
     assert_eq!(f.run("schedules")["schedules"], json!([]));
 
-    f.run("alert resolve $sys.alerts rejected-schedules");
+    f.run("alert resolve $sys.alerts rejected-schedules:eve");
+    f.run("alert resolve $sys.alerts rejected-schedules:bob");
     world.advance(MINUTE);
     assert_eq!(f.run("alerts")["alerts"], json!([]));
 }
@@ -270,10 +282,10 @@ fn rejected_schedule_is_reported_whichever_commit_fails(world: &World) {
         world.set_database_fault(None);
 
         world.advance(15 * SECOND);
-        let alert = f.alert("$sys.alerts", "rejected-schedules");
+        let alert = f.alert("$sys.alerts", "rejected-schedules:bob");
         assert_eq!(alert["state"], "open", "after {successes} commits");
         assert_eq!(f.run("schedules")["schedules"], json!([]));
-        f.run("alert resolve $sys.alerts rejected-schedules");
+        f.run("alert resolve $sys.alerts rejected-schedules:bob");
     }
 }
 
