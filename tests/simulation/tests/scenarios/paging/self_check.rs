@@ -12,6 +12,7 @@ use std::path::Path;
 simulate!(
     own_alert_pages_the_admins_once_and_follows_the_problem,
     only_admins_see_and_handle_own_alerts_and_nobody_forges_them,
+    own_alert_reopens_in_the_name_of_the_hub,
     certificate_alert_ends_with_its_server,
     admins_hear_of_failing_targets_unpaged_alerts_and_quotas,
     own_alerts_do_not_name_private_channels,
@@ -114,6 +115,16 @@ fn only_admins_see_and_handle_own_alerts_and_nobody_forges_them(world: &World) {
 
     f.run("account change ann role=member");
     assert_eq!(f.run("silences")["silences"], json!([]));
+}
+
+fn own_alert_reopens_in_the_name_of_the_hub(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    world.set_available_disk(1);
+    world.advance(10 * SECOND);
+    f.run("alert ack $sys.alerts for=1m disk");
+    f.contact("root", "root", "");
+    world.advance(MINUTE + SECOND);
+    assert_eq!(Receiver.next("root").json()["from"], "$hub");
 }
 
 /// Writes a certificate that expires on the simulation's twentieth day.
