@@ -169,7 +169,8 @@ fn prepare(
 
     let has_acl = has_acl(&mut *reader).map_err(add_recovery_hint)?;
     if !has_acl && marker.has_acl().with_context(marker_context)? {
-        let message = "the database has lost its accounts and rules";
+        let message = "the database has lost its accounts and rules, or is a backup from before \
+            the first account";
         bail!(
             "{}. To use this database anyway, open to every client, delete only {}",
             add_recovery_hint(Error::new(ErrorKind::Corrupt, message)),
