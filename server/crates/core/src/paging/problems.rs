@@ -272,7 +272,8 @@ impl Inspection<'_> {
 }
 
 impl Server {
-    /// Alerts the admins that a due schedule of `sender` was rejected with `code`.
+    /// Alerts the admins that a due schedule of `sender` was rejected with `code`, unless an
+    /// alert about that sender is still unresolved.
     ///
     /// # Errors
     /// `storage` or `too-many` if the alert cannot be committed.
@@ -292,16 +293,13 @@ impl Server {
             title: format!("A message that {sender} scheduled was not published"),
             text: format!(
                 "The message {id} to {channel} was rejected with {code} when it was due, and has \
-                 been deleted. The servers' logs list any others. Tell the sender, and then resolve \
-                 this alert."
+                 been deleted. The servers' logs list any others. Tell the sender, and then \
+                 resolve this alert."
             ),
             priority: DEFAULT_ALERT_PRIORITY,
             members: Vec::new(),
         };
-        let report = TimerMessage {
-            precondition: Arc::new(|_| Ok(true)),
-            ..message(&problem.key, None, problem.opening())
-        };
+        let report = message(&problem.key, None, problem.opening());
 
         let mut turn = TurnContext::new(Now::read());
         let published = self.publish_timer_message(report, &mut turn);

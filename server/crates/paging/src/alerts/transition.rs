@@ -45,7 +45,8 @@ const QUIET_PRIORITY: u8 = 2;
 const MIN_NEWS_INTERVAL_MS: i64 = 30_000;
 const MAX_NEWS_INTERVAL_MS: i64 = 300_000;
 /// The value that is stored as the tenant of alerts that the hub opens itself. Apart from its own
-/// few, it has one for each channel with a monitor, so the quota of channels bounds them.
+/// few, it has at most one for each channel with a monitor, and one for each account with rejected
+/// schedules.
 pub(super) const HUB_TENANT: &str = "hub";
 
 /// A message with the `alert` header.
