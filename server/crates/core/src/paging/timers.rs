@@ -16,7 +16,7 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{ClientName, HUB_ALERTS};
+use hubbub_shared::names::{ClientName, HUB_SENDER};
 use hubbub_store::Urgency;
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::monitors::{self, Monitor};
@@ -173,7 +173,7 @@ fn reopening(alert: &Alert) -> TimerMessage {
     let reload = transition::reloader(alert);
     TimerMessage {
         channel: alert.channel.clone(),
-        from: if alert.channel == HUB_ALERTS {
+        from: if alert.sender == HUB_SENDER {
             ClientName::hub()
         } else {
             ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay())
