@@ -50,6 +50,14 @@ pub enum ScheduleSender {
 }
 
 impl ScheduleSender {
+    /// Returns the principal whose permissions apply to the message.
+    pub fn principal(&self) -> Principal {
+        match self {
+            Self::Address(_) => Principal::Anonymous,
+            Self::Principal(principal) => principal.clone(),
+        }
+    }
+
     /// Returns the owner to which this sender's schedules are charged.
     pub fn owner(&self) -> Option<String> {
         match self {

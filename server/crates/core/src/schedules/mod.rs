@@ -478,7 +478,7 @@ impl CancelRequest {
             schedule.channel(),
         )?;
 
-        let is_owner = match sender_principal(sender) {
+        let is_owner = match sender.principal() {
             Principal::Anonymous if access.has_accounts() => {
                 matches!(sender, ScheduleSender::Address(ip) if network(*ip) == network(self.ip))
             }
@@ -515,7 +515,7 @@ impl Server {
         let access = &self.access;
         let ScheduleEnvelope { sender, from, .. } = &schedule.value;
         check_not_revoked(sender, access)?;
-        let login = access.login(sender_principal(sender));
+        let login = access.login(sender.principal());
         let caller = Caller::deferred(
             ClientName::parse(from)?,
             login.into(),
@@ -552,13 +552,6 @@ impl Server {
             log::warn!(schedules = deleted; "canceled the schedules of revoked credentials");
         }
         Ok(())
-    }
-}
-
-fn sender_principal(sender: &ScheduleSender) -> Principal {
-    match sender {
-        ScheduleSender::Address(_) => Principal::Anonymous,
-        ScheduleSender::Principal(principal) => principal.clone(),
     }
 }
 

@@ -7,7 +7,6 @@
 //! the server fails between those steps. A schedule that is rejected is deleted only after the
 //! admins have been alerted.
 
-use super::sender_principal;
 use crate::context::{Result, Server};
 use futures::future::{Either, select};
 use hubbub_engine::schedules::Schedule;
@@ -136,7 +135,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
 async fn report(server: &Server, rejections: &[(Schedule, Code)]) -> Result<()> {
     let mut reported = HashSet::new();
     for (schedule, code) in rejections {
-        let sender = sender_principal(&schedule.value.sender);
+        let sender = schedule.value.sender.principal();
         if reported.insert(sender.namespace()) {
             server
                 .report_rejected_schedule(&sender, schedule, *code)
@@ -150,7 +149,7 @@ fn log_failure(schedule: &Schedule, error: &ProtocolError) {
     let will_retry = matches!(error.code, Code::TooMany | Code::Storage);
     log::warn!(
         id:% = schedule.value.id, channel = schedule.channel(), from = schedule.value.from.as_str(),
-        sender:% = sender_principal(&schedule.value.sender), will_retry;
+        sender:% = schedule.value.sender.principal(), will_retry;
         "cannot publish scheduled message: {error}"
     );
 }
