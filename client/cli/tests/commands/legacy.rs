@@ -107,6 +107,8 @@ fn blob_response(request: &str) -> &str {
 
 /// Starts a mock blob server that accepts both length-prefixed and unframed (`--bare`) requests.
 fn blob_server() -> SocketAddr {
+    // This takes seconds, which must not count toward a client's timeout.
+    LazyLock::force(&LARGE_FIBONACCI);
     spawn_server(|mut client| {
         let mut prefix = [0; 4];
         client.read_exact(&mut prefix).unwrap();
