@@ -44,6 +44,11 @@ const CHANNEL_KINDS: [(&str, &str); 3] = [
     ("other", "deleted_ms IS NULL AND NOT is_durable"),
 ];
 
+/// The tables that are not counted as a whole. The search index has one entry for all messages with
+/// the same clock value, so its size varies with the workloads' timing. It leaks only if entries
+/// outlive their messages.
+const COUNTED_IN_PARTS: [&str; 3] = ["channel", "search_index", "search_index_docsize"];
+
 /// The unit of a series.
 #[derive(Clone, Copy, Serialize)]
 pub(crate) enum Unit {
@@ -193,8 +198,18 @@ impl Resources {
         let count_channels = |(kind, condition)| {
             format!("SELECT 'channel ({kind})', count(*) FROM channel WHERE {condition}")
         };
-        let counts = tables.iter().filter(|table| *table != "channel").map(count);
-        let counts: Vec<String> = counts.chain(CHANNEL_KINDS.map(count_channels)).collect();
+        let key = storage.postgres_url().map_or("rowid", |_| "hlc");
+        let count_orphans = format!(
+            "SELECT 'search_index (orphaned)', count(*)
+            FROM (SELECT {key} FROM search_index EXCEPT SELECT hlc FROM message) AS orphans"
+        );
+        let counts: Vec<String> = tables
+            .iter()
+            .filter(|table| !COUNTED_IN_PARTS.contains(&table.as_str()))
+            .map(count)
+            .chain(CHANNEL_KINDS.map(count_channels))
+            .chain([count_orphans])
+            .collect();
         let rows = storage.sql(&counts.join(" UNION ALL "));
         assert!(!rows.is_empty(), "failed to count the rows of {tables:?}");
         for (table, count) in rows.iter().filter_map(|row| row.split_once('|')) {
