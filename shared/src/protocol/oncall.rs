@@ -249,14 +249,16 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Returns the words that follow the recipient's name, such as `has no contact method`.
-    pub fn predicate(self) -> &'static str {
+    /// Returns the words that follow `subject`, such as `has no contact method`. `subject` is a
+    /// person's name or a step's recipient, of which only `admins` is plural.
+    pub fn predicate(self, subject: &str) -> &'static str {
         match self {
             Obstacle::NobodyOnCall => "has nobody on call",
             Obstacle::OffHours => "is outside its hours",
             Obstacle::Deleted => "was deleted",
             Obstacle::Banned => "is banned",
             Obstacle::CannotRead => "may not read the channel",
+            Obstacle::NoContactMethod if subject == "admins" => "have no contact method",
             Obstacle::NoContactMethod => "has no contact method",
             Obstacle::BelowPriority => "is paged only for higher priorities",
             Obstacle::QuietHours => "has quiet hours",
@@ -330,10 +332,7 @@ impl fmt::Display for CoverageProblem {
         let who = self.person.as_ref().unwrap_or(&self.recipient);
         match self.obstacle {
             Obstacle::CannotRead => write!(f, ": {who} may not read {}", self.channel),
-            Obstacle::NoContactMethod if self.person.is_none() => {
-                f.write_str(": no admin has a contact method")
-            }
-            obstacle => write!(f, ": {who} {}", obstacle.predicate()),
+            obstacle => write!(f, ": {who} {}", obstacle.predicate(who)),
         }
     }
 }

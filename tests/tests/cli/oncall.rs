@@ -35,7 +35,7 @@ fn run(hub: &Hub, line: &str, input: &str) -> Finished {
 fn hub_without_accounts_says_that_no_admin_is_paged() {
     let oncall = run(&Hub::start(), "oncall ops", "");
     let text = oncall.ok();
-    assert!(text.contains(" no admin has a contact method"), "{text}");
+    assert!(text.contains(" admins have no contact method"), "{text}");
     assert!(!text.contains("admins has"), "{text}");
 }
 

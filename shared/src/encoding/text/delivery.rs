@@ -199,7 +199,7 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             remark(&alert_summary(alert))
         ));
         for skip in &alert.skipped {
-            let reason = skip.obstacle.predicate();
+            let reason = skip.obstacle.predicate(&skip.recipient);
             rows.row(&format!(
                 "  {} {}: {} {reason}",
                 skip.at,

@@ -5,8 +5,8 @@
 use super::delivery::{format_conditions, format_seconds, status_fields};
 use super::rows::{RowWriter, field, list_summary, pluralize, quoted, with_omission_notes};
 use crate::protocol::oncall::{
-    ContactInfo, ContactReply, ContactsReply, Obstacle, OncallReply, PoliciesReply, PolicyInfo,
-    PolicyReply, RecipientInfo, RotationInfo, RotationReply, RotationsReply, StepInfo,
+    ContactInfo, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyInfo, PolicyReply,
+    RecipientInfo, RotationInfo, RotationReply, RotationsReply, StepInfo,
 };
 
 /// Describes which alerts a policy covers, such as `policy ops: ops.> priority=4 repeat=5m`. The
@@ -43,16 +43,13 @@ pub fn recipient_summary(info: &RecipientInfo) -> String {
     let who = match (&info.person, &info.target) {
         (Some(person), _) if info.recipient.starts_with("person:") => person.clone(),
         (Some(name), _) | (None, Some(name)) => format!("{name} ({})", info.recipient),
-        (None, None) if info.obstacle == Some(Obstacle::NoContactMethod) => {
-            return "no admin has a contact method".to_owned();
-        }
         (None, None) => info.recipient.clone(),
     };
     if let Some(obstacle) = info.obstacle {
         let error = info.last_error.as_ref().map(|error| format!(" ({error})"));
         return format!(
             "{who} {}{}",
-            obstacle.predicate(),
+            obstacle.predicate(&who),
             error.unwrap_or_default()
         );
     }

@@ -245,7 +245,7 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
         reason: skip.label().to_owned(),
         policy: None,
         recipient: skip.recipient.clone(),
-        outcome: skip.obstacle.predicate().to_owned(),
+        outcome: skip.obstacle.predicate(&skip.recipient).to_owned(),
     });
     let sent = alert.deliveries.iter().map(|delivery| {
         let mut outcome = format!("{} {}", delivery.state, exact_time(&delivery.updated_at));

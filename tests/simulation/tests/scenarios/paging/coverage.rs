@@ -41,7 +41,7 @@ fn change_that_reduces_coverage_says_so(world: &World) {
         ),
         (
             &format!("contact delete person=root {root}"),
-            "no admin has a contact method",
+            "admins have no contact method",
             &format!("contact add person=root {root}"),
         ),
         (

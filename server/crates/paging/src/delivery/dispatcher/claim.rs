@@ -289,7 +289,7 @@ fn decide(
         let recipient = destination.person().unwrap_or("the route");
         return Ok(Decision::Cancel(Some(format!(
             "{recipient} {}",
-            obstacle.predicate()
+            obstacle.predicate(recipient)
         ))));
     }
     let priority = job::priority(&message.headers);
