@@ -7,6 +7,7 @@
 use super::providers;
 use super::timers::TimerMessage;
 use crate::context::{Result, Server, SqlResult};
+use crate::publish::PublishFuture;
 use hubbub_auth::digest;
 use hubbub_engine::schedules::Schedule;
 use hubbub_hub::quota::Tenant;
@@ -300,11 +301,19 @@ impl Server {
             members: Vec::new(),
         };
         let report = message(&problem.key, None, problem.opening());
+        let commit = self.publish_hub_alert(report).await?;
+        commit.await.map(drop)
+    }
 
+    /// Publishes a message about one of the hub's own alerts, and returns its pending commit.
+    ///
+    /// # Errors
+    /// `too-many` if the server has no memory or channels left.
+    pub(super) async fn publish_hub_alert(&self, message: TimerMessage) -> Result<PublishFuture> {
         let mut turn = TurnContext::new(Now::read());
-        let published = self.publish_timer_message(report, &mut turn);
+        let published = self.publish_timer_message(message, &mut turn);
         self.writer.finish_turn(turn).await;
-        published?.await.map(drop)
+        published
     }
 
     /// Hides the name of a private channel, because the hub's alerts may be routed to outsiders.

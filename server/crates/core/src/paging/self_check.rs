@@ -7,7 +7,6 @@
 use super::problems::Inspection;
 use crate::context::{Result, Server};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, TurnContext};
 use hubbub_paging::delivery::health::{self, PagingHealth};
 use hubbub_paging::delivery::watchdog::{self, Watchdog, WatchdogUrl};
 use hubbub_runtime::rt;
@@ -141,10 +140,7 @@ async fn check(
     let (health, messages, due) = read.await?;
 
     for message in messages {
-        let mut turn = TurnContext::new(Now::read());
-        let published = server.publish_timer_message(message, &mut turn);
-        server.writer.finish_turn(turn).await;
-        let Ok(commit) = published else {
+        let Ok(commit) = server.publish_hub_alert(message).await else {
             return Ok(Err("the server has no memory or channels left for alerts"));
         };
         commit.await?;
