@@ -8,8 +8,8 @@ use super::providers;
 use super::timers::TimerMessage;
 use crate::context::{Result, Server, SqlResult};
 use crate::publish::PublishFuture;
+use crate::schedules::scheduler::Rejection;
 use hubbub_auth::digest;
-use hubbub_engine::schedules::Schedule;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, Principal, Timestamp, TurnContext};
 use hubbub_paging::alerts::{quota, transition};
@@ -20,7 +20,6 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS, quote};
-use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
@@ -40,6 +39,7 @@ const MAX_LISTED: usize = 20;
 /// The start of the keys of the alerts about rejected schedules. Each account has its own alert, so
 /// that one cannot hide the rejections of another.
 const REJECTED_SCHEDULES: &str = "rejected-schedules";
+const PRIVATE_CHANNEL: &str = "a private channel";
 const DISK_KEY: &str = "disk";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
 const LOW_DISK_BYTES: u64 = 2 << 30;
@@ -273,29 +273,37 @@ impl Inspection<'_> {
 }
 
 impl Server {
-    /// Alerts the admins that a due schedule of `sender` was rejected with `code`, unless an
-    /// alert about that sender is still unresolved.
+    /// Alerts the admins to a rejected schedule, unless an alert about its sender is still
+    /// unresolved.
     ///
     /// # Errors
     /// `storage` or `too-many` if the alert cannot be committed.
-    pub(crate) async fn report_rejected_schedule(
-        &self,
-        sender: &Principal,
-        schedule: &Schedule,
-        code: Code,
-    ) -> Result<()> {
-        let id = schedule.value.id;
-        let channel = quote(self.public_name(schedule.channel()));
+    pub(crate) async fn report_rejected_schedule(&self, rejection: &Rejection) -> Result<()> {
+        let Rejection {
+            sender,
+            channel,
+            reason,
+            ..
+        } = rejection;
+        let channel = if self.access.is_private(channel) {
+            PRIVATE_CHANNEL.to_owned()
+        } else {
+            quote(channel)
+        };
         let problem = Problem {
-            key: match sender.account() {
-                Some(_) => format!("{REJECTED_SCHEDULES}:{sender}"),
-                None => REJECTED_SCHEDULES.to_owned(),
+            key: match sender {
+                Some(sender @ Principal::Account(..)) => format!("{REJECTED_SCHEDULES}:{sender}"),
+                Some(_) => REJECTED_SCHEDULES.to_owned(),
+                None => format!("{REJECTED_SCHEDULES}-corrupt"),
             },
-            title: format!("A message that {sender} scheduled was not published"),
+            title: match sender {
+                Some(sender) => format!("A message that {sender} scheduled was not published"),
+                None => "A scheduled message was not published".to_owned(),
+            },
             text: format!(
-                "The message {id} to {channel} was rejected with {code} when it was due, and has \
-                 been deleted. The servers' logs list any others. Tell the sender, and then \
-                 resolve this alert."
+                "A message to {channel} was deleted when it was due, because {reason}. The \
+                 servers' logs list any others. Tell those who expect it, and then resolve this \
+                 alert."
             ),
             priority: DEFAULT_ALERT_PRIORITY,
             members: Vec::new(),
@@ -319,7 +327,7 @@ impl Server {
     /// Hides the name of a private channel, because the hub's alerts may be routed to outsiders.
     fn public_name<'a>(&self, channel: &'a str) -> &'a str {
         if self.access.is_private(channel) {
-            "a private channel"
+            PRIVATE_CHANNEL
         } else {
             channel
         }

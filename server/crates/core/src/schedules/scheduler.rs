@@ -7,15 +7,15 @@
 //! the server fails between those steps. A schedule that is rejected is deleted only after the
 //! admins have been alerted.
 
-use crate::context::{Result, Server};
+use crate::context::Server;
 use futures::future::{Either, select};
 use hubbub_engine::schedules::Schedule;
 use hubbub_engine::{Consumer, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, TurnContext, escaped_len};
+use hubbub_hub::{Now, Principal, TurnContext, escaped_len};
 use hubbub_runtime::rt;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::queue::{self, ClaimLimits, Job};
+use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
@@ -37,6 +37,16 @@ const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);
 /// The retry delay after a database error.
 const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
+/// A due schedule that can never be published.
+pub(crate) struct Rejection {
+    lease: Lease,
+    /// `None` if the schedule cannot be decoded.
+    pub sender: Option<Principal>,
+    pub channel: String,
+    /// A clause that follows "because". It reveals neither the message nor its channel.
+    pub reason: String,
+}
+
 /// Publishes messages when they are due, until the server drains.
 pub(crate) async fn publish_due(server: Arc<Server>) {
     let schedules = &server.schedules;
@@ -54,7 +64,9 @@ pub(crate) async fn publish_due(server: Arc<Server>) {
         // Refresh the ACL cache first, because a sender's credentials may be newer than the cache.
         // If the refresh fails, the leases expire and the jobs are claimed again.
         if server.acl.refresh().await.is_ok() {
-            publish(&server, &consumer, due).await;
+            let (schedules, corrupt) = decode(due);
+            publish(&server, &consumer, schedules).await;
+            discard(&server, &consumer, corrupt).await;
         }
     }
 }
@@ -73,15 +85,35 @@ pub(crate) async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
     }
 }
 
-/// Publishes the claimed schedules, pausing so that subscribers can drain their outboxes.
-async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
-    let decode = |job: Job| {
+/// Returns the schedules of the claimed jobs, and a rejection for each job that is corrupt.
+fn decode(jobs: Vec<Job>) -> (Vec<(Lease, Schedule)>, Vec<Rejection>) {
+    let mut schedules = Vec::new();
+    let mut corrupt = Vec::new();
+    for job in jobs {
         let lease = job.lease;
-        let schedule =
-            Schedule::from_job(job).inspect_err(|error| log::error!(job = lease.job; "{error}"));
-        Some((lease, schedule.ok()?))
-    };
-    let mut due = due.into_iter().filter_map(decode).peekable();
+        let channel = job.channel.clone().unwrap_or_default();
+        match Schedule::from_job(job) {
+            Ok(schedule) => schedules.push((lease, schedule)),
+            Err(error) => {
+                log::error!(
+                    job = lease.job, channel = channel.as_str();
+                    "cannot decode scheduled message: {error}"
+                );
+                corrupt.push(Rejection {
+                    lease,
+                    sender: None,
+                    channel,
+                    reason: "its database row was corrupt".to_owned(),
+                });
+            }
+        }
+    }
+    (schedules, corrupt)
+}
+
+/// Publishes the claimed schedules, pausing so that subscribers can drain their outboxes.
+async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule)>) {
+    let mut due = due.into_iter().peekable();
     while due.peek().is_some() {
         server.writer.input_gate.wait().await;
         let mut turn = TurnContext::new(Now::read());
@@ -99,7 +131,6 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
         server.writer.finish_turn(turn).await;
 
         let mut rejected = Vec::new();
-        let mut rejections = Vec::new();
         let mut over_capacity = Vec::new();
         let mut storage_failed = Vec::new();
         for (lease, schedule, receipt) in receipts {
@@ -114,35 +145,35 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
             match error.code {
                 Code::TooMany => over_capacity.push(lease),
                 Code::Storage => storage_failed.push(lease),
-                code => {
-                    rejected.push(lease);
-                    rejections.push((schedule, code));
-                }
+                code => rejected.push(Rejection {
+                    lease,
+                    sender: Some(schedule.value.sender.principal()),
+                    channel: schedule.channel().to_owned(),
+                    reason: format!("schedule {} was rejected with {code}", schedule.value.id),
+                }),
             }
         }
 
+        discard(server, consumer, rejected).await;
         // Errors can be ignored: the leases then expire, and the jobs are claimed again.
-        if report(server, &rejections).await.is_ok() {
-            let _ = consumer.ack(rejected).await;
-        }
         let _ = consumer.nack(over_capacity, RETRY_WHEN_FULL).await;
         let _ = consumer.nack(storage_failed, RETRY_AFTER_FAILURE).await;
         rt::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
     }
 }
 
-/// Alerts the admins to the first rejected schedule of each sender.
-async fn report(server: &Server, rejections: &[(Schedule, Code)]) -> Result<()> {
-    let mut reported = HashSet::new();
-    for (schedule, code) in rejections {
-        let sender = schedule.value.sender.principal();
-        if reported.insert(sender.namespace()) {
-            server
-                .report_rejected_schedule(&sender, schedule, *code)
-                .await?;
+/// Alerts the admins to the first rejected schedule of each sender, and then deletes all of them.
+/// If either step fails, the leases expire and the jobs are claimed again.
+async fn discard(server: &Server, consumer: &Consumer, rejections: Vec<Rejection>) {
+    let mut senders = HashSet::new();
+    for rejection in &rejections {
+        let is_first = senders.insert(rejection.sender.as_ref().map(Principal::namespace));
+        if is_first && server.report_rejected_schedule(rejection).await.is_err() {
+            return;
         }
     }
-    Ok(())
+    let leases = rejections.iter().map(|rejection| rejection.lease).collect();
+    let _ = consumer.ack(leases).await;
 }
 
 fn log_failure(schedule: &Schedule, error: &ProtocolError) {

@@ -18,6 +18,7 @@ simulate!(
     own_alerts_do_not_name_private_channels,
     admins_are_paged_for_each_account_with_rejected_schedules,
     rejected_schedule_is_reported_whichever_commit_fails,
+    corrupt_schedule_is_reported_and_deleted,
     each_database_outage_is_announced_once,
     hanging_database_is_an_outage,
     only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy,
@@ -261,7 +262,7 @@ fn admins_are_paged_for_each_account_with_rejected_schedules(world: &World) {
     world.advance(2 * MINUTE);
     assert_eq!(titles("root"), [opened("bob")]);
     let alert = f.alert("$sys.alerts", "rejected-schedules:bob").to_string();
-    for part in [&*id, "a private channel", "not-allowed"] {
+    for part in [&*id, "to a private channel", "not-allowed"] {
         assert!(alert.contains(part), "{alert}");
     }
     assert!(
@@ -298,6 +299,25 @@ fn rejected_schedule_is_reported_whichever_commit_fails(world: &World) {
         assert_eq!(f.run("schedules")["schedules"], json!([]));
         f.run("alert resolve $sys.alerts rejected-schedules:bob");
     }
+}
+
+fn corrupt_schedule_is_reported_and_deleted(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.contact("root", "root", "");
+    f.run("schedule backups 1m lost");
+    f.run("schedule ops 1m intact");
+    world.sql("UPDATE job SET metadata = '{' WHERE channel = 'backups'");
+
+    world.advance(MINUTE + 30 * SECOND);
+    assert_eq!(
+        titles("root"),
+        ["alert.opened A scheduled message was not published"]
+    );
+    let alert = f.alert("$sys.alerts", "rejected-schedules-corrupt");
+    assert_eq!(alert["state"], "open");
+    assert!(alert.to_string().contains("backups"), "{alert}");
+    assert_eq!(world.sql("SELECT count(*) FROM schedule"), ["0"]);
+    assert_eq!(f.run("history ops")["messages"][0]["data"], "intact");
 }
 
 fn each_database_outage_is_announced_once(world: &World) {
