@@ -169,8 +169,7 @@ impl Schedules {
             let mut total_bytes = used.total;
             let mut tenant_bytes = owner.map_or(0, |_| used.own);
             if let Some(old) = queue::get(sql, queue, &new_schedule.key)?
-                .map(Schedule::from_job)
-                .transpose()?
+                .and_then(|job| Schedule::from_job(job).ok())
             {
                 new_schedule.value.id = old.value.id;
                 total_bytes = total_bytes.saturating_sub(old.bytes());
@@ -252,11 +251,12 @@ impl Schedules {
                     break;
                 }
             }
-            let schedules: Result<_, _> = queue::load(sql, &ids)?
+            // A corrupt schedule must not hide the others. It is reported when it is due.
+            let schedules = queue::load(sql, &ids)?
                 .into_iter()
-                .map(Schedule::from_job)
+                .filter_map(|job| Schedule::from_job(job).ok())
                 .collect();
-            Ok((schedules?, next))
+            Ok((schedules, next))
         };
         Ok(self
             .timers

@@ -305,8 +305,10 @@ fn corrupt_schedule_is_reported_and_deleted(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     f.contact("root", "root", "");
     f.run("schedule backups 1m lost");
-    f.run("schedule ops 1m intact");
-    world.sql("UPDATE job SET metadata = '{' WHERE channel = 'backups'");
+    f.run("schedule ops key=daily 1m replaced");
+    world.sql("UPDATE job SET metadata = '{' WHERE channel IN ('backups', 'ops')");
+    f.run("schedule ops key=daily 1m intact");
+    assert_eq!(f.run("schedules")["schedules"][0]["data"], "intact");
 
     world.advance(MINUTE + 30 * SECOND);
     assert_eq!(
