@@ -302,8 +302,8 @@ impl Server {
             },
             text: format!(
                 "A message to {channel} was deleted when it was due, because {reason}. The \
-                 servers' logs list any others. Tell those who expect it, and then resolve this \
-                 alert."
+                 servers' logs list any others. Tell whoever expects the message, and then \
+                 resolve this alert."
             ),
             priority: DEFAULT_ALERT_PRIORITY,
             members: Vec::new(),

@@ -37,7 +37,7 @@ const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);
 /// The retry delay after a database error.
 const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// A due schedule that can never be published.
+/// A due schedule that is deleted instead of published.
 pub(crate) struct Rejection {
     lease: Lease,
     /// `None` if the schedule cannot be decoded.
@@ -149,7 +149,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
                     lease,
                     sender: Some(schedule.value.sender.principal()),
                     channel: schedule.channel().to_owned(),
-                    reason: format!("schedule {} was rejected with {code}", schedule.value.id),
+                    reason: format!("it was rejected with {code} (ID {})", schedule.value.id),
                 }),
             }
         }
