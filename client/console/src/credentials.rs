@@ -21,8 +21,8 @@ const DEFAULT_SERVER_FILE: &str = "default_server";
 pub struct SavedLogin {
     pub account: String,
     pub token: String,
-    /// Whether the token came from a password login, and therefore has all of the account's
-    /// permissions.
+    /// Whether the token was created by a password login, so that logging out revokes it. Otherwise
+    /// the user has supplied it, and may also use it elsewhere.
     #[serde(default)]
     pub from_password: bool,
 }

@@ -590,15 +590,35 @@ fn token_that_expires_with_its_issuer_says_so() {
 }
 
 #[test]
-fn logout_during_a_ban_says_that_the_token_remains() {
-    let hub = Hub::start();
+fn logout_spares_a_given_token_and_what_it_has_created() {
+    let hub = team_hub();
     let mut operator = hub.operator();
-    operator.call("account add ann role=admin").ok();
-    let token = operator.call("token create ann").json()["token"].clone();
-    let ann = |args: &[&str], input: &str| run_as_user(hub.dir(), &hub, args, input);
-    ann(&["login", "--with-token"], token.as_str().unwrap()).ok();
+    let reply = operator.call("token create ann");
+    let token = reply.json()["token"].as_str().unwrap();
+    let home = tempfile::tempdir().unwrap();
+    let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
+    ann(&["login", "--with-token"], token).ok();
+    ann(&["pub", "team.x", "reminder", "--in", "1h"], "").ok();
+    let issued = ann(&["token", "create", "bob"], "");
 
-    operator.call("ban ann").ok();
+    let output = ann(&["logout"], "");
+    ann(&["pub", "team.x", "hi"], "").failed(EXIT_REJECTED);
+    // Another login also logs out.
+    ann(&["login", "--with-token"], token).ok();
+    ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
+
+    assert!(ann(&["schedules"], "").ok().contains("reminder"));
+    ann(&["--token", issued.ok().trim(), "pub", "team.x", "hi"], "").ok();
+    assert!(output.stderr.contains("stays valid"), "{output:?}");
+}
+
+#[test]
+fn logout_during_a_ban_says_that_the_token_remains() {
+    let hub = team_hub();
+    let ann = |args: &[&str], input: &str| run_as_user(hub.dir(), &hub, args, input);
+    ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
+
+    hub.operator().call("ban ann").ok();
     let output = ann(&["logout"], "");
     assert!(output.stderr.contains("could not revoke"), "{output:?}");
 }

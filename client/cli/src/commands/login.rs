@@ -3,7 +3,7 @@
 
 use clap::Args;
 use hubbub_client::reply::TokenReply;
-use hubbub_client::{Client, Error, Options};
+use hubbub_client::{Client, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::credentials::{self, SavedLogin};
 use hubbub_console::exit::Failure;
@@ -37,9 +37,10 @@ pub(crate) struct LoginArgs {
 pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     let has_server_arg = args.hub.is_some();
     let mut globals = with_server(globals, args.hub);
+    let mut given_token = None;
     let client = if args.with_token {
-        let token = prompt::read_secret("Token")?;
-        globals.token = Some(token.trim().to_owned());
+        given_token = Some(prompt::read_secret("Token")?.trim().to_owned());
+        globals.token.clone_from(&given_token);
         globals.connect(OnDisconnect::Exit).await?
     } else {
         let name = globals.name.take();
@@ -55,17 +56,18 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
             .connect_with(OnDisconnect::Exit, |options| options.login(name, password))
             .await?
     };
-    save_login(&globals, client, !args.with_token, has_server_arg).await
+    save_login(&globals, client, given_token, has_server_arg).await
 }
 
 /// Saves a token for the account that `client` is logged in to, and closes the client.
 ///
-/// `from_password` is set if it logged in with a password. With `make_default`, its server becomes
-/// the default for later commands.
+/// `given_token` is the token that it logged in with, which is saved as it is. After a login with a
+/// password, a session token is saved. With `make_default`, its server becomes the default for later
+/// commands.
 pub(crate) async fn save_login(
     globals: &Globals,
     client: Client,
-    from_password: bool,
+    given_token: Option<String>,
     make_default: bool,
 ) -> Result<(), Failure> {
     let Some(account) = client.account() else {
@@ -75,20 +77,23 @@ pub(crate) async fn save_login(
     };
 
     let previous = credentials::find(&globals.addresses(None).join(","))?;
-    let saved = match &previous {
+    let saved = match (given_token, &previous) {
+        (Some(token), _) => SavedLogin {
+            token,
+            account,
+            from_password: false,
+        },
         // If an earlier password login saved a token that is still valid, keep that token.
         // Replacing it would revoke it, along with all tokens that were created using it.
-        Some(previous)
-            if from_password
-                && previous.from_password
-                && is_login_valid(globals, previous, &account).await =>
+        (None, Some(previous))
+            if previous.from_password && is_login_valid(globals, previous, &account).await =>
         {
             previous.clone()
         }
         _ => SavedLogin {
-            token: create_machine_token(globals, &client, &account).await?,
+            token: create_machine_token(&client, &account).await?,
             account,
-            from_password,
+            from_password: true,
         },
     };
     credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
@@ -99,11 +104,9 @@ pub(crate) async fn save_login(
     out.flush()?;
     let _ = client.close().await;
 
-    // Revoke the previously saved token, unless it is still saved or was just used to log in. In
-    // the latter case, the new token was created using the previous one and would be revoked with
-    // it.
     if let Some(previous) = previous
-        .filter(|previous| *previous != saved && Some(&previous.token) != globals.token.as_ref())
+        && previous.from_password
+        && previous.token != saved.token
     {
         // Ignore errors, because the previous token may already be invalid.
         let _ = revoke_token(globals, &previous).await;
@@ -147,12 +150,8 @@ fn with_server(globals: &Globals, hub: Option<String>) -> Globals {
     }
 }
 
-/// Creates the token to save on this machine.
-///
-/// If the client logged in with a restricted token, which may not create other tokens, returns that
-/// token instead.
+/// Creates the session token to save on this machine. `client` has logged in with a password.
 pub(crate) async fn create_machine_token(
-    globals: &Globals,
     client: &Client,
     account: &str,
 ) -> Result<String, Failure> {
@@ -160,14 +159,8 @@ pub(crate) async fn create_machine_token(
     let label = format!("hubbub on {}", host.nodename().to_string_lossy());
     // `of` is the account that the token authenticates as.
     let params = json!({ "action": "create", "of": account, "label": label });
-    match (
-        client.command::<TokenReply>("token", params).await,
-        &globals.token,
-    ) {
-        (Ok(reply), _) => Ok(reply.token),
-        (Err(Error::Rejected(_)), Some(token)) => Ok(token.clone()),
-        (Err(error), _) => Err(error.into()),
-    }
+    let reply: TokenReply = client.command("token", params).await?;
+    Ok(reply.token)
 }
 
 /// Deletes the token of `login` on the hub.
@@ -202,7 +195,8 @@ Examples:
   hubbub logout
   hubbub logout hub.example.org
 
-Also revokes the saved token, and any tokens for your own account that were created with it.")]
+After a login with a password, also revokes the saved token, and any tokens for your own account that were created \
+with it. A token that was saved with --with-token stays valid.")]
 pub(crate) struct LogoutArgs {
     /// Hub address [default: the --server value]
     #[arg(value_name = "SERVER")]
@@ -220,7 +214,18 @@ pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Fa
         )));
     };
 
-    let revoked = revoke_token(&globals, &login).await;
+    // The hub can end only a session token without revoking everything that was created with it.
+    let notice = if login.from_password {
+        let error = revoke_token(&globals, &login).await.err();
+        error.map(|error| {
+            format!(
+                "could not revoke the token ({}); check hubbub token list",
+                error.message
+            )
+        })
+    } else {
+        Some("the token stays valid until it is revoked with hubbub token delete".to_owned())
+    };
     credentials::save(&addresses, None)?;
     if credentials::default_server()
         .is_some_and(|default| globals.addresses(Some(&default)).join(",") == addresses)
@@ -231,11 +236,8 @@ pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Fa
     let mut out = Output::lock();
     out.text(&format!("{} is logged out\n", escape_text(&login.account)))?;
     out.flush()?;
-    if let Err(error) = revoked {
-        print_notice(&format!(
-            "could not revoke the token ({}); check hubbub token list",
-            error.message
-        ));
+    if let Some(notice) = notice {
+        print_notice(&notice);
     }
     Ok(())
 }

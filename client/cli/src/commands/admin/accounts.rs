@@ -248,8 +248,8 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
 
     // Changing the password revoked the saved token, so replace it.
     if let Some(mut saved) = saved.filter(|saved| saved.account.eq_ignore_ascii_case(&name)) {
-        saved.token =
-            crate::commands::login::create_machine_token(globals, &client, &saved.account).await?;
+        saved.token = crate::commands::login::create_machine_token(&client, &saved.account).await?;
+        saved.from_password = true;
         credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
     }
     let _ = client.close().await;

@@ -61,13 +61,7 @@ pub(crate) async fn run(globals: &Globals, args: SignupArgs) -> Result<(), Failu
         let client = globals
             .connect_with(OnDisconnect::Exit, |options| options.login(&name, password))
             .await?;
-        save_login(
-            &globals,
-            client,
-            /* from_password */ true,
-            hub.is_some(),
-        )
-        .await
+        save_login(&globals, client, /* given_token */ None, hub.is_some()).await
     };
     log_in.await.map_err(|mut failure| {
         failure.message += &format!(
