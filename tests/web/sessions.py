@@ -146,6 +146,15 @@ def token_created_with_password_survives_logout(page, other):
         submit(tokens.get_by_label("Your password"), password)
         expect(tokens.get_by_role("status")).to_contain_text(expiry)
     token = tokens.locator(".copy code").inner_text()
+    count = len(command("access")["tokens"])
+    log_out(page)
+    # The session token is revoked, with the token that was created without a password.
+    assert len(command("access")["tokens"]) == count - 2
+
+    page.goto(f"{HUB}/ops")
+    page.get_by_role("button", name="Use a token").click()
+    submit(page.locator("#token"), token)
+    expect_delivery(page)
     log_out(page)
     assert "tk_" not in page.evaluate("JSON.stringify([localStorage, sessionStorage])")
     command("channels", token)

@@ -33,8 +33,8 @@ import { clearStorage, loadLogin, saveSnapshot } from "./storage.js";
  * @property {boolean} isAdmin
  * @property {boolean} hasToken Whether the session is authenticated with a token.
  * @property {boolean} hasPassword False for an account of single sign-on or of a program.
- * @property {number | null} loginExpiresAt When the token of the current login expires, in Unix
- *   milliseconds.
+ * @property {number | null} loginExpiresAt When the session token expires, in Unix milliseconds.
+ *   `null` unless the user has logged in with a password or by single sign-on.
  * @property {string[] | null} serverAddresses `null` until the first handshake.
  * @property {Preferences} preferences
  * @property {PageName} page On wide screens, "sidebar" looks the same as "conversation".

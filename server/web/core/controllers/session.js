@@ -185,13 +185,17 @@ export class SessionController {
     this.#store.save();
   }
 
-  /** Deletes all saved data, revokes the token and reloads all tabs of this browser. */
+  /**
+   * Deletes all saved data, revokes the session token and reloads all tabs of this browser. A token
+   * that the user has entered stays valid, along with everything that was created with it.
+   */
   async logOut() {
     const { token } = this.#store.credentials;
+    const isSessionToken = this.#store.state.loginExpiresAt !== null;
     this.#tabs.postMessage({ isLogout: true });
     this.#clear();
     await this.#hooks.beforeLogOut();
-    if (token)
+    if (token && isSessionToken)
       await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
     this.#connection.disconnect();
     for (const notification of await pushedNotifications()) notification.close();
