@@ -162,7 +162,7 @@ export class SettingsDialog {
   }
 
   #renderAccountRow() {
-    const { user, hasToken, hasPassword, connection } = this.#state;
+    const { user, hasToken, hasPassword, connection, loginExpiresAt } = this.#state;
     const isLoggedIn = Boolean(user.account) || hasToken;
     return el(
       "div",
@@ -175,8 +175,10 @@ export class SettingsDialog {
         else this.#session.promptLogin();
       }),
       user.account &&
-        !connection.isOnline &&
-        el("p", { class: "warning" }, "Logging out while offline does not revoke your token."),
+        (loginExpiresAt === null
+          ? el("p", {}, "Logging out does not revoke the token that you entered.")
+          : !connection.isOnline &&
+            el("p", { class: "warning" }, "Logging out while offline does not revoke your token.")),
     );
   }
 
@@ -187,16 +189,16 @@ export class SettingsDialog {
       {},
       el("button", { class: "button primary", autofocus: true }, "Create a token"),
     );
+    const lifetime =
+      this.#state.loginExpiresAt === null
+        ? "works as long as the token that you logged in with"
+        : "works until this login ends. Logging out here also cancels the messages scheduled with it";
     const command = el("div");
     renderTree(command, [copyable(`hubbub login ${location.origin} --with-token`)], () => {});
     const form = el(
       "form",
       { class: "token-form" },
-      el(
-        "p",
-        {},
-        "Run this command, and paste a token. It is shown only once, and works until this login ends.",
-      ),
+      el("p", {}, `Run this command, and paste a token. It is shown only once, and ${lifetime}.`),
       command,
       result,
       error,

@@ -172,7 +172,7 @@ export class SessionController {
     this.#connection.connect();
   }
 
-  /** Creates a token for the command line, which ends with this login. */
+  /** Creates a token for the command line, which ends with this login's token. */
   createOwnToken() {
     const of = this.#store.state.user.account;
     return this.#connection.request("token", { action: "create", of, label: "command line" });

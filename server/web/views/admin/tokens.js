@@ -47,7 +47,7 @@ const SCOPES = [
 ];
 const PASSWORD_HINT =
   "Without it, the token expires with this login at the latest, and a token for your own account " +
-  "is revoked when you log out.";
+  "is revoked when you log out, unless you logged in with a token.";
 
 /** @param {readonly string[]} lines */
 const renderLines = (lines) => h("ul", {}, ...lines.map((text) => h("li", {}, text)));
