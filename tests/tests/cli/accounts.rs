@@ -613,6 +613,21 @@ fn logout_spares_a_given_token_and_what_it_has_created() {
 }
 
 #[test]
+fn login_fails_with_a_token_that_ends_with_the_previous_login() {
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
+    let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
+    ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
+    let token = ann(&["token", "create", "ann"], "");
+
+    let output = ann(&["login", "--with-token"], token.ok());
+    assert!(
+        output.failed(EXIT_USAGE).contains("no longer accepts"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn logout_during_a_ban_says_that_the_token_remains() {
     let hub = team_hub();
     let ann = |args: &[&str], input: &str| run_as_user(hub.dir(), &hub, args, input);

@@ -98,10 +98,7 @@ pub(crate) async fn save_login(
     };
     credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
 
-    let mut out = Output::lock();
     let server = client.server_info().server;
-    out.line(&format!("logged in to {server} as {}", saved.account))?;
-    out.flush()?;
     let _ = client.close().await;
 
     if let Some(previous) = previous
@@ -110,7 +107,17 @@ pub(crate) async fn save_login(
     {
         // Ignore errors, because the previous token may already be invalid.
         let _ = revoke_token(globals, &previous).await;
+        if !is_login_valid(globals, &saved, &saved.account).await {
+            return Err(Failure::usage(
+                "your previous login has ended, and the hub no longer accepts this token; if that \
+                 login created it, log in with a password or with a token from the operator",
+            ));
+        }
     }
+
+    let mut out = Output::lock();
+    out.line(&format!("logged in to {server} as {}", saved.account))?;
+    out.flush()?;
 
     if make_default {
         credentials::set_default_server(Some(&globals.server))?;
