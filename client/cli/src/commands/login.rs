@@ -135,7 +135,7 @@ pub(crate) async fn save_login(
 }
 
 /// Returns `true` if the hub still accepts `login` for `account`.
-async fn is_login_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool {
+pub(crate) async fn is_login_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool {
     let globals = Globals {
         token: Some(login.token.clone()),
         ..globals.clone()

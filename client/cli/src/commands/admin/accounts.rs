@@ -1,6 +1,7 @@
 //! The access control commands: `account`, `token`, `allow`, `deny`, `kick`, `ban` and `unban`.
 
 use crate::commands::admin::access;
+use crate::commands::login::{create_machine_token, is_login_valid};
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse, joined};
 use clap::{Args, Subcommand};
@@ -246,9 +247,12 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
         .command("password", json!({ "password": new_password }))
         .await?;
 
-    // Changing the password revoked the saved token, so replace it.
-    if let Some(mut saved) = saved.filter(|saved| saved.account.eq_ignore_ascii_case(&name)) {
-        saved.token = crate::commands::login::create_machine_token(&client, &saved.account).await?;
+    // Replace the saved token if the change has revoked it.
+    if let Some(mut saved) = saved
+        && saved.account.eq_ignore_ascii_case(&name)
+        && (saved.from_password || !is_login_valid(globals, &saved, &saved.account).await)
+    {
+        saved.token = create_machine_token(&client, &saved.account).await?;
         saved.from_password = true;
         credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
     }
