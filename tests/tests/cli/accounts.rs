@@ -609,7 +609,7 @@ fn logout_spares_a_given_token_and_what_it_has_created() {
 
     assert!(ann(&["schedules"], "").ok().contains("reminder"));
     ann(&["--token", issued.ok().trim(), "pub", "team.x", "hi"], "").ok();
-    assert!(output.stderr.contains("stays valid"), "{output:?}");
+    assert!(output.stderr.contains("not revoked"), "{output:?}");
 }
 
 #[test]

@@ -231,7 +231,7 @@ pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Fa
             )
         })
     } else {
-        Some("the token stays valid until it is revoked with hubbub token delete".to_owned())
+        Some("the token was removed from this machine, but not revoked".to_owned())
     };
     credentials::save(&addresses, None)?;
     if credentials::default_server()
