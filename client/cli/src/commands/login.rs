@@ -107,7 +107,7 @@ pub(crate) async fn save_login(
     {
         // Ignore errors, because the previous token may already be invalid.
         let _ = revoke_token(globals, &previous).await;
-        if !is_login_valid(globals, &saved, &saved.account).await {
+        if !saved.from_password && !is_login_valid(globals, &saved, &saved.account).await {
             return Err(Failure::usage(
                 "your previous login has ended, and the hub no longer accepts this token; if that \
                  login created it, log in with a password or with a token from the operator",
