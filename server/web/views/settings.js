@@ -175,6 +175,7 @@ export class SettingsDialog {
         else this.#session.promptLogin();
       }),
       user.account &&
+        hasToken &&
         (loginExpiresAt === null
           ? el("p", {}, "Logging out does not revoke the token that you entered.")
           : !connection.isOnline &&
@@ -191,7 +192,7 @@ export class SettingsDialog {
     );
     const lifetime =
       this.#state.loginExpiresAt === null
-        ? "works as long as the token that you logged in with"
+        ? "works as long as the credential that you logged in with"
         : "works until this login ends. Logging out here also cancels the messages scheduled with it";
     const command = el("div");
     renderTree(command, [copyable(`hubbub login ${location.origin} --with-token`)], () => {});
