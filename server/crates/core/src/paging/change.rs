@@ -12,7 +12,7 @@ use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, 
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy};
 use hubbub_paging::oncall::rotation::Rotation;
 use hubbub_runtime::rt;
-use hubbub_shared::names::{HUB_ALERTS, Pattern, fold_case};
+use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
 use hubbub_shared::protocol::oncall::Impact;
@@ -81,7 +81,8 @@ pub(super) async fn change<T: Send + 'static>(
 ) -> Result<Changed<T>> {
     // This also seeds the generator of webhook secrets, off the executor.
     let keys = rt::unblock(SigningKeys::generate).await;
-    let all_alerts = [Pattern::parse(">")?, Pattern::parse(HUB_ALERTS)?];
+    // This leaves out the hub's own alerts, which wait for the next self-check.
+    let ordinary_alerts = [Pattern::parse(">")?];
     let write = call.transact(move |sql, call| {
         lock_hub(sql)?;
         // A revocation may have committed while this transaction waited for the lock.
@@ -107,7 +108,7 @@ pub(super) async fn change<T: Send + 'static>(
 
         // After a member's change, the alerts catch up at a pace that members cannot force.
         if call.is_admin() && !draft.audit_entries.is_empty() {
-            alerts::expedite_timers(draft.sql, &all_alerts)?;
+            alerts::expedite_timers(draft.sql, &ordinary_alerts)?;
         }
         let observations = Observations::load(draft.sql, &call.server.access)?;
         let tables = (table, draft.table);

@@ -7,6 +7,7 @@
 use super::problems::Inspection;
 use crate::context::{Result, Server};
 use hubbub_hub::quota::Tenant;
+use hubbub_paging::delivery::Wakeups;
 use hubbub_paging::delivery::health::{self, PagingHealth};
 use hubbub_paging::delivery::watchdog::{self, Watchdog, WatchdogUrl};
 use hubbub_runtime::rt;
@@ -63,8 +64,19 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
 
     rt::spawn(follow_configuration(server.clone()));
     let mut detector = OutageDetector::new(server.clone());
+    let mut applied = None;
     while !server.hub.is_draining() {
-        let mut check = pin!(check(&server, watchdog.clone(), detector.is_suspicious()));
+        let current = Some(configuration_version(&server));
+        let is_suspicious = detector.is_suspicious();
+        let mut check = pin!(async {
+            let result = check(&server, watchdog.clone(), is_suspicious).await;
+            // A change may have solved a problem, so the hub's own alerts look for new recipients
+            // only after a check. They do so even if it has failed: when in doubt, page.
+            if current != applied && expedite_alerts(&server, HUB_ALERTS).await.is_ok() {
+                applied = current;
+            }
+            result
+        });
         // Waiting for the same check keeps work from piling up behind a hanging database.
         let result = loop {
             match rt::timeout_at(clock::now() + INTERVAL, &mut check).await {
@@ -77,18 +89,23 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
     }
 }
 
-/// Makes the open alerts plan their pages again after any change of the routes or the permissions,
-/// because it may have left them without a recipient, or given them one.
+/// Returns a value that changes with the routes, the contact methods, the policies and the permissions.
+fn configuration_version(server: &Server) -> impl Copy + Eq + use<> {
+    (
+        server.delivery.table().version,
+        server.access.rules_version(),
+    )
+}
+
+/// Makes the open alerts, except the hub's own, plan their pages again after any change of the
+/// configuration, because it may have left them without a recipient, or given them one.
 async fn follow_configuration(server: Arc<Server>) {
     let mut applied = None;
     while !server.hub.is_draining() {
-        let current = Some((
-            server.delivery.table().version,
-            server.access.rules_version(),
-        ));
+        let current = Some(configuration_version(&server));
         let mut pause = INTERVAL;
         if current != applied
-            && let Ok(count) = expedite_alerts(&server).await
+            && let Ok(count) = expedite_alerts(&server, ">").await
         {
             applied = current;
             pause = pause.max(PAUSE_PER_ALERT * count);
@@ -97,21 +114,26 @@ async fn follow_configuration(server: Arc<Server>) {
     }
 }
 
-/// Makes the timers of the unresolved alerts due, if any is open. Returns their number.
-async fn expedite_alerts(server: &Server) -> Result<u32> {
+/// Makes the timers of the unresolved alerts whose channel matches `pattern` due, unless the hub has
+/// no open alert. Returns an upper bound of their number.
+async fn expedite_alerts(server: &Server, pattern: &str) -> Result<u32> {
     let store = &server.store;
     let counts = store.query(Tenant::default().id, |sql| alerts::count_unresolved(sql));
     let [open, acked] = counts.await?;
     if open == 0 {
         return Ok(0);
     }
-    let patterns = [Pattern::parse(">")?, Pattern::parse(HUB_ALERTS)?];
+    let patterns = [Pattern::parse(pattern)?];
     let expedite = store.transact_without_fsync(move |sql| {
         sql.set_urgency(Urgency::Critical)?;
         lock_hub(sql)?;
         alerts::expedite_timers(sql, &patterns)
     });
-    expedite.await.map(|()| (open + acked) as u32)
+    expedite.await?;
+    let mut wakeups = Wakeups::default();
+    wakeups.add_queue(alerts::TIMER_QUEUE);
+    server.delivery.wake(wakeups);
+    Ok((open + acked) as u32)
 }
 
 /// Runs one check. Fails with `storage` if the database cannot be read or written.

@@ -12,6 +12,7 @@ simulate!(
     policy_that_leaves_alerts_to_an_unreachable_default_says_so,
     repeats_outlast_new_hours_and_notification_levels,
     admins_hear_of_a_gap_two_weeks_ahead,
+    contact_method_is_not_paged_about_the_gap_that_it_closes,
     repeated_commands_and_dry_runs_write_nothing,
     unknown_people_zones_and_times_are_rejected_with_an_example,
     members_see_who_is_on_call_but_no_addresses_and_change_nothing,
@@ -217,6 +218,22 @@ fn admins_hear_of_a_gap_two_weeks_ahead(world: &World) {
 
     f.contact("absent", "absent", "");
     assert_eq!(gap_after(&mut f, SECOND)["state"], "resolved");
+}
+
+fn contact_method_is_not_paged_about_the_gap_that_it_closes(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run("policy set ops channels=ops admins");
+    let url = Receiver.url("root");
+    // Each round adds the contact method at another point between two self-checks.
+    for _ in 0..5 {
+        world.advance(11 * SECOND);
+        assert_eq!(f.alert("$sys.alerts", "coverage-gaps")["state"], "open");
+        f.run(&format!("contact add person=root {url}"));
+        world.advance(20 * SECOND);
+        assert_eq!(f.alert("$sys.alerts", "coverage-gaps")["state"], "resolved");
+        assert_eq!(Receiver.take("root").len(), 0);
+        f.run(&format!("contact delete person=root {url}"));
+    }
 }
 
 fn repeated_commands_and_dry_runs_write_nothing(world: &World) {
