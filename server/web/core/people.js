@@ -84,3 +84,10 @@ export function fullName(state, name) {
   const shown = singleLine(findPerson(state, name)?.display_name ?? "").trim();
   return shown && shown !== name ? `${shown} (${name})` : name;
 }
+
+/**
+ * Returns whether the user has logged in with a password or by single sign-on. Logging out revokes
+ * only the token of such a login.
+ * @param {{ readonly loginExpiresAt: number | null }} state
+ */
+export const hasSessionToken = ({ loginExpiresAt }) => loginExpiresAt !== null;

@@ -82,7 +82,7 @@ export function saveSnapshot(snapshot) {
 export function loadLogin() {
   /** @type {StoredLogin | null} */
   const stored = JSON.parse(localStorage.getItem(LOGIN_KEY) ?? "null");
-  // A tab that has been open since an earlier version has its own token.
+  // Browser automation can give a single tab a token.
   if (!stored) return { token: sessionStorage.getItem(TAB_TOKEN_KEY) ?? undefined };
   const { token, expiresAt, cookie, masked } = stored;
   if (!masked) return { token, expiresAt, isPersistent: true };

@@ -5,7 +5,7 @@
 /** @import { Composer } from "./composer/composer.js" */
 
 import { isAnonymous } from "../core/names.js";
-import { findPerson } from "../core/people.js";
+import { findPerson, hasSessionToken } from "../core/people.js";
 import { closeOnBackdropClick, el, linkButton, onSubmit, query, setChildren } from "../lib/dom.js";
 import { errorMessage } from "../lib/format.js";
 import { renderTree } from "../lib/tree.js";
@@ -162,7 +162,7 @@ export class SettingsDialog {
   }
 
   #renderAccountRow() {
-    const { user, hasToken, hasPassword, connection, loginExpiresAt } = this.#state;
+    const { user, hasToken, hasPassword, connection } = this.#state;
     const isLoggedIn = Boolean(user.account) || hasToken;
     return el(
       "div",
@@ -176,7 +176,7 @@ export class SettingsDialog {
       }),
       user.account &&
         hasToken &&
-        (loginExpiresAt === null
+        (!hasSessionToken(this.#state)
           ? el("p", {}, "Logging out does not revoke the token that you entered.")
           : !connection.isOnline &&
             el("p", { class: "warning" }, "Logging out while offline does not revoke your token.")),
@@ -190,10 +190,9 @@ export class SettingsDialog {
       {},
       el("button", { class: "button primary", autofocus: true }, "Create a token"),
     );
-    const lifetime =
-      this.#state.loginExpiresAt === null
-        ? "works as long as the credential that you logged in with"
-        : "works until this login ends. Logging out here also cancels the messages scheduled with it";
+    const lifetime = hasSessionToken(this.#state)
+      ? "works until this login ends. Logging out here also cancels the messages scheduled with it"
+      : "works as long as the credential that you logged in with";
     const command = el("div");
     renderTree(command, [copyable(`hubbub login ${location.origin} --with-token`)], () => {});
     const form = el(

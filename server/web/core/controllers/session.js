@@ -15,6 +15,7 @@
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { CLIENT_NAME } from "../names.js";
+import { hasSessionToken } from "../people.js";
 import { pushedNotifications } from "../push.js";
 import { loadLogin, onLoginSaved, saveEndReason, saveLogin, takeEndReason } from "../storage.js";
 
@@ -191,7 +192,7 @@ export class SessionController {
    */
   async logOut() {
     const { token } = this.#store.credentials;
-    const isSessionToken = this.#store.state.loginExpiresAt !== null;
+    const isSessionToken = hasSessionToken(this.#store.state);
     this.#tabs.postMessage({ isLogout: true });
     this.#clear();
     await this.#hooks.beforeLogOut();
