@@ -5,7 +5,7 @@
 
 use crate::exit::Failure;
 use crate::local_servers::{self, LiveServer};
-use crate::output::OutputFormat;
+use crate::output::{OutputFormat, print_notice};
 use crate::units::parse_timeout;
 use crate::{credentials, known_servers};
 use clap::Args;
@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 7411;
+const OPERATOR_TOKEN_SOURCE: &str = "a data directory; check --data-dir and HUBBUB_DATA_DIR";
 
 /// Options shared by all subcommands.
 #[derive(Debug, Clone, Args)]
@@ -221,9 +222,13 @@ impl Globals {
             format!(" {}", self.server)
         };
 
+        let has_login = self.login_token().is_ok_and(|saved| saved.is_some());
         let hint = match reason {
             DenialReason::InvalidToken | DenialReason::AdminRequired if self.token.is_some() => {
                 "the token was set by --token or HUBBUB_TOKEN".to_owned()
+            }
+            DenialReason::InvalidToken if !has_login => {
+                return failure.with_token_source(OPERATOR_TOKEN_SOURCE);
             }
             DenialReason::InvalidToken => {
                 format!(
@@ -231,9 +236,7 @@ impl Globals {
                      hubbub logout{server} to remove it"
                 )
             }
-            DenialReason::AdminRequired
-                if self.login_token().is_ok_and(|saved| saved.is_some()) =>
-            {
+            DenialReason::AdminRequired if has_login => {
                 format!(
                     "you are not logged in as an admin; log in as one with hubbub login{server}, \
                      or, on the server's machine, pass its --data-dir or run hubbub logout{server}"
@@ -310,8 +313,20 @@ impl Globals {
     /// Fails if no operator token is available and the client is anonymous. If the client is
     /// already logged in, the hub decides whether that login is sufficient.
     pub async fn login_as_operator(&self, client: &Client) -> Result<(), Failure> {
-        if let Some(token) = self.operator_token(client)? {
-            let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
+        let token = match (self.operator_token(client), client.account()) {
+            (Err(failure), Some(account)) => {
+                let account = escape_text(&account);
+                print_notice(&format!("{}; continuing as {account}", failure.message));
+                None
+            }
+            (Err(mut failure), None) => {
+                failure.message += "; alternatively, log in as an admin with hubbub login";
+                return Err(failure);
+            }
+            (Ok(token), _) => token,
+        };
+        if let Some(token) = token {
+            log_in_with_operator_token(client, &token).await?;
         } else if self.token.is_none() && client.account().is_none() {
             let message = format!(
                 "this command requires admin privileges, and you do not run the server at {} on \
@@ -322,6 +337,13 @@ impl Globals {
             return Err(Failure::usage(message));
         }
         Ok(())
+    }
+
+    /// Logs in with the operator token if that is possible, and otherwise leaves the client as it is.
+    pub async fn prefer_operator(&self, client: &Client) {
+        if let Ok(Some(token)) = self.operator_token(client) {
+            let _ = log_in_with_operator_token(client, &token).await;
+        }
     }
 
     /// Returns the `--token` value, or else the operator token in `--data-dir`.
@@ -364,6 +386,14 @@ impl Globals {
             .map(|dir| read_token(&dir.join(TOKEN_FILE)))
             .transpose()
     }
+}
+
+async fn log_in_with_operator_token(
+    client: &Client,
+    token: &str,
+) -> Result<Box<RawValue>, Failure> {
+    let reply = client.command("login", json!({ "token": token })).await;
+    reply.map_err(|error| Failure::from(error).with_token_source(OPERATOR_TOKEN_SOURCE))
 }
 
 /// Adds the default port to each address that lacks one. `servers` is a comma-separated list.
@@ -412,7 +442,7 @@ fn read_token(path: &Path) -> Result<String, Failure> {
         ))),
         Err(e) => Err(Failure::usage(format!(
             "cannot read the operator token from {}: {e}; pass the server's data directory with \
-             --data-dir or HUBBUB_DATA_DIR, or log in as an admin with hubbub login",
+             --data-dir or HUBBUB_DATA_DIR",
             path.display()
         ))),
     }

@@ -70,6 +70,15 @@ impl Failure {
         )
     }
 
+    /// If the hub has rejected a token, says where it came from, so that the saved login is not blamed.
+    pub fn with_token_source(mut self, source: &str) -> Self {
+        if self.denial == Some(DenialReason::InvalidToken) {
+            self.denial = None;
+            self.message += &format!("\nthe token came from {source}");
+        }
+        self
+    }
+
     /// Creates a failure that exits without printing anything.
     pub fn silent(exit: Exit) -> Self {
         Failure::new(exit, "")

@@ -47,7 +47,7 @@ impl<'a> Runner<'a> {
             TokenUse::PreferAccount if client.account().is_some() => {}
             TokenUse::PreferAccount | TokenUse::PreferOperator => {
                 // If this fails, the hub decides whether the client may run the command.
-                let _ = globals.login_as_operator(&client).await;
+                globals.prefer_operator(&client).await;
             }
             TokenUse::Admin => globals.login_as_operator(&client).await?,
         }

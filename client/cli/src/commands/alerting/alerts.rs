@@ -154,7 +154,7 @@ fn text_cell(alert: &AlertInfo) -> String {
 async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Result<(), Failure> {
     let channel = validate_channel_name(&selector.channel)?;
     // The operator also sees the errors of deliveries. Other users need no such login.
-    let _ = globals.login_as_operator(client).await;
+    globals.prefer_operator(client).await;
     let key = match &selector.alert_key {
         Some(key) => key.clone(),
         None => only_unresolved_key(client, channel).await?,

@@ -78,7 +78,9 @@ async fn send_signup(globals: &Globals, params: Value) -> Result<(), Failure> {
     let client = globals
         .connect_with(OnDisconnect::Exit, Options::no_login)
         .await?;
-    let _: IgnoredAny = client.command("signup", params).await?;
+    let reply = client.command("signup", params).await;
+    let _: IgnoredAny =
+        reply.map_err(|error| Failure::from(error).with_token_source("the invitation"))?;
     let _ = client.close().await;
     Ok(())
 }
