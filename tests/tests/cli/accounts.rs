@@ -613,7 +613,7 @@ fn logout_spares_a_given_token_and_what_it_has_created() {
 }
 
 #[test]
-fn login_fails_with_a_token_that_ends_with_the_previous_login() {
+fn login_accepts_a_token_that_the_previous_login_has_created() {
     let hub = team_hub();
     let home = tempfile::tempdir().unwrap();
     let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
@@ -621,10 +621,78 @@ fn login_fails_with_a_token_that_ends_with_the_previous_login() {
     let token = ann(&["token", "create", "ann"], "");
 
     let output = ann(&["login", "--with-token"], token.ok());
-    assert!(
-        output.failed(EXIT_USAGE).contains("no longer accepts"),
-        "{output:?}"
-    );
+    output.ok();
+    assert!(output.stderr.contains("not revoked"), "{output:?}");
+    ann(&["pub", "team.x", "hi"], "").ok();
+}
+
+#[test]
+fn password_change_replaces_a_given_token_only_if_it_is_revoked() {
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
+    let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
+    let saved = || std::fs::read_to_string(home.path().join("config/hubbub/logins.json")).unwrap();
+    ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
+    let own = ann(&["token", "create", "ann"], "");
+    let issued = run_as_operator(&hub, &["token", "create", "ann"], "");
+
+    for (token, passwords, is_kept) in [
+        (own, format!("{PASSWORD}\n{PASSWORD} 2\n"), false),
+        (issued, format!("{PASSWORD} 2\n{PASSWORD} 3\n"), true),
+    ] {
+        ann(&["login", "--with-token"], token.ok()).ok();
+        ann(&["account", "password"], &passwords).ok();
+        assert_eq!(saved().contains(token.ok().trim()), is_kept);
+        ann(&["pub", "team.x", "hi"], "").ok();
+    }
+}
+
+#[test]
+fn saved_login_is_used_if_the_data_directory_has_no_operator_token() {
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
+    let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
+    let data_dir = home.path().to_str().unwrap();
+    let create = ["token", "create", "bob", "--data-dir", data_dir];
+    assert!(ann(&create, "").failed(EXIT_USAGE).contains(data_dir));
+
+    ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
+    let output = ann(&create, "");
+    assert!(output.ok().starts_with("tk_"));
+    assert!(output.stderr.contains("continuing as ann"), "{output:?}");
+}
+
+#[test]
+fn saved_login_is_not_blamed_for_another_token() {
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
+    let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
+    std::fs::write(home.path().join("operator.token"), "stale").unwrap();
+    let create = [
+        "token",
+        "create",
+        "bob",
+        "--data-dir",
+        home.path().to_str().unwrap(),
+    ];
+    let anonymous = ann(&create, "");
+    ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
+
+    for (output, source) in [
+        (anonymous, "--data-dir"),
+        (ann(&["signup", "unknown"], ""), "came from the invitation"),
+        (ann(&create, ""), "--data-dir"),
+        (
+            ann(&["login", "--with-token"], "tk_wrong"),
+            "standard input",
+        ),
+    ] {
+        let error = output.failed(EXIT_REJECTED);
+        assert!(
+            error.contains(source) && !error.contains("saved login"),
+            "{error}"
+        );
+    }
 }
 
 #[test]

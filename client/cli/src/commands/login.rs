@@ -3,7 +3,7 @@
 
 use clap::Args;
 use hubbub_client::reply::TokenReply;
-use hubbub_client::{Client, Options};
+use hubbub_client::{Client, DenialReason, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::credentials::{self, SavedLogin};
 use hubbub_console::exit::Failure;
@@ -41,7 +41,8 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
     let client = if args.with_token {
         given_token = Some(prompt::read_secret("Token")?.trim().to_owned());
         globals.token.clone_from(&given_token);
-        globals.connect(OnDisconnect::Exit).await?
+        let connected = globals.connect(OnDisconnect::Exit).await;
+        connected.map_err(|failure| failure.with_token_source("standard input"))?
     } else {
         let name = globals.name.take();
         // Connect first, so that the certificate is verified before the password prompt.
@@ -78,6 +79,7 @@ pub(crate) async fn save_login(
 
     let previous = credentials::find(&globals.addresses(None).join(","))?;
     let saved = match (given_token, &previous) {
+        (Some(token), Some(previous)) if token == previous.token => previous.clone(),
         (Some(token), _) => SavedLogin {
             token,
             account,
@@ -86,7 +88,9 @@ pub(crate) async fn save_login(
         // If an earlier password login saved a token that is still valid, keep that token.
         // Replacing it would revoke it, along with all tokens that were created using it.
         (None, Some(previous))
-            if previous.from_password && is_login_valid(globals, previous, &account).await =>
+            if previous.from_password
+                && previous.account == account
+                && is_login_valid(globals, previous).await? =>
         {
             previous.clone()
         }
@@ -105,12 +109,15 @@ pub(crate) async fn save_login(
         && previous.from_password
         && previous.token != saved.token
     {
-        // Ignore errors, because the previous token may already be invalid.
-        let _ = revoke_token(globals, &previous).await;
-        if !saved.from_password && !is_login_valid(globals, &saved, &saved.account).await {
-            return Err(Failure::usage(
-                "your previous login has ended, and the hub no longer accepts this token; if that \
-                 login created it, log in with a password or with a token from the operator",
+        if saved.from_password {
+            // Ignore errors, because the previous token may already be invalid.
+            let _ = revoke_token(globals, &previous).await;
+        } else {
+            // The previous login may have created the given token, which would end with it.
+            print_notice(&format!(
+                "the previous login of {} was removed from this machine, but not revoked; \
+                 if it is still valid, that account or an admin can delete its token",
+                escape_text(&previous.account)
             ));
         }
     }
@@ -134,18 +141,23 @@ pub(crate) async fn save_login(
     Ok(())
 }
 
-/// Returns `true` if the hub still accepts `login` for `account`.
-pub(crate) async fn is_login_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool {
+/// Returns `true` if the hub still accepts the token of `login`.
+///
+/// # Errors
+/// Fails if the hub cannot be reached, or knows the token but refuses it, as after its expiry.
+pub(crate) async fn is_login_valid(globals: &Globals, login: &SavedLogin) -> Result<bool, Failure> {
     let globals = Globals {
         token: Some(login.token.clone()),
         ..globals.clone()
     };
-    let Ok(client) = globals.connect(OnDisconnect::Exit).await else {
-        return false;
-    };
-    let is_same_account = client.account().is_some_and(|name| name == account);
-    let _ = client.close().await;
-    is_same_account
+    match globals.connect(OnDisconnect::Exit).await {
+        Ok(client) => {
+            let _ = client.close().await;
+            Ok(true)
+        }
+        Err(failure) if failure.denial == Some(DenialReason::InvalidToken) => Ok(false),
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Returns `globals` with the server replaced by `hub`, if given.

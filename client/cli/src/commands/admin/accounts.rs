@@ -247,10 +247,10 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
         .command("password", json!({ "password": new_password }))
         .await?;
 
-    // Replace the saved token if the change has revoked it.
+    // Replace the saved token unless it is known to have survived the change.
     if let Some(mut saved) = saved
         && saved.account.eq_ignore_ascii_case(&name)
-        && (saved.from_password || !is_login_valid(globals, &saved, &saved.account).await)
+        && (saved.from_password || !is_login_valid(globals, &saved).await.unwrap_or(false))
     {
         saved.token = create_machine_token(&client, &saved.account).await?;
         saved.from_password = true;
