@@ -6,9 +6,10 @@
 
 use super::oncall::reduction_warning;
 use crate::context::{OwnedCall, Result};
+use hubbub_engine::Hint;
 use hubbub_notify::{Target, new_signing_secret};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
-use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, hand_over};
+use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, hand_over};
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy};
 use hubbub_paging::oncall::rotation::Rotation;
 use hubbub_runtime::rt;
@@ -126,11 +127,9 @@ pub(super) async fn change<T: Send + 'static>(
         call.audit(object, change);
     }
     if !audit_entries.is_empty() {
-        let delivery = &call.server.delivery;
-        delivery.propagate().await;
-        let mut wakeups = Wakeups::default();
-        wakeups.add_queue(alerts::TIMER_QUEUE);
-        delivery.wake(wakeups);
+        call.server.delivery.propagate().await;
+        let hint = Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned());
+        call.server.engine.hints.broadcast(hint);
     }
 
     // This can take a while, so it does not hold the hub lock. It cannot fail, because the reply may

@@ -6,8 +6,8 @@
 
 use super::problems::Inspection;
 use crate::context::{Result, Server};
+use hubbub_engine::Hint;
 use hubbub_hub::quota::Tenant;
-use hubbub_paging::delivery::Wakeups;
 use hubbub_paging::delivery::health::{self, PagingHealth};
 use hubbub_paging::delivery::watchdog::{self, Watchdog, WatchdogUrl};
 use hubbub_runtime::rt;
@@ -130,9 +130,8 @@ async fn expedite_alerts(server: &Server, pattern: &str) -> Result<u32> {
         alerts::expedite_timers(sql, &patterns)
     });
     expedite.await?;
-    let mut wakeups = Wakeups::default();
-    wakeups.add_queue(alerts::TIMER_QUEUE);
-    server.delivery.wake(wakeups);
+    let hint = Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned());
+    server.engine.hints.broadcast(hint);
     Ok((open + acked) as u32)
 }
 
