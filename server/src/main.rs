@@ -3,7 +3,6 @@
 use anyhow::Context;
 use cap::Cap;
 use clap::ArgMatches;
-use etcetera::base_strategy::{BaseStrategy, Xdg};
 use hubbub_hub::quota::memory;
 use hubbub_runtime::{files, logging};
 use hubbub_server::app::reload::Reloader;
@@ -319,12 +318,7 @@ fn data_home() -> Option<PathBuf> {
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    // If `HOME` is unset, the `etcetera` crate consults the user database. It then fails for a user
-    // who is not listed there, even if `XDG_DATA_HOME` is set.
-    match absolute("HOME") {
-        Some(_) => Some(Xdg::new().ok()?.data_dir()),
-        None => absolute("XDG_DATA_HOME"),
-    }
+    absolute("XDG_DATA_HOME").or_else(|| Some(absolute("HOME")?.join(".local/share")))
 }
 
 fn host_info(fd_limit: Option<u64>) -> HostInfo {

@@ -9,7 +9,6 @@ use crate::output::{OutputFormat, print_notice};
 use crate::units::parse_timeout;
 use crate::{credentials, known_servers};
 use clap::Args;
-use etcetera::base_strategy::{BaseStrategy, Xdg};
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::escape::escape_text;
@@ -451,32 +450,27 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 /// Returns the server's default data directory according to the XDG Base Directory Specification.
 /// Relative paths in the environment are ignored, as the specification requires.
 pub fn default_data_dir() -> Option<PathBuf> {
-    xdg_dir("XDG_DATA_HOME", |xdg| Some(xdg.data_dir()))
+    xdg_dir("XDG_DATA_HOME", ".local/share")
 }
 
 /// Returns the directory for state that persists between invocations.
 pub fn state_dir() -> Option<PathBuf> {
-    xdg_dir("XDG_STATE_HOME", Xdg::state_dir)
+    xdg_dir("XDG_STATE_HOME", ".local/state")
 }
 
 /// Returns the user's `hubbub` configuration directory.
 pub fn config_dir() -> Option<PathBuf> {
-    xdg_dir("XDG_CONFIG_HOME", |xdg| Some(xdg.config_dir()))
+    xdg_dir("XDG_CONFIG_HOME", ".config")
 }
 
-fn xdg_dir(variable: &str, base_dir: fn(&Xdg) -> Option<PathBuf>) -> Option<PathBuf> {
+/// Returns `hubbub` in the XDG base directory `variable`, which defaults to `default` in `HOME`.
+fn xdg_dir(variable: &str, default: &str) -> Option<PathBuf> {
     let absolute = |key| {
         std::env::var_os(key)
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    // If `HOME` is unset, the `etcetera` crate looks the user up in the system's user database.
-    // That fails for an unlisted user even if `variable` is set, so read `variable` directly
-    // instead.
-    let base = match absolute("HOME") {
-        Some(_) => base_dir(&Xdg::new().ok()?),
-        None => absolute(variable),
-    };
+    let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(default)));
     Some(base?.join("hubbub"))
 }
 
