@@ -11,6 +11,9 @@ updates:
       # See deny.toml.
       - dependency-name: blocking
         versions: ["=1.7.0"]
+      # See Cargo.toml.
+      - dependency-name: idna_adapter
+        versions: [">=1.2"]
   - package-ecosystem: github-actions
     directory: /
     schedule:
