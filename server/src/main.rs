@@ -99,6 +99,9 @@ fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
     preallocate_fd_table(config.limits.max_clients);
 
     logging::start(config.log_level, config.log_format).context("cannot initialize logging")?;
+    if cfg!(debug_assertions) {
+        log::info!("this is a debug build; for an optimized one, use `cargo run --release`");
+    }
     for warning in &warnings {
         log::warn!("{warning}");
     }
