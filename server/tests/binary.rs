@@ -1,7 +1,4 @@
 //! Smoke tests for the `hubbubd` executable.
-//!
-//! This file also ensures that `cargo test --workspace` builds the executable, which the end-to-end
-//! tests need.
 
 use std::process::Command;
 

@@ -2,7 +2,7 @@
 //!
 //! One uninvolved *bystander* client per protocol pings the hub during the workload, and its worst
 //! latency is reported. Run the benchmark on an idle machine, with
-//! `cargo build --release && cargo bench -p hubbub-tests --bench latency`.
+//! `cargo bench -p hubbub-tests --bench latency`.
 
 use clap::Parser;
 use hubbub_tests::workloads::{Clock, Protocol};

@@ -2,9 +2,6 @@
 //!
 //! It runs the real `hubbubd` and `hubbub` binaries as black boxes, provides clients for each
 //! protocol, and reads resource usage from `/proc`.
-//!
-//! Missing binaries are built on demand, but stale ones are not rebuilt. After a change, run
-//! `cargo test --workspace` instead of testing only this package.
 
 pub mod bench;
 pub mod canary;

@@ -1,7 +1,7 @@
 //! Benchmarks search, scrollback and unread counts against a real `hubbubd` with a long history.
 //!
 //! ```text
-//! cargo build --release && cargo bench -p hubbub-tests --bench conversations -- [OPTIONS]
+//! cargo bench -p hubbub-tests --bench conversations -- [OPTIONS]
 //! ```
 //!
 //! Run it on an idle machine. Most of its time goes into loading and indexing the history.

@@ -1,7 +1,7 @@
 //! Benchmarks routes, alerts and monitors against a real `hubbubd`.
 //!
 //! ```text
-//! cargo build --release && cargo bench -p hubbub-tests --bench delivery -- [OPTIONS]
+//! cargo bench -p hubbub-tests --bench delivery -- [OPTIONS]
 //! ```
 //!
 //! Run it on an idle machine, where it takes about three minutes per store. CPU time and memory are

@@ -2,7 +2,7 @@
 //! card.
 //!
 //! ```text
-//! cargo build --release && cargo bench -p hubbub-tests --bench disk -- [OPTIONS]
+//! cargo bench -p hubbub-tests --bench disk -- [OPTIONS]
 //! ```
 //!
 //! All workloads run at the same time, in real time, each against a server of its own. Other

@@ -1,7 +1,7 @@
 //! Measures how the costs of a real `hubbubd` grow with the stored messages and channels.
 //!
 //! ```text
-//! cargo build --release && cargo bench -p hubbub-tests --bench growth -- [OPTIONS]
+//! cargo bench -p hubbub-tests --bench growth -- [OPTIONS]
 //! ```
 //!
 //! Run it on an idle machine. `docs/internals/growth.md` describes the measurements.

@@ -405,7 +405,7 @@ pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
         }
     }
     if peer.is_hub() {
-        return Ok(hubbub_tests::process::binaries::fresh_hubbubd());
+        return Ok(hubbub_tests::process::binaries::hubbubd());
     }
     // Daemons are often in `sbin` directories, which only root's `PATH` includes.
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/local/sbin:/usr/sbin:/sbin";

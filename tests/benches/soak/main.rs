@@ -1,7 +1,7 @@
 //! A soak test: three real servers under a steady load of every protocol, with restarts.
 //!
 //! ```text
-//! cargo build --release && cargo bench -p hubbub-tests --bench soak -- [OPTIONS]
+//! cargo bench -p hubbub-tests --bench soak -- [OPTIONS]
 //! ```
 //!
 //! The [`workloads`] record what the hub acknowledges in the [`ledger`], which checks that all of it

@@ -11,9 +11,6 @@
 //!
 //! The parser runs on its own thread, at tens of megabytes per second. With fewer than four cores,
 //! a flood also measures contention between the hub, the publisher, the parser and `hubbub`.
-//!
-//! The benchmark uses the binaries in `target/release`, so run `cargo build --release` after a
-//! change.
 
 mod arrival;
 mod baseline;

@@ -1,37 +1,35 @@
-//! Locates the binaries under test in `target/<profile>`, and builds them if they are missing.
+//! Locates the binaries under test in `target/<profile>`, after Cargo has brought them up to date.
+//!
+//! `cargo test` itself builds only the binaries of the packages whose tests it runs. Set
+//! `HUBBUB_TESTS_PREBUILT` if they are known to be current, so that the tests need not wait for
+//! Cargo's build lock.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Mutex;
-
-static BUILD_LOCK: Mutex<()> = Mutex::new(());
+use std::sync::Once;
 
 /// Returns the path of `hubbubd`. Set `HUBBUB_TESTS_HUBBUBD` to test another build, such as a
 /// release.
 pub fn hubbubd() -> PathBuf {
-    let custom = std::env::var_os("HUBBUB_TESTS_HUBBUBD").map(PathBuf::from);
-    custom.unwrap_or_else(|| find("hubbubd", &["--package", "hubbub-server"]))
-}
-
-/// Like [`hubbubd`], but also rebuilds a stale binary.
-pub fn fresh_hubbubd() -> PathBuf {
-    if std::env::var_os("HUBBUB_TESTS_HUBBUBD").is_none() {
-        build(&["--package", "hubbub-server"], &profile_dir());
-    }
-    hubbubd()
+    std::env::var_os("HUBBUB_TESTS_HUBBUBD").map_or_else(|| product("hubbubd"), PathBuf::from)
 }
 
 /// Returns the path of `hubbub`.
 pub fn hubbub() -> PathBuf {
-    find("hubbub", &["--package", "hubbub-cli"])
+    product("hubbub")
 }
 
 /// Returns the path of an example program of the client library.
 pub fn example(name: &str) -> PathBuf {
-    find(
-        &format!("examples/{name}"),
-        &["--package", "hubbub-client", "--example", name],
-    )
+    build(&["--package=hubbub-client", "--example", name]);
+    profile_dir().join("examples").join(name)
+}
+
+/// Builds both binaries on the first call, so that no test waits for the compiler halfway through.
+fn product(name: &str) -> PathBuf {
+    static BUILT: Once = Once::new();
+    BUILT.call_once(|| build(&["--package=hubbub-server", "--package=hubbub-cli"]));
+    profile_dir().join(name)
 }
 
 fn profile_dir() -> PathBuf {
@@ -43,30 +41,17 @@ fn profile_dir() -> PathBuf {
         .to_owned()
 }
 
-fn find(name: &str, build_args: &[&str]) -> PathBuf {
-    let profile_dir = profile_dir();
-    let path = profile_dir.join(name);
-
-    let _guard = BUILD_LOCK
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
-    if !path.exists() {
-        build(build_args, &profile_dir);
+fn build(args: &[&str]) {
+    if std::env::var_os("HUBBUB_TESTS_PREBUILT").is_some() {
+        return;
     }
-    assert!(
-        path.exists(),
-        "{} is missing; cargo test --workspace builds it",
-        path.display()
-    );
-    path
-}
 
-fn build(args: &[&str], profile_dir: &Path) {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .args(["build", "--quiet"])
         .args(args);
+    let profile_dir = profile_dir();
     if let Some(profile) = profile_dir.file_name()
         && profile != "debug"
     {
@@ -75,6 +60,7 @@ fn build(args: &[&str], profile_dir: &Path) {
     if let Some(target) = profile_dir.parent() {
         cargo.arg("--target-dir").arg(target);
     }
+
     let status = cargo
         .status()
         .unwrap_or_else(|e| panic!("cannot run {cargo:?}: {e}"));

@@ -1,5 +1,4 @@
-//! Smoke tests of the `hubbub` binary. Because of these tests, `cargo test --workspace` builds the
-//! binary, which the end-to-end tests also need.
+//! Smoke tests of the `hubbub` binary.
 
 use std::process::Command;
 

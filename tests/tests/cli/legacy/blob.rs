@@ -192,8 +192,6 @@ fn server_start_status_and_shutdown() {
             .contains("is not running")
     );
 
-    // Build the server binary if it is missing, because `start` runs it.
-    binaries::hubbubd();
     let started = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"]);
     let server = ServerGuard::from_output(&started);
     let pid = server.0.0;
@@ -299,7 +297,6 @@ fn server_start_status_and_shutdown() {
 #[test]
 fn server_ignores_inherited_hubbub_variables() {
     let dir = tempfile::tempdir().unwrap();
-    binaries::hubbubd();
     let env = [
         ("HUBBUB_UNTIL_STDIN_ENDS", "true"),
         ("HUBBUB_LEGACY", "all"),
@@ -324,7 +321,6 @@ fn server_ignores_inherited_hubbub_variables() {
 #[test]
 fn server_resolves_address_and_inherits_no_descriptors() {
     let dir = tempfile::tempdir().unwrap();
-    binaries::hubbubd();
     let file = dir.path().join("inherited");
     let mut shell = isolated_command("sh");
     shell.args(["-c", r#"exec "$@" 9>"$0""#]);
@@ -376,7 +372,6 @@ fn server_resolves_address_and_inherits_no_descriptors() {
 #[test]
 fn only_one_concurrent_start_succeeds() {
     let dir = tempfile::tempdir().unwrap();
-    binaries::hubbubd();
     let spawn_start = || {
         let path = dir.path().to_owned();
         std::thread::spawn(move || blob_in(&path, &["start", "--at", "127.0.0.1:0", "--json"]))
@@ -405,7 +400,6 @@ fn failed_start_prints_end_of_log() {
     let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = occupied.local_addr().unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
-    binaries::hubbubd();
     let finished = blob_in(dir.path(), &["start", "--at", &addr]);
     assert!(
         finished
