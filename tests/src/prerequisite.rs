@@ -1,7 +1,7 @@
 //! The programs, privileges and network features that system tests and benchmarks need.
 //!
 //! Every function here panics if its prerequisite is missing, or if the calling test is not marked
-//! with `#[cfg(feature = "system")]`.
+//! with `#[ignore = "system test"]`.
 
 use crate::isolated_command;
 use crate::process::third_party;
@@ -14,9 +14,10 @@ use std::process::Command;
 /// Returns the value of a successful `probe` for `requirement`.
 #[track_caller]
 pub fn require<T>(requirement: &str, probe: Result<T, impl Display>) -> T {
+    let flags = ["--ignored", "--include-ignored", "--bench"];
     assert!(
-        cfg!(feature = "system") || std::env::args().any(|arg| arg == "--bench"),
-        "a test that needs {requirement} must be marked with #[cfg(feature = \"system\")]"
+        std::env::args().any(|arg| flags.contains(&arg.as_str())),
+        "a test that needs {requirement} must be marked with #[ignore = \"system test\"]"
     );
     probe.unwrap_or_else(|error| panic!("needs {requirement} ({error}); run tests/system as root"))
 }

@@ -338,19 +338,19 @@ fn hubbub_example_delivers_message() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn curl_example_delivers_message() {
     run_shell_example("with-curl");
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn python_example_delivers_message() {
     run_script_example("python", "python", "python3", "py");
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn javascript_example_delivers_message() {
     run_script_example("javascript", "js", "node", "mjs");
 }

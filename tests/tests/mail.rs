@@ -77,6 +77,7 @@ fn assert_all_arrived(hub: &Hub) {
 }
 
 #[test]
+#[ignore = "system test"]
 fn msmtp_delivers_with_a_token_or_a_login() {
     let setup = start();
     let reply = setup.hub.operator().call("token create nas");
@@ -109,6 +110,7 @@ fn msmtp_delivers_with_a_token_or_a_login() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn smtplib_delivers_over_one_connection() {
     let setup = start();
     let files = MAILS.map(|[name, ..]| path(name));

@@ -4,8 +4,6 @@
 //! each would leave the machine idle.
 
 #![allow(clippy::unwrap_used)]
-// Some helpers serve only system tests. Clippy runs with the feature, and finds the unused ones.
-#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
 
 mod brokers;
 mod cli;
@@ -19,11 +17,8 @@ mod http;
 mod http_clients;
 mod jobs;
 mod legacy;
-#[cfg(feature = "system")]
 mod mail;
-#[cfg(feature = "system")]
 mod paging;
-#[cfg(feature = "system")]
 mod postgres;
 mod protocol;
 mod safety;

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 #[test]
+#[ignore = "system test"]
 fn alert_pages_firefox_escalates_by_mail_and_resolves() {
     wait::allow_long_operations();
     let mut relay = MailRelay::start();
@@ -110,6 +111,7 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn member_verifies_a_mail_address_and_is_paged_there() {
     let mut relay = MailRelay::start();
     let storage = Backend::Postgres.storage();
@@ -157,6 +159,7 @@ fn member_verifies_a_mail_address_and_is_paged_there() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn alertmanager_replicas_page_once_and_resolve_for_each_other() {
     let (hub, receiver, webhook) = paged_by_alertmanager();
     let gossip = port::reserve();
@@ -195,6 +198,7 @@ fn alertmanager_replicas_page_once_and_resolve_for_each_other() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn alertmanager_installations_do_not_resolve_each_other() {
     let (hub, receiver, webhook) = paged_by_alertmanager();
     let [prod, staging] = [(); 2].map(|()| Alertmanager::start(webhook.clone()));
@@ -217,6 +221,7 @@ fn alertmanager_installations_do_not_resolve_each_other() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn alertmanager_pages_again_after_a_silence_has_hidden_the_resolution() {
     let (hub, receiver, webhook) = paged_by_alertmanager();
     let alertmanager = Alertmanager::start(webhook);
@@ -241,6 +246,7 @@ fn alertmanager_pages_again_after_a_silence_has_hidden_the_resolution() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn alertmanager_opens_and_resolves_alert_in_pagerduty_format() {
     let (hub, token) = with_accounts(Hub::start());
     let alertmanager = Alertmanager::start(json!({
@@ -265,6 +271,7 @@ fn alertmanager_opens_and_resolves_alert_in_pagerduty_format() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn alertmanager_publishes_in_slack_format() {
     let (hub, token) = with_accounts(Hub::start());
     let alertmanager = Alertmanager::start(json!({
@@ -290,6 +297,7 @@ fn alertmanager_publishes_in_slack_format() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn standardwebhooks_verifies_signature() {
     let mut receiver = python("paging/verify_webhook.py", &[]);
     let url = next_report(&mut receiver)["url"].take();
@@ -310,6 +318,7 @@ fn standardwebhooks_verifies_signature() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn http_ece_decrypts_push_of_maximum_size() {
     let (hub, _) = with_accounts(Hub::start());
     let key = call(&hub, "pushkey", json!({}))["key"].take();
@@ -337,6 +346,7 @@ fn http_ece_decrypts_push_of_maximum_size() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn ntfy_upstream_relays_poll_request_for_ios_app() {
     const BASE_URL: &str = "https://hub.example.org";
     // The topic that the app listens to: `printf https://hub.example.org/ops | sha256sum`.

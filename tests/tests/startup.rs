@@ -196,9 +196,11 @@ fn rerun_in_network_namespace() -> bool {
     unshare
         .args(["-rn", "sh", "-c", r#""$0" link set lo up && exec "$@""#])
         .arg(ip.get_program());
-    unshare
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", std::thread::current().name().unwrap()]);
+    unshare.arg(std::env::current_exe().unwrap()).args([
+        "--ignored",
+        "--exact",
+        std::thread::current().name().unwrap(),
+    ]);
     let output = unshare.env(CHILD, "1").output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
@@ -209,7 +211,7 @@ fn rerun_in_network_namespace() -> bool {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn second_server_gets_own_name_ports_and_directory() {
     if !rerun_in_network_namespace() {
         return;
@@ -268,7 +270,7 @@ fn second_server_gets_own_name_ports_and_directory() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn busy_port_is_skipped_unless_explicitly_configured() {
     if !rerun_in_network_namespace() {
         return;
@@ -543,7 +545,7 @@ fn cli_finds_operator_token_for_wildcard_listener() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn cli_finds_operator_token_over_ipv6() {
     assert_cli_finds_operator_token("[::]:0", "127.0.0.1");
     assert_cli_finds_operator_token("[::]:0", "[::1]");

@@ -32,17 +32,17 @@ pub const MINUTE: Duration = Duration::from_secs(60);
 pub const HOUR: Duration = Duration::from_secs(3_600);
 pub const DAY: Duration = Duration::from_secs(86_400);
 
-/// Generates one test per database backend from each function that takes a [`World`].
+/// Generates one test per database backend from each function that takes a [`World`]. The
+/// PostgreSQL variant is a system test. `#[ignore = "…"]` before a name makes the other one too.
 #[macro_export]
 macro_rules! simulate {
-    ($($name:ident),* $(,)?) => {
-        $crate::simulate!(@ sqlite, Sqlite, $($name),*);
-        #[cfg(feature = "system")]
-        $crate::simulate!(@ postgres, Postgres, $($name),*);
+    ($($(#[ignore = $reason:literal])? $name:ident),* $(,)?) => {
+        $crate::simulate!(@ sqlite, Sqlite, $($(#[ignore = $reason])? $name),*);
+        $crate::simulate!(@ postgres, Postgres, $(#[ignore = "system test"] $name),*);
     };
-    (@ $module:ident, $backend:ident, $($name:ident),*) => {
+    (@ $module:ident, $backend:ident, $($(#[$attribute:meta])* $name:ident),*) => {
         mod $module {
-            $(#[test] fn $name() {
+            $(#[test] $(#[$attribute])* fn $name() {
                 for seed in $crate::seeds(1) {
                     $crate::World::run(hubbub_tests::Backend::$backend, seed, super::$name);
                 }

@@ -151,18 +151,17 @@ impl Storage {
 }
 
 /// Generates one test per backend from each function that takes a [`Storage`]. The
-/// PostgreSQL variant is a system test.
+/// PostgreSQL variant is a system test. `#[ignore = "…"]` before a name makes the other one too.
 #[macro_export]
 macro_rules! on_every_store {
-    ($($(#[$attribute:meta])* $name:ident),* $(,)?) => {
+    ($($(#[ignore = $reason:literal])? $name:ident),* $(,)?) => {
         mod sqlite {
-            $(#[test] $(#[$attribute])* fn $name() {
+            $(#[test] $(#[ignore = $reason])? fn $name() {
                 super::$name(&$crate::Backend::Sqlite.storage());
             })*
         }
-        #[cfg(feature = "system")]
         mod postgres {
-            $(#[test] $(#[$attribute])* fn $name() {
+            $(#[test] #[ignore = "system test"] fn $name() {
                 super::$name(&$crate::Backend::Postgres.storage());
             })*
         }

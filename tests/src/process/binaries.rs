@@ -25,6 +25,12 @@ pub fn example(name: &str) -> PathBuf {
     profile_dir().join("examples").join(name)
 }
 
+/// Returns the path of the program in `tests/interop/async-nats`.
+pub fn tour_nats() -> PathBuf {
+    build(&["--package=hubbub-tour-nats", "--features=client"]);
+    profile_dir().join("tour_nats")
+}
+
 /// Builds both binaries on the first call, so that no test waits for the compiler halfway through.
 fn product(name: &str) -> PathBuf {
     static BUILT: Once = Once::new();

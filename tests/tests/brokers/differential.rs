@@ -44,11 +44,13 @@ fn compare(protocol: &str, broker: &str, args: &[&str]) {
 }
 
 #[test]
+#[ignore = "system test"]
 fn paho_output_matches_mosquitto() {
     compare("mqtt", "mosquitto", &[]);
 }
 
 #[test]
+#[ignore = "system test"]
 fn documented_bridge_copies_all_retained_messages() {
     const COUNT: usize = 3_000;
     let hub = Hub::start();
@@ -116,6 +118,7 @@ fn documented_bridge_copies_all_retained_messages() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn nats_py_output_matches_nats_server() {
     compare("nats", "python/bin/nats-server", &["-a", "127.0.0.1"]);
 }

@@ -138,19 +138,19 @@ fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Program, script: &str) {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn paho_completes_scenario() {
     run_mqtt_scenario(python, "tour_paho.py");
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn npm_mqtt_completes_scenario() {
     run_mqtt_scenario(node, "tour_mqtt.js");
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn mosquitto_tools_complete_scenario() {
     let Fixture {
         cluster,
@@ -274,7 +274,7 @@ fn line_reader(mut script: Program) -> impl FnMut() -> String {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn nats_py_completes_scenario() {
     run_nats_scenario(|certificate, port| {
         line_reader(python("tour_nats.py", &[certificate, port]))
@@ -282,7 +282,7 @@ fn nats_py_completes_scenario() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn npm_nats_completes_scenario() {
     run_nats_scenario(|certificate, port| line_reader(node("tour_nats.js", &[certificate, port])));
 }

@@ -2,7 +2,6 @@
 //! comparison with mosquitto and nats-server.
 
 mod cross_protocol;
-#[cfg(feature = "system")]
 mod differential;
 mod libraries;
 mod mqtt;

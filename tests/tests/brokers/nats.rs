@@ -194,7 +194,7 @@ fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn clients_connect_over_websocket_and_tls_first() {
     let data = tempfile::tempdir().unwrap();
     let hub = hub::builder()

@@ -10,6 +10,7 @@ use std::process::ChildStdin;
 const COMMAND: &str = "rm -rf /var/*/tmp/*.log";
 
 #[test]
+#[ignore = "system test"]
 fn two_browsers_and_a_terminal_show_the_same_conversations() {
     wait::allow_long_operations();
     let storage = Backend::Sqlite.storage();

@@ -2,7 +2,6 @@
 //! the invitations and private channels with which a team starts.
 
 mod amendments;
-#[cfg(feature = "system")]
 mod devices;
 mod direct;
 mod erasure;

@@ -6,7 +6,7 @@ use hubbub_tests::process::binaries;
 use hubbub_tests::{Backend, Cluster, Program, hub, isolated_command};
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn migration_carries_everything_that_pages() {
     let target = Backend::Postgres.storage();
     let mut f = Fixture::start(hub::builder().name("alpha").data_dir(target.path()));

@@ -51,7 +51,7 @@ fn guarantees_hold_under_process_faults() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn guarantees_hold_under_network_faults() {
     run(|server_count| Some(Network::new(server_count)));
 }

@@ -114,7 +114,7 @@ fn server_keeps_running_when_log_writes_fail() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn full_disk_at_startup_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Tmpfs::mount(dir.path(), 4096);

@@ -65,6 +65,7 @@ fn run_attack_page<const N: usize>(args: [&str; N]) -> (Vec<String>, Vec<String>
 }
 
 #[test]
+#[ignore = "system test"]
 fn cross_origin_page_can_neither_read_nor_write() {
     wait::allow_long_operations();
     let (output, published) = run_attack_page([]);
@@ -91,6 +92,7 @@ fn cross_origin_page_can_neither_read_nor_write() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn web_client_works_in_browser() {
     wait::allow_long_operations();
     let hub = Hub::start();
@@ -101,6 +103,7 @@ fn web_client_works_in_browser() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn hostile_message_cannot_break_or_control_web_client() {
     wait::allow_long_operations();
     let hub = Hub::start();
@@ -111,6 +114,7 @@ fn hostile_message_cannot_break_or_control_web_client() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn web_client_handles_login_and_revocation() {
     wait::allow_long_operations();
     let hub = Hub::start();
@@ -120,6 +124,7 @@ fn web_client_handles_login_and_revocation() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn web_client_manages_alerts_monitors_routes_and_devices() {
     wait::allow_long_operations();
     let hub = Hub::start();
@@ -132,6 +137,7 @@ fn web_client_manages_alerts_monitors_routes_and_devices() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn admin_manages_people_tokens_and_channels() {
     wait::allow_long_operations();
     let hub = Hub::start();
@@ -143,6 +149,7 @@ fn admin_manages_people_tokens_and_channels() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn team_sets_up_on_call_and_is_paged() {
     wait::allow_long_operations();
     let mut chromium = browser_script(&script("../web/oncall.py"));
@@ -156,6 +163,7 @@ fn team_sets_up_on_call_and_is_paged() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn new_user_selects_channel_and_changes_password() {
     wait::allow_long_operations();
     let (hub, _) = hub_with_accounts();
@@ -169,6 +177,7 @@ fn new_user_selects_channel_and_changes_password() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn invited_colleague_signs_up_and_every_view_is_accessible() {
     wait::allow_long_operations();
     let hub = Hub::start();
@@ -181,6 +190,7 @@ fn invited_colleague_signs_up_and_every_view_is_accessible() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn new_public_hub_pages_an_invited_member_without_a_shell() {
     wait::allow_long_operations();
     // A member's device must have a push service with HTTPS and a public address.
@@ -218,6 +228,7 @@ fn new_public_hub_pages_an_invited_member_without_a_shell() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn web_client_unit_tests_pass() {
     let mut node = program("node");
     let tests = std::fs::read_dir(script("../web"))

@@ -12,6 +12,7 @@ fn curl(args: &[&str]) -> Finished {
 }
 
 #[test]
+#[ignore = "system test"]
 fn posted_message_appears_in_stream() {
     let hub = Hub::start();
     let mut stream = program("curl");
@@ -41,6 +42,7 @@ fn posted_message_appears_in_stream() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn attachment_round_trips() {
     let hub = Hub::start();
     let dir = tempfile::tempdir().unwrap();
@@ -77,6 +79,7 @@ fn attachment_round_trips() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn curl_authenticates_with_password_or_token() {
     let (hub, token) = hub_with_accounts();
     let ops = url(&hub, "/ops");

@@ -3,19 +3,13 @@
 //! `tests/interop/install` installs them, and `tests/interop` holds the scripts that drive the
 //! libraries.
 
-#[cfg(feature = "system")]
 mod browsers;
-#[cfg(feature = "system")]
 mod curl;
 mod mobile_apps;
-#[cfg(feature = "system")]
 mod node;
-#[cfg(feature = "system")]
 mod ntfy;
 mod prometheus;
-#[cfg(feature = "system")]
 mod python;
-#[cfg(feature = "system")]
 mod sso;
 
 use hubbub_tests::Hub;

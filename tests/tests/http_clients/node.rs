@@ -5,6 +5,7 @@ use hubbub_tests::{Hub, hub};
 use serde_json::json;
 
 #[test]
+#[ignore = "system test"]
 fn ntfy_package_publishes_text_and_files() {
     let dir = tempfile::tempdir().unwrap();
     let photo = dir.path().join("door.png");
@@ -43,6 +44,7 @@ fn ntfy_package_publishes_text_and_files() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn event_source_misses_nothing_across_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = hub::builder().data_dir(dir.path()).start();

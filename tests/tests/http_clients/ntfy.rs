@@ -9,6 +9,7 @@ use serde_json::Value;
 use std::net::TcpStream;
 
 #[test]
+#[ignore = "system test"]
 fn hub_differs_from_ntfy_only_as_documented() {
     let mut ntfy = program("ntfy/bin/ntfy");
     let addr = port::reserve();
@@ -50,6 +51,7 @@ fn hub_differs_from_ntfy_only_as_documented() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn import_recipe_preserves_every_notification_field() {
     let mut jq = program("jq");
     let recipes = include_str!("../../../docs/guides/recipes.md")

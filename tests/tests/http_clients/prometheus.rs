@@ -18,7 +18,7 @@ fn promtool(args: &[&str], input: &str) -> Finished {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn metrics_pass_promtool_lint() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
     // Convert from OpenMetrics to the Prometheus text format, which is the only one that promtool
@@ -43,7 +43,7 @@ fn metrics_pass_promtool_lint() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn alerts_pass_promtool_check() {
     let checked = promtool(&["check", "rules", ALERTS], "");
     assert_eq!(checked.code, Some(0), "{checked:?}");

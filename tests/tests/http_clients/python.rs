@@ -18,6 +18,7 @@ fn apprise(target: &str, args: &[&str]) -> Finished {
 }
 
 #[test]
+#[ignore = "system test"]
 fn apprise_sends_notification_and_attachment() {
     let hub = Hub::start();
     let mut stream = hub.stream("/ops/json", &[]);
@@ -62,6 +63,7 @@ fn apprise_sends_notification_and_attachment() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn apprise_authenticates_with_password_or_token() {
     let (hub, token) = hub_with_accounts();
     let send = |login: &str| apprise(&format!("ntfy://{login}{}/ops", hub.addr()), &[]);
@@ -77,6 +79,7 @@ fn apprise_authenticates_with_password_or_token() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn apprise_delivers_as_to_gotify_and_mattermost() {
     let (hub, token) = hub_with_accounts();
     let addr = hub.addr();
@@ -104,6 +107,7 @@ fn apprise_delivers_as_to_gotify_and_mattermost() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn home_assistant_logs_in_subscribes_and_publishes() {
     let open = "event=open; topic=ops,alarms\n";
     let rest = "\
@@ -147,6 +151,7 @@ event=message_delete; topic=alarms; sequence_id=cellar
 }
 
 #[test]
+#[ignore = "system test"]
 fn websocket_serves_native_protocol_and_ntfy_stream() {
     let hub = Hub::start();
     let ws_url = |path: &str| format!("ws://{}{path}", hub.addr());
@@ -177,6 +182,7 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn httpx_sse_receives_events() {
     let hub = Hub::start();
     let mut events = python("event_stream.py", &[&url(&hub, "/ops/sse")]);
@@ -196,6 +202,7 @@ fn httpx_sse_receives_events() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn icalendar_and_zoneinfo_agree_with_a_year_of_the_calendar_feed() {
     let hub = Hub::start();
     python("calendar_feed.py", &[&url(&hub, ""), &hub.token()])
@@ -204,6 +211,7 @@ fn icalendar_and_zoneinfo_agree_with_a_year_of_the_calendar_feed() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn every_response_matches_openapi_document() {
     // The script needs two hubs, because `drain` and `shutdown` each stop one.
     let hubs = [(); 2].map(|()| Hub::start());

@@ -18,6 +18,7 @@ fn hub_for(provider: &mut Program) -> Hub {
 }
 
 #[test]
+#[ignore = "system test"]
 fn browser_logs_in_with_oidc_provider() {
     wait::allow_long_operations();
     let mut provider = node("sso/oidc_provider.js", &[]);
@@ -35,6 +36,7 @@ fn browser_logs_in_with_oidc_provider() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn role_follows_groups_in_glewlwyd() {
     wait::allow_long_operations();
     let glewlwyd = program("glewlwyd/usr/bin/glewlwyd");

@@ -6,7 +6,6 @@ mod fleet;
 mod listeners;
 mod persistent;
 mod points;
-#[cfg(feature = "system")]
 mod python;
 
 use hubbub_tests::Hub;

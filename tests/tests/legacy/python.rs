@@ -47,6 +47,7 @@ fn strip_timestamps(log: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "system test"]
 fn blob_client_logs_requests_and_responses() {
     let hub = with_legacy("blob");
     let expected = [
@@ -67,6 +68,7 @@ fn blob_client_logs_requests_and_responses() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn blob_client_verifies_large_results() {
     let hub = with_legacy("blob");
     let requests = [
@@ -89,6 +91,7 @@ fn blob_client_verifies_large_results() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn blob_client_fails_on_error_responses() {
     let hub = with_legacy("blob");
     let invalid = r#"Received 28 bytes: {"error": "invalid request"}"#;
@@ -119,6 +122,7 @@ fn blob_client_fails_on_error_responses() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn concurrent_blob_clients_are_served() {
     let hub = with_legacy("blob");
     let finished = run(
@@ -136,6 +140,7 @@ fn concurrent_blob_clients_are_served() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn points_client_unpacks_two_points() {
     let hub = with_legacy("points");
     let finished = run("points_client.py", hub.legacy_addr("points"), &[]);
@@ -166,6 +171,7 @@ fn points_client_unpacks_two_points() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn concurrent_points_clients_are_served() {
     let hub = with_legacy("points");
     let finished = run(
@@ -177,6 +183,7 @@ fn concurrent_points_clients_are_served() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn fleet_clients_appear_in_report() {
     let hub = with_legacy("fleet");
     let scratch = tempfile::tempdir().unwrap();
@@ -303,6 +310,7 @@ fn fleet_clients_appear_in_report() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn persistent_client_works_with_plain_json_and_jsonpickle() {
     let hub = Hub::start();
     let pid = hub.process().0;
@@ -329,6 +337,7 @@ fn persistent_client_works_with_plain_json_and_jsonpickle() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn persistent_client_receives_documented_errors() {
     let hub = Hub::start();
     for format_flags in [&["--keep-going"][..], &["--keep-going", "--pickle"]] {
@@ -371,6 +380,7 @@ fn persistent_client_receives_documented_errors() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn persistent_connection_times_out_unless_pinged() {
     let hub = Hub::with(["--persistent-timeout", "3s"]);
     for format_flags in [
@@ -397,6 +407,7 @@ fn persistent_connection_times_out_unless_pinged() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn loopback_client_shuts_down_server_when_allowed() {
     for format_flags in [&[][..], &["--pickle"]] {
         let mut hub = Hub::with(["--allow-shutdown"]);
@@ -418,6 +429,7 @@ fn start_worker(hub: &Hub, args: &[&str]) -> Program {
 }
 
 #[test]
+#[ignore = "system test"]
 fn external_worker_overrides_built_in_normalize() {
     let hub = Hub::start();
     let normalize = |format_flags: &[&'static str]| {
@@ -467,6 +479,7 @@ fn external_worker_overrides_built_in_normalize() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn request_fails_over_when_worker_is_killed() {
     let hub = Hub::start();
     // With `--hold`, a worker accepts requests but never responds.

@@ -43,6 +43,7 @@ fn pause_replication(primary: &Postgres) {
 
 /// Set `HUBBUB_FAILOVERS` to run more than the default two failovers.
 #[test]
+#[ignore = "system test"]
 fn failover_loses_no_acknowledged_message() {
     for round in 0..std::env::var("HUBBUB_FAILOVERS").map_or(2, |count| count.parse().unwrap()) {
         fail_over(1_000 + round * 377 % 1_000, round % 2 == 1);
@@ -122,6 +123,7 @@ fn fail_over(messages_before_kill: u64, replica_lags: bool) {
 }
 
 #[test]
+#[ignore = "system test"]
 fn publish_is_not_acknowledged_until_replicated() {
     let (primary, mut replica, url) = start_replicated();
     primary.enable_synchronous_replication();
@@ -169,6 +171,7 @@ fn publish_is_not_acknowledged_until_replicated() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn delivery_continues_after_async_failover_loses_message() {
     let (mut primary, replica, url) = start_replicated();
     let hub = with_postgres(&url, hub::builder()).start();
@@ -203,6 +206,7 @@ fn delivery_continues_after_async_failover_loses_message() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn caches_reload_after_failover_despite_equal_versions() {
     let (mut primary, replica, url) = start_replicated();
     let alpha = with_postgres(&url, hub::builder().name("alpha")).start();

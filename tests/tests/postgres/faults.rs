@@ -87,6 +87,7 @@ fn on_insert(pg: &Postgres, url: &str, marker: &str, statement: &str) {
 }
 
 #[test]
+#[ignore = "system test"]
 fn in_doubt_commit_is_stored_and_delivered_once() {
     let pg = postgres::shared();
     let url = pg.create_database().replace(
@@ -130,6 +131,7 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn slow_database_blocks_only_durable_channels() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -171,6 +173,7 @@ fn slow_database_blocks_only_durable_channels() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn commits_do_not_wait_for_the_search_index() {
     const BLOCKED: &str = "SELECT 1 FROM pg_stat_activity
         WHERE wait_event_type = 'Lock' AND datname = current_database()";
@@ -198,6 +201,7 @@ fn commits_do_not_wait_for_the_search_index() {
 
 /// Simulates the full disk by raising PostgreSQL's `disk_full` error.
 #[test]
+#[ignore = "system test"]
 fn full_disk_rejects_publish_without_consuming_sequence_number() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -214,6 +218,7 @@ fn full_disk_rejects_publish_without_consuming_sequence_number() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn channel_lock_is_released_if_server_hangs_in_transaction() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -253,6 +258,7 @@ fn channel_lock_is_released_if_server_hangs_in_transaction() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn shutdown_exits_with_error_if_flush_fails() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -268,6 +274,7 @@ fn shutdown_exits_with_error_if_flush_fails() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn stop_signal_ends_a_start_that_waits_for_the_database() {
     let pg = postgres::shared();
     let url = pg.create_database();

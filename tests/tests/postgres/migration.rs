@@ -42,6 +42,7 @@ fn stop(mut hub: Hub) {
 }
 
 #[test]
+#[ignore = "system test"]
 fn migration_round_trip_preserves_all_data() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -197,6 +198,7 @@ fn migration_round_trip_preserves_all_data() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn migration_preserves_sequence_numbers_and_gaps_without_messages() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -269,6 +271,7 @@ fn migration_preserves_sequence_numbers_and_gaps_without_messages() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn migration_waits_for_lingering_session() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -297,6 +300,7 @@ fn migration_waits_for_lingering_session() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn local_servers_share_sqlite_file_after_migration_from_postgres() {
     let pg = postgres::shared();
     let url = pg.create_database();

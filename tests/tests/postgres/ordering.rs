@@ -67,6 +67,7 @@ fn next_messages(subscription: &TimedStream<Delivery>, count: usize) -> Vec<(u64
 }
 
 #[test]
+#[ignore = "system test"]
 fn history_stays_consistent_as_servers_are_killed_in_turn() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -112,6 +113,7 @@ fn history_stays_consistent_as_servers_are_killed_in_turn() {
 
 /// Uses raw clients, because the library would hide duplicates.
 #[test]
+#[ignore = "system test"]
 fn resuming_on_another_server_causes_no_gaps_or_duplicates() {
     let pg = postgres::shared();
     let cluster = start_cluster(&pg.create_database());
@@ -146,6 +148,7 @@ fn resuming_on_another_server_causes_no_gaps_or_duplicates() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn disabling_echo_also_suppresses_messages_read_from_database() {
     let pg = postgres::shared();
     let cluster = start_cluster(&pg.create_database());
@@ -173,6 +176,7 @@ fn disabling_echo_also_suppresses_messages_read_from_database() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn history_paging_accepts_id_from_another_server() {
     let pg = postgres::shared();
     let cluster = start_cluster(&pg.create_database());
@@ -191,6 +195,7 @@ fn history_paging_accepts_id_from_another_server() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn history_outlives_server_that_accepted_messages() {
     let pg = postgres::shared();
     let mut cluster = start_cluster(&pg.create_database());

@@ -43,6 +43,7 @@ fn start_outage(pg: &Postgres, url: &str, hub: &Hub) {
 }
 
 #[test]
+#[ignore = "system test"]
 fn cached_history_is_not_reported_as_complete_during_outage() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -99,6 +100,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn outage_delays_only_durable_messages() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -133,6 +135,7 @@ fn outage_delays_only_durable_messages() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn message_reusing_sequence_number_is_delivered_after_restore() {
     let pg = postgres::shared();
     let url = pg.create_database();

@@ -10,6 +10,7 @@ fn fresh_server(url: &str, name: &str) -> Hub {
 }
 
 #[test]
+#[ignore = "system test"]
 fn new_server_loads_accounts_acls_and_revocations() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -43,6 +44,7 @@ fn new_server_loads_accounts_acls_and_revocations() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn job_outlives_its_server() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -60,6 +62,7 @@ fn job_outlives_its_server() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn database_url_is_reported_without_password() {
     let pg = postgres::shared();
     let url = pg.url("absent").replace('@', ":sesame@") + "?password=sesame";
@@ -79,6 +82,7 @@ fn database_url_is_reported_without_password() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn retention_is_removed_only_by_explicit_keep_none() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -101,6 +105,7 @@ fn retention_is_removed_only_by_explicit_keep_none() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn resumed_server_delivers_new_channel_from_first_message() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -118,6 +123,7 @@ fn resumed_server_delivers_new_channel_from_first_message() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn channel_eviction_causes_no_duplicate_deliveries() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -138,6 +144,7 @@ fn channel_eviction_causes_no_duplicate_deliveries() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn channels_of_stopped_server_are_listed() {
     let pg = postgres::shared();
     let url = pg.create_database();

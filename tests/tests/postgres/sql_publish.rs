@@ -8,6 +8,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 #[test]
+#[ignore = "system test"]
 fn publish_is_atomic_with_application_transaction() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -44,6 +45,7 @@ fn publish_is_atomic_with_application_transaction() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn application_message_is_delivered_promptly() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -74,6 +76,7 @@ fn application_message_is_delivered_promptly() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn messages_are_published_once_in_order_despite_crashes() {
     const BATCH_SIZE: u64 = 2_000;
     let pg = postgres::shared();
@@ -109,6 +112,7 @@ fn messages_are_published_once_in_order_despite_crashes() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn invalid_arguments_raise_sql_error() {
     let pg = postgres::shared();
     let url = pg.create_database();
@@ -151,6 +155,7 @@ fn invalid_arguments_raise_sql_error() {
 /// If the SQL function accepted a channel name that the server rejects, the message would remain in
 /// `hubbub.incoming` forever.
 #[test]
+#[ignore = "system test"]
 fn sql_function_and_server_agree_on_valid_names() {
     let pg = postgres::shared();
     let url = pg.create_database();

@@ -6,6 +6,7 @@ use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::{Hub, hub, wait};
 
 #[test]
+#[ignore = "system test"]
 fn hub_pages_when_the_database_of_the_hub_that_it_watches_is_stopped() {
     wait::allow_long_operations();
     let receiver = Receiver::start();

@@ -94,7 +94,7 @@ fn check_reports_contents_and_detects_corruption() {
 
 /// The system's SQLite is usually older than the bundled one.
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn history_view_is_readable_with_sqlite3() {
     let hub = hubbub_tests::Hub::with(["--keep", "ops=1d"]);
     hub.operator().call("publish ops deployed").ok();

@@ -7,6 +7,7 @@ use hubbub_tests::transcript::play;
 use hubbub_tests::{Client, Encoding, hub, wait};
 
 #[test]
+#[ignore = "system test"]
 fn full_disk_blocks_only_durable_channels_until_freed() {
     let dir = tempfile::tempdir().unwrap();
     let tmpfs = Tmpfs::mount(dir.path(), 4 << 20);
@@ -103,6 +104,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn deleting_channel_frees_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let tmpfs = Tmpfs::mount(dir.path(), 8 << 20);
@@ -135,6 +137,7 @@ fn deleting_channel_frees_disk_space() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn critical_alerts_page_after_a_channel_has_filled_the_disk() {
     critical_alerts_page(|admin, _| {
         for bytes in [100_000, 1_000] {
@@ -152,11 +155,13 @@ fn critical_alerts_page_after_a_channel_has_filled_the_disk() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn critical_alerts_page_after_another_program_has_filled_the_disk() {
     critical_alerts_page(|_, tmpfs| drop(tmpfs.fill()));
 }
 
 #[test]
+#[ignore = "system test"]
 fn log_pings_leave_the_reserve_to_other_pings() {
     let dir = tempfile::tempdir().unwrap();
     let tmpfs = Tmpfs::mount(dir.path(), 4 << 20);

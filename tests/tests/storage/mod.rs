@@ -5,7 +5,6 @@ mod access;
 mod attachments;
 mod backup;
 mod conformance;
-#[cfg(feature = "system")]
 mod full_disk;
 mod history;
 mod migration;

@@ -533,7 +533,7 @@ fn anonymous_sessions_are_capped_at_connection_limit() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn full_disk_yields_error_puback_but_message_is_delivered() {
     let dir = tempfile::tempdir().unwrap();
     let tmpfs = Tmpfs::mount(dir.path(), 4 << 20);
@@ -576,7 +576,7 @@ fn full_disk_yields_error_puback_but_message_is_delivered() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn server_without_database_access_serves_new_remote_subscription() {
     let database = Postgres::start(&[]);
     let url = database.create_database();
@@ -603,7 +603,7 @@ fn server_without_database_access_serves_new_remote_subscription() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn delivery_continues_after_database_loses_commits() {
     let storage = Backend::Postgres.storage();
     let cluster = start_pair(&storage);

@@ -148,7 +148,7 @@ fn commits_survive_killed_process() {
 
 /// The child process of [`writes_resume_after_disk_failure`], run with injected `fsync` errors.
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn child_with_a_failing_disk() {
     let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else {
         return;
@@ -183,7 +183,7 @@ fn run_with_failing_syncs(child: &str, dir: &Path, when: &str) -> String {
             &format!("inject=fsync,fdatasync:error=EIO:when={when}"),
         ])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", &sibling_test(child), "--nocapture"])
+        .args(["--ignored", "--exact", &sibling_test(child), "--nocapture"])
         .env(CHILD_DIR_ENV, dir)
         .output()
         .unwrap();
@@ -194,7 +194,7 @@ fn run_with_failing_syncs(child: &str, dir: &Path, when: &str) -> String {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn writes_resume_after_disk_failure() {
     let dir = tempfile::tempdir().unwrap();
     let log = run_with_failing_syncs("child_with_a_failing_disk", dir.path(), "40..45");
@@ -207,7 +207,7 @@ fn writes_resume_after_disk_failure() {
 
 /// The child process of [`sync_reaches_the_disk`]. Syncs until that fails.
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn child_that_syncs() {
     let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else {
         return;
@@ -232,14 +232,14 @@ fn database_behind_a_symbolic_link_is_synced() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn sync_reaches_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     run_with_failing_syncs("child_that_syncs", dir.path(), "40");
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn writes_resume_after_disk_space_is_freed() {
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = temp_dir.path();

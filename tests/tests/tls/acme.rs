@@ -19,7 +19,10 @@ const ALERT: &str = "certificate-renewal";
 /// A lifetime that makes a renewal due after four seconds.
 const SHORT_LIFETIME: Duration = Duration::from_secs(6);
 
-hubbub_tests::on_every_store!(two_servers_share_the_certificate_and_its_renewal);
+hubbub_tests::on_every_store!(
+    #[ignore = "system test"]
+    two_servers_share_the_certificate_and_its_renewal
+);
 
 /// Returns the fingerprint of the certificate that a new connection gets.
 fn served(hub: &Hub) -> String {
@@ -50,6 +53,7 @@ fn has_alert(hub: &Hub) -> bool {
 }
 
 #[test]
+#[ignore = "system test"]
 fn domain_gets_a_trusted_certificate_and_redirects_http() {
     let pebble = Pebble::start();
     let port = port::reserve().port();
@@ -112,6 +116,7 @@ fn two_servers_share_the_certificate_and_its_renewal(storage: &Storage) {
 }
 
 #[test]
+#[ignore = "system test"]
 fn old_certificate_is_served_while_the_authority_is_down() {
     let storage = Backend::Sqlite.storage();
     let mut pebble = Pebble::with_lifetime(SHORT_LIFETIME);
@@ -146,6 +151,7 @@ fn old_certificate_is_served_while_the_authority_is_down() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn restarts_order_at_once_within_the_rate_limit() {
     let storage = Backend::Sqlite.storage();
     let mut pebble = Pebble::start();
@@ -168,6 +174,7 @@ fn restarts_order_at_once_within_the_rate_limit() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn closed_http_port_is_named_as_the_cause() {
     let pebble = Pebble::start();
     let hub = pebble.unreachable_hub(hub::builder()).start();
@@ -175,6 +182,7 @@ fn closed_http_port_is_named_as_the_cause() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn privileged_port_says_how_to_get_the_capability() {
     // A new network namespace has the kernel's default range of privileged ports.
     let unprivileged = "unshare --net setpriv --bounding-set=-net_bind_service";

@@ -1,12 +1,10 @@
 //! TLS on the client port of a real `hubbubd`: protocols, certificates, trust and hostile clients.
 
-#[cfg(feature = "system")]
 mod acme;
 mod authority;
 mod certificates;
 mod cli;
 mod cluster;
-#[cfg(feature = "system")]
 mod outgoing;
 mod protocols;
 mod starttls;

@@ -113,7 +113,7 @@ fn tls_is_disabled_without_certificate() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn openssl_connects() {
     let hub = self_signed_hub([]);
     for version in ["-tls1_2", "-tls1_3"] {
@@ -151,7 +151,7 @@ fn openssl_connects() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn required_tls_applies_only_to_remote_clients() {
     let ip = prerequisite::external_ip();
     let hub = hub::builder()

@@ -2,6 +2,5 @@
 
 pub(crate) mod crashes;
 pub(crate) mod gaps;
-#[cfg(feature = "system")]
 pub(crate) mod partitions;
 pub(crate) mod rolling_restart;

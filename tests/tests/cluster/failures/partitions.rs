@@ -151,6 +151,7 @@ fn check_partition(partition: impl Fn(&Network)) {
 }
 
 #[test]
+#[ignore = "system test"]
 fn both_sides_serve_during_partition_and_merge_afterward() {
     check_partition(|network| {
         network.block_inbound(2, "");
@@ -159,16 +160,19 @@ fn both_sides_serve_during_partition_and_merge_afterward() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn server_rejoins_after_inbound_partition() {
     check_partition(|network| network.block_inbound(2, ""));
 }
 
 #[test]
+#[ignore = "system test"]
 fn server_rejoins_after_outbound_partition() {
     check_partition(|network| network.block_outbound(2));
 }
 
 #[test]
+#[ignore = "system test"]
 fn servers_on_one_network_discover_each_other() {
     let network = Network::new(3);
     let hubs = network.start_servers_with_multicast();
@@ -181,6 +185,7 @@ fn servers_on_one_network_discover_each_other() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn twenty_percent_packet_loss_marks_no_server_down() {
     let network = Network::new(3);
     let hubs = network.start_servers();

@@ -62,13 +62,13 @@ fn acknowledged_state_survives_on_sqlite() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn acknowledged_state_survives_clock_skew_on_sqlite() {
     run(Backend::Sqlite, /* has_skew */ true);
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn acknowledged_state_survives_on_postgres() {
     run(Backend::Postgres, /* has_skew */ true);
 }

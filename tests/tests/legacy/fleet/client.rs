@@ -635,7 +635,7 @@ fn client_fails_when_writer_is_killed() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn full_disk_error_reports_free_and_needed_space() {
     let hub = with_legacy("fleet");
     let scratch = ScratchDir::new();

@@ -181,7 +181,7 @@ fn operator_cannot_be_banned() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn first_account_disables_anonymous_access_on_unconnected_server() {
     let postgres = postgres::shared();
     let url = postgres.create_database();

@@ -195,7 +195,7 @@ fn startup_checks_apply_without_marker_file() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn omitted_store_option_or_emptied_postgres_prevents_startup() {
     let storage = Backend::Postgres.storage();
     let token = create_restricted_hub(&storage);
@@ -221,7 +221,7 @@ fn omitted_store_option_or_emptied_postgres_prevents_startup() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn switching_to_postgres_requires_migration() {
     let postgres = Backend::Postgres.storage();
     let storage = Backend::Sqlite.storage();

@@ -314,7 +314,7 @@ fn eviction_before_flush_keeps_history_contiguous(storage: &Storage) {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn unconnected_server_returns_full_history_of_durable_channel() {
     let server = hubbub_tests::environment::postgres::shared();
     let url = server.create_database();

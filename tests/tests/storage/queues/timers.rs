@@ -101,7 +101,7 @@ fn sqlite_cluster_publishes_each_schedule_once() {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn postgres_cluster_publishes_each_schedule_once() {
     let server = hubbub_tests::environment::postgres::shared();
     let url = server.create_database();

@@ -68,7 +68,7 @@ fn every_statement_can_be_prepared(storage: &Storage) {
 }
 
 #[test]
-#[cfg(feature = "system")]
+#[ignore = "system test"]
 fn both_databases_have_the_same_tables_and_columns() {
     let postgres = Backend::Postgres.storage();
     let columns = |storage: &Storage, select| -> BTreeSet<String> {

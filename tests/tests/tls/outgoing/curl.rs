@@ -57,6 +57,7 @@ const CASES: &str = "
 type Session = fn(TcpStream, ServerConnection, &AtomicBool) -> io::Result<()>;
 
 #[test]
+#[ignore = "system test"]
 fn hub_connects_where_curl_does() {
     let dir = generate_certificates();
     let dir = dir.path();

@@ -127,6 +127,7 @@ const ACCESS_RULES: &str = "
 ";
 
 #[test]
+#[ignore = "system test"]
 fn hub_connects_where_psql_does() {
     let dir = generate_certificates();
     let dir = dir.path();

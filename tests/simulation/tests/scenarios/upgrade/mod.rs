@@ -34,8 +34,9 @@ const MQTT_SESSION: Connect<'_> = Connect {
 };
 
 macro_rules! on_backend {
-    ($backend:ident: $($name:ident),*) => {$(
+    ($backend:ident: $($(#[$attribute:meta])* $name:ident),*) => {$(
         #[test]
+        $(#[$attribute])*
         fn $name() {
             super::$name(super::Backend::$backend);
         }
@@ -46,9 +47,12 @@ mod sqlite {
     on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
 }
 
-#[cfg(feature = "system")]
 mod postgres {
-    on_backend!(Postgres: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
+    on_backend!(Postgres:
+        #[ignore = "system test"] released_databases_are_usable,
+        #[ignore = "system test"] released_schemas_are_frozen,
+        #[ignore = "system test"] recorder_works
+    );
 }
 
 fn released_databases_are_usable(backend: Backend) {
