@@ -5,12 +5,10 @@
 //! server.
 
 use crate::brokers::LISTENER_ARGS;
-use async_nats::service::ServiceExt;
-use async_nats::{ConnectErrorKind, ConnectOptions, Event, HeaderMap};
-use futures::StreamExt;
 use hubbub_tests::client::brokers::Nats;
+use hubbub_tests::process::binaries;
 use hubbub_tests::process::third_party::{node, program, python};
-use hubbub_tests::{Cluster, Encoding, Program, wait};
+use hubbub_tests::{Cluster, Encoding, Program, isolated_command, wait};
 use std::io::Write;
 
 struct Fixture {
@@ -288,97 +286,12 @@ fn npm_nats_completes_scenario() {
 }
 
 #[test]
+#[ignore = "system test"]
 fn async_nats_completes_scenario() {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let program = binaries::tour_nats();
     run_nats_scenario(|certificate, port| {
-        let (sender, lines) = std::sync::mpsc::channel();
-        runtime.spawn(run_async_nats_client(
-            certificate.to_owned(),
-            format!("tls://localhost:{port}"),
-            move |line| sender.send(line.to_owned()).unwrap(),
-        ));
-        move || lines.recv_timeout(wait::DEFAULT_TIMEOUT).unwrap()
+        let mut client = isolated_command(program);
+        client.args([certificate, port]);
+        line_reader(Program::start(client))
     });
-}
-
-async fn run_async_nats_client(certificate: String, url: String, report: impl Fn(&str)) {
-    let login = |password: &str| {
-        ConnectOptions::with_user_and_password("ann".into(), password.into())
-            .add_root_certificates((&certificate).into())
-    };
-    assert_eq!(
-        login("wrong").connect(&url).await.unwrap_err().kind(),
-        ConnectErrorKind::AuthorizationViolation
-    );
-    report("wrong password");
-
-    let (event_sender, mut events) = futures::channel::mpsc::unbounded();
-    let options = login("correct-horse").event_callback(move |event| {
-        let _ = event_sender.unbounded_send(event);
-        async {}
-    });
-    let client = options.connect(&url).await.unwrap();
-    client.publish("secret", "".into()).await.unwrap();
-    while !events.next().await.unwrap().to_string().contains("secret") {}
-    report("denied");
-
-    let mut subs = [
-        client.subscribe("team.*").await.unwrap(),
-        client.queue_subscribe("team.t", "g".into()).await.unwrap(),
-    ];
-    let mut headers = HeaderMap::new();
-    headers.insert("unit", "C");
-    client
-        .publish_with_headers("team.t", headers, "21".into())
-        .await
-        .unwrap();
-    for sub in &mut subs {
-        let message = sub.next().await.unwrap();
-        report(&format!(
-            "{} {} {}",
-            message.subject,
-            message.payload.escape_ascii(),
-            message.headers.unwrap().get("unit").unwrap()
-        ));
-    }
-
-    let service = client
-        .service_builder()
-        .start("twice", "1.0.0")
-        .await
-        .unwrap();
-    tokio::spawn(
-        service
-            .endpoint("team.do.twice")
-            .await
-            .unwrap()
-            .for_each(|request| async move {
-                request
-                    .respond(Ok(request.message.payload.repeat(2).into()))
-                    .await
-                    .unwrap();
-            }),
-    );
-    let call =
-        async |subject: &'static str| client.request(subject, "hi".into()).await.unwrap().payload;
-    for subject in ["team.do.twice", "upper"] {
-        let response = call(subject).await;
-        report(&String::from_utf8_lossy(&response));
-    }
-    let stats: async_nats::service::Stats =
-        serde_json::from_slice(&call("$SRV.STATS.upper").await).unwrap();
-    let info: async_nats::service::Info =
-        serde_json::from_slice(&call("$SRV.INFO.upper").await).unwrap();
-    assert_eq!(
-        (stats.endpoints[0].requests, &*info.endpoints[0].subject),
-        (1, "upper")
-    );
-
-    report("call");
-    report("kill");
-    while events.next().await != Some(Event::Connected) {}
-    call("upper").await;
-    report("moved");
-    let message = subs[0].next().await.unwrap();
-    report(&String::from_utf8_lossy(&message.payload));
 }
