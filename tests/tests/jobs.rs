@@ -12,6 +12,7 @@ const JOBS: usize = 20;
 on_every_store!(
     jobs_of_group_without_members_survive_crash,
     jobs_on_durable_channel_survive_immediate_crash,
+    #[ignore = "slow system test"]
     large_backlog_is_stored_while_workers_are_offline,
 );
 

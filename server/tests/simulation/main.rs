@@ -24,8 +24,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use world::World;
 
-/// The number of seeds to simulate, unless `HUBBUB_SEEDS` is set.
-const SEEDS: u64 = 300;
 /// One in this many seeds is simulated twice, to check that the simulation is deterministic.
 const REPEAT_EVERY: u64 = 10;
 const THREADS: usize = 2;
@@ -71,12 +69,23 @@ fn run_seed(seed: u64) -> Result<(), String> {
 
 #[test]
 fn faults_cause_no_duplicates_and_cluster_converges() {
+    run_seeds(10);
+}
+
+#[test]
+#[ignore = "slow system test"]
+fn cluster_converges_with_many_seeds() {
+    run_seeds(300);
+}
+
+/// Simulates `count` seeds, unless `HUBBUB_SEED` or `HUBBUB_SEEDS` is set.
+fn run_seeds(count: u64) {
     if let Some(seed) = env_number("HUBBUB_SEED") {
         println!("hash {:x}", simulate(seed, true));
         return;
     }
 
-    let seeds = env_number("HUBBUB_SEEDS").unwrap_or(SEEDS);
+    let seeds = env_number("HUBBUB_SEEDS").unwrap_or(count);
     let next = AtomicU64::new(env_number("HUBBUB_FIRST_SEED").unwrap_or(0));
     let started = clock::now();
     let end = next.load(Ordering::Relaxed) + seeds;

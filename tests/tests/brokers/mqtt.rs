@@ -176,6 +176,7 @@ fn live_message_queued_behind_retained_messages_survives_reconnect() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn client_subscribes_to_five_thousand_retained_topics() {
     wait::allow_long_operations();
     let hub = Hub::start();

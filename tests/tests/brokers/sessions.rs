@@ -326,6 +326,7 @@ fn shared_subscription_queues_for_last_member_to_disconnect() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn client_switching_between_servers_misses_no_messages() {
     let cluster = Cluster::joined(3);
     let mut app = APP.connect(cluster.hub(0));

@@ -148,6 +148,7 @@ fn subscriber_misses_nothing_across_server_crashes() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn failover_under_load_delivers_each_message_once() {
     let args = ["--history-messages", "100000", "--history-bytes", "64MiB"];
     let mut cluster = Cluster::with(3, move |_, builder| builder.args(args));

@@ -9,6 +9,7 @@ use std::io::Write;
 const LINES: usize = 100_000;
 
 #[test]
+#[ignore = "slow system test"]
 fn every_subscriber_receives_all_messages_in_order() {
     // The queue is large enough for all messages. Otherwise a reader thread that is descheduled
     // could be disconnected as a slow consumer.

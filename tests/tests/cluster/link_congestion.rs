@@ -4,6 +4,7 @@
 use hubbub_tests::{Client, Cluster, Encoding};
 
 #[test]
+#[ignore = "slow system test"]
 fn concurrent_history_requests_do_not_displace_messages() {
     // The test reads from the requesters one at a time, so the later ones look like stalled
     // consumers. Raise the stall timeout to keep them connected. With a shared database, history

@@ -9,6 +9,7 @@ on_every_store!(
     counts_are_exact_on_every_device,
     devices_without_an_account_get_the_same_counts,
     reading_or_muting_cancels_a_pending_push,
+    #[ignore = "slow system test"]
     a_backlog_of_other_channels_hides_no_messages,
 );
 

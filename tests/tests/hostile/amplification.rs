@@ -7,6 +7,7 @@ use serde_json::json;
 use std::time::Duration;
 
 #[test]
+#[ignore = "slow system test"]
 fn many_wildcard_subscriptions_do_not_slow_publishing() {
     let hub = Hub::with(["--max-subscriptions", "1000"]);
     // Allow 1 KiB for each of the 100,000 patterns: 100 clients subscribe to 1,000 each.
@@ -80,6 +81,7 @@ fn overlapping_patterns_deliver_one_copy() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn channel_flood_evicts_only_idle_channels() {
     wait::allow_long_operations();
     let hub = hub::builder().args(["--max-channels", "1000"]).start();
@@ -151,6 +153,7 @@ fn request_flood_is_rejected_at_limit() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn wide_fan_out_shares_message_memory() {
     raise_descriptor_limit();
     let hub = hub::builder().args(["--max-clients", "2000"]).start();

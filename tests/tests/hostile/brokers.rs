@@ -139,6 +139,7 @@ fn malformed_packets_are_rejected_with_reason() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn corrupted_input_does_not_affect_other_clients() {
     let seeds: [(&str, &[u8]); 2] = [
         ("mqtt", include_bytes!("../../fuzz/seeds/mqtt/session")),

@@ -30,6 +30,7 @@ fn churn_once(hub: &Hub, n: usize) {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn resources_return_to_baseline_after_churn() {
     wait::allow_long_operations();
     raise_descriptor_limit();
@@ -97,6 +98,7 @@ fn resources_return_to_baseline_after_churn() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn closed_client_list_is_bounded() {
     wait::allow_long_operations();
     // The maximum size of a reply is a fraction of the queue limit, so raise that limit to get the

@@ -12,6 +12,7 @@ const CONNECTIONS: usize = 50;
 const HASHING_MEMORY: u64 = 96 << 20;
 
 #[test]
+#[ignore = "slow system test"]
 fn password_guessing_is_throttled_without_affecting_others() {
     load::reserve_core();
     let hub = hub::builder()

@@ -190,6 +190,7 @@ fn random_input_never_hangs_connection() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn every_invalid_command_in_flood_gets_error() {
     wait::allow_long_operations();
     let hub = Hub::start();

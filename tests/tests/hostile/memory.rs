@@ -136,6 +136,7 @@ fn hoard_channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn memory_stays_below_limit_and_is_released_after_attacks() {
     wait::allow_long_operations();
     raise_descriptor_limit();

@@ -117,6 +117,7 @@ fn slow_reader_making_progress_stays_connected() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn queue_limit_bounds_memory_of_many_stalled_readers() {
     wait::allow_long_operations();
     raise_descriptor_limit();
@@ -169,6 +170,7 @@ fn pipelined_large_replies_do_not_delay_others() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn client_ignoring_replies_is_disconnected() {
     let hub = hub::builder()
         .args(["--max-queue", "1MiB", "--stall-timeout", "2s"])

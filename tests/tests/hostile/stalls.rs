@@ -41,26 +41,31 @@ fn native_halves() -> (&'static [Workload], &'static [Workload]) {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn first_half_of_native_workloads_causes_no_stall() {
     assert_no_stall(native_halves().0);
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn second_half_of_native_workloads_causes_no_stall() {
     assert_no_stall(native_halves().1);
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn http_workloads_cause_no_stall() {
     assert_no_stall(Protocol::Http.workloads());
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn mqtt_workloads_cause_no_stall() {
     assert_no_stall(Protocol::Mqtt.workloads());
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn nats_workloads_cause_no_stall() {
     assert_no_stall(Protocol::Nats.workloads());
 }

@@ -380,6 +380,7 @@ fn sentence(seed: u64) -> String {
 /// more, because the free pages become scattered.
 #[test]
 #[cfg(target_os = "linux")]
+#[ignore = "slow system test"]
 fn slow_publishing_writes_under_two_kilobytes_per_message() {
     const HISTORY_LIMIT: u64 = 600;
     const PREFILL: u64 = 200 * HISTORY_LIMIT;

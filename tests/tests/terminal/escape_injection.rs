@@ -200,6 +200,7 @@ fn attacks_do_not_affect_full_screen() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn attacks_do_not_affect_narrow_screen() {
     let hub = Hub::start();
     let home = home_with_config("bell = 'never'");
@@ -211,6 +212,7 @@ fn attacks_do_not_affect_narrow_screen() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn flood_loses_no_keystrokes() {
     const FLOOD: usize = 20_000;
     let hub = Hub::start();

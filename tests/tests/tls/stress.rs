@@ -12,6 +12,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 #[test]
+#[ignore = "slow system test"]
 fn two_hundred_clients_receive_all_messages_in_order() {
     wait::allow_long_operations();
     const CLIENTS: usize = 200;

@@ -22,6 +22,7 @@ simulate!(
     role_follows_the_groups_at_each_login,
     leaving_the_groups_ends_the_logins,
     removal_warns_of_the_ways_back,
+    #[ignore = "slow system test"]
     logins_count_toward_the_token_quota,
     people_are_matched_by_issuer_and_subject,
     credentials_expire_but_paging_needs_no_provider,

@@ -47,6 +47,7 @@ fn prints_two_random_points() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn serves_500_concurrent_clients() {
     let hub = start_hub();
     let svg = hub.dir().join("points.svg");

@@ -198,6 +198,7 @@ fn receive(deliveries: &TimedStream<Delivery>, mut remaining_publishers: usize) 
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn rolling_restart_causes_no_unreported_loss() {
     let mut cluster = Cluster::joined(3);
     let publishers: Vec<LibraryClient> = (0..3)

@@ -101,6 +101,7 @@ fn idle_connections_do_not_prevent_peer_from_joining() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn invalid_datagrams_are_ignored() {
     const PACKETS: u64 = 20_000;
     let cluster = Cluster::joined(2);

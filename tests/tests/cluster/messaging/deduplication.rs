@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 #[test]
+#[ignore = "slow system test"]
 fn lines_arrive_once_and_in_order_while_each_server_restarts() {
     load::reserve_core();
     /// The most lines that may be unread, so that the reader is never closed as a slow consumer.

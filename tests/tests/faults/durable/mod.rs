@@ -57,6 +57,7 @@ impl Recorder {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn acknowledged_state_survives_on_sqlite() {
     run(Backend::Sqlite, /* has_skew */ false);
 }

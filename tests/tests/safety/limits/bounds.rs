@@ -230,6 +230,7 @@ fn channels_per_subscribe_command_are_limited() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn parsing_time_is_linear_in_request_size() {
     let hub = Hub::start();
     let mut other = hub.client(Encoding::Json);

@@ -114,6 +114,7 @@ fn assert_no_leak_or_panic(mut hub: Hub, mut operator: Client, context: &str) {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn native_commands_tolerate_extreme_arguments() {
     wait::allow_long_operations();
     for spec in COMMANDS.iter().filter(|spec| !spec.args.is_empty()) {
@@ -161,6 +162,7 @@ fn native_commands_tolerate_extreme_arguments() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn ntfy_tolerates_extreme_parameters() {
     wait::allow_long_operations();
     let hub = Hub::start();
@@ -201,6 +203,7 @@ fn ntfy_tolerates_extreme_parameters() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn mqtt_and_nats_tolerate_extreme_numbers() {
     let hub = Hub::with(["--nats", "127.0.0.1:0"]);
     let mut operator = hub.operator();

@@ -12,7 +12,10 @@ use serde_json::{Value, json};
 
 const COMMAND_COUNT: usize = 3_000;
 
-on_every_store!(ordinary_clients_cannot_harm_the_hub);
+on_every_store!(
+    #[ignore = "slow system test"]
+    ordinary_clients_cannot_harm_the_hub
+);
 
 fn ordinary_clients_cannot_harm_the_hub(storage: &Storage) {
     let seed = std::env::var("HUBBUB_SEED").map_or(1, |seed| seed.parse().unwrap());

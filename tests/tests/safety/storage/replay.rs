@@ -139,6 +139,7 @@ fn resumed_pattern_subscription_prints_every_durable_message() {
 /// A replay is sorted by ID. If the two orders disagreed, a client would see the sequence number go
 /// backward, and would discard that message as a duplicate.
 #[test]
+#[ignore = "slow system test"]
 fn ids_ascend_with_sequence_numbers_on_several_threads() {
     with_concurrent_publishers("3", |hub| {
         let mut client = hub.client(Encoding::Json);

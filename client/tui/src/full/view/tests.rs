@@ -277,6 +277,7 @@ proptest! {
 
     /// Rendering must not panic or emit control characters after any sequence of events.
     #[test]
+    #[ignore = "slow system test"]
     fn arbitrary_events_render_without_control_characters(
         steps in prop::collection::vec(any_step(), 0..80),
     ) {

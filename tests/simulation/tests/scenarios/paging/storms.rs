@@ -219,6 +219,7 @@ fn streams_of_several_senders_do_not_starve_another(world: &World) {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn random_storms_ring_rarely_and_hold_no_page_for_long() {
     for seed in seeds(3) {
         World::run(Backend::Sqlite, seed, |world| {

@@ -23,7 +23,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The default number of seeds for each workload.
+/// The number of seeds for each workload in the system tests. The default tests run one.
 const SEEDS: u64 = 3;
 const FAULTS_PER_RUN: usize = 8;
 const SERVERS: [&str; 3] = ["alpha", "beta", "gamma"];
@@ -38,10 +38,20 @@ macro_rules! workloads {
 
         $(#[test]
         fn $test() {
-            for seed in seeds(SEEDS) {
+            for seed in seeds(1) {
                 simulate(seed, &[$module::start]);
             }
         })*
+
+        mod more_seeds {
+            $(#[test]
+            #[ignore = "slow system test"]
+            fn $test() {
+                for seed in super::seeds(super::SEEDS) {
+                    super::simulate(seed, &[super::$module::start]);
+                }
+            })*
+        }
     };
 }
 
@@ -56,6 +66,7 @@ workloads! {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn seed_determines_the_trace() {
     for seed in seeds(2) {
         let [first, second] = [seed; 2].map(|seed| simulate(seed, ALL));

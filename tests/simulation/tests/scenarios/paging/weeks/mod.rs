@@ -28,6 +28,7 @@ const REACTION: Duration = Duration::from_secs(150);
 const REPEAT: Duration = Duration::from_secs(3_600 + REACTION.as_secs());
 
 #[test]
+#[ignore = "slow system test"]
 fn every_alert_is_acknowledged_paging_held_or_reported() {
     for seed in seeds(2) {
         World::run(Backend::Sqlite, seed, |world| {
