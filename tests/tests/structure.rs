@@ -312,6 +312,37 @@ fn public_type_names_are_unique() {
     assert!(definitions.is_empty(), "{definitions:#?}");
 }
 
+/// An executable without tests wastes build time, and a test in a disabled one would never run.
+#[test]
+fn libraries_enable_exactly_the_tests_that_they_have() {
+    for root in crate_roots() {
+        if !root.ends_with("lib.rs") {
+            continue;
+        }
+        let manifest = std::fs::read_to_string(root.with_file_name("../Cargo.toml")).unwrap();
+        let settings = manifest
+            .split("\n\n")
+            .find(|table| table.starts_with("[lib]"))
+            .unwrap_or_default();
+        let code: String = source_files(&root)
+            .into_keys()
+            .map(|path| std::fs::read_to_string(path).unwrap())
+            .collect();
+
+        let has_tests = code.contains("#[cfg(test)]");
+        // Every second fence closes a code block.
+        let has_doctests = code
+            .lines()
+            .filter(|line| line.contains("/// ```") || line.contains("//! ```"))
+            .step_by(2)
+            .any(|fence| !fence.ends_with("text"));
+        for (key, exists) in [("test", has_tests), ("doctest", has_doctests)] {
+            let is_enabled = !settings.contains(&format!("\n{key} = false"));
+            assert_eq!(is_enabled, exists, "`{key}` of {}", root.display());
+        }
+    }
+}
+
 #[test]
 fn protocols_do_not_depend_on_each_other() {
     let protocols = ["http", "legacy", "mqtt", "native", "nats", "smtp"];
