@@ -27,6 +27,9 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup update stable && rustup default stable
+      - uses: Swatinem/rust-cache@v2
+        with:
+          cache-on-failure: true
       - run: cargo test --workspace --locked --no-fail-fast
 
   # With the minimum version, a new lint in a later Rust cannot fail an unrelated change.
@@ -54,5 +57,8 @@ jobs:
           version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
           rustup default "$version"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          cache-on-failure: true
       # Firefox refuses to run as root in another user's home directory.
       - run: HOME=/root .ci/run
