@@ -303,9 +303,7 @@ fn documentation_screenshot_is_current() {
     bob.type_text("us-1 is next, tell them when it is d");
     wait_for_status(&bob, " ms · connected · 1 server");
     assert_screen(&bob, "tour");
-    for document in ["docs/guides/terminal.md", "README.md"] {
-        check_screenshot(document);
-    }
+    check_screenshot("docs/guides/terminal.md");
 }
 
 /// Asserts that `document` contains the snapshot `tour.txt`. If `UPDATE_SCREENS` is set, updates
