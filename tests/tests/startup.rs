@@ -201,6 +201,9 @@ fn rerun_in_network_namespace() -> bool {
         "--exact",
         std::thread::current().name().unwrap(),
     ]);
+    // Build here, because Cargo may need the network.
+    binaries::hubbubd();
+    unshare.env("HUBBUB_TESTS_PREBUILT", "1");
     let output = unshare.env(CHILD, "1").output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
