@@ -132,6 +132,9 @@ impl Table {
 }
 
 fn measure(options: &Options) -> Result<()> {
+    // Build the server now, so that the first sample does not include that.
+    hubbub_tests::process::binaries::hubbubd();
+
     let mut table = Table::default();
     for round in 0..options.rounds {
         for &size in &options.servers {
