@@ -334,10 +334,7 @@ impl BenchCluster {
         };
         let threads: Vec<_> = (0..size)
             .map(|index| {
-                let builder = hub::builder()
-                    .default_peer_timeout()
-                    .name(&server_name(index))
-                    .run_dir(cluster.run_dir.path());
+                let builder = cluster.builder(index);
                 std::thread::spawn(move || builder.try_start())
             })
             .collect();
@@ -352,11 +349,19 @@ impl BenchCluster {
 
     /// Starts an additional server.
     fn add(&mut self, index: usize) -> Result<()> {
-        let builder = hub::builder()
+        let hub = self.builder(index).try_start();
+        self.register(index, hub.map_err(anyhow::Error::msg)?)
+    }
+
+    /// Configures a server. Its data directory outlives it, because that may hold the cluster's
+    /// database.
+    fn builder(&self, index: usize) -> hub::Builder {
+        let name = server_name(index);
+        hub::builder()
             .default_peer_timeout()
-            .name(&server_name(index))
-            .run_dir(self.run_dir.path());
-        self.register(index, builder.try_start().map_err(anyhow::Error::msg)?)
+            .name(&name)
+            .run_dir(self.run_dir.path())
+            .data_dir(&self.run_dir.path().join("data").join(name))
     }
 
     fn register(&mut self, index: usize, hub: Hub) -> Result<()> {
