@@ -156,7 +156,7 @@ impl Instance {
 
     /// Saves the write-behind buffers. Call this when neither clients nor peers can change them.
     pub async fn flush(&self) {
-        self.server.acl.save_token_uses();
+        self.server.acl.save_uses();
         rt::timeout_at(flush_deadline(clock::now()), self.protocols.flush()).await;
     }
 

@@ -1,6 +1,6 @@
 // Requests that use the HTTP API instead of the WebSocket.
 
-/** @import { NewToken, SignupArgs, TokenArgs } from "./protocol.js" */
+/** @import { SignupArgs } from "./protocol.js" */
 
 const DIAGNOSIS_TIMEOUT_MS = 10_000;
 
@@ -93,24 +93,4 @@ export async function uploadFile(file, subject, token) {
     .catch(() => ({}));
   if (!reply.attachment) throw new Error(reply.error ?? "the hub is unreachable");
   return reply.attachment;
-}
-
-/**
- * Creates a token with password authentication. The token remains valid after logout, unlike a
- * token that is created over the WebSocket.
- * @param {TokenArgs} args
- * @param {string} account
- * @param {string} password
- */
-export async function createTokenWithPassword(args, account, password) {
-  const utf8 = new TextEncoder().encode(`${account}:${password}`);
-  const response = await fetch("/v1/token", {
-    method: "POST",
-    headers: { Authorization: `Basic ${btoa(String.fromCharCode(...utf8))}` },
-    body: JSON.stringify({ action: "create", ...args }),
-  });
-  /** @type {NewToken & { error?: string }} */
-  const reply = await response.json();
-  if (!response.ok) throw new Error(reply.error);
-  return reply;
 }

@@ -358,7 +358,7 @@
  * } AccountArgs
  */
 /** @typedef {{ target: string, for?: string, reason?: string, dry_run?: boolean }} BanArgs */
-/** @typedef {{ token?: string, expires_at?: string }} NewToken */
+/** @typedef {{ token?: string, expires_at?: string, warning?: string }} NewToken */
 /** @typedef {{ of?: string, label?: string, expires?: string, can?: string }} TokenArgs */
 /** @typedef {{ label?: string, uses?: string, expires?: string, channels?: string }} InviteArgs */
 /**
@@ -439,7 +439,8 @@
  * @property {Command<{ channel: string, keep?: string }>} create
  * @property {Command<NoArgs>} drain
  * @property {Command<{ channel: string, message_id: string, data: string }>} edit
- * @property {Command<MonitorArgs & { action: "add" | "delete" }, MonitorReply>} monitor
+ * @property {Command<MonitorArgs & { action: "add" | "regenerate" | "delete" }, MonitorReply>
+ * } monitor
  * @property {Command<{ match?: string }, { monitors: MonitorInfo[], truncated?: boolean }>
  * } monitors
  * @property {Command<Credentials & { client: string, ids: boolean }, HelloResult>} hello
@@ -455,7 +456,7 @@
  * @property {Command<Content & { to: string }, { channel?: string, id?: string }>} msg
  * @property {Command<{ name: string }, { name: string }>} name
  * @property {Command<{ channel?: string, priority?: string }, OncallReply>} oncall
- * @property {Command<{ password: string }>} password
+ * @property {Command<{ password: string }, { warning?: string }>} password
  * @property {Command<ProviderArgs, { warning?: string, results: TestResult[] }>} provider
  * @property {Command<NoArgs, { providers: ProviderInfo[] }>} providers
  * @property {Command<{ name?: string }, { people: PersonInfo[] }>} people

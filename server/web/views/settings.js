@@ -10,6 +10,7 @@ import { closeOnBackdropClick, el, linkButton, onSubmit, query, setChildren } fr
 import { errorMessage } from "../lib/format.js";
 import { renderTree } from "../lib/tree.js";
 import { copyable } from "./delivery/controls.js";
+import { rephrase } from "./delivery/descriptions.js";
 import { DeviceControl } from "./device-control.js";
 import { renderShortcutHelp } from "./shortcuts.js";
 
@@ -190,15 +191,16 @@ export class SettingsDialog {
       {},
       el("button", { class: "button primary", autofocus: true }, "Create a token"),
     );
-    const lifetime = hasSessionToken(this.#state)
-      ? "works until this login ends. Logging out here also cancels the messages scheduled with it"
-      : "works as long as the credential that you logged in with";
     const command = el("div");
     renderTree(command, [copyable(`hubbub login ${location.origin} --with-token`)], () => {});
     const form = el(
       "form",
       { class: "token-form" },
-      el("p", {}, `Run this command, and paste a token. It is shown only once, and ${lifetime}.`),
+      el(
+        "p",
+        {},
+        "Run this command, and paste a token. It is shown only once, and keeps working when you log out here.",
+      ),
       command,
       result,
       error,
@@ -249,8 +251,9 @@ export class SettingsDialog {
 
     onSubmit(form, async () => {
       try {
-        await this.#session.changePassword(currentInput.value, newInput.value);
-        this.#show("Password", el("p", { role: "status" }, "Your password has been changed."));
+        const warning = await this.#session.changePassword(currentInput.value, newInput.value);
+        const text = `Your password has been changed. ${warning ? rephrase(`${warning}.`) : ""}`;
+        this.#show("Password", el("p", { role: "status" }, text));
       } catch (cause) {
         error.textContent = errorMessage(cause);
       }

@@ -101,6 +101,9 @@ pub struct CommandSpec {
     pub about: &'static str,
     /// The access that the caller needs.
     pub required_access: RequiredAccess,
+    /// Whether a restricted token or a program's token may use the command, given that access. Such a
+    /// token handles messages, and not its account.
+    pub allows_scripts: bool,
     /// The encodings that support the command.
     pub encodings: Encodings,
     /// The replies that the command can have. `Done` comes last, because any object parses as it.
@@ -152,7 +155,7 @@ const fn has_flags(args: &[Arg]) -> bool {
 
 macro_rules! commands {
     ($($op:ident $name:literal $aliases:tt $usage:literal $about:literal
-        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $($encodings:ident)?
+        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $(+ $scripts:ident)? $($encodings:ident)?
        -> $($reply:ident)|+ $(, $semantics:ident)?;)*) => {
         /// Identifies a command in [`COMMANDS`].
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -170,11 +173,14 @@ macro_rules! commands {
             usage: $usage,
             about: $about,
             required_access: RequiredAccess::$required_access $((SubjectKind::$kind))?,
+            allows_scripts: commands!(@scripts $($scripts)?),
             encodings: commands!(@encodings $($encodings)?),
             replies: &[$(ReplyKind::$reply),+],
             semantics: commands!(@semantics $($semantics)?),
         }),*];
     };
+    (@scripts) => { false };
+    (@scripts Scripts) => { true };
     (@encodings) => { Encodings::All };
     (@encodings $encodings:ident) => { Encodings::$encodings };
     (@semantics) => { Semantics::Mutating };
@@ -184,8 +190,8 @@ macro_rules! commands {
 use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 
 // Each entry is: `Op` variant, name, [aliases], usage, description, [arguments], required access,
-// and optionally the only encoding that supports the command. After the arrow come the variants of
-// `Reply`, and the semantics unless they are `Mutating`.
+// `+ Scripts` if the tokens of scripts may use it, and optionally the only encoding that supports the
+// command. After the arrow come the variants of `Reply`, and the semantics unless they are `Mutating`.
 //
 // Some argument names are terse: `once` is an idempotency key, `repeat` marks a retry, `keep` is a
 // retention period, `wait` is an ack timeout, and `can` is a list of ACL rules.
@@ -193,42 +199,42 @@ commands! {
     Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
         "publish a message to a channel"
         [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
-         opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel)
-        -> Published;
-    Help "help" [] "[COMMAND]" "list all commands, or describe one" [opt("command", RestOfLine)] Public
-        -> Help, ReadOnly;
+         opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)]
+        Write(Channel) + Scripts -> Published;
+    Help "help" [] "[COMMAND]" "list all commands, or describe one" [opt("command", RestOfLine)]
+        Public + Scripts -> Help, ReadOnly;
     Hello "hello" [] "" "set connection options and get the server's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly),
          opt("client", JsonOnly), opt("echo", JsonOnly), opt("heartbeat", JsonOnly),
          opt("follow", JsonOnly), opt("ids", JsonOnly), opt("direct", JsonOnly),
-         opt("ordered", JsonOnly)] Public JsonOnly -> Hello, ConnectionScoped;
+         opt("ordered", JsonOnly)] Public + Scripts JsonOnly -> Hello, ConnectionScoped;
     Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name"
-        [opt("name", Word)] Public -> Name, ConnectionScoped;
-    Whoami "whoami" [] "" "show the details of your connection" [] Public
+        [opt("name", Word)] Public + Scripts -> Name, ConnectionScoped;
+    Whoami "whoami" [] "" "show the details of your connection" [] Public + Scripts
         -> Whoami, ConnectionScoped;
-    Ip "ip" [] "" "show your IP address" [] Public -> Ip, ReadOnly;
-    Connected "connected" [] "" "show your connection's start time and duration" [] Public
+    Ip "ip" [] "" "show your IP address" [] Public + Scripts -> Ip, ReadOnly;
+    Connected "connected" [] "" "show your connection's start time and duration" [] Public + Scripts
         -> Connected, ConnectionScoped;
-    Whois "whois" [] "NAME" "show the details of another client" [req("name", Word)] Read(Person)
-        -> Whoami, ReadOnly;
+    Whois "whois" [] "NAME" "show the details of another client" [req("name", Word)]
+        Read(Person) + Scripts -> Whoami, ReadOnly;
     Clients "clients" ["list clients"] "[open|closed|all] [PATTERN]"
         "list connected or disconnected clients; * in PATTERN matches any characters"
         [opt("state", Choice(&["open", "closed", "all"])), opt("match", Word), opt("limit", Flag),
-         opt("scope", Flag)] AnyPermission -> Clients, ReadOnly;
-    Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission
+         opt("scope", Flag)] AnyPermission + Scripts -> Clients, ReadOnly;
+    Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission + Scripts
         -> Servers, ReadOnly;
     Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels"
-        [opt("match", Word)] AnyPermission -> Channels, ReadOnly;
+        [opt("match", Word)] AnyPermission + Scripts -> Channels, ReadOnly;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a permanent channel; keep=30d makes it durable: each message is stored before it \
          is acknowledged, and retained for 30 days"
-        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel)
+        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel) + Scripts
         -> Create;
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
-        [req("channel", Word), opt("topic", RestOfLine)] Read(Channel) -> Topic, ReadOnly;
+        [req("channel", Word), opt("topic", RestOfLine)] Read(Channel) + Scripts -> Topic, ReadOnly;
     Delete "delete" ["deletechannel"] "CHANNEL"
         "delete a channel that you created, including its topic and history"
-        [req("channel", Word)] Write(Channel) -> Done;
+        [req("channel", Word)] Write(Channel) + Scripts -> Done;
     Subscribe "subscribe" ["join", "sub"]
         "CHANNEL… [group=NAME [ack=on]] [since=WHEN]"
         "subscribe to channels; * matches one token and > all remaining tokens; group= delivers \
@@ -237,54 +243,57 @@ commands! {
          such as 10m"
         [opt("channels", Words), opt("channel", JsonOnly), opt("group", Flag), opt("since", Flag),
          opt("ack", Flag), opt("in_flight", Flag), opt("wait", Flag), opt("attempts", Flag)]
-        Read(Channel) -> Subscribed, ConnectionScoped;
+        Read(Channel) + Scripts -> Subscribed, ConnectionScoped;
     Unsubscribe "unsubscribe" ["part", "leave"] "CHANNEL…" "unsubscribe from channels"
-        [opt("channels", Words), opt("channel", JsonOnly)] Public -> Subscribed, ConnectionScoped;
+        [opt("channels", Words), opt("channel", JsonOnly)] Public + Scripts
+        -> Subscribed, ConnectionScoped;
     Ack "ack" [] "DELIVERY" "acknowledge a job from a group with ack=on"
-        [req("delivery", Word)] Public -> Done, ConnectionScoped;
+        [req("delivery", Word)] Public + Scripts -> Done, ConnectionScoped;
     Nack "nack" [] "DELIVERY [DELAY]"
         "reject a job so that it is redelivered, optionally after DELAY"
-        [req("delivery", Word), opt("delay", Word)] Public -> Done, ConnectionScoped;
+        [req("delivery", Word), opt("delay", Word)] Public + Scripts -> Done, ConnectionScoped;
     Working "working" [] "DELIVERY" "extend the ack timeout of a job"
-        [req("delivery", Word)] Public -> Done, ConnectionScoped;
+        [req("delivery", Word)] Public + Scripts -> Done, ConnectionScoped;
     Groups "groups" ["list groups"] "" "list the groups with ack=on and their backlogs"
-        [] AnyPermission -> Groups, ReadOnly;
+        [] AnyPermission + Scripts -> Groups, ReadOnly;
     Group "group" [] "delete|retry GROUP CHANNEL"
         "delete a group with ack=on and its jobs, or requeue its dead letters"
         [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)]
-        Read(Channel) -> Retry | Done;
+        Read(Channel) + Scripts -> Retry | Done;
     Who "who" ["names"] "CHANNEL" "list a channel's subscribers"
-        [req("channel", Word)] Read(Channel) -> Clients, ReadOnly;
+        [req("channel", Word)] Read(Channel) + Scripts -> Clients, ReadOnly;
     Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
         [req("to", Word), req("data", Data), opt("headers", JsonOnly), opt("once", JsonOnly),
-         opt("repeat", JsonOnly)] Write(Person) -> Msg;
+         opt("repeat", JsonOnly)] Write(Person) + Scripts -> Msg;
     History "history" [] "CHANNEL [N]"
         "show a channel's latest messages; after=WHEN shows the first messages after a message \
          id, a time or an age, and before=WHEN the last ones before it"
         [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag),
-         opt("before", Flag)] Read(Channel) -> History, ReadOnly;
+         opt("before", Flag)] Read(Channel) + Scripts -> History, ReadOnly;
     Search "search" [] "[channel=PATTERN] [from=NAME] [since=WHEN] [before=WHEN] WORDS…"
         "find the messages that contain all WORDS, newest first, in the channels that you may read"
         [opt("channel", Flag), opt("from", Flag), opt("since", Flag), opt("before", Flag),
-         opt("limit", Flag), req("text", RestOfLine)] AnyPermission -> Search, ReadOnly;
+         opt("limit", Flag), req("text", RestOfLine)] AnyPermission + Scripts -> Search, ReadOnly;
     Edit "edit" [] "CHANNEL MESSAGE_ID TEXT…" "replace the text of a message that you sent"
-        [req("channel", Word), req("message_id", Word), req("data", Data)] AnyPermission -> Done;
+        [req("channel", Word), req("message_id", Word), req("data", Data)] AnyPermission + Scripts
+        -> Done;
     Redact "redact" [] "CHANNEL MESSAGE_ID"
         "delete a message that you sent, and its attachment; admins can delete any message"
-        [req("channel", Word), req("message_id", Word)] AnyPermission -> Done;
+        [req("channel", Word), req("message_id", Word)] AnyPermission + Scripts -> Done;
     Conversations "conversations" ["unread"] "[CHANNEL]"
         "list your account's conversations with their unread counts"
-        [opt("channel", Word), opt("markers", JsonOnly)] AnyPermission -> Conversations, ReadOnly;
+        [opt("channel", Word), opt("markers", JsonOnly)] AnyPermission + Scripts
+        -> Conversations, ReadOnly;
     Conversation "conversation" [] "add|remove CHANNEL [notify=all|mentions|muted]"
         "add a channel or pattern to your account's conversations, set its notification level, or \
          remove it"
         [req("action", Choice(&["add", "remove"])), req("channel", Word), opt("notify", Flag),
-         opt("read", JsonOnly)] AnyPermission -> Conversations | Done;
+         opt("read", JsonOnly)] AnyPermission + Scripts -> Conversations | Done;
     MarkRead "read" [] "CHANNEL [MESSAGE_ID]"
         "mark a conversation as read on all your devices, up to a message or entirely"
-        [req("channel", Word), opt("message_id", Word)] Read(Channel) -> Done;
+        [req("channel", Word), opt("message_id", Word)] Read(Channel) + Scripts -> Done;
     People "people" ["list people"] "[NAME]" "list the accounts, and whether they are online"
-        [opt("name", Word)] AnyPermission -> People, ReadOnly;
+        [opt("name", Word)] AnyPermission + Scripts -> People, ReadOnly;
     Profile "profile" [] "[account=NAME] [DISPLAY_NAME…]"
         "show or set your display name; admins can set that of another account"
         [opt("account", Flag), opt("display_name", RestOfLine)] AnyPermission -> People;
@@ -294,17 +303,18 @@ commands! {
          opt("members", Words)] AnyPermission -> Members;
     Members "members" [] "CHANNEL"
         "list the members of a private channel, or the accounts that follow a public one"
-        [req("channel", Word)] Read(Channel) -> Members, ReadOnly;
+        [req("channel", Word)] Read(Channel) + Scripts -> Members, ReadOnly;
     Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
         "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such \
          as 20m"
         [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data),
-         opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel) -> Schedule;
+         opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel) + Scripts -> Schedule;
     Schedules "schedules" ["list schedules"] "[PATTERN]" "list scheduled messages"
-        [opt("match", Word)] AnyPermission -> Schedules, ReadOnly;
+        [opt("match", Word)] AnyPermission + Scripts -> Schedules, ReadOnly;
     Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]"
         "cancel a scheduled message by its id, or by its channel and your key"
-        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission -> Done;
+        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission + Scripts
+        -> Done;
     Route "route" [] "add|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]"
         "forward the messages of a channel or pattern to a target such as a webhook URL or \
          mailto:ADDRESS; the options are priority=, hours=8-22 and tz=; test sends a test \
@@ -343,7 +353,7 @@ commands! {
         AnyPermission -> Rotation | Done;
     Rotations "rotations" ["list rotations"] "[NAME] [from=TIME] [for=TIME]"
         "list rotations with their shifts, by default in the next two weeks"
-        [opt("name", Word), opt("from", Flag), opt("for", Flag)] AnyPermission
+        [opt("name", Word), opt("from", Flag), opt("for", Flag)] AnyPermission + Scripts
         -> Rotations, ReadOnly;
     Policy "policy" [] "set|delete|test NAME [channels=A,B] [OPTION=VALUE…] [STEP…]"
         "set who is paged for the alerts of some channels; a step is [DELAY=]RECIPIENT,… with \
@@ -353,11 +363,11 @@ commands! {
          opt("channels", Flag), opt("repeat", Flag), opt("priority", Flag), opt("hours", Flag),
          opt("tz", Flag), opt("dry_run", Flag), opt("steps", Words), opt("preview", JsonOnly)]
         Admin -> Policy | Test | Done;
-    Policies "policies" ["list policies"] "" "list the escalation policies" [] AnyPermission
+    Policies "policies" ["list policies"] "" "list the escalation policies" [] AnyPermission + Scripts
         -> Policies, ReadOnly;
     Oncall "oncall" [] "[CHANNEL] [priority=PRIORITY] [at=TIME]"
         "show who is on call, whom an alert would page and how, and what is wrong with that"
-        [opt("channel", Word), opt("priority", Flag), opt("at", Flag)] AnyPermission
+        [opt("channel", Word), opt("priority", Flag), opt("at", Flag)] AnyPermission + Scripts
         -> Oncall, ReadOnly;
     Calendar "calendar" [] "create|delete"
         "get the secret URL of your iCalendar feed of all rotations, or revoke it"
@@ -370,60 +380,61 @@ commands! {
         [req("action", Choice(&["open", "ack", "resolve"])), req("channel", Word),
          opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag),
          opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly)]
-        AnyPermission -> Alert;
+        AnyPermission + Scripts -> Alert;
     Alerts "alerts" ["list alerts"] "[PATTERN [KEY]] [state=unresolved|resolved|all]"
         "list unresolved alerts; with a channel and KEY, or alert_id=, show one alert and its \
          deliveries"
         [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
-        AnyPermission -> Alerts, ReadOnly;
+        AnyPermission + Scripts -> Alerts, ReadOnly;
     Silence "silence" [] "CHANNEL TIME|off [from=TIME] [tz=ZONE] [REASON…]"
         "stop the pages and routes of a channel or pattern for a time such as 2h; subscribers are not \
          affected; from= plans a silence or, with off, cancels that one"
         [req("channel", Word), req("for", Word), opt("from", Flag), opt("tz", Flag),
-         opt("reason", RestOfLine)] Read(Channel)
+         opt("reason", RestOfLine)] Read(Channel) + Scripts
         -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
-        AnyPermission -> Silences, ReadOnly;
-    Monitor "monitor" [] "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
+        AnyPermission + Scripts -> Silences, ReadOnly;
+    Monitor "monitor" [] "add|regenerate|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
         "open an alert whenever a job or a device does not report in time; put a cron expression in \
-         double quotes; add also takes tz=, priority= and kind="
-        [req("action", Choice(&["add", "delete"])), req("channel", Word), opt("every", Flag),
-         opt("cron", Flag), opt("tz", Flag), opt("grace", Flag), opt("priority", Flag),
-         opt("kind", Flag)]
-        AnyPermission -> Monitor | Done;
+         double quotes; add also takes tz=, priority= and kind=; regenerate replaces the ping URL"
+        [req("action", Choice(&["add", "regenerate", "delete"])), req("channel", Word),
+         opt("every", Flag), opt("cron", Flag), opt("tz", Flag), opt("grace", Flag),
+         opt("priority", Flag), opt("kind", Flag)]
+        AnyPermission + Scripts -> Monitor | Done;
     Monitors "monitors" ["list monitors"] "[PATTERN]"
         "list monitors; with a channel, also show its latest runs"
-        [opt("match", Word)] AnyPermission -> Monitors, ReadOnly;
+        [opt("match", Word)] AnyPermission + Scripts -> Monitors, ReadOnly;
     Request "request" ["call"] "SERVICE TEXT…"
         "send a request to a service and wait for the response"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),
-         opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Service) -> Request;
+         opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Service) + Scripts -> Request;
     Serve "serve" [] "SERVICE [DESCRIPTION…]"
         "provide a service; requests arrive as events, in text as request ID SERVICE NAME: TEXT"
-        [req("service", Word), opt("description", RestOfLine)] Read(Service) -> Done, ConnectionScoped;
-    Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public
+        [req("service", Word), opt("description", RestOfLine)] Read(Service) + Scripts
+        -> Done, ConnectionScoped;
+    Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public + Scripts
         -> Done, ConnectionScoped;
     Respond "respond" [] "REQUEST_ID [TEXT…]" "respond to a request"
-        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Public
+        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Public + Scripts
         -> Done, ConnectionScoped;
-    Services "services" ["list services"] "" "list available services" [] AnyPermission
+    Services "services" ["list services"] "" "list available services" [] AnyPermission + Scripts
         -> Services, ReadOnly;
-    Reverse "reverse" [] "TEXT…" "reverse a string" [req("text", RestOfLine)] AnyPermission
+    Reverse "reverse" [] "TEXT…" "reverse a string" [req("text", RestOfLine)] AnyPermission + Scripts
         -> Text, ReadOnly;
     Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
         "show or set your welcome text, which appears in whois and when a client first messages \
          you; scope=server selects the greeting that all servers send on connect"
-        [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission -> Text, ReadOnly;
+        [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission + Scripts -> Text, ReadOnly;
     Quiet "quiet" [] "on|off" "suppress (on) or restore (off) the ok replies to publishes"
-        [req("state", Choice(&["on", "off"]))] Public TextOnly -> Done;
-    Ping "ping" [] "" "check that the server responds" [] Public -> Pong, ReadOnly;
-    Stats "stats" [] "" "show this server's statistics" [] AnyPermission -> Stats, ReadOnly;
-    Close "close" ["quit", "exit", "bye"] "" "close the connection" [] Public
+        [req("state", Choice(&["on", "off"]))] Public + Scripts TextOnly -> Done;
+    Ping "ping" [] "" "check that the server responds" [] Public + Scripts -> Pong, ReadOnly;
+    Stats "stats" [] "" "show this server's statistics" [] AnyPermission + Scripts -> Stats, ReadOnly;
+    Close "close" ["quit", "exit", "bye"] "" "close the connection" [] Public + Scripts
         -> Done, ConnectionScoped;
     Login "login" ["operator", "auth"] "NAME PASSWORD"
         "log in with a name and password, or with a token alone; the token in operator.token in \
          the data directory grants admin access"
-        [opt("token", Word), opt("password", RestOfLine), opt("name", JsonOnly)] Public
+        [opt("token", Word), opt("password", RestOfLine), opt("name", JsonOnly)] Public + Scripts
         -> Done, ConnectionScoped;
     Access "access" [] "[WHO [read|write SUBJECT]]"
         "list accounts, tokens and rules; with WHO, show that account's permissions; with \
@@ -443,7 +454,7 @@ commands! {
     Signup "signup" [] "TOKEN [NAME PASSWORD]"
         "create an account with the token of an invitation; with the token alone, check it"
         [req("token", Word), opt("name", Word), opt("password", RestOfLine),
-         opt("display_name", JsonOnly)] Public -> Done;
+         opt("display_name", JsonOnly)] Public + Scripts -> Done;
     Qr "qr" [] "TEXT…" "encode a short text, such as an invitation link, as a QR code"
         [req("text", RestOfLine)] Admin -> Qr;
     Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public
@@ -467,7 +478,7 @@ commands! {
         Admin -> Done;
     Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("target", Word)] Admin -> Done;
     Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages"
-        [opt("match", Word)] AnyPermission -> Retained, ReadOnly;
+        [opt("match", Word)] AnyPermission + Scripts -> Retained, ReadOnly;
     Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel"
         [req("channel", Word)] Admin -> Done;
     Sessions "sessions" ["list sessions"] "[NAME]"

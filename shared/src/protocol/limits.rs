@@ -126,9 +126,9 @@ pub const MAX_INACTIVE_TOKENS: usize = 1_000;
 /// Creating a token costs a database commit, which every server then has to read. Admins are
 /// exempt.
 pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
-/// Maximum length of a chain of tokens in which each token was used to create the next. Bounds the
-/// cost of validating a token.
-pub const MAX_TOKEN_DEPTH: usize = 8;
+/// The longest lifetime of a token that can read, if its account uses single sign-on. It bounds how
+/// long a person outlives their removal at the identity provider.
+pub const MAX_SSO_TOKEN_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum number of open invitations per hub (`too-many`).
 pub const MAX_INVITATIONS: usize = 500;
 /// Maximum number of accounts that one invitation creates (`bad-argument`).

@@ -86,7 +86,7 @@ pub(crate) async fn save_login(
             from_password: false,
         },
         // If an earlier password login saved a token that is still valid, keep that token.
-        // Replacing it would revoke it, along with all tokens that were created using it.
+        // Replacing it would revoke it, and log out whatever else uses it.
         (None, Some(previous))
             if previous.from_password
                 && previous.account == account
@@ -109,17 +109,8 @@ pub(crate) async fn save_login(
         && previous.from_password
         && previous.token != saved.token
     {
-        if saved.from_password {
-            // Ignore errors, because the previous token may already be invalid.
-            let _ = revoke_token(globals, &previous).await;
-        } else {
-            // The previous login may have created the given token, which would end with it.
-            print_notice(&format!(
-                "the previous login of {} was removed from this machine, but not revoked; \
-                 if it is still valid, that account or an admin can delete its token",
-                escape_text(&previous.account)
-            ));
-        }
+        // Ignore errors, because the previous token may already be invalid.
+        let _ = revoke_token(globals, &previous).await;
     }
 
     let mut out = Output::lock();
@@ -214,8 +205,8 @@ Examples:
   hubbub logout
   hubbub logout hub.example.org
 
-After a login with a password, also revokes the saved token, and any tokens for your own account that were created \
-with it. A token that was saved with --with-token stays valid.")]
+After a login with a password, also revokes the saved token. A token that was saved with \
+--with-token stays valid.")]
 pub(crate) struct LogoutArgs {
     /// Hub address [default: the --server value]
     #[arg(value_name = "SERVER")]

@@ -5,10 +5,11 @@
 use super::records::{Account, AclChanges, Ban, EVERYONE, Invitation, PrivateChannel, Token};
 use super::reserved_names::ReservedNames;
 use super::rules;
+use hubbub_hub::Principal;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
 /// The accounts, tokens, rules and bans of one version of the database.
@@ -20,7 +21,7 @@ pub struct AclCache {
     pub(super) reserved: ReservedNames,
     accounts: BTreeMap<String, Account>,
     tokens: BTreeMap<String, Token>,
-    /// The ids of the tokens that each account owns or has issued.
+    /// The ids of the tokens of each account.
     tokens_by_account: HashMap<String, BTreeSet<String>>,
     tokens_by_expiry: BTreeSet<(i64, String)>,
     /// The rules of each account and of `everyone`, in order of precedence.
@@ -39,9 +40,8 @@ pub struct TokenUsage {
     pub usable: usize,
     /// The memory used by all of the account's tokens, in bytes.
     pub bytes: usize,
-    /// The ids of the tokens that can be deleted, oldest first. A token qualifies if it is expired
-    /// or logged out, and is not the issuer of another token.
-    pub prunable: Vec<String>,
+    /// The ids of the tokens that are expired or logged out, oldest first.
+    pub inactive: Vec<String>,
 }
 
 impl AclCache {
@@ -90,23 +90,12 @@ impl AclCache {
     }
 
     fn set_token(&mut self, id: String, token: Option<Token>) {
-        let related_accounts = |token: &Token| {
-            let issuer = token
-                .issued_by
-                .account()
-                .map(|issuer| fold_case(&issuer.name).into());
-            issuer
-                .into_iter()
-                .chain([fold_case(&token.account).into()])
-                .collect::<Vec<String>>()
-        };
         if let Some(old) = self.tokens.remove(&id) {
-            for account in related_accounts(&old) {
-                self.tokens_by_account
-                    .entry(account)
-                    .or_default()
-                    .remove(&id);
-            }
+            let account = fold_case(&old.account).into();
+            self.tokens_by_account
+                .entry(account)
+                .or_default()
+                .remove(&id);
             if let Some(at_ms) = old.expires_ms {
                 self.tokens_by_expiry.remove(&(at_ms, id.clone()));
             }
@@ -115,12 +104,10 @@ impl AclCache {
         let Some(token) = token else {
             return;
         };
-        for account in related_accounts(&token) {
-            self.tokens_by_account
-                .entry(account)
-                .or_default()
-                .insert(id.clone());
-        }
+        self.tokens_by_account
+            .entry(fold_case(&token.account).into())
+            .or_default()
+            .insert(id.clone());
         self.tokens_by_expiry
             .extend(token.expires_ms.map(|at_ms| (at_ms, id.clone())));
         self.tokens.insert(id, token);
@@ -201,13 +188,18 @@ impl AclCache {
         self.tokens.get(id)
     }
 
+    /// Returns the token with which a principal has authenticated, if it has and the token exists.
+    pub fn token_of(&self, principal: &Principal) -> Option<&Token> {
+        self.token(principal.token()?)
+    }
+
     /// Iterates over all tokens, sorted by id.
     pub fn tokens(&self) -> impl Iterator<Item = (&str, &Token)> {
         self.tokens.iter().map(|(id, token)| (id.as_str(), token))
     }
 
-    /// Iterates over the tokens that an account owns or has issued, sorted by id.
-    pub fn related_tokens(&self, account: &str) -> impl Iterator<Item = (&str, &Token)> + Clone {
+    /// Iterates over the tokens of an account, sorted by id.
+    pub fn tokens_of(&self, account: &str) -> impl Iterator<Item = (&str, &Token)> {
         let ids = self
             .tokens_by_account
             .get(&*fold_case(account))
@@ -218,29 +210,14 @@ impl AclCache {
 
     /// Summarizes the tokens of an account, for its quotas.
     pub fn token_usage(&self, account: &str, now_ms: i64) -> TokenUsage {
-        let related = self.related_tokens(account);
-        let owned = related
-            .clone()
-            .filter(|(_, token)| token.account.eq_ignore_ascii_case(account));
-        let (usable, mut inactive): (Vec<_>, Vec<_>) = owned.partition(|(_, token)| {
-            !token.logged_out && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms)
-        });
-        let bytes = usable
-            .iter()
-            .chain(&inactive)
-            .map(|(_, token)| token.memory_size())
-            .sum();
-
-        let issuers: HashSet<_> = related
-            .filter_map(|(_, token)| token.issued_by.token())
-            .collect();
-        inactive.retain(|(id, _)| !issuers.contains(id));
+        let tokens = || self.tokens_of(account);
+        let (usable, mut inactive): (Vec<_>, Vec<_>) =
+            tokens().partition(|(_, token)| token.is_active(now_ms));
         inactive.sort_by_key(|(_, token)| token.created_ms);
-        let prunable = inactive.into_iter().map(|(id, _)| id.to_owned()).collect();
         TokenUsage {
             usable: usable.len(),
-            bytes,
-            prunable,
+            bytes: tokens().map(|(_, token)| token.memory_size()).sum(),
+            inactive: inactive.into_iter().map(|(id, _)| id.to_owned()).collect(),
         }
     }
 
@@ -306,7 +283,7 @@ impl AclCache {
     /// Adds the deletion of an account, its rules, its ban and its memberships to `changes`. The
     /// name remains reserved.
     ///
-    /// Call [`AclCache::revoke_orphans`] to delete the account's tokens as well.
+    /// Call [`AclCache::cascade`] to delete the account's tokens as well.
     pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut AclChanges) {
         let key: String = fold_case(name).into();
         changes.rules.extend(

@@ -890,7 +890,7 @@ impl AclCache {
         if self.check_credential_exists(principal).is_err() {
             return Some(&[]);
         }
-        self.token(principal.token()?)?.restrictions.as_deref()
+        self.token_of(principal)?.restrictions.as_deref()
     }
 
     pub fn check_not_banned(&self, target: &str, now_ms: i64) -> Result<(), ProtocolError> {

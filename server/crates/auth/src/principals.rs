@@ -1,55 +1,20 @@
 //! Checks whether a principal (an account together with the credential that it used) is still
 //! valid. These checks apply to new logins, open connections and deferred work.
 //!
-//! A token records the principal that issued it, and is valid only while that principal is valid.
-//! Revoking a credential therefore revokes everything derived from it.
+//! A credential belongs to its account. Its validity never depends on the credential that created it.
 
-use super::records::{Account, AclChanges, Invitation, Role, Token};
+use super::records::{AclChanges, Invitation, Role};
 use super::{AccessControl, AclCache, not_allowed, secrets};
-use hubbub_hub::{AccountId, Credential, Login, Principal};
+use hubbub_hub::{Credential, Login, Principal};
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
-use hubbub_shared::protocol::limits::MAX_TOKEN_DEPTH;
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-/// The cache, optionally overlaid with uncommitted changes.
-#[derive(Clone, Copy)]
-struct Overlay<'a> {
-    cache: &'a AclCache,
-    changes: Option<&'a AclChanges>,
-}
-
-impl<'a> Overlay<'a> {
-    /// Returns a view of the committed state only.
-    fn committed(cache: &'a AclCache) -> Self {
-        Overlay {
-            cache,
-            changes: None,
-        }
-    }
-
-    fn account(self, name: &str) -> Option<&'a Account> {
-        let changed = self
-            .changes
-            .and_then(|changes| changes.accounts.get(&*fold_case(name)));
-        changed.map_or_else(|| self.cache.account(name), Option::as_ref)
-    }
-
-    fn token(self, id: &str) -> Option<&'a Token> {
-        let changed = self.changes.and_then(|changes| changes.tokens.get(id));
-        changed.map_or_else(|| self.cache.token(id), Option::as_ref)
-    }
-
-    fn issuers(self, principal: &Principal) -> impl Iterator<Item = Principal> + 'a {
-        let issuer =
-            move |principal: &Principal| Some(self.token(principal.token()?)?.issued_by.clone());
-        std::iter::successors(Some(principal.clone()), issuer).take(MAX_TOKEN_DEPTH + 1)
-    }
-
-    fn check_credential_exists(self, principal: &Principal) -> Result<(), ProtocolError> {
+impl AclCache {
+    /// Checks that a principal's account and credential still exist. Ignores bans and expiry.
+    pub fn check_credential_exists(&self, principal: &Principal) -> Result<(), ProtocolError> {
         let Principal::Account(id, credential) = principal else {
             return Ok(());
         };
@@ -72,106 +37,38 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Checks that neither a principal nor any of its issuers was revoked.
-    fn check_chain(self, principal: &Principal) -> Result<(), ProtocolError> {
-        self.check_credential_exists(principal)?;
-
-        let is_issuer_revoked = |issuer: Principal| {
-            let is_same_account = issuer.namespace() == principal.namespace();
-            let role = issuer
-                .account()
-                .and_then(|id| self.account(&id.name))
-                .map(|account| account.role);
-            // Only admins can issue tokens to other accounts, so such a token is revoked when its
-            // issuer is demoted.
-            self.check_credential_exists(&issuer).is_err()
-                || if is_same_account {
-                    self.is_logged_out(&issuer)
-                } else {
-                    role.is_some_and(|role| role != Role::Admin)
-                }
-        };
-        if self.issuers(principal).skip(1).any(is_issuer_revoked) {
-            return not_allowed("your token was revoked, together with the login that created it");
-        }
-        Ok(())
-    }
-
-    fn is_logged_out(self, principal: &Principal) -> bool {
-        principal
-            .token()
-            .and_then(|id| self.token(id))
-            .is_some_and(|token| token.logged_out)
-    }
-}
-
-impl AclCache {
-    /// Iterates over a principal and the chain of principals that issued its token.
-    pub fn issuers(&self, principal: &Principal) -> impl Iterator<Item = Principal> + '_ {
-        Overlay::committed(self).issuers(principal)
-    }
-
-    /// Checks that a principal's account and credential still exist. Ignores issuers, bans and
-    /// expiry.
-    pub fn check_credential_exists(&self, principal: &Principal) -> Result<(), ProtocolError> {
-        Overlay::committed(self).check_credential_exists(principal)
-    }
-
-    /// Adds to `changes` the deletion of each token and invitation that they orphan by revoking its
-    /// account or its issuer.
-    pub fn revoke_orphans(&self, changes: &mut AclChanges) {
-        let with_changes = Overlay {
-            cache: self,
-            changes: Some(changes),
-        };
-        let owners = changes
-            .tokens
-            .keys()
-            .filter_map(|id| Some(self.token(id)?.account.as_str()));
-        let mut accounts: Vec<&str> = changes
-            .accounts
-            .keys()
-            .map(String::as_str)
-            .chain(owners)
-            .collect();
-        let mut visited = BTreeSet::new();
-        let mut ids = BTreeSet::from_iter(changes.tokens.keys().map(|id| &**id));
-        // Collect all tokens that may be affected. Starting from the changed accounts, follow each
-        // token to the account that owns it.
-        while let Some(account) = accounts.pop() {
-            if visited.insert(fold_case(account)) {
-                for (id, token) in self.related_tokens(account) {
-                    ids.insert(id);
-                    accounts.push(&token.account);
+    /// Adds to `changes` the deletion of the tokens and invitations that end with them.
+    ///
+    /// A token ends with its account and, unless it can only write, with the account's password. An
+    /// invitation ends with the credential that created it, and when its author stops being an admin.
+    pub fn cascade(&self, changes: &mut AclChanges) {
+        for (key, new) in &changes.accounts {
+            let has_new_password = changes.has_new_password(self, key);
+            for (id, token) in self.tokens_of(key) {
+                if new.is_none() || has_new_password && !token.is_write_only() {
+                    changes.tokens.insert(id.to_owned(), None);
                 }
             }
         }
 
-        let is_orphan = |id: &&str| {
-            with_changes
-                .token(id)
-                .is_some_and(|token| with_changes.check_chain(&token.principal(id)).is_err())
-        };
-        let orphans: Vec<_> = ids
-            .into_iter()
-            .filter(is_orphan)
-            .map(|id| (id.to_owned(), None))
-            .collect();
-
-        let is_admin = |id: &AccountId| {
-            let account = with_changes.account(&id.name);
-            account.is_some_and(|account| account.role == Role::Admin)
-        };
-        let invitations: Vec<_> = self
-            .invitations()
-            .filter(|(_, Invitation { issued_by, .. })| {
-                with_changes.check_chain(issued_by).is_err()
-                    || !issued_by.account().is_none_or(is_admin)
-            })
-            .map(|(id, _)| (id.to_owned(), None))
-            .collect();
-        changes.tokens.extend(orphans);
-        changes.invitations.extend(invitations);
+        for (id, invitation) in self.invitations() {
+            let Principal::Account(author, credential) = &invitation.issued_by else {
+                continue;
+            };
+            let key = &*fold_case(&author.name);
+            let is_revoked = match credential {
+                Credential::Password(_) => changes.has_new_password(self, key),
+                Credential::Token(token) => matches!(changes.tokens.get(&**token), Some(None)),
+                Credential::External => false,
+            };
+            let is_admin = match changes.accounts.get(key) {
+                Some(new) => new.as_ref().is_some_and(|new| new.role == Role::Admin),
+                None => true,
+            };
+            if is_revoked || !is_admin {
+                changes.invitations.insert(id.to_owned(), None);
+            }
+        }
     }
 }
 
@@ -221,29 +118,22 @@ impl AccessControl {
         Some((account.password.clone()?, account.password_principal()))
     }
 
-    /// Returns when a principal's token expires, in milliseconds since the Unix epoch.
-    pub fn token_expiry(&self, principal: &Principal) -> Option<i64> {
-        self.cache().token(principal.token()?)?.expires_ms
-    }
-
     /// Checks that a principal has not been revoked, so that its deferred work may continue.
     ///
     /// # Errors
-    /// `not-allowed` if the principal, or an issuer of its token, was deleted, banned, revoked or
-    /// had its password changed. Logout and token expiry do not count as revocation.
+    /// `not-allowed` if the account was deleted or is banned, or the credential was revoked. Logout
+    /// and token expiry do not count as revocation.
     pub fn check_not_revoked(
         &self,
         principal: &Principal,
         now_ms: i64,
     ) -> Result<(), ProtocolError> {
         let cache = self.cache();
-        Overlay::committed(&cache).check_chain(principal)?;
-        let mut chain = cache.issuers(principal);
-        chain.try_for_each(|issuer| {
-            issuer
-                .account()
-                .map_or(Ok(()), |id| cache.check_not_banned(&id.name, now_ms))
-        })
+        cache.check_credential_exists(principal)?;
+        match principal.account() {
+            Some(id) => cache.check_not_banned(&id.name, now_ms),
+            None => Ok(()),
+        }
     }
 
     /// Returns `true` if a principal has not been revoked, and has all `permissions` on a channel or
@@ -278,15 +168,10 @@ impl AccessControl {
         }
         self.check_not_revoked(&login.principal, now_ms)?;
 
-        if Overlay::committed(&self.cache()).is_logged_out(&login.principal) {
-            return not_allowed("your token was revoked");
+        match self.cache().token_of(&login.principal) {
+            Some(token) if token.logged_out => not_allowed("your token was revoked"),
+            Some(token) if !token.is_active(now_ms) => not_allowed("your token has expired"),
+            _ => Ok(()),
         }
-        if self
-            .token_expiry(&login.principal)
-            .is_some_and(|at_ms| at_ms <= now_ms)
-        {
-            return not_allowed("your token has expired");
-        }
-        Ok(())
     }
 }

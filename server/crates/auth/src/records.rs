@@ -1,9 +1,10 @@
 //! Accounts, tokens, bans, invitations and private channels, and the [`AclChanges`] that a
 //! transaction makes to them and to the rules.
 
+use super::AclCache;
 use hubbub_hub::{AccountId, Credential, Principal};
-use hubbub_shared::names::fold_case;
-use hubbub_shared::protocol::access::{Access, Rule, Subject};
+use hubbub_shared::names::{fold_case, quote};
+use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The grantee of rules that apply to all clients, including anonymous ones. No account can have
@@ -50,8 +51,8 @@ pub struct Account {
     /// Distinguishes this account from deleted accounts of the same name. See
     /// [`AccountId::serial`].
     pub serial: u64,
-    /// Identifies the current password, so that changing it revokes older logins. It is 0 for the
-    /// first password, and a random number for each later one.
+    /// Identifies the current password, so that changing it revokes older logins. It is 0 at first,
+    /// and random after a change.
     pub password_version: u64,
     /// When an earlier account with this name was deleted, in milliseconds since the Unix epoch.
     /// Client certificates issued before then are rejected.
@@ -72,21 +73,14 @@ impl Account {
         }
     }
 
-    /// Returns `false` for the account of a program, which can log in only with tokens.
-    pub fn is_person(&self) -> bool {
+    /// Returns `true` if the account has a password or uses single sign-on, and not only tokens.
+    pub fn can_log_in(&self) -> bool {
         self.password.is_some() || self.oidc_id.is_some()
     }
 
     /// Returns the principal that the current password authenticates.
     pub fn password_principal(&self) -> Principal {
         Principal::Account(self.id(), Credential::Password(self.password_version))
-    }
-
-    /// Sets the password hash, which revokes the previous password.
-    pub fn set_password(&mut self, hash: String) {
-        if self.password.replace(hash).is_some() {
-            self.password_version = fastrand::u64(1..);
-        }
     }
 }
 
@@ -105,12 +99,12 @@ pub struct Token {
     pub restrictions: Option<Vec<Rule>>,
     /// The [`AccountId::serial`] of the account.
     pub serial: u64,
-    /// The principal that created the token.
+    /// The principal that created the token. The token does not end with it.
     pub issued_by: Principal,
     /// Whether this token belongs to a login session that has ended.
     ///
-    /// The token no longer authenticates. However, the messages that were scheduled with it and the
-    /// tokens that it created for other accounts remain valid until the password changes.
+    /// The token no longer authenticates. However, the messages that were scheduled with it remain
+    /// valid until the password changes.
     pub logged_out: bool,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
@@ -137,6 +131,26 @@ impl Token {
             .flatten()
             .map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
         size_of::<Token>() + self.hash.len() + self.label.len() + rules.sum::<usize>()
+    }
+
+    /// Returns `true` if the token is neither logged out nor expired at `now_ms`, in milliseconds
+    /// since the Unix epoch.
+    pub fn is_active(&self, now_ms: i64) -> bool {
+        !self.logged_out && self.expires_ms.is_none_or(|at_ms| at_ms > now_ms)
+    }
+
+    /// Returns `true` if the token is restricted to rules that let it read nothing.
+    pub fn is_write_only(&self) -> bool {
+        let reads = |rule: &Rule| rule.access.grants(Permission::Read);
+        matches!(&self.restrictions, Some(rules) if !rules.iter().any(reads))
+    }
+
+    /// Names the token for people, as in `token "nightly" (3f9c01d2ab45) of ci`.
+    pub fn describe(&self, id: &str) -> String {
+        match &*self.label {
+            "" => format!("token {id} of {}", self.account),
+            label => format!("token {} ({id}) of {}", quote(label), self.account),
+        }
     }
 
     /// Returns `true` if the token is a login session: unrestricted, and obtained with its own
@@ -231,6 +245,15 @@ impl AclChanges {
             && self.rules.is_empty()
             && self.bans.is_empty()
             && self.private_channels.is_empty())
+    }
+
+    /// Returns whether the password of the account with this case-folded name is replaced. `cache`
+    /// has the state before the changes.
+    pub fn has_new_password(&self, cache: &AclCache, key: &str) -> bool {
+        match (cache.account(key), self.accounts.get(key)) {
+            (Some(old), Some(Some(new))) => old.password_version != new.password_version,
+            _ => false,
+        }
     }
 
     /// Returns whether a token is deleted or logged out, or an invitation is deleted.

@@ -3,18 +3,18 @@
 use super::follower::SYNC_TIMEOUT;
 use super::{Engine, Follower, RefreshTrigger};
 use futures::channel::oneshot;
-use hubbub_auth::AccessControl;
 use hubbub_auth::records::AclChanges;
+use hubbub_auth::{AccessControl, token_id_and_hash};
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::Tenant;
 use hubbub_net::writer::Writer;
-use hubbub_persistence::acl;
+use hubbub_persistence::acl::{self, SecretUse};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::{Error, Transaction};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,8 +27,10 @@ const GATE_TIMEOUT: Duration = Duration::from_millis(1_750);
 /// Much shorter than [`GATE_TIMEOUT`], so that a busy server does not mistake a delay for a
 /// suspension.
 const GATE_RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
-/// Minimum time between two writes of the same token's last-used time, in milliseconds.
-const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
+/// Minimum time between two writes of the same secret's last-used time, in milliseconds.
+const USE_INTERVAL_MS: i64 = 60_000;
+/// The number of different rejected secrets that a server remembers until it looks them up.
+const MAX_REJECTED: usize = 10_000;
 
 /// Synchronizes a server's [`AccessControl`] cache with the database.
 pub struct AclSync {
@@ -43,14 +45,17 @@ pub struct AclSync {
     enforcement_waiters: Mutex<Vec<oneshot::Sender<()>>>,
     /// Makes peers refresh their caches and re-authorize their clients.
     follower: Follower,
-    token_uses: Mutex<TokenUses>,
+    uses: Mutex<SecretUses>,
 }
 
-/// Last-used times of tokens on this server, by token ID, in Unix milliseconds.
+/// The tokens and ping keys that clients have presented to this server, by the ID that
+/// [`token_id_and_hash`] derives from them.
 #[derive(Default)]
-struct TokenUses {
+struct SecretUses {
+    /// The last-used times, in Unix milliseconds.
     recent: HashMap<String, i64>,
-    unsaved: Vec<(String, i64)>,
+    unsaved: Vec<SecretUse>,
+    rejected: HashSet<String>,
 }
 
 impl AclSync {
@@ -63,7 +68,7 @@ impl AclSync {
             cluster,
             update_lock: rt::Mutex::new(false),
             enforcement_waiters: Mutex::default(),
-            token_uses: Mutex::default(),
+            uses: Mutex::default(),
         }
     }
 
@@ -103,7 +108,7 @@ impl AclSync {
                     Ok(changes) => changes,
                     Err(error) => return Ok(Err(error)),
                 };
-                access.cache().revoke_orphans(&mut changes);
+                access.cache().cascade(&mut changes);
                 let (version, output) = write(sql, &changes)?;
                 Ok(Ok((version, output, changes)))
             },
@@ -160,25 +165,50 @@ impl AclSync {
         std::mem::take(&mut self.enforcement_waiters.lock())
     }
 
-    /// Records a use of a token, unless one was recorded recently.
-    pub fn record_token_use(&self, id: &str, now_ms: i64) {
-        let mut uses = self.token_uses.lock();
+    /// Records a use of the token or ping key with this ID, unless one was recorded recently. `name`
+    /// returns [`SecretUse::name`].
+    pub fn record_use(&self, id: &str, at_ms: i64, name: impl FnOnce() -> Option<String>) {
+        let mut uses = self.uses.lock();
         if !uses.recent.contains_key(id) {
-            uses.recent.insert(id.to_owned(), now_ms);
-            uses.unsaved.push((id.to_owned(), now_ms));
+            let (id, name) = (id.to_owned(), name());
+            uses.recent.insert(id.clone(), at_ms);
+            uses.unsaved.push(SecretUse { id, at_ms, name });
         }
     }
 
+    /// Records that a client has presented a token or a ping key that does not work.
+    pub fn record_rejection(&self, secret: &str) {
+        let rejected = &mut self.uses.lock().rejected;
+        if rejected.len() < MAX_REJECTED {
+            rejected.insert(token_id_and_hash(secret.trim()).0);
+        }
+    }
+
+    /// Returns the ID and the name of each secret that was rejected since the last call, but has
+    /// been in use before. Fails with `storage`.
+    pub async fn take_rejected(&self) -> Result<Vec<(String, String)>, ProtocolError> {
+        let ids = Vec::from_iter(std::mem::take(&mut self.uses.lock().rejected));
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        // Unlike a query, a transaction runs after this write.
+        self.save_uses();
+        let store = &self.engine.store;
+        store
+            .transact_without_fsync(move |sql| acl::used_secrets(sql, &ids))
+            .await
+    }
+
     /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
-    pub fn save_token_uses(&self) {
-        let mut uses = self.token_uses.lock();
+    pub fn save_uses(&self) {
+        let mut uses = self.uses.lock();
         let now_ms = clock::unix_ms();
         uses.recent
-            .retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
+            .retain(|_, at_ms| (now_ms - *at_ms).abs() < USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);
         if !unsaved.is_empty() {
             let store = &self.engine.store;
-            drop(store.transact_without_fsync(move |sql| acl::save_token_uses(sql, &unsaved)));
+            drop(store.transact_without_fsync(move |sql| acl::save_uses(sql, &unsaved)));
         }
     }
 
@@ -194,7 +224,7 @@ impl AclSync {
         });
         let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
         let mut uses = stored.and_then(Result::ok).unwrap_or_default();
-        for (id, at_ms) in &self.token_uses.lock().recent {
+        for (id, at_ms) in &self.uses.lock().recent {
             let latest = uses.entry(id.clone()).or_default();
             *latest = (*latest).max(*at_ms);
         }
@@ -240,7 +270,7 @@ impl AclSync {
         self.refresh().await?;
         match trigger {
             RefreshTrigger::Hint => self.await_local_enforcement().await,
-            RefreshTrigger::Poll => self.save_token_uses(),
+            RefreshTrigger::Poll => self.save_uses(),
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 
 use super::people;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
-use hubbub_auth::{AccessControl, AclCache, new_ping_key};
+use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{self, destinations, feed, inbox, lock_hub, monitors, queue};
@@ -20,6 +20,21 @@ const FEED: &str = "acl";
 /// The maximum number of rows in an incremental cache update. An update of this size holds the
 /// cache's lock for a few milliseconds.
 const MAX_KEYS: usize = 2_500;
+
+/// How long after its last use a secret counts as being in use, in milliseconds. This covers monthly
+/// jobs.
+const IN_USE_MS: i64 = 60 * 86_400_000;
+
+/// A use of a token or a ping key.
+pub struct SecretUse {
+    /// The start of the secret's hash, which for a token is its ID.
+    pub id: String,
+    /// In milliseconds since the Unix epoch.
+    pub at_ms: i64,
+    /// What the admins are told if the secret is rejected later. `None` for a session, on which no
+    /// script relies.
+    pub name: Option<String>,
+}
 
 /// The primary keys of the rows modified by a change.
 #[derive(Default, Serialize, Deserialize)]
@@ -96,7 +111,10 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
 pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<i64, Error> {
     write_accounts(sql, cache, changes)?;
     write_tokens(sql, &changes.tokens)?;
-    delete_logged_out_devices(sql, cache, changes)?;
+    if changes.revokes_token() {
+        let delete = "DELETE FROM secret_use WHERE used_ms < now_ms() - $1";
+        sql.execute(delete, &[&IN_USE_MS])?;
+    }
     write_rules_and_bans(sql, changes)?;
     people::write(sql, changes)?;
     if changes.affects_acl() || changes.welcome.is_some() {
@@ -153,7 +171,7 @@ pub fn load_if_changed(
     load(sql).map(|(cache, _)| Some(access.with_cache(cache)))
 }
 
-/// Records who has set the rules and bans in `changes`.
+/// Records who has added the accounts, and set the rules and bans, in `changes`.
 pub fn write_authors(
     sql: &mut dyn Sql,
     changes: &AclChanges,
@@ -167,11 +185,16 @@ pub fn write_authors(
         .bans
         .iter()
         .map(|(target, new)| (format!("ban/{target}"), new.is_some()));
-    for (object, exists) in rules.chain(bans) {
+    // Only adding or deleting an account changes its name.
+    let accounts = changes.names.keys().map(|key| {
+        let exists = matches!(changes.accounts.get(key), Some(Some(_)));
+        (format!("account/{key}"), exists)
+    });
+    for (object, exists) in rules.chain(bans).chain(accounts) {
         sql.execute("DELETE FROM acl_author WHERE object = $1", &[&object])?;
         if exists && let Some(account) = author.account() {
-            let insert = "INSERT INTO acl_author (object, author) VALUES ($1, $2)";
-            sql.execute(insert, &[&object, &&*account.name])?;
+            let insert = "INSERT INTO acl_author (object, author, token) VALUES ($1, $2, $3)";
+            sql.execute(insert, &[&object, &&*account.name, &author.token()])?;
         }
     }
     Ok(())
@@ -184,6 +207,19 @@ pub fn authors(sql: &mut dyn Sql) -> Result<BTreeMap<String, String>, Error> {
     rows.iter()
         .map(|row| Ok((row.get(0)?, row.get(1)?)))
         .collect()
+}
+
+/// Returns each `account/NAME`, `rule/GRANTEE/SUBJECT` and `ban/TARGET` that the account named
+/// `account` has added or last set, with any credential or only with `token`.
+pub fn authored_by(
+    sql: &mut dyn Sql,
+    account: &str,
+    token: Option<&str>,
+) -> Result<Vec<String>, Error> {
+    let select = "SELECT object FROM acl_author
+        WHERE author = $1 AND coalesce(token, '') = coalesce($2, token, '') ORDER BY object";
+    let rows = sql.query(select, &[&account, &token])?;
+    rows.iter().map(|row| row.get(0)).collect()
 }
 
 /// Sets the flags that record whether the database has ever had access control or an account, and
@@ -204,18 +240,34 @@ pub fn write_state(
         .map(drop)
 }
 
-/// Stores the last-used times of tokens, in Unix milliseconds. These times are not cached.
-pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), Error> {
+/// Stores the last-used times of tokens and ping keys. These times are not cached.
+pub fn save_uses(sql: &mut dyn Sql, uses: &[SecretUse]) -> Result<(), Error> {
     lock_hub(sql)?;
-    let rows: Vec<_> = uses
-        .iter()
-        .map(|(id, at_ms)| vec![id.to_param(), at_ms.to_param()])
-        .collect();
-    sql.execute_many(
-        "UPDATE token SET used_ms = $2 WHERE id = $1 AND coalesce(used_ms, 0) < $2",
-        &rows,
-    )
-    .map(drop)
+    let update = "UPDATE token SET used_ms = $2 WHERE id = $1 AND coalesce(used_ms, 0) < $2";
+    // One write a day is precise enough.
+    let upsert = "INSERT INTO secret_use (id, used_ms, name) VALUES ($1, $2, $3)
+        ON CONFLICT (id) DO UPDATE SET used_ms = $2 WHERE secret_use.used_ms + 86400000 < $2";
+    for SecretUse { id, at_ms, name } in uses {
+        sql.execute(update, &[id, at_ms])?;
+        if let Some(name) = name {
+            sql.execute(upsert, &[id, at_ms, name])?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the ID and the name of those secrets among `ids` that have been in use.
+pub fn used_secrets(sql: &mut dyn Sql, ids: &[String]) -> Result<Vec<(String, String)>, Error> {
+    let select = "SELECT id, name FROM secret_use WHERE id = ANY($1) AND used_ms > now_ms() - $2";
+    let rows = sql.query(select, &[&ids, &IN_USE_MS])?;
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
+}
+
+/// Forgets that a secret has been in use. Returns `false` if that had happened already.
+pub fn forget_use(sql: &mut dyn Sql, id: &str) -> Result<bool, Error> {
+    Ok(sql.execute("DELETE FROM secret_use WHERE id = $1", &[&id])? > 0)
 }
 
 /// Returns the last-used time of each token by ID, optionally for one account only.
@@ -457,12 +509,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
         let owner = stored_owner(account);
         let operator = Principal::Operator.to_json();
         destinations::remove_account(sql, key, &owner, &operator)?;
-        for channel in monitors::owned_by(sql, &owner)? {
-            // The former owner knows the old ping key.
-            let ping_key =
-                new_ping_key().map_err(|error| Error::new(ErrorKind::Other, error.message))?;
-            monitors::transfer(sql, &channel, &operator, &ping_key)?;
-        }
+        monitors::transfer(sql, &owner, &operator)?;
         sql.execute("DELETE FROM account WHERE key = $1", &[key])?;
         sql.request_scrub();
     }
@@ -497,33 +544,6 @@ pub fn stored_owner(account: &Account) -> String {
     account.password_principal().without_credential().to_json()
 }
 
-/// Deletes the devices whose login `changes` end, by a logout, a revocation or a new password. The
-/// expiry of a token does not affect its devices.
-fn delete_logged_out_devices(
-    sql: &mut dyn Sql,
-    cache: &AclCache,
-    changes: &AclChanges,
-) -> Result<(), Error> {
-    let ended: Vec<String> = changes
-        .tokens
-        .iter()
-        .filter(|(_, token)| token.as_ref().is_none_or(|token| token.logged_out))
-        .map(|(id, _)| id.clone())
-        .filter(|id| !changes.pruned_tokens.contains(id))
-        .collect();
-    if !ended.is_empty() {
-        destinations::delete_devices_of_tokens(sql, &ended)?;
-    }
-
-    for (key, account) in upserted(&changes.accounts) {
-        let previous = cache.account(key);
-        if previous.is_some_and(|previous| previous.password_version != account.password_version) {
-            destinations::delete_devices_without_token(sql, key)?;
-        }
-    }
-    Ok(())
-}
-
 fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> Result<(), Error> {
     execute_all(
         sql,
@@ -535,7 +555,7 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
             (id, account, hash, label, expires_ms, restrictions, issued_by, logged_out, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
         ON CONFLICT (id) DO UPDATE
-        SET issued_by = excluded.issued_by, logged_out = excluded.logged_out";
+        SET logged_out = excluded.logged_out";
     let encoded: Vec<_> = upserted(tokens)
         .map(|(_, token)| {
             (

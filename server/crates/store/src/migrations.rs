@@ -23,11 +23,18 @@ pub(crate) struct Migration {
 }
 
 /// The baseline, followed by one migration for each later version.
-pub(crate) const MIGRATIONS: &[Migration] = &[Migration {
-    common: include_str!("../schema/common.sql"),
-    sqlite: include_str!("../schema/sqlite.sql"),
-    postgres: include_str!("../schema/postgres.sql"),
-}];
+pub(crate) const MIGRATIONS: &[Migration] = &[
+    Migration {
+        common: include_str!("../schema/common.sql"),
+        sqlite: include_str!("../schema/sqlite.sql"),
+        postgres: include_str!("../schema/postgres.sql"),
+    },
+    Migration {
+        common: include_str!("../schema/107.sql"),
+        sqlite: "",
+        postgres: "",
+    },
+];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the
 /// tables that refer to it.
@@ -75,6 +82,7 @@ pub(crate) const TABLES: &[&str] = &[
     "rotation",
     "provider",
     "calendar",
+    "secret_use",
     // Append here.
 ];
 

@@ -10,7 +10,6 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
-import { createTokenWithPassword } from "../http.js";
 import { adminTabOf } from "../names.js";
 import { isOwnAccount } from "../people.js";
 
@@ -215,22 +214,19 @@ export class AdminController {
   /**
    * Creates a token and returns its secret and expiry.
    * @param {TokenArgs} args
-   * @param {string} [password] The user's own password. Without it, the new token cannot outlive
-   *   the current login.
    */
-  async createToken(args, password) {
-    const { account } = this.#store.state.user;
-    const created =
-      account && password
-        ? await createTokenWithPassword(args, account, password)
-        : await this.#connection.request("token", { ...args, action: "create" });
+  async createToken(args) {
+    const created = await this.#connection.request("token", { ...args, action: "create" });
     this.refresh();
     return created;
   }
 
-  /** @param {string} id */
+  /**
+   * Deletes a token, and returns the hub's warning about what was added with it, if any.
+   * @param {string} id
+   */
   async revokeToken(id) {
-    await this.#execute("token", { of: id, action: "delete" });
+    return (await this.#execute("token", { of: id, action: "delete" })).warning;
   }
 
   /** @param {Partial<Rule>} rule */

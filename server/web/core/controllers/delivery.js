@@ -251,6 +251,14 @@ export class DeliveryController {
     return monitors.find((monitor) => monitor.channel === channel)?.runs ?? [];
   }
 
+  /**
+   * Replaces the ping URL of a monitor, and returns the new one.
+   * @param {string} channel
+   */
+  async regeneratePingUrl(channel) {
+    return (await this.#execute("monitor", { action: "regenerate", channel })).ping_url;
+  }
+
   /** @param {string} channel */
   async deleteMonitor(channel) {
     await this.#execute("monitor", { action: "delete", channel });

@@ -173,7 +173,7 @@ export class SessionController {
     this.#connection.connect();
   }
 
-  /** Creates a token for the command line, which ends with this login's token. */
+  /** Creates a personal token for the command line. */
   createOwnToken() {
     const of = this.#store.state.user.account;
     return this.#connection.request("token", { action: "create", of, label: "command line" });
@@ -188,7 +188,7 @@ export class SessionController {
 
   /**
    * Deletes all saved data, revokes the session token and reloads all tabs of this browser. A token
-   * that the user has entered stays valid, along with everything that was created with it.
+   * that the user has entered stays valid.
    */
   async logOut() {
     const { token } = this.#store.credentials;
@@ -236,16 +236,17 @@ export class SessionController {
     // The change revokes the token, which other tabs may report before the reply arrives.
     this.#isReplacingToken = true;
     try {
-      await request("password", { password: newPassword }).catch((error) => {
+      const { warning } = await request("password", { password: newPassword }).catch((error) => {
         // Reconnect, so that the session is authenticated with its token again.
         this.#connection.connect();
         throw error;
       });
       await this.#exchangePassword(request);
+      this.#hooks.afterPasswordChange();
+      return warning;
     } finally {
       this.#isReplacingToken = false;
     }
-    this.#hooks.afterPasswordChange();
   }
 
   /** @param {Partial<Preferences>} changes */

@@ -252,7 +252,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     const fields = { password: "" };
     const prompt = {
       question: `Reset the password of ${displayName(state, name)}?`,
-      consequence: `Their logins, their own tokens and the notifications on their devices end.${unlinking}`,
+      consequence: `Their logins, their tokens that can read, and the notifications on their devices end.${unlinking}`,
       answer: "Reset password",
     };
     /** @param {{ dry_run?: boolean }} options */

@@ -13,7 +13,6 @@ import {
   button,
   copyable,
   form,
-  hint,
   inline,
   input,
   line,
@@ -45,9 +44,6 @@ const SCOPES = [
   ["all", "Same as the account"],
   ["less", "Less"],
 ];
-const PASSWORD_HINT =
-  "Without it, the token expires with this login at the latest, and a token for your own account " +
-  "is revoked when you log out, unless you logged in with a token.";
 
 /** @param {readonly string[]} lines */
 const renderLines = (lines) => h("ul", {}, ...lines.map((text) => h("li", {}, text)));
@@ -76,7 +72,6 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     label: "",
     expires: "",
     scope: "all",
-    password: "",
     fields: new PermissionFields(redraw),
   });
 
@@ -112,12 +107,9 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     const { fields } = draft;
     const isRestricted = draft.scope === "less";
     const create = async () => {
-      const { of, label, expires, password } = draft;
+      const { of, label, expires } = draft;
       const can = isRestricted ? `${fields.access}=${fields.readSubject()}` : undefined;
-      const created = await admin.createToken(
-        { of, label, expires: expires || undefined, can },
-        password,
-      );
+      const created = await admin.createToken({ of, label, expires: expires || undefined, can });
       token = null;
       const end = created.expires_at;
       return h(
@@ -132,7 +124,6 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
         copyable(created.token ?? ""),
       );
     };
-    const secret = { type: "password", autocomplete: "current-password" };
     return form(
       { submit: () => tokenTask.run(create), className: "form opened" },
       state.isAdmin && line("Account", select(draft, "of", "Account", accountOptions(state))),
@@ -145,13 +136,6 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
       ...(isRestricted
         ? [...fields.renderSubject(state, tokenTask, "token"), fields.renderAccess(GRANTS)]
         : []),
-      state.user.account &&
-        state.hasPassword &&
-        line(
-          "Your password",
-          input(draft, "password", "Your password", secret),
-          hint(PASSWORD_HINT),
-        ),
       line(null, inline(submitButton("Create token"), cancel)),
     );
   }
@@ -190,9 +174,15 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     });
     const prompt = {
       question: `Revoke ${label || id}?`,
-      consequence: "Whatever uses it is disconnected, and the tokens created with it end too.",
+      consequence: "Whatever uses it is disconnected.",
       answer: "Revoke",
     };
+    // The row disappears, so the outcome is shown above the table.
+    const revoke = () =>
+      tokenTask.run(async () => {
+        const warning = await admin.revokeToken(id);
+        return warning && status("warn", rephrase(`the token is revoked, but ${warning}.`));
+      });
     return {
       key: id,
       name: h("bdi", {}, displayName(state, account)),
@@ -202,7 +192,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
         soft(used_at ? capitalize(formatRelative(used_at)) : "Never"),
         soft(describeExpiry(expires_at)),
       ],
-      actions: [tokens.askingButton(id, prompt, () => admin.revokeToken(id))],
+      actions: [tokens.askingButton(id, prompt, revoke)],
     };
   }
 

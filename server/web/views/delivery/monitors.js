@@ -319,6 +319,17 @@ class MonitorRow {
       this.#task.run(async () => {
         this.pingUrl = (await actions.delivery.addMonitor(argumentsOf(monitor))).ping_url;
       });
+    const replaceUrl = () =>
+      this.#task.ask(
+        {
+          question: "Replace the ping URL?",
+          consequence: "The current one stops working, so give the job the new one.",
+          answer: "Replace",
+        },
+        async () => {
+          this.pingUrl = await actions.delivery.regeneratePingUrl(channel);
+        },
+      );
     const toggleRuns = () => {
       this.#showsRuns = !this.#showsRuns;
     };
@@ -338,6 +349,7 @@ class MonitorRow {
         button("Silence…", () => this.#silenceForm.open(channel)),
         button(this.#showsRuns ? "Hide runs" : "All runs", toggleRuns),
         mayEdit && !this.pingUrl && button("Show ping URL", showUrl),
+        (isOwner || state.isAdmin) && button("Replace ping URL", replaceUrl),
         h(
           "span",
           { class: "push soft" },

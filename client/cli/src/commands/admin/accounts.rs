@@ -259,10 +259,7 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
     let _ = client.close().await;
 
     print_result(globals.json, &reply, |out| {
-        out.line(
-            "password changed; your other sessions were logged out, and the tokens and \
-             scheduled messages created from them were deleted",
-        )?;
+        out.line("password changed")?;
         print_warning(out, reply.warning.as_deref())
     })
 }
@@ -288,7 +285,7 @@ Examples:
   hubbub token create ann --can 'publish=builds.>'
   HUBBUB_TOKEN=$(hubbub token create deploy) ./deploy.sh
 
-The token is shown only once. It cannot outlive the token that you are logged in with.")]
+The token is shown only once. It keeps working when you log out.")]
     Create(CreateTokenArgs),
     /// Delete a token and disconnect the clients that use it
     #[command(after_help = "\

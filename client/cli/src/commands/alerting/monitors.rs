@@ -16,7 +16,7 @@ use hubbub_console::units::{parse_duration, parse_timeout};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::{format_millis, format_seconds};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
@@ -25,6 +25,12 @@ pub(crate) enum MonitorCommand {
     Add(AddMonitorArgs),
     /// List monitors
     List(MonitorsArgs),
+    /// Replace the ping URL of a monitor, and print the new one
+    #[command(after_help = "Example:\n  hubbub monitor regenerate backups.db")]
+    Regenerate {
+        /// Channel name
+        channel: String,
+    },
     /// Delete a monitor
     #[command(after_help = "Example:\n  hubbub monitor delete backups.db")]
     Delete {
@@ -87,6 +93,13 @@ pub(crate) async fn monitor(globals: &Globals, command: MonitorCommand) -> Resul
             let params = json!({ "match": args.pattern });
             hub.print(Op::Monitors, params, print_monitors).await
         }
+        MonitorCommand::Regenerate { channel } => {
+            put(
+                globals,
+                json!({ "action": "regenerate", "channel": channel }),
+            )
+            .await
+        }
         MonitorCommand::Delete { channel } => {
             let hub = Runner::connect(globals, TokenUse::Author).await?;
             let params = json!({ "action": "delete", "channel": channel });
@@ -133,6 +146,11 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         "grace": args.grace.map(duration_argument),
         "priority": args.priority,
     });
+    put(globals, params).await
+}
+
+/// Runs the `monitor` command, and prints the monitor with its ping URL.
+async fn put(globals: &Globals, params: Value) -> Result<(), Failure> {
     let hub = Runner::connect(globals, TokenUse::Author).await?;
     hub.print(Op::Monitor, params, |reply: &MonitorReply, out| {
         let monitor = &reply.monitor;

@@ -91,7 +91,7 @@ impl OwnedCall {
             if let Err(error) = plan(call, &access.cache(), &mut changes) {
                 return Ok(Err(error));
             }
-            access.cache().revoke_orphans(&mut changes);
+            access.cache().cascade(&mut changes);
             revocation::preview(
                 sql,
                 &call.server.delivery,

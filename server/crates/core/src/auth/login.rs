@@ -66,7 +66,7 @@ impl Server {
         }
 
         // Tokens cannot be guessed, so failed attempts are not throttled.
-        if let Some(login) = self.access.authenticate_token(secret) {
+        if let Some(login) = self.authenticate_token(secret, turn.now) {
             return self
                 .accept_and_audit(client, login, "token", turn)
                 .map(|()| None);
@@ -81,11 +81,8 @@ impl Server {
     /// Returns a caller with the permissions and the rate limit of a token, without logging its
     /// connection in. Returns `None` if the token is unknown, revoked or expired.
     pub fn token_caller(&self, client: &Arc<Client>, token: &str, now: Now) -> Option<Caller> {
-        let login = self.access.authenticate_token(token)?;
+        let login = self.authenticate_token(token, now)?;
         self.access.validate_login(&login, None, now.unix_ms).ok()?;
-        if let Some(id) = login.principal.token() {
-            self.acl.record_token_use(id, now.unix_ms);
-        }
         audit::login_succeeded("token");
 
         let tenant = self.tenant(Some(&login), client.ip());
@@ -94,6 +91,27 @@ impl Server {
         caller.rate = self.quotas.for_tenant(tenant, now.instant).rate;
         caller.login = Some(login.into());
         Some(caller)
+    }
+
+    /// Looks up the login of a token, which may have expired or be banned, and records the token's use
+    /// or its rejection.
+    fn authenticate_token(&self, secret: &str, now: Now) -> Option<Login> {
+        let access = &self.access;
+        let login = access.authenticate_token(secret);
+        let is_valid = |login: &&Login| access.validate_login(login, None, now.unix_ms).is_ok();
+        match login
+            .as_ref()
+            .filter(is_valid)
+            .map(|it| it.principal.token())
+        {
+            None => self.acl.record_rejection(secret),
+            Some(None) => {}
+            Some(Some(id)) => self.acl.record_use(id, now.unix_ms, || {
+                let cache = access.cache();
+                Some(cache.token(id).filter(|it| !it.is_session())?.describe(id))
+            }),
+        }
+        login
     }
 
     /// Accepts a login whose credential has been verified, and records the outcome in the audit
@@ -231,9 +249,6 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<()> {
         self.access.validate_login(&login, None, turn.now.unix_ms)?;
-        if let Some(id) = login.principal.token() {
-            self.acl.record_token_use(id, turn.now.unix_ms);
-        }
         let previous = client.principal();
         let principal = login.principal.clone();
         self.assign_tenant(client, Some(&login), turn.now.instant)?;

@@ -10,14 +10,13 @@ pub(crate) mod login;
 pub(crate) mod oidc;
 pub(crate) mod ownership;
 pub(crate) mod passwords;
+mod report;
 pub(crate) mod revocation;
 mod rule_warning;
 
 use self::commit::done;
 use super::context::task::BlockingTask;
-use super::context::{
-    Caller, OwnedCall, Result, Server, parse_time, until_closed, validate_short_text,
-};
+use super::context::{OwnedCall, Result, Server, parse_time, until_closed, validate_short_text};
 use futures::channel::oneshot;
 use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
@@ -26,7 +25,7 @@ use hubbub_auth::{
     AclCache, OPERATOR_NAME, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
 };
 use hubbub_hub::quota::memory;
-use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Now, Principal, Timestamp};
+use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Login, Principal, Timestamp};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::{
@@ -38,7 +37,7 @@ use hubbub_shared::protocol::access::{
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_PEOPLE_CHANGES_PER_DAY, MAX_TOKEN_DEPTH,
+    MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_PEOPLE_CHANGES_PER_DAY, MAX_SSO_TOKEN_TTL,
     MAX_TOKEN_RULES, MAX_TOKENS, MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
 };
 use hubbub_shared::protocol::reply::{
@@ -213,17 +212,17 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
         );
         check_rule_count(cache, &name, changes)?;
         if let Some(hash) = &hash {
-            if account.oidc_id.take().is_some() {
-                // The password would outlive the caller's removal at the provider.
-                if call.is_own_account(&name) {
-                    let message = "you use single sign-on; only another admin can replace it with \
-                                   a password";
-                    return Err(ProtocolError::new(Code::NotAllowed, message));
-                }
-                // Like any reset, this ends the earlier logins.
+            // The password would outlive the caller's removal at the provider.
+            if account.oidc_id.take().is_some() && call.is_own_account(&name) {
+                let message = "you use single sign-on; only another admin can replace it with a \
+                               password";
+                return Err(ProtocolError::new(Code::NotAllowed, message));
+            }
+            account.password = Some(hash.clone());
+            // A program has had no password that this one could replace.
+            if !is_new && !call.server.is_program(&name) {
                 account.password_version = fastrand::u64(1..);
             }
-            set_password(call, &mut account, hash, changes);
         }
         changes.accounts.insert(key, Some(account));
         Ok(())
@@ -278,48 +277,12 @@ pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Resul
     }
 }
 
-/// Sets an account's password.
-///
-/// A new password normally revokes all tokens that were issued under the old one. If the caller
-/// changes its own password, the tokens that it issued to other accounts remain valid.
-fn set_password(call: &OwnedCall, account: &mut Account, hash: &str, changes: &mut AclChanges) {
-    account.set_password(hash.to_owned());
-    if !call.is_own_account(&account.name) {
-        return;
-    }
-    for (id, token) in call.server.access.cache().related_tokens(&account.name) {
-        if !call.is_own_account(&token.account) {
-            let token = Token {
-                issued_by: account.password_principal(),
-                ..token.clone()
-            };
-            changes.tokens.insert(id.to_owned(), Some(token));
-        }
-    }
-}
-
-/// Returns the name of the caller's account.
-fn account_name(caller: &Caller) -> Option<Arc<str>> {
-    Some(caller.principal().account()?.name.as_ref().into())
-}
-
 pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
-    let no_account = || {
-        ProtocolError::denied(
-            DenialReason::LoginRequired,
-            "this command requires an account; log in first",
-        )
+    let Principal::Account(id, Credential::Password(_)) = call.caller.principal() else {
+        let message = "log in with your password to change it";
+        return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
     };
-    let name = account_name(&call.caller).ok_or_else(no_account)?;
-    if !matches!(
-        call.caller.principal(),
-        Principal::Account(_, Credential::Password(_))
-    ) {
-        return Err(ProtocolError::denied(
-            DenialReason::LoginRequired,
-            "log in with your password to change it",
-        ));
-    }
+    let name = fold_case(&id.name);
     // Each change makes all servers authorize their clients again. The key is not that of other
     // changes, whose quota a stolen token could use up.
     let key = format!("password/{}", call.caller.principal().namespace());
@@ -331,12 +294,13 @@ pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
     }
     let hash = hash_new_password(&call, &call.command().required("password")?).await?;
 
-    let commit = call.change_acl(move |call, cache, changes| {
-        let mut account = find_account(cache, &name)?.clone();
-        set_password(call, &mut account, &hash, changes);
-        changes
-            .accounts
-            .insert(fold_case(&name).into(), Some(account));
+    let commit = call.change_acl(move |_, cache, changes| {
+        let account = Account {
+            password: Some(hash.clone()),
+            password_version: fastrand::u64(1..),
+            ..find_account(cache, &name)?.clone()
+        };
+        changes.accounts.insert(name.to_string(), Some(account));
         Ok(())
     });
     done("changed your password".to_owned(), commit.await?)
@@ -346,7 +310,7 @@ pub(super) async fn token(call: Arc<OwnedCall>) -> Result<Reply> {
     // The argument `of` is the account for `create`, and the token for `delete`.
     let target = call.command().required("of")?.into_owned();
     match call.command().choice("action", &["create", "delete"])? {
-        Some("create") => create_token(call, &target).await,
+        Some("create") => create_token(call, target).await,
         // A token can be identified by its secret instead of its id.
         _ if target.starts_with(TOKEN_PREFIX) => {
             delete_token(call, token_id_and_hash(&target).0).await
@@ -356,44 +320,31 @@ pub(super) async fn token(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// Checks that the caller may create and delete an account's tokens.
-///
-/// Restricted tokens and the accounts of programs may not manage even their own tokens.
 fn authorize_token_management(call: &OwnedCall, account: &str) -> Result<()> {
-    let access = &call.server.access;
-    let login = call.login();
-    let is_own = call.is_own_account(account);
-    let is_person = access
-        .cache()
-        .account(account)
-        .is_some_and(Account::is_person);
-    if is_own && is_person && !access.is_restricted(login) {
+    if call.is_own_account(account) {
         return Ok(());
     }
-    let action = if is_own {
-        "managing tokens with a restricted token or without a password"
-    } else {
-        "managing another account's tokens"
-    };
-    access.require_admin(login, action)
+    let access = &call.server.access;
+    access.require_admin(call.login(), "managing another account's tokens")
 }
 
-async fn create_token(call: Arc<OwnedCall>, name: &str) -> Result<Reply> {
-    authorize_token_management(&call, name)?;
+async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
+    authorize_token_management(&call, &name)?;
     let server = &call.server;
     let command = &call.command();
-    let now = Now::read();
-    let stored_name = server
+    let now_ms = clock::unix_ms();
+    let account = find_account(&server.access.cache(), &name)?.clone();
+    let own_token = server
         .access
         .cache()
-        .account(name)
-        .map(|account| account.name.clone());
-    let name = stored_name.unwrap_or_else(|| name.to_owned());
-    let label = validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?;
-    // A stolen token must not be exchanged for one that lasts longer.
-    let expires_ms = parse_expiry(command, "expires", now.unix_ms)?
-        .into_iter()
-        .chain(server.access.token_expiry(call.caller.principal()))
-        .min();
+        .token_of(call.caller.principal())
+        .cloned();
+    // Otherwise, deleting a leaked token would not suffice.
+    if call.is_own_account(&name) && own_token.is_some_and(|token| !token.is_session()) {
+        let message = "a token cannot create tokens for its own account; log in with your password \
+                       or by single sign-on, or ask an admin";
+        return Err(ProtocolError::denied(DenialReason::AccessDenied, message));
+    }
     let restrictions = parse_rules(command, MAX_TOKEN_RULES)?;
     if restrictions.iter().flatten().any(Rule::allows_pushes) {
         return Err(ProtocolError::bad_argument(
@@ -402,38 +353,35 @@ async fn create_token(call: Arc<OwnedCall>, name: &str) -> Result<Reply> {
     }
     let secret = new_token()?;
     let (id, hash) = token_id_and_hash(&secret);
+    let mut token = Token {
+        account: account.name.clone(),
+        hash,
+        label: validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?,
+        expires_ms: parse_expiry(command, "expires", now_ms)?,
+        restrictions,
+        serial: account.serial,
+        issued_by: call.caller.principal().clone(),
+        logged_out: false,
+        created_ms: now_ms,
+    };
+    if account.oidc_id.is_some() && !token.is_write_only() {
+        let latest_ms = now_ms + MAX_SSO_TOKEN_TTL.as_millis() as i64;
+        token.expires_ms = Some(token.expires_ms.unwrap_or(latest_ms).min(latest_ms));
+    }
     let reply = Reply::Token(TokenReply {
         token: secret,
         id: id.clone(),
-        account: name.clone(),
-        expires_at: expires_ms.map(|at_ms| Timestamp::from_unix_ms(at_ms).to_string()),
+        account: account.name,
+        expires_at: token
+            .expires_ms
+            .map(|at_ms| Timestamp::from_unix_ms(at_ms).to_string()),
     });
 
     let limited_namespace = (!call.is_admin()).then(|| call.caller.principal().namespace());
     let commit = call.change_acl(move |call, cache, changes| {
         authorize_token_management(call, &name)?;
-        let issuer = call.caller.principal();
-        let account = find_account(cache, &name)?;
-        if cache.issuers(issuer).count() > MAX_TOKEN_DEPTH {
-            let message = format!(
-                "a chain of tokens may be at most {MAX_TOKEN_DEPTH} long; log in with a password \
-                 to create a token"
-            );
-            return Err(ProtocolError::new(Code::TooMany, message));
-        }
-
-        let token = Token {
-            account: account.name.clone(),
-            hash: hash.clone(),
-            label: label.clone(),
-            expires_ms,
-            restrictions: restrictions.clone(),
-            serial: account.serial,
-            issued_by: issuer.clone(),
-            logged_out: false,
-            created_ms: now.unix_ms,
-        };
-        add_token(cache, &id, token, changes)
+        find_account(cache, &name)?;
+        add_token(cache, &id, token.clone(), changes)
     });
     with_token_quota(server, limited_namespace, commit).await?;
     Ok(reply)
@@ -475,7 +423,7 @@ pub(super) fn add_token(
     let TokenUsage {
         usable,
         bytes,
-        prunable,
+        inactive,
     } = cache.token_usage(name, token.created_ms);
     if usable >= MAX_TOKENS {
         let message = format!("{name} already has {MAX_TOKENS} tokens; delete unused ones");
@@ -485,8 +433,8 @@ pub(super) fn add_token(
         return Err(memory::exhausted_error());
     }
 
-    let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
-    let pruned = &prunable[..excess];
+    let excess = inactive.len().saturating_sub(MAX_INACTIVE_TOKENS);
+    let pruned = &inactive[..excess];
     let deletions = pruned.iter().map(|id| (id.clone(), None));
     changes.tokens = deletions.chain([(id.to_owned(), Some(token))]).collect();
     changes.pruned_tokens = pruned.iter().cloned().collect();
@@ -509,10 +457,8 @@ async fn delete_token(call: Arc<OwnedCall>, id: String) -> Result<Reply> {
             ))
         };
         let token = cache.token(&id).cloned().ok_or_else(not_found)?;
+        authorize_token_management(call, &token.account)?;
         let is_logout = call.caller.principal().token() == Some(&id);
-        if !is_logout {
-            authorize_token_management(call, &token.account)?;
-        }
 
         // A session token is marked as logged out instead of being deleted, so that the
         // messages scheduled with it remain valid.
@@ -605,7 +551,7 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
     let command = &call.command();
     let login = call.login();
-    let own_account = account_name(&call.caller);
+    let own_account = login.and_then(Login::account);
     let grantee = command.text("who")?.or_else(|| match &own_account {
         // For non-admins, default to the caller's own account.
         Some(account) if !server.access.is_admin(login) => Some(Cow::Owned(account.to_string())),

@@ -1,40 +1,39 @@
-//! Revokes or reports an account's changes when it is deleted or loses a permission.
+//! Carries out the consequences of a change to access control, in its transaction.
 //!
-//! The transaction that changes access control compares the permissions before and after. Whatever
-//! holds pages back ends with its author's permission. Whatever stops working, or outlives its
-//! author, is reported to the admins.
+//! What belongs to a person ends with the account, the credential or the permission behind it:
+//! devices, overrides, silences and acknowledgments. What belongs to the hub keeps working, and is
+//! only [reported](super::report).
 
+use super::report::{Report, abbreviate};
+use crate::paging::change::to_json;
 use crate::paging::oncall::reduction_warning;
 use hubbub_auth::records::{Account, AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_hub::{AccountId, Principal};
+use hubbub_hub::Principal;
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{
-    DeliveryService, DeliveryTable, Wakeups, enqueue_report, respond_permission,
+    DeliveryService, DeliveryTable, Destination, Wakeups, enqueue_report, hand_over,
+    respond_permission,
 };
-use hubbub_paging::oncall::policy::Recipient;
 use hubbub_persistence::acl;
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::limits::MAX_MEMBER_SILENCE;
-use hubbub_store::repository::destinations::Definition;
 use hubbub_store::repository::silences::{self, Silence};
-use hubbub_store::repository::{self, alerts, calendars, channels, monitors};
+use hubbub_store::repository::{self, alerts, calendars, destinations, oncall};
 use hubbub_store::{Error, Sql, Transaction};
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The maximum number of entries per list in a report to the admins.
-const MAX_LISTED: usize = 20;
+/// The maximum number of gaps in coverage that one change writes to the audit log.
+const MAX_AUDITED_GAPS: usize = 20;
 
 /// The work that remains after a change to access control has committed.
 #[derive(Default)]
 pub(super) struct Consequences {
-    /// The affected silences, alerts, policies and monitors, as objects and changes for the audit log.
+    /// The affected devices, overrides, silences, alerts and policies, as objects and changes for the audit log.
     pub audit_entries: Vec<(String, String)>,
-    /// The warning for the author of the change. Non-admins learn only about their own silences and
-    /// acknowledgments.
+    /// The warning for the author of the change. Non-admins learn only about their own account.
     pub warning: Option<String>,
     /// The silences to announce as lifted.
     pub lifted: Vec<Silence>,
@@ -55,139 +54,93 @@ pub(super) fn write(
     author: &Principal,
 ) -> Result<(i64, Consequences), Error> {
     let cache = delivery.access.cache();
-    revoke_calendars(sql, &cache, changes)?;
+    let comparison = Comparison::new(sql, delivery, changes, author)?;
     let mut consequences = Consequences::default();
-    if !changes.affects_acl() && !changes.revokes_token() {
-        return Ok((acl::write(sql, &cache, changes)?, consequences));
-    }
+    let (table, report) = comparison.assess(sql, &mut consequences)?;
 
-    let old_table = delivery.current_table(sql)?;
-    let mut report = describe_departures(sql, &cache, &old_table, changes)?;
-    report.extend(describe_revoked_tokens(&cache, changes, "were"));
+    for key in changes.accounts.keys().chain(changes.bans.keys()) {
+        if changes.has_new_password(&cache, key) || matches!(changes.bans.get(key), Some(Some(_))) {
+            calendars::delete(sql, key)?;
+        }
+    }
+    let ended = Vec::from_iter(comparison.ended_contacts().map(|contact| contact.id));
+    if !ended.is_empty() {
+        destinations::delete(sql, &ended)?;
+    }
+    for (key, rotation) in &table.rotations {
+        if comparison.table.rotation(key) != Some(rotation) {
+            oncall::set_rotation(sql, key, Some(&to_json(rotation)))?;
+            hand_over::expedite(sql, key)?;
+            consequences.wakeups.add_queue(alerts::TIMER_QUEUE);
+        }
+    }
     let version = acl::write(sql, &cache, changes)?;
     acl::write_authors(sql, changes, author)?;
-    let table = delivery.current_table(sql)?;
 
-    let comparison = Comparison {
-        before: &delivery.access,
-        after: OnceCell::new(),
-        changes,
-        author,
-        now_ms: repository::now_ms(sql)?,
-    };
-    let resumed = comparison.resume_paging(sql, &table, &mut consequences)?;
-    let impaired = comparison.impaired_monitors(sql)?;
-    if !impaired.is_empty() {
-        let entries = impaired
-            .iter()
-            .map(|(object, change)| format!("{object} {change}"));
-        let entries = abbreviate(entries.collect()).join("; ");
-        report.push(format!("a change by {author} affects paging: {entries}"));
+    let wakeups = &mut consequences.wakeups;
+    for (person, text) in report.notices {
+        enqueue_report(sql, &table, &[person], &text, None, wakeups)?;
     }
-    consequences.audit_entries.extend(impaired);
-
-    if !report.is_empty() {
+    if !report.for_admins.is_empty() {
         let cache = comparison.after().cache();
-        let admins: Vec<_> = cache
-            .accounts()
-            .filter(|account| account.role == Role::Admin)
-            .map(Account::id)
-            .collect();
-        let wakeups = &mut consequences.wakeups;
-        enqueue_report(sql, &table, &admins, &report.join("; "), None, wakeups)?;
+        let admins = cache.accounts().filter(|it| it.role == Role::Admin);
+        let admins = Vec::from_iter(admins.map(Account::id));
+        let text = report.for_admins.join("; ");
+        enqueue_report(sql, &table, &admins, &text, None, wakeups)?;
     }
 
-    let mut warnings = abbreviate(resumed);
-    // A logout matters only if it removes a device.
-    if !old_table.is_empty() && (changes.affects_acl() || table.version != old_table.version) {
-        let [before, after] = comparison.forecasts(sql, &old_table, &table)?;
-        let entries = after.reductions(&before).take(MAX_LISTED);
-        let entries =
-            entries.map(|problem| (format!("policy/{}", problem.policy), problem.to_string()));
-        consequences.audit_entries.extend(entries);
-
-        let login = Arc::new(delivery.access.login(author.clone()));
-        warnings.extend(reduction_warning(
-            &delivery.access,
-            Some(login),
-            &before,
-            &after,
+    let mut warnings = report.warnings;
+    if changes.affects_acl() || changes.revokes_token() {
+        warnings.extend(abbreviate(
+            comparison.resume_paging(sql, &mut consequences)?,
         ));
-    }
-    if comparison.is_by_admin() {
-        warnings.extend(report);
-        warnings.extend(describe_ways_back(&cache, changes, comparison.now_ms));
     }
     consequences.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     Ok((version, consequences))
 }
 
-/// Returns a warning about the coverage, tokens and monitors that an admin's `changes` would cost,
-/// and about what would remain of an account.
+/// Returns a warning about what an admin's `changes` would end, and what would remain.
 pub(super) fn preview(
     sql: &mut dyn Sql,
     delivery: &DeliveryService,
     changes: &AclChanges,
     author: &Principal,
 ) -> Result<Option<String>, Error> {
-    let access = &delivery.access;
-    let comparison = Comparison {
-        before: access,
-        after: OnceCell::new(),
-        changes,
-        author,
-        now_ms: repository::now_ms(sql)?,
-    };
-    let old_table = delivery.current_table(sql)?;
-    let mut table = DeliveryTable::clone(&old_table);
-    for destination in old_table.destinations() {
-        if comparison.deletes(&destination.definition) {
-            table.remove(destination.id);
-        }
-    }
-
-    let [before, after] = comparison.forecasts(sql, &old_table, &table)?;
-    let login = Arc::new(access.login(author.clone()));
-    let mut warnings = Vec::from_iter(reduction_warning(access, Some(login), &before, &after));
-    let cache = access.cache();
-    warnings.extend(describe_departures(sql, &cache, &old_table, changes)?);
-    warnings.extend(describe_revoked_tokens(&cache, changes, "would be"));
-    let impaired = comparison.impaired_monitors(sql)?.into_iter();
-    let impaired = impaired.map(|(object, _)| format!("{object} would reject pings"));
-    warnings.extend(abbreviate(impaired.collect()));
-    warnings.extend(describe_ways_back(&cache, changes, comparison.now_ms));
+    let comparison = Comparison::new(sql, delivery, changes, author)?;
+    let (_, Report { warnings, .. }) = comparison.assess(sql, &mut Consequences::default())?;
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
-/// Deletes the calendar feeds of the accounts that `changes` ban, or whose password they revoke.
-fn revoke_calendars(
-    sql: &mut dyn Sql,
-    cache: &AclCache,
-    changes: &AclChanges,
-) -> Result<(), Error> {
-    for key in changes.accounts.keys().chain(changes.bans.keys()) {
-        let new = changes.accounts.get(key).and_then(Option::as_ref);
-        let versions = cache.account(key).zip(new);
-        if versions.is_some_and(|(old, new)| old.password_version != new.password_version)
-            || matches!(changes.bans.get(key), Some(Some(_)))
-        {
-            calendars::delete(sql, key)?;
-        }
-    }
-    Ok(())
-}
-
-/// The permissions before and after a change to access control.
-struct Comparison<'a> {
-    before: &'a AccessControl,
+/// The state before and after a change to access control.
+pub(super) struct Comparison<'a> {
+    pub before: &'a Arc<AccessControl>,
     /// Computed on first use, because that copies the cache.
     after: OnceCell<AccessControl>,
-    changes: &'a AclChanges,
-    author: &'a Principal,
-    now_ms: i64,
+    /// The table before the change.
+    pub table: Arc<DeliveryTable>,
+    pub changes: &'a AclChanges,
+    pub author: &'a Principal,
+    /// The database time, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
 }
 
-impl Comparison<'_> {
+impl<'a> Comparison<'a> {
+    fn new(
+        sql: &mut dyn Sql,
+        delivery: &'a DeliveryService,
+        changes: &'a AclChanges,
+        author: &'a Principal,
+    ) -> Result<Self, Error> {
+        Ok(Comparison {
+            before: &delivery.access,
+            after: OnceCell::new(),
+            table: delivery.current_table(sql)?,
+            changes,
+            author,
+            now_ms: repository::now_ms(sql)?,
+        })
+    }
+
     fn after(&self) -> &AccessControl {
         self.after.get_or_init(|| {
             let mut cache = AclCache::clone(&self.before.cache());
@@ -196,31 +149,88 @@ impl Comparison<'_> {
         })
     }
 
-    fn is_by_admin(&self) -> bool {
+    pub(super) fn is_by_admin(&self) -> bool {
         let login = self.before.login(self.author.clone());
         self.before.is_admin(Some(&login))
     }
 
-    /// Returns `true` if [`acl::write`] deletes a contact method, with its account or with the login
-    /// of its device.
-    fn deletes(&self, contact: &Definition) -> bool {
-        let Some(person) = &contact.person else {
-            return false;
+    /// Returns the table after the change, and the report on it. Writes nothing.
+    fn assess(
+        &self,
+        sql: &mut dyn Sql,
+        consequences: &mut Consequences,
+    ) -> Result<(Arc<DeliveryTable>, Report), Error> {
+        let audit_entries = &mut consequences.audit_entries;
+        let mut report = Report::new(sql, self)?;
+        let mut table = self.table.clone();
+        for contact in self.ended_contacts() {
+            Arc::make_mut(&mut table).remove(contact.id);
+            audit_entries.push((format!("contact/{}", contact.id), "deleted".to_owned()));
+        }
+        for (key, rotation) in &self.table.rotations {
+            for it in rotation.overrides(self.now_ms) {
+                if self.removes_at(&fold_case(&it.person.name), it.period.start) {
+                    let rotations = &mut Arc::make_mut(&mut table).rotations;
+                    rotations
+                        .entry(key.clone())
+                        .and_modify(|new| _ = new.cancel_override(it.id));
+                    let change = format!("loses override {} of {}", it.id, it.person.name);
+                    report.warnings.push(format!("rotation {key} {change}"));
+                    audit_entries.push((format!("rotation/{key}"), change));
+                }
+            }
+        }
+
+        // A logout matters only if it removes a device.
+        if !self.table.is_empty() && (self.changes.affects_acl() || !audit_entries.is_empty()) {
+            let observations = Observations::load(sql, self.after())?;
+            let before = Forecast::new(&self.table, self.before, &observations, self.now_ms);
+            let after = Forecast::new(&table, self.after(), &observations, self.now_ms);
+            let gaps = after.reductions(&before).take(MAX_AUDITED_GAPS);
+            audit_entries
+                .extend(gaps.map(|gap| (format!("policy/{}", gap.policy), gap.to_string())));
+
+            let login = Arc::new(self.before.login(self.author.clone()));
+            let warning = reduction_warning(self.before, Some(login), &before, &after);
+            report.warnings.splice(..0, warning);
+        }
+        Ok((table, report))
+    }
+
+    /// Returns `true` if the account with this case-folded name is deleted, or banned until after
+    /// `at_ms`.
+    fn removes_at(&self, key: &str, at_ms: i64) -> bool {
+        let ban = self.changes.bans.get(key).and_then(Option::as_ref);
+        matches!(self.changes.accounts.get(key), Some(None))
+            || ban.is_some_and(|ban| ban.until_ms.is_none_or(|until_ms| until_ms > at_ms))
+    }
+
+    /// Iterates over the contact methods that end. All end with their account. A device also ends with
+    /// the password, and with the token that added it unless that has merely expired.
+    pub(super) fn ended_contacts(&self) -> impl Iterator<Item = &Arc<Destination>> {
+        let changes = self.changes;
+        let ends_login = |id: &String| {
+            let token = changes.tokens.get(id);
+            token.is_some_and(|new| new.as_ref().is_none_or(|new| new.logged_out))
+                && !changes.pruned_tokens.contains(id)
         };
-        let after = self.after().cache();
-        let before = self.before.cache();
-        let (Some(old), Some(new)) = (before.account(person), after.account(person)) else {
-            return true;
-        };
-        let token = contact.token.as_deref();
-        let has_token = |cache: &AclCache| token.is_some_and(|id| cache.token(id).is_some());
-        contact.is_device
-            && !has_token(&after)
-            && (has_token(&before) || old.password_version != new.password_version)
+        self.table.destinations().filter(move |it| {
+            it.person().is_some_and(|key| {
+                matches!(changes.accounts.get(key), Some(None))
+                    || it.definition.is_device
+                        && (it.definition.token.as_ref().is_some_and(ends_login)
+                            || changes.has_new_password(&self.before.cache(), key))
+            })
+        })
     }
 
     /// Returns `true` if a principal had all `permissions` on a channel, and no longer has.
-    fn loses(&self, principal: &Principal, permissions: &[Permission], channel: &str) -> bool {
+    pub(super) fn loses(
+        &self,
+        principal: &Principal,
+        permissions: &[Permission],
+        channel: &str,
+    ) -> bool {
         let allows = |access: &AccessControl| {
             access.still_allows(principal, permissions, channel, self.now_ms)
         };
@@ -242,15 +252,6 @@ impl Comparison<'_> {
             && !is_admin(self.after())
     }
 
-    /// Returns `true` if `owner` makes the change and is not an admin. Reporting the effects on its
-    /// own monitors would let it fill the inboxes of the admins.
-    fn is_own_change(&self, owner: &Principal) -> bool {
-        owner.account() == self.author.account()
-            && !self
-                .before
-                .is_admin(Some(&self.before.login(owner.clone())))
-    }
-
     /// Returns `true` if the end of a principal's credential would be routine: its holder makes the
     /// change, as in a logout, or it is an inactive token that is being pruned.
     fn is_retired(&self, principal: &Principal) -> bool {
@@ -263,7 +264,6 @@ impl Comparison<'_> {
     fn resume_paging(
         &self,
         sql: &mut dyn Sql,
-        table: &DeliveryTable,
         consequences: &mut Consequences,
     ) -> Result<Vec<String>, Error> {
         let is_by_admin = self.is_by_admin();
@@ -276,7 +276,7 @@ impl Comparison<'_> {
         };
 
         let mut resumed = Vec::new();
-        for (pattern, silence) in table.silences(self.now_ms) {
+        for (pattern, silence) in self.table.silences(self.now_ms) {
             let principal = serde_json::from_str(&silence.principal).unwrap_or_default();
             let permissions = silence_permissions(pattern);
             let is_demoted = self.needs_lost_role(&principal, silence);
@@ -315,180 +315,4 @@ impl Comparison<'_> {
         }
         Ok(descriptions)
     }
-
-    /// Returns the forecasts of coverage before and after the change.
-    fn forecasts(
-        &self,
-        sql: &mut dyn Sql,
-        old: &DeliveryTable,
-        new: &DeliveryTable,
-    ) -> Result<[Forecast; 2], Error> {
-        let observations = Observations::load(sql, self.after())?;
-        Ok([
-            Forecast::new(old, self.before, &observations, self.now_ms),
-            Forecast::new(new, self.after(), &observations, self.now_ms),
-        ])
-    }
-
-    /// Returns audit entries for the monitors whose owner can no longer publish their pings.
-    fn impaired_monitors(&self, sql: &mut dyn Sql) -> Result<Vec<(String, String)>, Error> {
-        let mut entries = Vec::new();
-        for (channel, owner) in monitors::owners(sql)? {
-            let owner = serde_json::from_str(&owner).unwrap_or_default();
-            if self.loses(&owner, &[Permission::Write], &channel) && !self.is_own_change(&owner) {
-                let change = format!("rejects pings, because {owner} lost access");
-                entries.push((format!("monitor/{channel}"), change));
-            }
-        }
-        Ok(entries)
-    }
-}
-
-/// Describes what remains of the accounts that `changes` delete, and of the admins that they demote or
-/// ban. Must be called before [`acl::write`], which transfers their routes and monitors.
-fn describe_departures(
-    sql: &mut dyn Sql,
-    cache: &AclCache,
-    table: &DeliveryTable,
-    changes: &AclChanges,
-) -> Result<Vec<String>, Error> {
-    let mut report = Vec::new();
-    let keys: BTreeSet<_> = changes.accounts.keys().chain(changes.bans.keys()).collect();
-    for key in keys {
-        let Some(account) = cache.account(key) else {
-            continue;
-        };
-        let is_admin = account.role == Role::Admin;
-        let event = match (changes.accounts.get(key), changes.bans.get(key)) {
-            (Some(None), _) => "deleted",
-            (Some(Some(new)), _) if is_admin && new.role != Role::Admin => "demoted",
-            (_, Some(Some(_))) if is_admin => "banned",
-            _ => continue,
-        };
-
-        let mut clauses = Vec::new();
-        let mut list = |introduction: &str, names: Vec<String>| {
-            if !names.is_empty() {
-                clauses.push(format!("{introduction}: {}", abbreviate(names).join(" ")));
-            }
-        };
-        let owner = acl::stored_owner(account);
-        if event == "deleted" {
-            let channel_owner = acl::channel_owner(&account.password_principal());
-            list(
-                "its channels now belong to the admins",
-                channels::owned_by(sql, &channel_owner)?,
-            );
-            list(
-                "its monitors, with new ping URLs, now belong to the admins",
-                monitors::owned_by(sql, &owner)?,
-            );
-            list(
-                "these still name it, and skip it",
-                named_in(table, &account.id()),
-            );
-        }
-        // The former admin has chosen these addresses, and may be reading along.
-        let remaining = table.destinations().filter(|it| {
-            let is_own = it.person() == Some(key);
-            it.definition.author == owner
-                && it.definition.is_trusted
-                && !(is_own && (event != "demoted" || it.target.is_self_service()))
-        });
-        list(
-            "what it has added keeps sending",
-            remaining.map(|it| format!("[{it}]")).collect(),
-        );
-        let mut authored = acl::authors(sql)?;
-        authored.retain(|_, author| *author == account.name);
-        list(
-            "its rules and bans now belong to the admins",
-            authored.into_keys().collect(),
-        );
-
-        if !clauses.is_empty() {
-            let clauses = clauses.join("; ");
-            report.push(format!(
-                "the account {} was {event}, and {clauses}",
-                account.name
-            ));
-        }
-    }
-    Ok(report)
-}
-
-/// Describes how the people whom `changes` delete or ban can get a new account.
-fn describe_ways_back(cache: &AclCache, changes: &AclChanges, now_ms: i64) -> Vec<String> {
-    let deleted = changes.accounts.iter().filter(|(_, new)| new.is_none());
-    let banned = changes.bans.iter().filter(|(_, new)| new.is_some());
-    let keys = deleted
-        .map(|(key, _)| key)
-        .chain(banned.map(|(key, _)| key));
-    let open_invitations: Vec<_> = cache
-        .invitations()
-        .filter(|(id, it)| it.expires_ms > now_ms && !changes.invitations.contains_key(*id))
-        .map(|(id, _)| id.to_owned())
-        .collect();
-
-    let mut warnings = Vec::new();
-    for key in keys {
-        let Some(account) = cache.account(key) else {
-            continue;
-        };
-        let name = &account.name;
-        if account.oidc_id.is_some() && changes.accounts.contains_key(key) {
-            warnings.push(format!(
-                "{name} can get a new account through single sign-on; only a ban of an existing \
-                 account, or removal at the provider, keeps a person out"
-            ));
-        }
-        if account.is_person() && !open_invitations.is_empty() {
-            let ids = abbreviate(open_invitations.clone()).join(" ");
-            warnings.push(format!(
-                "{name} can sign up again with the link of an open invitation: {ids}"
-            ));
-        }
-    }
-    warnings
-}
-
-/// Returns the policies and rotations that name an account, such as `rotation:ops`.
-fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
-    let recipient = Recipient::Person(account.clone());
-    let policies = table
-        .policies
-        .iter()
-        .filter(|policy| policy.recipients().any(|it| *it == recipient));
-    let rotations = table
-        .rotations
-        .values()
-        .filter(|rotation| rotation.schedule().0.people.contains(account));
-    (policies.map(|policy| format!("policy:{}", policy.name)))
-        .chain(rotations.map(|rotation| format!("rotation:{}", rotation.name)))
-        .collect()
-}
-
-/// Describes the tokens that are revoked by a change to the account that issued them to another.
-fn describe_revoked_tokens(cache: &AclCache, changes: &AclChanges, verb: &str) -> Option<String> {
-    let mut revoked = Vec::new();
-    for name in changes.accounts.keys() {
-        for (id, token) in cache.related_tokens(name) {
-            if !token.account.eq_ignore_ascii_case(name)
-                && matches!(changes.tokens.get(id), Some(None))
-            {
-                revoked.push(format!("{id} from {name} to {}", token.account));
-            }
-        }
-    }
-    let revoked = abbreviate(revoked).join(", ");
-    (!revoked.is_empty()).then(|| format!("tokens issued to others {verb} revoked: {revoked}"))
-}
-
-/// Replaces the entries beyond [`MAX_LISTED`] with their number.
-fn abbreviate(mut entries: Vec<String>) -> Vec<String> {
-    if entries.len() > MAX_LISTED {
-        let omitted = entries.split_off(MAX_LISTED).len();
-        entries.push(format!("and {omitted} more"));
-    }
-    entries
 }

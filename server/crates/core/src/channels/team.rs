@@ -39,7 +39,7 @@ impl Server {
         let is_person = match self.access.personal_account(caller.login.as_deref()) {
             Some(id) => {
                 let cache = self.access.cache();
-                cache.account(&id.name).is_some_and(Account::is_person)
+                cache.account(&id.name).is_some_and(Account::can_log_in)
             }
             None => *caller.principal() == Principal::Operator && self.access.has_accounts(),
         };

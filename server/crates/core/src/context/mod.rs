@@ -49,7 +49,7 @@ use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
     Limits, MAX_ADDRESS_CODES_PER_HOUR, MAX_COMMAND_CHANNELS, MAX_CONTACT_TESTS_PER_HOUR,
     MAX_DIRECT_BYTES_PER_DAY, MAX_PAID_TESTS_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY,
@@ -329,6 +329,20 @@ impl Server {
         let message = "this operation requires a shared database, but the cluster runs with \
                        --store memory; use --store postgres://…";
         Err(ProtocolError::new(Code::Storage, message))
+    }
+
+    /// Returns `true` if `login` has a restricted token, or is a [program](Server::is_program).
+    pub(crate) fn is_script(&self, login: Option<&Login>) -> bool {
+        let account = login.and_then(Login::account);
+        self.access.is_restricted(login) || account.is_some_and(|name| self.is_program(name))
+    }
+
+    /// Returns `true` if the account with this name exists, and
+    /// [is a program's](hubbub_paging::delivery::DeliveryTable::is_program).
+    pub(crate) fn is_program(&self, name: &str) -> bool {
+        let table = self.delivery.table();
+        let cache = self.access.cache();
+        cache.account(name).is_some_and(|it| table.is_program(it))
     }
 
     /// Returns the limits that apply to a caller. Clients that must still log in get smaller
@@ -924,6 +938,19 @@ pub(crate) fn check_permissions(
     caller: &Caller,
     command: &Command<'_>,
 ) -> Result<()> {
+    check_required_access(server, caller, command)?;
+    if command.spec.allows_scripts || !server.is_script(caller.login.as_deref()) {
+        return Ok(());
+    }
+    let message = format!(
+        "{} is for people, and not for a restricted token or a program's token; log in to a \
+         person's account, or ask an admin",
+        command.spec.name
+    );
+    Err(ProtocolError::denied(DenialReason::AccessDenied, message))
+}
+
+fn check_required_access(server: &Server, caller: &Caller, command: &Command<'_>) -> Result<()> {
     let access = &server.access;
     let login = caller.login.as_deref();
     let (permission, kind) = match command.spec.required_access {

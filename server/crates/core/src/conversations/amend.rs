@@ -8,7 +8,6 @@ use super::derived::{AlertContent, AmendedContent, Cascade, tombstone, tombstone
 use super::parse_id;
 use crate::clients::direct::charge_storage;
 use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
-use crate::paging::monitors::stored_owner;
 use hubbub_engine::{Engine, Hint, attachments};
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Now, Principal, Timestamp, check_size};
@@ -239,7 +238,8 @@ impl AmendRequest {
     fn is_own_ping(&self, sql: &mut dyn Transaction, message: &Record<'_>) -> SqlResult<bool> {
         let is_ping = message.from == RELAY_SENDER
             && Headers::trusted(message.headers).get(HEARTBEAT).is_some();
-        let is_own = |monitor: Monitor| monitor.owner == stored_owner(&self.call);
+        let own = self.call.caller.principal().without_credential().to_json();
+        let is_own = |monitor: Monitor| monitor.owner == own;
         let is_identified = self.call.caller.principal().account().is_some()
             || !self.call.server.access.has_accounts();
         Ok(is_ping && is_identified && monitors::get(sql, &self.channel)?.is_some_and(is_own))

@@ -104,6 +104,18 @@ pub(super) fn account(call: &OwnedCall, name: &str) -> Result<AccountId> {
     account.ok_or_else(|| no_such_account(name))
 }
 
+/// Like [`account`], for somebody who is to be on call. Fails with `bad-argument` for a program.
+pub(super) fn person(call: &OwnedCall, name: &str) -> Result<AccountId> {
+    let account = account(call, name)?;
+    if call.server.is_program(name) {
+        return Err(ProtocolError::bad_argument(format!(
+            "{name} is a program, and cannot be on call; if this is a person, first give the account \
+             a password, the role member or a contact method"
+        )));
+    }
+    Ok(account)
+}
+
 pub(super) fn no_such_account(name: &str) -> ProtocolError {
     let message = format!(
         "there is no account named {}; expected a name such as ann from the people command",

@@ -36,9 +36,8 @@ pub struct CalendarFeed {
 /// Creates or deletes the feed of the caller's account.
 pub(crate) async fn calendar(call: Arc<OwnedCall>) -> Result<Reply> {
     let is_create = call.command().choice("action", &["create", "delete"])? == Some("create");
-    // The URL outlives any token, so a restricted token must not obtain it.
-    let Some(account) = call.server.access.personal_account(call.login()) else {
-        let message = "a calendar feed belongs to an account; log in with a password or an unrestricted token";
+    let Some(account) = call.caller.principal().account() else {
+        let message = "a calendar feed belongs to an account; log in first";
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
     };
     let key = fold_case(&account.name);

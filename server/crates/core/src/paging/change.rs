@@ -5,11 +5,11 @@
 //! say how it reduces coverage, and a dry run needs to write nothing.
 
 use super::oncall::reduction_warning;
-use crate::context::{OwnedCall, Result};
+use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_engine::Hint;
 use hubbub_notify::{Target, new_signing_secret};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
-use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, hand_over};
+use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, hand_over};
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy};
 use hubbub_paging::oncall::rotation::Rotation;
 use hubbub_runtime::rt;
@@ -18,7 +18,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
 use hubbub_shared::protocol::oncall::Impact;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::Sql;
+use hubbub_store::Transaction;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
 use hubbub_store::repository::{self, alerts, lock_hub, oncall};
 use std::sync::Arc;
@@ -43,15 +43,26 @@ impl From<hubbub_store::Error> for ChangeError {
     }
 }
 
+/// Converts `result` to the output of a transaction, in which a refusal is not a failure.
+pub(super) fn nest<T>(result: ChangeResult<T>) -> SqlResult<Result<T>> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(ChangeError::Refused(error)) => Ok(Err(error)),
+        Err(ChangeError::Storage(error)) => Err(error),
+    }
+}
+
 /// A transaction that holds the hub lock.
 pub(super) struct Draft<'a> {
-    pub sql: &'a mut dyn Sql,
+    pub sql: &'a mut dyn Transaction,
     pub call: &'a OwnedCall,
     /// The table with the changes so far.
     pub table: DeliveryTable,
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     pub is_dry_run: bool,
+    /// The queues to wake after the commit.
+    pub wakeups: Wakeups,
     keys: &'a SigningKeys,
     /// The objects and changes for the audit log.
     audit_entries: Vec<(String, String)>,
@@ -98,13 +109,13 @@ pub(super) async fn change<T: Send + 'static>(
             table: DeliveryTable::clone(&table),
             now_ms,
             is_dry_run,
+            wakeups: Wakeups::default(),
             keys: &keys,
             audit_entries: Vec::new(),
         };
-        let value = match work(&mut draft) {
+        let value = match nest(work(&mut draft))? {
             Ok(value) => value,
-            Err(ChangeError::Refused(error)) => return Ok(Err(error)),
-            Err(ChangeError::Storage(error)) => return Err(error),
+            Err(error) => return Ok(Err(error)),
         };
 
         // After a member's change, the alerts catch up at a pace that members cannot force.
@@ -113,16 +124,12 @@ pub(super) async fn change<T: Send + 'static>(
         }
         let observations = Observations::load(draft.sql, &call.server.access)?;
         let tables = (table, draft.table);
-        Ok(Ok((
-            value,
-            tables,
-            observations,
-            now_ms,
-            draft.audit_entries,
-        )))
+        let effects = (draft.audit_entries, draft.wakeups);
+        Ok(Ok((value, tables, observations, now_ms, effects)))
     });
 
-    let (value, (old_table, table), observations, now_ms, audit_entries) = write.await??;
+    let (value, (old_table, table), observations, now_ms, effects) = write.await??;
+    let (audit_entries, wakeups) = effects;
     for (object, change) in &audit_entries {
         call.audit(object, change);
     }
@@ -131,6 +138,7 @@ pub(super) async fn change<T: Send + 'static>(
         let hint = Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned());
         call.server.engine.hints.broadcast(hint);
     }
+    call.server.delivery.wake(wakeups);
 
     // This can take a while, so it does not hold the hub lock. It cannot fail, because the reply may
     // have the only copy of a secret.
@@ -179,6 +187,7 @@ impl Draft<'_> {
     pub(super) fn define(&self, text: &str, target: &Target) -> Definition {
         Definition {
             author: self.call.caller.principal().without_credential().to_json(),
+            token: self.call.caller.principal().token().map(str::to_owned),
             target: text.to_owned(),
             fingerprint: target.fingerprint(),
             conditions: "{}".to_owned(),
@@ -327,7 +336,7 @@ impl Draft<'_> {
 }
 
 /// Encodes a definition for the database.
-pub(super) fn to_json(definition: &impl serde::Serialize) -> String {
+pub(crate) fn to_json(definition: &impl serde::Serialize) -> String {
     serde_json::to_string(definition).expect("a definition serializes to JSON")
 }
 

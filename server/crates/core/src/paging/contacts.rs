@@ -6,7 +6,7 @@ use crate::context::{OwnedCall, Result, SqlResult, Stage, validate_short_text};
 use hubbub_auth::{digest, random_secret};
 use hubbub_hub::Principal;
 use hubbub_notify::OutboundKind;
-use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, SigningKeys};
+use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, SigningKeys, enqueue_report};
 use hubbub_paging::time::Filter;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -125,17 +125,11 @@ pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::PushKey(PushKeyReply { key }))
 }
 
-/// Checks that the caller may act for a person. A contact method receives whatever its person may
-/// read, so a restricted token must not add one.
+/// Checks that the caller has logged in.
 pub(super) fn require_account(call: &OwnedCall) -> Result<()> {
     if *call.caller.principal() == Principal::Anonymous {
         let message = "this needs an account; log in first";
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
-    }
-    if call.server.access.is_restricted(call.login()) {
-        let message =
-            "a restricted token cannot change or show how people are paged; log in with a password";
-        return Err(ProtocolError::denied(DenialReason::AccessDenied, message));
     }
     Ok(())
 }
@@ -274,11 +268,40 @@ fn add(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
         None
     };
     let id = draft.put_destination(old.as_ref().map(|old| old.id), definition)?;
+    if old.is_none() {
+        announce(draft, id, &person)?;
+    }
     Ok(ContactReply {
         created: old.is_none(),
         secret,
         ..reply(draft, id)?
     })
+}
+
+/// Tells `person` of a new contact method, in all other ways.
+fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> ChangeResult<()> {
+    let account = arguments::account(draft.call, person)?;
+    let contact = draft.table.get(id).ok_or_else(no_such_contact)?;
+    let text = format!(
+        "The {} was added to your account by {}, and can receive your messages. If you did not expect \
+         that, delete it under \"How I am reached\", or with `hubbub contact delete {id}`.",
+        contact.describe(),
+        draft.call.caller.principal()
+    );
+    let Draft {
+        sql,
+        table,
+        wakeups,
+        ..
+    } = draft;
+    Ok(enqueue_report(
+        *sql,
+        table,
+        &[account],
+        &text,
+        Some(id),
+        wakeups,
+    )?)
 }
 
 /// Checks that the caller may add the command's target, and returns its definition.
@@ -288,8 +311,8 @@ fn define(draft: &mut Draft<'_>) -> ChangeResult<Definition> {
     let text = call.command().required("target")?;
     let target = targets::parse(&text)?;
     if !target.is_self_service() {
-        let action = format!("a contact method of the type {}", target.kind());
-        call.server.access.require_admin(call.login(), &action)?;
+        let action = "a contact method that does not use one of the hub's providers";
+        call.server.access.require_admin(call.login(), action)?;
     }
     targets::check(call, &target)?;
 

@@ -16,7 +16,7 @@ pub(crate) mod silences;
 pub(crate) mod timer_tasks;
 
 mod arguments;
-mod change;
+pub(crate) mod change;
 mod emergencies;
 mod lists;
 mod problems;

@@ -1,5 +1,6 @@
 //! The `monitor` and `monitors` commands.
 
+use super::change::{ChangeResult, nest};
 use super::{arguments, lists};
 use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult};
@@ -46,8 +47,12 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 pub(crate) async fn monitor(call: Arc<OwnedCall>) -> Result<Reply> {
-    match call.command().choice("action", &["add", "delete"])? {
+    match call
+        .command()
+        .choice("action", &["add", "regenerate", "delete"])?
+    {
         Some("add") => add(call).await,
+        Some("regenerate") => regenerate(call).await,
         _ => delete(call).await,
     }
 }
@@ -113,20 +118,50 @@ fn topic_channel(command: &Command<'_>) -> Result<Option<String>> {
     arguments::ordinary_channel(&TOPICS.channel(&topic)).map(Some)
 }
 
-/// Returns the value that is stored as the owner of the caller's monitors.
-pub(crate) fn stored_owner(call: &OwnedCall) -> String {
-    call.caller.principal().without_credential().to_json()
+/// Returns `monitor` with a new ping key, which the caller creates.
+fn with_new_key(call: &OwnedCall, monitor: Monitor) -> Result<Monitor> {
+    let principal = call.caller.principal();
+    Ok(Monitor {
+        ping_key: new_ping_key()?,
+        owner: principal.without_credential().to_json(),
+        token: principal.token().map(str::to_owned),
+        ..monitor
+    })
 }
 
-fn check_owner(call: &OwnedCall, monitor: &Monitor) -> Result<()> {
-    if call.server.access.is_open() || call.is_admin() || monitor.owner == stored_owner(call) {
+/// Checks that the caller is an admin or has created the monitor. If `is_change`, a script must have
+/// done so with its own token, unless it is a program's and that token has been deleted.
+fn check_owner(call: &OwnedCall, monitor: &Monitor, is_change: bool) -> Result<()> {
+    let server = &call.server;
+    let principal = call.caller.principal();
+    let creator = monitor.token.as_deref();
+    let inherits = !server.access.is_restricted(call.login())
+        && creator.is_none_or(|id| server.access.cache().token(id).is_none());
+    let is_own = monitor.owner == principal.without_credential().to_json()
+        && (!is_change
+            || !server.is_script(call.login())
+            || creator == principal.token()
+            || inherits);
+    if is_own || server.access.is_open() || call.is_admin() {
         return Ok(());
     }
     let message = format!(
-        "only the owner of the monitor of {} or an admin can change it",
+        "only the person or the token that created the monitor of {}, or an admin, can change it",
         monitor.channel
     );
     Err(ProtocolError::new(Code::NotAllowed, message))
+}
+
+/// Returns the monitor of `channel` if the caller may change it, and takes the hub lock.
+fn find_own(sql: &mut dyn Transaction, call: &OwnedCall, channel: &str) -> ChangeResult<Monitor> {
+    call.authorize(Permission::Write, channel)?;
+    lock_hub(sql)?;
+    let monitor = monitors::get(sql, channel)?.ok_or_else(|| {
+        let message = format!("{channel} has no monitor; the monitors command lists them");
+        ProtocolError::bad_argument(message)
+    })?;
+    check_owner(call, &monitor, true)?;
+    Ok(monitor)
 }
 
 /// Fails with `not-allowed` if an admin asks for a new monitor, but `existing` belongs to a
@@ -143,7 +178,7 @@ pub(crate) fn check_reuse(
     Err(already_owned(
         &format!("the monitor of {}", existing.channel),
         &owner.to_string(),
-        "to replace it, use monitor delete first",
+        "to take it over, use monitor regenerate first, which replaces its ping URL",
     ))
 }
 
@@ -160,12 +195,11 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     server.check_private_owner(caller, &channel)?;
     let requested = Monitor {
         channel,
-        owner: stored_owner(&call),
         tenant: call.tenant().to_string(),
-        ping_key: new_ping_key()?,
         counts_activity: counts_activity.unwrap_or(is_topic),
         ..parse_schedule(&call.command())?
     };
+    let requested = with_new_key(&call, requested)?;
 
     let engine = &server.engine;
     let requested = match requested.cron {
@@ -174,11 +208,13 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let channels = vec![requested.channel.clone()];
     let write = call.transact_channels(channels, move |sql, call| {
-        write(sql, call, &requested, counts_activity)
+        nest(write(sql, call, &requested, counts_activity))
     });
-    let reply = write.await??;
-    let change = if reply.created { "added" } else { "set" };
-    call.audit(&format!("monitor/{}", reply.monitor.channel), change);
+    let (reply, is_change) = write.await??;
+    if is_change {
+        let change = if reply.created { "added" } else { "set" };
+        call.audit(&format!("monitor/{}", reply.monitor.channel), change);
+    }
 
     engine
         .hints
@@ -231,28 +267,21 @@ fn resolve_cron(monitor: Monitor) -> Result<Monitor> {
 }
 
 /// Creates a monitor, or replaces the schedule of the channel's existing one. Without
-/// `counts_activity`, an existing monitor keeps its kind.
+/// `counts_activity`, an existing monitor keeps its kind. Also returns whether anything has changed.
 fn write(
     sql: &mut dyn Transaction,
     call: &OwnedCall,
     requested: &Monitor,
     counts_activity: Option<bool>,
-) -> SqlResult<Result<MonitorReply>> {
+) -> ChangeResult<(MonitorReply, bool)> {
     let server = &call.server;
-    let access = &server.access;
-    if let Err(error) = call.authorize(Permission::Write, &requested.channel) {
-        return Ok(Err(error));
-    }
+    call.authorize(Permission::Write, &requested.channel)?;
     // A hub without monitors writes no stamps, which must not look like an outage to this one.
     let now_ms = liveness::stamp(sql, false)?;
     let existing = monitors::get(sql, &requested.channel)?;
-    let is_new = existing.is_none();
 
-    let monitor = if let Some(existing) = existing {
-        let reusable = check_reuse(access, call.login(), &existing);
-        if let Err(error) = check_owner(call, &existing).and(reusable) {
-            return Ok(Err(error));
-        }
+    let monitor = if let Some(existing) = &existing {
+        check_reuse(&server.access, call.login(), existing)?;
         // Adding the same monitor again, as configuration management does, must not reset its clock.
         let is_same_schedule = (&existing.every_s, &existing.cron, &existing.tz)
             == (&requested.every_s, &requested.cron, &requested.tz);
@@ -268,8 +297,9 @@ fn write(
             } else {
                 now_ms
             },
-            ..existing
+            ..existing.clone()
         };
+        check_owner(call, existing, monitor != *existing)?;
         monitors::update(sql, &monitor)?;
         monitor
     } else {
@@ -279,13 +309,11 @@ fn write(
             || call.tenant().is_limited() && own >= MAX_MONITORS_PER_TENANT
             || !call.tenant().may_hold(own + 1, total, MAX_MONITORS)
         {
-            return Ok(Err(exceeded("monitors")));
+            return Err(exceeded("monitors").into());
         }
         let channel = &requested.channel;
         let is_team = server.effects.is_team_channel(channel);
-        if let Err(error) = make_durable(sql, &server.hub, channel, call.tenant(), is_team)? {
-            return Ok(Err(error));
-        }
+        make_durable(sql, &server.hub, channel, call.tenant(), is_team)??;
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
         let alert = alerts::latest(sql, &requested.channel, HEARTBEAT_KEY)?;
         let monitor = Monitor {
@@ -299,7 +327,19 @@ fn write(
     };
 
     monitor::set_timer(sql, &monitor, now_ms)?;
+    let is_change = existing.as_ref() != Some(&monitor);
+    Ok((reply(sql, call, monitor, existing.is_none())?, is_change))
+}
 
+fn reply(
+    sql: &mut dyn Transaction,
+    call: &OwnedCall,
+    monitor: Monitor,
+    created: bool,
+) -> SqlResult<MonitorReply> {
+    let server = &call.server;
+    let access = &server.access;
+    let now_ms = repository::now_ms(sql)?;
     // The key outlives any token, so a restricted token must not obtain it.
     let key = if access.is_restricted(call.login()) {
         "TOKEN"
@@ -309,14 +349,33 @@ fn write(
     let hub_url = server.delivery.sender.hub_url();
     let slug = utf8_percent_encode(&monitor.channel, RESERVED);
     let table = server.delivery.table();
-    Ok(Ok(MonitorReply {
-        created: is_new,
+    Ok(MonitorReply {
+        created,
         ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
         targets: Coverage::new(&table, access)
             .paged(&monitor.channel, monitor.priority, now_ms)
             .len() as u64,
         monitor: describe(monitor, &liveness::outages(sql)?, false, now_ms),
-    }))
+    })
+}
+
+/// Replaces a monitor's ping URL. The caller becomes the monitor's owner.
+async fn regenerate(call: Arc<OwnedCall>) -> Result<Reply> {
+    let channel = monitored_channel(&call).await?;
+    call.authorize(Permission::Write, &channel)?;
+    let write = move |sql: &mut dyn Transaction, call: &OwnedCall| {
+        let monitor = with_new_key(call, find_own(sql, call, &channel)?)?;
+        monitors::set_ping_key(sql, &monitor)?;
+        Ok(reply(sql, call, monitor, false)?)
+    };
+    let reply = call
+        .transact(move |sql, call| nest(write(sql, call)))
+        .await??;
+    call.audit(
+        &format!("monitor/{}", reply.monitor.channel),
+        "new ping URL",
+    );
+    Ok(Reply::Monitor(Box::new(reply)))
 }
 
 /// Deletes a monitor. Its alert, if it has one, stays until somebody resolves it.
@@ -327,18 +386,10 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let summary = format!("deleted the monitor of {channel}");
     let object = format!("monitor/{channel}");
     let delete = call.transact_channels(vec![channel.clone()], move |sql, call| {
-        if let Err(error) = call.authorize(Permission::Write, &channel) {
-            return Ok(Err(error));
-        }
-        lock_hub(sql)?;
-        let Some(monitor) = monitors::get(sql, &channel)? else {
-            let message = format!("{channel} has no monitor; the monitors command lists them");
-            return Ok(Err(ProtocolError::bad_argument(message)));
-        };
-        if let Err(error) = check_owner(call, &monitor) {
-            return Ok(Err(error));
-        }
-        monitors::delete(sql, &channel).map(|()| Ok(monitor.is_down))
+        nest(find_own(sql, call, &channel).and_then(|monitor| {
+            monitors::delete(sql, &channel)?;
+            Ok(monitor.is_down)
+        }))
     });
     let was_down = delete.await??;
     call.audit(&object, "deleted");

@@ -8,13 +8,14 @@ use crate::channels::team::CHAT_AGENTS;
 use crate::context::{Caller, Result, Server};
 use crate::publish::PublishFuture;
 use hubbub_auth::records::Role;
-use hubbub_hub::{AccountId, Login, Now, Principal, TurnContext};
+use hubbub_auth::{constant_time_eq, token_id_and_hash};
+use hubbub_hub::{AccountId, Login, Principal, TurnContext};
 use hubbub_paging::alerts::monitor::Source;
+use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::monitors::{self, Monitor};
-use sha2::{Digest, Sha256};
 
 /// How much of a job's output a ping publishes, in bytes. The rest is discarded.
 pub const MAX_PING_BYTES: usize = 10 << 10;
@@ -105,13 +106,15 @@ impl Server {
         key: &str,
         tenant: u64,
     ) -> Result<Option<Principal>> {
-        // The time that a comparison of digests takes reveals nothing about the key.
-        let digest = Sha256::digest(key);
         let monitor = self.load_monitor(channel, tenant).await?;
-        monitor
-            .filter(|monitor| Sha256::digest(&monitor.ping_key) == digest)
-            .map(|monitor| parse_owner(&monitor))
-            .transpose()
+        let Some(monitor) = monitor.filter(|it| constant_time_eq(&it.ping_key, key)) else {
+            self.acl.record_rejection(key);
+            return Ok(None);
+        };
+        let name = || Some(format!("ping URL for {}", self.public_name(channel)));
+        self.acl
+            .record_use(&token_id_and_hash(key).0, clock::unix_ms(), name);
+        parse_owner(&monitor).map(Some)
     }
 
     /// Returns whether a caller's messages are those of a program or of a person.
@@ -140,13 +143,14 @@ impl Server {
         }
     }
 
-    /// Publishes a ping on behalf of the monitor's `owner` if the request `has_key`, and otherwise of
-    /// `caller`. The future resolves once the ping is committed.
+    /// Publishes a ping with the permissions of `caller`, unless the request `has_key`. A key belongs
+    /// to the hub, and only shares the rate limit of the monitor's `owner`. The future resolves once
+    /// the ping is committed.
     ///
     /// A job's output is not what its owner says, so the owner's pings come from [`ClientName::relay`].
     ///
     /// # Errors
-    /// `not-allowed` if the sender was revoked or may not write to the channel, `rate-limited` if the
+    /// `not-allowed` if the sender may not write to the channel, `rate-limited` if the
     /// sender's rate limit is exceeded, and `storage` if the commit fails.
     pub fn publish_ping(
         &self,
@@ -162,28 +166,15 @@ impl Server {
         } else {
             caller.name.clone()
         };
-        let owner = has_key
-            .then(|| self.act_as(caller, owner, turn.now))
-            .transpose()?;
-        let sender = owner.as_ref().unwrap_or(caller);
+        let mut sender = caller.clone();
+        if has_key {
+            // Anonymous clients are limited by address, so use the address of the ping.
+            let tenant = self.tenant(Some(&self.access.login(owner)), caller.client()?.ip());
+            sender.rate = self.quotas.for_tenant(tenant, turn.now.instant).rate;
+            sender.login = Some(self.access.login(Principal::Operator).into());
+        }
         sender.charge_rate_limit(1, || message.byte_len(), turn.now)?;
-        self.commit_ping(sender, channel, &from, message.item(), turn)
-    }
-
-    /// Creates a caller with the permissions and the rate limit of `owner`, for a ping of `pinger`.
-    fn act_as(&self, pinger: &Caller, owner: Principal, now: Now) -> Result<Caller> {
-        let name = ClientName::parse(owner.account().map_or("ping", |id| &id.name))?;
-        let login = self.access.login(owner);
-        let mut caller = Caller::deferred(name, login.into(), &self.access, now.unix_ms)?;
-
-        // Anonymous clients are limited by address, so use the address of the ping.
-        caller.rate = if *caller.principal() == Principal::Anonymous {
-            pinger.rate.clone()
-        } else {
-            let tenant = self.tenant_of(&caller);
-            self.quotas.for_tenant(tenant, now.instant).rate
-        };
-        Ok(caller)
+        self.commit_ping(&sender, channel, &from, message.item(), turn)
     }
 
     async fn load_monitor(&self, channel: &str, tenant: u64) -> Result<Option<Monitor>> {

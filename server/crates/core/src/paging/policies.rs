@@ -300,7 +300,7 @@ impl StepParser<'_, '_> {
             .filter(|it| it.purpose == Purpose::PolicyTarget);
         match text.split_once(':') {
             None if text == "admins" => Ok(Recipient::Admins),
-            Some(("person", name)) => arguments::account(call, name).map(Recipient::Person),
+            Some(("person", name)) => arguments::person(call, name).map(Recipient::Person),
             Some(("rotation", name)) => match name.strip_suffix("+1") {
                 Some(name) => rotation(name).map(Recipient::NextOnCall),
                 None => rotation(name).map(Recipient::OnCall),

@@ -1,8 +1,8 @@
 //! The hub's own alerts, in the channel [`HUB_ALERTS`].
 //!
 //! They are level-triggered: every server periodically finds the current problems, and publishes
-//! whatever makes the channel's unresolved alerts match them. The exception is an alert about
-//! rejected schedules, which reports an event and stays until an admin resolves it.
+//! whatever makes the channel's unresolved alerts match them. The exceptions are the alerts about
+//! rejected schedules and secrets, which report an event and stay until an admin resolves them.
 
 use super::providers;
 use super::timers::TimerMessage;
@@ -16,6 +16,7 @@ use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, watchdog};
 use hubbub_paging::oncall::policy::Policy;
+use hubbub_persistence::acl;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -39,6 +40,10 @@ const MAX_LISTED: usize = 20;
 /// The start of the keys of the alerts about rejected schedules. Each account has its own alert, so
 /// that one cannot hide the rejections of another.
 const REJECTED_SCHEDULES: &str = "rejected-schedules";
+/// The start of the keys of the alerts about a token or a ping URL that has ended.
+const REJECTED_SECRET: &str = "rejected-secret";
+/// The number of those that may be unresolved, so that a member cannot open them without limit.
+const MAX_REJECTED_SECRETS: usize = 10;
 const PRIVATE_CHANNEL: &str = "a private channel";
 const DISK_KEY: &str = "disk";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
@@ -68,6 +73,8 @@ pub(super) struct Inspection<'a> {
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     pub disk: Option<DiskSpace>,
+    /// The ID and the name of each secret that was in use, and has been rejected since the last check.
+    pub rejected: Vec<(String, String)>,
 }
 
 impl Inspection<'_> {
@@ -85,11 +92,17 @@ impl Inspection<'_> {
         }
         for alert in &unresolved {
             let persists = alert.key.starts_with(REJECTED_SCHEDULES)
+                || alert.key.starts_with(REJECTED_SECRET)
                 || problems.iter().any(|problem| problem.key == alert.key);
             if !persists && !self.belongs_to_peer(sql, alert)? {
                 messages.push(message(&alert.key, Some(alert), resolution(alert)));
             }
         }
+        let reported = unresolved
+            .iter()
+            .filter(|it| it.key.starts_with(REJECTED_SECRET));
+        let room = MAX_REJECTED_SECRETS.saturating_sub(reported.count());
+        messages.extend(self.rejected.iter().take(room).map(rejected_secret));
         Ok(messages)
     }
 
@@ -325,12 +338,33 @@ impl Server {
     }
 
     /// Hides the name of a private channel, because the hub's alerts may be routed to outsiders.
-    fn public_name<'a>(&self, channel: &'a str) -> &'a str {
+    pub(super) fn public_name<'a>(&self, channel: &'a str) -> &'a str {
         if self.access.is_private(channel) {
             PRIVATE_CHANNEL
         } else {
             channel
         }
+    }
+}
+
+/// Returns the message that reports a rejected secret. Of all such messages, only the first is
+/// published.
+fn rejected_secret((id, name): &(String, String)) -> TimerMessage {
+    let problem = Problem {
+        key: format!("{REJECTED_SECRET}:{id}"),
+        title: "A sender is being turned away".to_owned(),
+        text: format!(
+            "The {name} no longer works, but something still uses it, so its messages do not \
+             arrive. If that sender is yours, give it a new one. Then resolve this alert, which \
+             will not return."
+        ),
+        priority: DEFAULT_ALERT_PRIORITY,
+        members: Vec::new(),
+    };
+    let id = id.clone();
+    TimerMessage {
+        precondition: Arc::new(move |sql| acl::forget_use(sql, &id)),
+        ..message(&problem.key, None, problem.opening())
     }
 }
 

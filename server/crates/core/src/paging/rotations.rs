@@ -147,12 +147,7 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
             let mut rotation = old.clone();
             for Override { id, person, .. } in old.overrides(now_ms) {
                 let name = &person.name;
-                if arguments::account(call, name).as_ref() != Ok(person) {
-                    rotation.cancel_override(*id);
-                    changes.push(format!(
-                        "canceled override {id} of the deleted account {name}"
-                    ));
-                } else if latest.people.contains(person) && !schedule.people.contains(person) {
+                if latest.people.contains(person) && !schedule.people.contains(person) {
                     changes.push(format!("{name} keeps override {id} until you cancel it"));
                 }
             }
@@ -188,7 +183,7 @@ fn parse_schedule(call: &OwnedCall, old: Option<&RotationSchedule>) -> Result<Ro
         Some(old) if names.is_empty() => old.people.clone(),
         _ if (1..=MAX_ROTATION_ITEMS).contains(&names.len()) => names
             .iter()
-            .map(|name| arguments::account(call, name))
+            .map(|name| arguments::person(call, name))
             .collect::<Result<_>>()?,
         _ => {
             return Err(ProtocolError::bad_argument(format!(
@@ -264,7 +259,7 @@ fn add_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
         &arguments::list(command, "people")?[..],
         call.caller.principal().account(),
     ) {
-        ([name], _) => arguments::account(call, name)?,
+        ([name], _) => arguments::person(call, name)?,
         ([], Some(own)) => own.clone(),
         _ => {
             return Err(ProtocolError::bad_argument(

@@ -142,6 +142,7 @@ async fn check(
     is_suspicious: bool,
 ) -> Result<PagingHealth> {
     let disk = probe(server, is_suspicious).await?;
+    let rejected = server.acl.take_rejected().await?;
     let this = server.clone();
     let read = server.store.query(Tenant::default().id, move |sql| {
         let inspection = Inspection {
@@ -149,6 +150,7 @@ async fn check(
             table: &*this.delivery.current_table(sql)?,
             now_ms: repository::now_ms(sql)?,
             disk,
+            rejected,
         };
         let health =
             health::check_progress(sql, inspection.table, &this.access, inspection.now_ms)?;

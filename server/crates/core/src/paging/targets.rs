@@ -8,7 +8,7 @@ use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::{QuotaLease, Resource, Tenant};
 use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
-use hubbub_paging::delivery::{self, DeliveryTable, Destination, Wakeups};
+use hubbub_paging::delivery::{self, DeliveryTable, Destination};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -198,10 +198,6 @@ pub(super) async fn retry(call: &Arc<OwnedCall>, destination: &Destination) -> R
 /// Sends the waiting deliveries of destinations now, along with the open alerts that they have failed
 /// to send, and enables those that have ended. Returns the number of waiting deliveries.
 pub(super) async fn resend(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) -> Result<u64> {
-    let mut wakeups = Wakeups::default();
-    for &id in &ids {
-        wakeups.add_destination(id, 0, false);
-    }
     let retried = change(call, false, move |draft| {
         let mut waiting = 0;
         for &id in &ids {
@@ -213,13 +209,12 @@ pub(super) async fn resend(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) -> Re
                 draft.put_destination(Some(id), definition)?;
                 draft.audit_destination("retried", &current);
             }
+            draft.wakeups.add_destination(id, 0, false);
             destinations::retry_now(draft.sql, id)?;
             alerts::reset_failed_deliveries(draft.sql, id)?;
             waiting += destinations::count_jobs(draft.sql, id)?;
         }
         Ok(waiting)
     });
-    let waiting = retried.await?.value;
-    call.server.delivery.wake(wakeups);
-    Ok(waiting)
+    Ok(retried.await?.value)
 }

@@ -140,7 +140,7 @@ fn describe(server: &Server, caller: &Caller, account: &Account) -> Option<Perso
         name: name.clone(),
         display_name: account.display_name.clone(),
         admin: account.role == Role::Admin,
-        bot: !account.is_person(),
+        bot: server.is_program(name),
         online,
         channel,
     })

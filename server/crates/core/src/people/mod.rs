@@ -15,11 +15,9 @@ use hubbub_shared::protocol::limits::MAX_PEOPLE_CHANGES_PER_DAY;
 /// Checks that the caller may change a display name or a private channel, and charges its daily
 /// quota of such changes. Returns the name of its account, or `None` for the operator.
 fn admit_change(call: &OwnedCall) -> Result<Option<String>> {
-    let access = &call.server.access;
-    let login = call.login();
     let principal = call.caller.principal();
     let account = principal.account().map(|id| id.name.to_string());
-    if access.is_admin(login) {
+    if call.is_admin() {
         return Ok(account);
     }
 
@@ -27,10 +25,6 @@ fn admit_change(call: &OwnedCall) -> Result<Option<String>> {
     if account.is_none() {
         let message = format!("{command} requires an account; log in first");
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
-    }
-    if access.is_restricted(login) {
-        let message = format!("a restricted token cannot use {command}; log in with a password");
-        return Err(ProtocolError::denied(DenialReason::AccessDenied, message));
     }
     let quota = &call.server.people_quota;
     if !quota.consume(&principal.namespace(), 1, clock::now()) {

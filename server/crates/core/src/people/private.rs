@@ -458,7 +458,7 @@ impl PrivacyChange {
         let cache = access.cache();
         let has_rule = publishes(cache.rules_of(EVERYONE), false)
             || cache.accounts().any(|account| {
-                publishes(cache.rules_of(&account.name), !account.is_person())
+                publishes(cache.rules_of(&account.name), !account.can_log_in())
                     && !is_caller(&account.name)
             });
         let tokens = cache.tokens().filter(|(_, token)| {

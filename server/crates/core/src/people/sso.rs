@@ -1,7 +1,7 @@
 //! Single sign-on: exchanges a login at the identity provider for an account and a token.
 //!
-//! The provider is asked only at a login. Its accounts therefore have no password, and their tokens
-//! always expire.
+//! The provider is asked only at a login. Its accounts therefore have no password, and those of their
+//! tokens that can read always expire.
 
 use super::display_name;
 use crate::auth::oidc::{AuthorizationRequest, AuthorizationResponse, Identity, RelyingParty};
@@ -16,6 +16,7 @@ use hubbub_runtime::logging::audit::{self, Actor};
 use hubbub_shared::names::{ClientName, fold_case, quote};
 use hubbub_shared::protocol::command::{Command, MAX_ARGS};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_SSO_TOKEN_TTL;
 use hubbub_shared::protocol::reply::{Reply, TokenReply};
 use hubbub_shared::{Op, clock};
 use std::sync::Arc;
@@ -23,9 +24,6 @@ use unicode_normalization::UnicodeNormalization;
 
 /// The lifetime of a login, in milliseconds.
 const LOGIN_MS: i64 = 86_400_000;
-/// The lifetime of a login that stays. It bounds how long a person outlives their removal at the
-/// provider.
-const LONG_LOGIN_MS: i64 = 30 * LOGIN_MS;
 /// Maximum length of a name from the provider. It leaves room for a number of six digits.
 const MAX_NAME_CHARS: usize = 26;
 
@@ -108,7 +106,7 @@ async fn log_in(
     let server = &call.server;
     let client = call.caller.client()?;
     let lifetime_ms = if response.stay_logged_in {
-        LONG_LOGIN_MS
+        MAX_SSO_TOKEN_TTL.as_millis() as i64
     } else {
         LOGIN_MS
     };
@@ -267,8 +265,8 @@ impl Person {
     fn plan_departure(&self, server: &Server, changes: &mut AclChanges) -> Result<()> {
         let cache = server.access.cache();
         if let Some(account) = self.account(&cache) {
-            for (id, token) in cache.related_tokens(&account.name) {
-                if token.is_session() && !token.logged_out {
+            for (id, token) in cache.tokens_of(&account.name) {
+                if !token.is_write_only() && !token.logged_out {
                     let token = Token {
                         logged_out: true,
                         ..token.clone()

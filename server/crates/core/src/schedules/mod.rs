@@ -10,7 +10,6 @@ use super::context::{
 };
 use super::publish::{PublishFuture, parse_message};
 use chrono::DateTime;
-use hubbub_auth::records::Token;
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, ScheduleSender, Schedules, scoped_key};
 use hubbub_hub::quota::{Tenant, network};
@@ -164,11 +163,9 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
 /// Checks that a principal's token will still be valid at `due_ms`. Session tokens, which a
 /// password login creates, are exempt, because a schedule remains valid after its session expires.
 fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
-    let is_session = |id| access.cache().token(id).is_some_and(Token::is_session);
-    if principal.token().is_some_and(is_session) {
-        return Ok(());
-    }
-    let expiry = access.token_expiry(principal);
+    let cache = access.cache();
+    let token = cache.token_of(principal).filter(|it| !it.is_session());
+    let expiry = token.and_then(|token| token.expires_ms);
     let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) else {
         return Ok(());
     };

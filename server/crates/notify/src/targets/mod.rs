@@ -214,10 +214,10 @@ impl Target {
         self.notifier.is_device()
     }
 
-    /// Returns `true` if anybody may add the target as their own contact method. Unless it is a
-    /// device, they must prove with a code that it reaches them.
+    /// Returns `true` if anybody may add the target as their own contact method: it is a device, or
+    /// uses one of the hub's providers. In that case, they must prove with a code that it reaches them.
     pub fn is_self_service(&self) -> bool {
-        SELF_SERVICE.iter().any(|(kind, _)| *kind == self.kind)
+        self.is_device() || self.provider().is_some()
     }
 
     /// Returns `true` if each notification costs the operator money.

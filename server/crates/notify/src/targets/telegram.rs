@@ -127,8 +127,11 @@ impl Notifier for Telegram {
     }
 
     fn masked(&self) -> String {
-        let bot = if self.endpoint.is_some() { "…/" } else { "" };
-        format!("telegram:{bot}{}", self.address(&self.chat))
+        let chat = self.address(&self.chat);
+        match &self.endpoint {
+            Some(endpoint) => format!("telegram:…/{chat}?api={}", endpoint.origin()),
+            None => format!("telegram:{chat}"),
+        }
     }
 
     fn endpoint(&self) -> Option<&PostUrl> {

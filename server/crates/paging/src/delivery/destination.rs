@@ -4,7 +4,7 @@ use crate::time::Filter;
 use hubbub_auth::AccessControl;
 use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_notify::{Network, Target};
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::oncall::Obstacle;
@@ -78,6 +78,16 @@ impl Destination {
     /// Returns the case-folded name of a contact method's account.
     pub fn person(&self) -> Option<&str> {
         self.definition.person.as_deref()
+    }
+
+    /// Names a contact method so that its person recognizes it, as in `device "Pocket"` or `contact
+    /// method mailto:ann@example.org`.
+    pub fn describe(&self) -> String {
+        match (&self.definition.label, self.definition.is_device) {
+            (Some(label), true) => format!("device {}", quote(label)),
+            (None, true) => format!("device at {}", self.target.masked()),
+            (_, false) => format!("contact method {}", self.target.masked()),
+        }
     }
 
     /// Returns the pattern of a route.

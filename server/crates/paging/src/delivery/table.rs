@@ -8,6 +8,7 @@ use super::destination::{Destination, Purpose, is_hidden};
 use crate::oncall::policy::Policies;
 use crate::oncall::rotation::Rotation;
 use hubbub_auth::AccessControl;
+use hubbub_auth::records::{Account, Role};
 use hubbub_hub::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, Provider, Providers, VapidKey};
 use hubbub_shared::names::{Pattern, fold_case};
@@ -253,6 +254,14 @@ impl DeliveryTable {
     /// Returns the enabled contact methods of the account with this case-folded name, by delay.
     pub fn contacts_of(&self, name: &str) -> &[Arc<Destination>] {
         self.by_person.get(name).map_or(&[], |contacts| contacts)
+    }
+
+    /// Returns `true` if an account is a program's: it has the role `user`, and no password, single
+    /// sign-on or enabled contact method. Every other account is a person's.
+    pub fn is_program(&self, account: &Account) -> bool {
+        account.role == Role::User
+            && !account.can_log_in()
+            && self.contacts_of(&fold_case(&account.name)).is_empty()
     }
 
     /// Returns the enabled destinations that subscribe to exactly this pattern.

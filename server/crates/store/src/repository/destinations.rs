@@ -337,23 +337,6 @@ pub fn remove_account(
     Ok(())
 }
 
-/// Deletes the devices that were registered with one of these tokens.
-pub fn delete_devices_of_tokens(sql: &mut dyn Sql, tokens: &[String]) -> Result<(), Error> {
-    let rows = sql.query(
-        "SELECT queue FROM destination WHERE token = ANY($1)",
-        &[&tokens],
-    )?;
-    delete(sql, &ids(&rows)?)
-}
-
-/// Deletes an account's devices that no existing token has registered.
-pub fn delete_devices_without_token(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
-    let select = "SELECT queue FROM destination WHERE person = $1 AND is_device
-        AND NOT EXISTS (SELECT 1 FROM token WHERE token.id = destination.token)";
-    let rows = sql.query(select, &[&account])?;
-    delete(sql, &ids(&rows)?)
-}
-
 /// Returns the destinations that have a due delivery and are not paused, each with whether one is about
 /// an alert.
 pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, bool)>, Error> {

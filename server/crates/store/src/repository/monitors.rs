@@ -14,8 +14,10 @@ pub const TIMER_QUEUE: &str = "monitor-timers";
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Monitor {
     pub channel: String,
-    /// The owning principal, as JSON.
+    /// The principal that has created the ping key and may change the monitor, as JSON.
     pub owner: String,
+    /// The ID of the token with which it did so.
+    pub token: Option<String>,
     /// The tenant whose quota the monitor counts toward.
     pub tenant: String,
     /// The secret in the monitor's ping URL.
@@ -66,7 +68,7 @@ macro_rules! select {
         concat!(
             "SELECT channel, owner, tenant, ping_key, every_s, cron, tz, grace_s, priority,
                 created_ms, armed_ms, success_ms, excused_ms, failure, is_passing, is_down,
-                counts_activity, runs
+                counts_activity, runs, token
             FROM monitor WHERE ",
             $condition
         )
@@ -107,17 +109,12 @@ pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
 pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error> {
     let insert = "INSERT INTO monitor (channel, owner, tenant, ping_key, created_ms, grace_s,
             priority, armed_ms, is_passing, is_down, counts_activity, runs)
-        VALUES ($1, $2, $3, $4, $5, 0, 0, 0, false, false, false, '[]')";
+        VALUES ($1, '', $2, '', $3, 0, 0, 0, false, false, false, '[]')";
     sql.execute(
         insert,
-        &[
-            &monitor.channel,
-            &monitor.owner,
-            &monitor.tenant,
-            &monitor.ping_key,
-            &monitor.created_ms,
-        ],
+        &[&monitor.channel, &monitor.tenant, &monitor.created_ms],
     )?;
+    set_ping_key(sql, monitor)?;
     update(sql, monitor)?;
     mark_channel(sql, &monitor.channel, true)
 }
@@ -174,33 +171,26 @@ pub fn delete(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
     mark_channel(sql, channel, false)
 }
 
-/// Returns the channels of the monitors that the principal `owner` owns.
-pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
-    let rows = sql.query(
-        "SELECT channel FROM monitor WHERE owner = $1 ORDER BY channel",
-        &[&owner],
-    )?;
-    rows.iter().map(|row| row.get(0)).collect()
-}
-
-/// Returns the channel and the owner of every monitor.
-pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, String)>, Error> {
-    let rows = sql.query("SELECT channel, owner FROM monitor ORDER BY channel", &[])?;
+/// Returns the channel, [`Monitor::owner`] and [`Monitor::token`] of every monitor.
+pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, String, Option<String>)>, Error> {
+    let select = "SELECT channel, owner, token FROM monitor ORDER BY channel";
+    let rows = sql.query(select, &[])?;
     rows.iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .map(|row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
         .collect()
 }
 
-/// Gives a channel's monitor a new owner, which is a principal as JSON, and a new ping key.
-pub fn transfer(
-    sql: &mut dyn Sql,
-    channel: &str,
-    owner: &str,
-    ping_key: &str,
-) -> Result<(), Error> {
-    let update = "UPDATE monitor SET owner = $2, ping_key = $3 WHERE channel = $1";
-    sql.execute(update, &[&channel, &owner, &ping_key])
+/// Stores the ping key of an existing monitor, and who has created that key.
+pub fn set_ping_key(sql: &mut dyn Sql, it: &Monitor) -> Result<(), Error> {
+    let update = "UPDATE monitor SET ping_key = $2, owner = $3, token = $4 WHERE channel = $1";
+    sql.execute(update, &[&it.channel, &it.ping_key, &it.owner, &it.token])
         .map(drop)
+}
+
+/// Gives the monitors of `owner` to `new_owner`. Both are principals as JSON.
+pub fn transfer(sql: &mut dyn Sql, owner: &str, new_owner: &str) -> Result<(), Error> {
+    let update = "UPDATE monitor SET owner = $2 WHERE owner = $1";
+    sql.execute(update, &[&owner, &new_owner]).map(drop)
 }
 
 fn mark_channel(sql: &mut dyn Transaction, channel: &str, is_monitored: bool) -> Result<(), Error> {
@@ -213,6 +203,7 @@ fn decode(row: &Row) -> Result<Monitor, Error> {
     Ok(Monitor {
         channel: row.get(0)?,
         owner: row.get(1)?,
+        token: row.get(18)?,
         tenant: row.get(2)?,
         ping_key: row.get(3)?,
         every_s: row.get(4)?,

@@ -1,0 +1,323 @@
+//! Tells people what a change to access control ends, and what keeps working.
+//!
+//! What belongs to the hub never stops because of a person. The hub lists the secrets that such a
+//! person knows, and an admin decides whether to replace them.
+
+use super::revocation::Comparison;
+use hubbub_auth::AclCache;
+use hubbub_auth::records::{Account, Role, Token};
+use hubbub_hub::{AccountId, Principal};
+use hubbub_paging::delivery::{DeliveryTable, Destination};
+use hubbub_paging::oncall::policy::Recipient;
+use hubbub_persistence::acl;
+use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::access::Permission;
+use hubbub_store::repository::{channels, monitors};
+use hubbub_store::{Error, Sql};
+
+/// The maximum number of entries of one kind in a list.
+const MAX_LISTED: usize = 50;
+
+/// What people are told about a change.
+#[derive(Default)]
+pub(super) struct Report {
+    /// The clauses of the reply to its author.
+    pub warnings: Vec<String>,
+    /// The clauses of a message to every admin.
+    pub for_admins: Vec<String>,
+    /// Messages to the people whose accounts it concerns.
+    pub notices: Vec<(AccountId, String)>,
+}
+
+impl Report {
+    /// Describes a change that has not been written yet.
+    pub(super) fn new(sql: &mut dyn Sql, change: &Comparison<'_>) -> Result<Report, Error> {
+        let Comparison {
+            changes, author, ..
+        } = change;
+        let cache = &*change.before.cache();
+        let mut report = Report::default();
+
+        let mut keys = changes.accounts.keys().chain(changes.bans.keys());
+        if let Some(account) = keys.find_map(|key| cache.account(key)) {
+            report.add_account(sql, change, account)?;
+        }
+        for (id, new) in &changes.tokens {
+            match (cache.token(id), new) {
+                (None, Some(token)) => report.notices.extend(announce_token(change, id, token)),
+                (Some(token), None) if changes.tokens.len() == 1 && changes.accounts.is_empty() => {
+                    let added = added_by(sql, change, &token.account, Some(id))?;
+                    report
+                        .warnings
+                        .extend(clause("what it added keeps working", added));
+                }
+                _ => {}
+            }
+        }
+
+        if changes.affects_acl() && report.for_admins.is_empty() {
+            let mut urls = Vec::new();
+            for (channel, owner, _) in monitors::owners(sql)? {
+                let owner: Principal = serde_json::from_str(&owner).unwrap_or_default();
+                // Members could otherwise fill the inboxes of the admins by leaving channels.
+                if owner.account() != author.account()
+                    && change.loses(&owner, &[Permission::Write], &channel)
+                {
+                    urls.push(describe_ping_url(&channel));
+                }
+            }
+            let introduction = "somebody who has lost access to a channel still knows";
+            report
+                .for_admins
+                .extend(clause(introduction, abbreviate(urls)));
+        }
+        if change.is_by_admin() {
+            report.warnings.extend(report.for_admins.clone());
+        }
+        Ok(report)
+    }
+
+    /// Describes what happens to an existing account.
+    fn add_account(
+        &mut self,
+        sql: &mut dyn Sql,
+        change: &Comparison<'_>,
+        account: &Account,
+    ) -> Result<(), Error> {
+        let Comparison { changes, table, .. } = change;
+        let cache = &*change.before.cache();
+        let name = &account.name;
+        let key = &*fold_case(name);
+        let has_new_password = changes.has_new_password(cache, key);
+        if has_new_password {
+            let clauses = describe_new_password(change, key);
+            let mut text = format!("Your password was changed by {}", change.author);
+            text.extend(clauses.iter().map(|clause| format!("; {clause}")));
+            self.notices.push((account.id(), text + "."));
+            self.warnings.extend(clauses);
+        }
+
+        let event = match (changes.accounts.get(key), changes.bans.get(key)) {
+            (Some(None), _) => Some("deleted"),
+            (_, Some(Some(_))) => Some("banned"),
+            (Some(Some(new)), _) if account.role == Role::Admin && new.role != Role::Admin => {
+                Some("no longer an admin")
+            }
+            _ if has_new_password => None,
+            _ => return Ok(()),
+        };
+        let added = added_by(sql, change, name, None)?;
+        let mut clauses =
+            Vec::from_iter(clause(&format!("what {name} added keeps working"), added));
+        let Some(event) = event else {
+            self.warnings.extend(clauses);
+            return Ok(());
+        };
+
+        if event == "deleted" {
+            let owned =
+                channels::owned_by(sql, &acl::channel_owner(&account.password_principal()))?;
+            clauses.extend(clause("the admins now own the channels", abbreviate(owned)));
+            let named = named_in(table, &account.id());
+            clauses.extend(clause(
+                &format!("these skip {name} until you change them"),
+                named,
+            ));
+        }
+        if !clauses.is_empty() {
+            self.for_admins
+                .push(format!("{name} is {event}, and {}", clauses.join("; ")));
+        }
+        if matches!(event, "deleted" | "banned") {
+            self.warnings
+                .extend(describe_ways_back(change, cache, account));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the message that tells a person of a new token. Sessions and programs get none.
+fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(AccountId, String)> {
+    let cache = change.before.cache();
+    let account = cache.account(&token.account)?;
+    let text = format!(
+        "The {} was created by {}. If you did not expect that, delete it with `hubbub token delete \
+         {id}`, and change your password.",
+        token.describe(id),
+        change.author
+    );
+    (!token.is_session() && !change.table.is_program(account)).then(|| (account.id(), text))
+}
+
+/// Describes which of a person's own things a new password ends, and which it does not.
+fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
+    let cache = change.before.cache();
+    let mut ended = Vec::new();
+    let mut remaining = Vec::new();
+    for contact in change
+        .table
+        .destinations()
+        .filter(|it| it.person() == Some(key))
+    {
+        if contact.definition.is_device {
+            let device = contact.describe();
+            ended.push(format!(
+                "the {device}, which is not paged until you log in there again"
+            ));
+        } else {
+            remaining.push(describe_destination(contact));
+        }
+    }
+    let mut sessions = 0;
+    for (id, token) in cache
+        .tokens_of(key)
+        .filter(|(_, it)| it.is_active(change.now_ms))
+    {
+        if token.is_session() {
+            sessions += 1;
+        } else if token.is_write_only() {
+            remaining.push(format!(
+                "the write-only {} (hubbub token delete {id})",
+                token.describe(id)
+            ));
+        } else {
+            ended.push(format!("the {}", token.describe(id)));
+        }
+    }
+    ended.extend((sessions > 0).then(|| pluralize(sessions, "login")));
+    let invitations = change.changes.invitations.len();
+    ended.extend((invitations > 0).then(|| pluralize(invitations, "invitation")));
+
+    let ended = clause("the new password ends", abbreviate(ended));
+    Vec::from_iter(
+        ended
+            .into_iter()
+            .chain(clause("these remain", abbreviate(remaining))),
+    )
+}
+
+/// Lists what the account with this name has added, and what outlasts the change. With `token`, lists
+/// only what was added with that token. Without it, omits what belongs to the account.
+fn added_by(
+    sql: &mut dyn Sql,
+    change: &Comparison<'_>,
+    name: &str,
+    token: Option<&str>,
+) -> Result<Vec<String>, Error> {
+    let cache = change.before.cache();
+    let author = cache
+        .account(name)
+        .map(acl::stored_owner)
+        .unwrap_or_default();
+    let is_listed = |by: &str, with: Option<&str>, owner: Option<&str>| match token {
+        Some(_) => with == token,
+        None => by == author && owner.is_none_or(|owner| !owner.eq_ignore_ascii_case(name)),
+    };
+
+    let mut tokens = Vec::new();
+    for (id, it) in cache.tokens().filter(|(_, it)| it.is_active(change.now_ms)) {
+        let by = it.issued_by.without_credential().to_json();
+        if is_listed(&by, it.issued_by.token(), Some(&it.account)) {
+            tokens.push(format!(
+                "the {} (to replace it: hubbub token create {}, then hubbub token delete {id})",
+                it.describe(id),
+                it.account
+            ));
+        }
+    }
+    let mut urls = Vec::new();
+    for (channel, by, with) in monitors::owners(sql)? {
+        if is_listed(&by, with.as_deref(), None) {
+            urls.push(describe_ping_url(&channel));
+        }
+    }
+    let mut targets = Vec::new();
+    for it in change
+        .table
+        .destinations()
+        .filter(|it| !it.definition.is_device)
+    {
+        if is_listed(
+            &it.definition.author,
+            it.definition.token.as_deref(),
+            it.person(),
+        ) {
+            targets.push(describe_destination(it));
+        }
+    }
+    let entries = acl::authored_by(sql, name, token)?;
+    Ok([tokens, urls, targets, entries].map(abbreviate).concat())
+}
+
+fn describe_ping_url(channel: &str) -> String {
+    format!("the ping URL of {channel} (to replace it: hubbub monitor regenerate {channel})")
+}
+
+fn describe_destination(destination: &Destination) -> String {
+    let id = destination.id;
+    match (destination.person(), destination.source()) {
+        (Some(person), _) => {
+            format!(
+                "the {} of {person} (hubbub contact delete {id})",
+                destination.describe()
+            )
+        }
+        (_, Some(_)) => format!("{destination} (hubbub route delete {id})"),
+        _ => destination.to_string(),
+    }
+}
+
+/// Describes how a person who is deleted or banned can get a new account.
+fn describe_ways_back(change: &Comparison<'_>, cache: &AclCache, account: &Account) -> Vec<String> {
+    let Comparison {
+        changes, now_ms, ..
+    } = change;
+    let name = &account.name;
+    let mut warnings = Vec::new();
+    if account.oidc_id.is_some() && !changes.accounts.is_empty() {
+        warnings.push(format!(
+            "{name} can get a new account through single sign-on; only a ban of an existing \
+             account, or removal at the provider, keeps a person out"
+        ));
+    }
+    if account.can_log_in() {
+        let open = cache
+            .invitations()
+            .filter(|(id, it)| it.expires_ms > *now_ms && !changes.invitations.contains_key(*id));
+        let ids = abbreviate(open.map(|(id, _)| id.to_owned()).collect());
+        let introduction = format!("{name} can sign up again with the link of an open invitation");
+        warnings.extend(clause(&introduction, ids));
+    }
+    warnings
+}
+
+/// Returns the policies and rotations that name an account, such as `rotation:ops`.
+fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
+    let recipient = Recipient::Person(account.clone());
+    let policies = table
+        .policies
+        .iter()
+        .filter(|policy| policy.recipients().any(|it| *it == recipient));
+    let rotations = table
+        .rotations
+        .values()
+        .filter(|rotation| rotation.schedule().0.people.contains(account));
+    (policies.map(|policy| format!("policy:{}", policy.name)))
+        .chain(rotations.map(|rotation| format!("rotation:{}", rotation.name)))
+        .collect()
+}
+
+/// Returns `introduction` followed by `entries`, unless there are none.
+fn clause(introduction: &str, entries: Vec<String>) -> Option<String> {
+    (!entries.is_empty()).then(|| format!("{introduction}: {}", entries.join(", ")))
+}
+
+/// Replaces the entries beyond [`MAX_LISTED`] with their number.
+pub(super) fn abbreviate(mut entries: Vec<String>) -> Vec<String> {
+    if entries.len() > MAX_LISTED {
+        let omitted = entries.split_off(MAX_LISTED).len();
+        entries.push(format!("and {omitted} more"));
+    }
+    entries
+}
