@@ -288,7 +288,7 @@ fn create_database(dir: &Path, messages: usize, bytes: usize) -> PathBuf {
 /// unchanged.
 fn assert_rejected_as_corrupt(dir: &Path, length: u64) {
     for _ in 0..2 {
-        assert_eq!(Sqlite::open(dir).unwrap_err().kind, ErrorKind::Corrupt);
+        assert_eq!(Sqlite::open(dir).err().unwrap().kind, ErrorKind::Corrupt);
     }
     assert_eq!(fs::metadata(dir.join("hubbub.db")).unwrap().len(), length);
 }
@@ -397,7 +397,7 @@ fn file_from_other_version_or_other_program_is_rejected() {
             .execute_batch(change)
             .unwrap();
         let before = fs::read(&path).unwrap();
-        let error = Sqlite::open(dir.path()).unwrap_err();
+        let error = Sqlite::open(dir.path()).err().unwrap();
         assert!(
             error.kind == ErrorKind::Incompatible && error.message.contains(reason),
             "{error}"

@@ -200,7 +200,10 @@ fn full_history_still_stages_messages() {
         commit(&mut database, |transaction| {
             save(transaction, "a", record(seq, seq), 10_000);
         });
-        while database.clean(Expiry::NEVER, Some(budget), 1_000).unwrap() {}
+        while database
+            .clean(Expiry::NEVER, Some(budget.clone()), 1_000)
+            .unwrap()
+        {}
         merges += usize::from(staged_count(&database) == 0);
     }
     assert!((10..=20).contains(&merges), "{merges}");

@@ -8,12 +8,16 @@ use super::indexer::{INDEX_INTERVAL, Indexer};
 use super::pacer::{MAX_PAUSE, Pacer};
 use super::{Callback, StoreShared, WriteOp};
 use async_channel::Sender;
+use hubbub_auth::AccessControl;
+use hubbub_auth::records::EVERYONE;
 use hubbub_hub::{Hub, Now, SysEvent};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::clock;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_store::repository::retention::cost;
 use hubbub_store::{
-    BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Transaction, WriteIntent,
+    BatchSize, Budget, ChannelFilter, Database, Durability, Error, ErrorKind, Expiry, Transaction,
+    WriteIntent,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -115,6 +119,21 @@ pub(super) struct Writer {
     next_sync: Option<Instant>,
     /// The earliest time for the next scrub.
     next_scrub: Instant,
+}
+
+/// Returns the filter for the channels to which strangers may write, if a rule lets them.
+fn public_channels(access: Arc<AccessControl>) -> Option<ChannelFilter> {
+    let has_rule = access
+        .cache()
+        .rules_of(EVERYONE)
+        .iter()
+        .any(|rule| rule.access.grants(Permission::Write));
+    (has_rule && access.has_accounts()).then(|| -> ChannelFilter {
+        Arc::new(move |name| {
+            access.may_only_push(None, name)
+                || access.allows(None, Permission::Write, SubjectKind::Channel, name)
+        })
+    })
 }
 
 impl Writer {
@@ -279,14 +298,16 @@ impl Writer {
         let sweep = sweep.map(|_| Budget {
             bytes: limits.history_disk_bytes as u64,
             channels: limits.max_channels,
+            is_public: self.shared.access.clone().and_then(public_channels),
         });
+        let is_sweep = sweep.is_some();
         let max_arrears = MAX_ARREARS_BATCHES * self.database.cleanup_batch(BatchSize::Large);
         let arrears = self.cleanup_arrears.unwrap_or(0).min(max_arrears);
         let limit = self.database.cleanup_batch(self.batch_size()) + arrears;
         let has_more = self.database.clean(expiry(&self.hub), sweep, limit);
         self.cleanup_arrears = matches!(has_more, Ok(true)).then_some(0);
         let now = clock::now();
-        if sweep.is_some() {
+        if is_sweep {
             self.next_sweep = now + ((now - started) * SWEEP_PAUSE_FACTOR).min(CLEANUP_INTERVAL);
             let seconds = self.hub.channels.count() / SWEPT_CHANNELS_PER_SECOND;
             self.next_routine_sweep = now + Duration::from_secs(seconds as u64);

@@ -29,6 +29,7 @@ use flush::FlushRequest;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use history_writer::{NextTick, Writer};
+use hubbub_auth::AccessControl;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_runtime::files::data_dir::Marker;
@@ -66,6 +67,10 @@ pub trait WriteOp: Send {
     /// Returns the required durability of the commit.
     fn durability(&self) -> Durability {
         Durability::Sync
+    }
+    /// Returns `true` if the operation is an alert or a ping, which may use the reserve of memory.
+    fn is_paging(&self) -> bool {
+        false
     }
     /// Returns `true` if the operation writes an account, a rule or a ban, or revokes a token.
     fn writes_acl(&self) -> bool {
@@ -201,6 +206,8 @@ struct StoreShared {
     /// The time before which the search index is not updated.
     indexing_deferred_until: Mutex<Option<Instant>>,
     commit_hook: OnceLock<Arc<dyn CommitHook>>,
+    /// Decides which channels are open to strangers.
+    access: Option<Arc<AccessControl>>,
 }
 
 #[derive(Default)]
@@ -238,8 +245,12 @@ impl Store {
         database: Box<dyn Database>,
         marker: Option<Marker>,
         hub: &Arc<Hub>,
+        access: Option<Arc<AccessControl>>,
     ) -> Result<Store, Error> {
-        let shared = Arc::new(StoreShared::default());
+        let shared = Arc::new(StoreShared {
+            access,
+            ..StoreShared::default()
+        });
         let is_in_memory = marker.is_none();
         let (callbacks, callback_receiver) = async_channel::unbounded();
         let (read_signal, pending_reads) = async_channel::unbounded();

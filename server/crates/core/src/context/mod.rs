@@ -229,7 +229,12 @@ impl Server {
         }
 
         let writer = Writer::start(hub.clone());
-        let store = Arc::new(Store::start(database, config.marker, &hub)?);
+        let store = Arc::new(Store::start(
+            database,
+            config.marker,
+            &hub,
+            Some(access.clone()),
+        )?);
         rt::spawn(run_store_callbacks(store.clone(), writer.clone()));
         let engine = Engine {
             store: store.clone(),

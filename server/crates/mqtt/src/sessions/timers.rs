@@ -154,7 +154,13 @@ mod tests {
             Vec::new(),
         ));
         let store = Arc::new(
-            Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap(),
+            Store::start(
+                Box::new(Sqlite::in_memory(1 << 24).unwrap()),
+                None,
+                &hub,
+                None,
+            )
+            .unwrap(),
         );
         rt::spawn(hubbub_engine::run_store_callbacks(
             store.clone(),

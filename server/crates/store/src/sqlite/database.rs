@@ -46,7 +46,6 @@ const SCRUB_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A process's write connection to an SQLite database. Several processes on one machine can open
 /// the same file.
-#[derive(Debug)]
 pub struct Sqlite {
     connection: Connection,
     writer: WriterState,
@@ -385,7 +384,7 @@ impl Database for Sqlite {
         self.merge_staged(Some(expiry));
         // A sweep sees only merged messages. It would free too little, and delete newer messages
         // before older staged ones.
-        if let Some(budget) = budget
+        if let Some(budget) = &budget
             && self
                 .begin_write(Durability::Relaxed, Purpose::Deletion)?
                 .is_staged_over_budget(budget)?

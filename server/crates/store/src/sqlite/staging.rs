@@ -118,7 +118,7 @@ impl SqliteTransaction<'_> {
 
     /// Returns `true` if the history exceeds `budget`, and staged messages take up a sixteenth of it.
     /// Without that slack, a full history would be merged a few messages at a time.
-    pub(super) fn is_staged_over_budget(&mut self, budget: Budget) -> Result<bool, Error> {
+    pub(super) fn is_staged_over_budget(&mut self, budget: &Budget) -> Result<bool, Error> {
         let select = "SELECT coalesce(sum(message.bytes + $1), 0) FROM staged_message";
         let staged: u64 = self.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])?.get(0)?;
         Ok(staged > budget.bytes / 16 && staged + disk_usage(self)? > budget.bytes)

@@ -13,10 +13,11 @@ use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
 use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
-use crate::{BatchSize, ChannelState, Error, Sql, Transaction, WriteIntent};
+use crate::{BatchSize, ChannelState, Error, Row, Sql, Transaction, WriteIntent};
 use hubbub_shared::message::id::Hlc;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::sync::Arc;
 
 /// The measured disk usage of a message beyond its size, for the other columns and the index
 /// entries.
@@ -79,19 +80,28 @@ impl Expiry {
 /// The parts of one [`parent_share`] count as one share, and divide it in the same way.
 /// Within a share, private durable channels lose messages last, because others can flood the public
 /// ones.
-#[derive(Debug, Clone, Copy)]
+///
+/// Before any of that, the channels of strangers shrink to a sixteenth of the space.
+#[derive(Clone)]
 pub struct Budget {
     /// The maximum disk usage of messages, in bytes.
     pub bytes: u64,
     /// The maximum number of channels. The rows of empty channels are deleted as this limit is
     /// approached.
     pub channels: usize,
+    /// Selects the non-durable channels to which strangers may write, or is `None` if there are no such
+    /// channels. Their durable ones are those in the share `anonymous`.
+    pub is_public: Option<ChannelFilter>,
 }
+
+/// A predicate on the names of channels.
+pub type ChannelFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 impl Budget {
     pub const UNLIMITED: Budget = Budget {
         bytes: u64::MAX,
         channels: usize::MAX,
+        is_public: None,
     };
 }
 
@@ -181,7 +191,7 @@ enum Limit {
 }
 
 /// The state of a server's incremental cleanup.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Cleaner {
     key_expiry: KeyExpiry,
     /// The budget to enforce in the next sweep, or `None` if no sweep is pending.
@@ -328,54 +338,25 @@ impl Cleaner {
             return Ok(());
         }
 
-        let select_shares =
-            "SELECT coalesce(disk_share, ''), CAST(sum(bytes + $1 * messages) AS BIGINT) AS size
-            FROM channel
-            WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL AND messages > 0
-            GROUP BY disk_share ORDER BY size DESC";
-        let shares: Vec<(String, i64)> = sql
-            .query(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?
-            .iter()
-            .map(|row| Ok((row.get(0)?, row.get(1)?)))
-            .collect::<Result<_, Error>>()?;
-        let Some((share, share_excess)) = largest_share(&shares, excess) else {
-            return Ok(());
-        };
-        self.excess_bytes = share_excess;
-
-        let select_channels = "SELECT id, bytes + $1 * messages AS size
-            FROM channel
-            WHERE CASE WHEN is_durable THEN disk_share ELSE '' END = $3
-                AND name IS NOT NULL AND messages > 0
-                AND ($4 OR NOT is_durable OR name NOT IN (SELECT name FROM private_channel))
-            ORDER BY size DESC, last_hlc LIMIT $2";
-        let mut select = |include_private: bool| {
-            sql.query(
-                select_channels,
-                &[
-                    &MESSAGE_OVERHEAD_BYTES,
-                    &MAX_SWEEP_CHANNELS,
-                    &share,
-                    &include_private,
-                ],
-            )
-        };
-        let mut channels = select(false)?;
-        if channels.is_empty() {
-            channels = select(true)?;
+        let mut channels = strangers_channels(sql, &budget)?;
+        let held: i64 = channels.iter().map(|(_, size)| size).sum();
+        self.excess_bytes = excess.min(held - (budget.bytes / 16) as i64);
+        if self.excess_bytes <= 0 {
+            (channels, self.excess_bytes) = largest_share_channels(sql, excess)?;
         }
-        let sizes: Vec<i64> = channels
-            .iter()
-            .map(|row| row.get(1))
-            .collect::<Result<_, _>>()?;
-        let (count, size) = level_largest(&sizes, share_excess);
+        let sizes = Vec::from_iter(
+            channels
+                .iter()
+                .map(|&(_, size)| size)
+                .take(MAX_SWEEP_CHANNELS),
+        );
+        let (count, size) = level_largest(&sizes, self.excess_bytes);
         self.target_size = size;
-        for row in &channels[..count] {
-            self.oversized.push_back((row.get(0)?, Limit::Budget));
-        }
+        self.oversized
+            .extend(channels[..count].iter().map(|&(id, _)| (id, Limit::Budget)));
 
         // Schedule another sweep if the selected channels may not free enough.
-        if share_excess < excess || count == MAX_SWEEP_CHANNELS || size == 0 {
+        if count > 0 && (self.excess_bytes < excess || count == MAX_SWEEP_CHANNELS || size == 0) {
             self.sweep = Some(budget);
         }
         Ok(())
@@ -406,6 +387,77 @@ impl Cleaner {
         }
         Ok(true)
     }
+}
+
+/// Returns the id and the size in bytes of each channel of strangers, largest first.
+fn strangers_channels(sql: &mut dyn Sql, budget: &Budget) -> Result<Vec<(i64, i64)>, Error> {
+    let mut channels = Vec::new();
+    let Some(is_public) = &budget.is_public else {
+        return Ok(channels);
+    };
+    let select = "SELECT id, bytes + $1 * messages, name, is_durable FROM channel
+        WHERE id > $2 AND name IS NOT NULL AND messages > 0
+            AND (NOT is_durable OR disk_share = 'anonymous')
+        ORDER BY id LIMIT $3";
+    let mut id = 0_i64;
+    loop {
+        let rows = sql.query(select, &[&MESSAGE_OVERHEAD_BYTES, &id, &MAX_SWEEP_CHANNELS])?;
+        for row in &rows {
+            id = row.get(0)?;
+            if row.get(3)? || is_public(row.get(2)?) {
+                channels.push((id, row.get(1)?));
+            }
+        }
+        if rows.len() < MAX_SWEEP_CHANNELS {
+            channels.sort_by_key(|&(_, size)| Reverse(size));
+            return Ok(channels);
+        }
+    }
+}
+
+/// Returns the id and the size in bytes of the largest channels in the share that shrinks first to
+/// free `excess` bytes, and how many of those bytes it must free.
+fn largest_share_channels(sql: &mut dyn Sql, excess: i64) -> Result<(Vec<(i64, i64)>, i64), Error> {
+    let select_shares =
+        "SELECT coalesce(disk_share, ''), CAST(sum(bytes + $1 * messages) AS BIGINT) AS size
+        FROM channel
+        WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL AND messages > 0
+        GROUP BY disk_share ORDER BY size DESC";
+    let shares: Vec<(String, i64)> = sql
+        .query(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?
+        .iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect::<Result<_, Error>>()?;
+    let Some((share, share_excess)) = largest_share(&shares, excess) else {
+        return Ok((Vec::new(), 0));
+    };
+
+    let select_channels = "SELECT id, bytes + $1 * messages AS size
+        FROM channel
+        WHERE CASE WHEN is_durable THEN disk_share ELSE '' END = $3
+            AND name IS NOT NULL AND messages > 0
+            AND ($4 OR NOT is_durable OR name NOT IN (SELECT name FROM private_channel))
+        ORDER BY size DESC, last_hlc LIMIT $2";
+    let mut select = |include_private: bool| {
+        sql.query(
+            select_channels,
+            &[
+                &MESSAGE_OVERHEAD_BYTES,
+                &MAX_SWEEP_CHANNELS,
+                &share,
+                &include_private,
+            ],
+        )
+    };
+    let mut channels = select(false)?;
+    if channels.is_empty() {
+        channels = select(true)?;
+    }
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
+    Ok((
+        channels.iter().map(decode).collect::<Result<_, Error>>()?,
+        share_excess,
+    ))
 }
 
 /// Returns the share that shrinks first to free `excess` bytes, and how many of them it must free.
