@@ -112,6 +112,8 @@ async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
 async fn expire_provisional(server: Arc<Server>) {
     const INTERVAL: Duration = Duration::from_millis(500);
     loop {
+        // Their share shrinks when others use up the memory.
+        server.writer.trim_provisional();
         let added = server.hub.provisional.added.listen();
         let clients = server.hub.provisional.connections();
         if clients.is_empty() {

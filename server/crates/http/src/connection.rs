@@ -244,6 +244,7 @@ impl HttpDriver {
                 TakeoverOutcome::Switched(protocol, Vec::new())
             }
             (Some(Ok(())), Some(Successor::Upgrade(protocol))) => {
+                self.client.admission.lock().set_http_bytes(0);
                 let Self { http, pipe, .. } = *self;
                 let http1::Parts { read_buf, io, .. } = http.into_parts();
                 pipe.detach();
@@ -272,6 +273,9 @@ impl HttpDriver {
             .map_err(|_| "connection reset")?
             .is_ready();
         let Some(result) = self.result.take_if(|_| is_drained) else {
+            let bytes = self.activity.lock().memory_size();
+            self.client.admission.lock().set_http_bytes(bytes);
+            self.writer.charge(&self.client, 0);
             return self.poll_timeout(context, enforce_idle_timeout);
         };
 

@@ -11,12 +11,17 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 /// The maximum number of response bytes to coalesce into one write when requests are pipelined.
 /// This holds about sixty publish replies.
 const MAX_COALESCED: usize = 16 << 10;
+/// The measured memory of an idle HTTP connection, in bytes.
+const IDLE_BYTES: usize = 20 << 10;
+/// What hyper and rustls buffer for a client that does not read, in bytes.
+const BLOCKED_BYTES: usize = 128 << 10;
 
 /// Connection state shared by the transport, the request handler and the timeouts.
 pub(super) struct HttpActivity {
@@ -30,8 +35,32 @@ pub(super) struct HttpActivity {
     /// The number of requests handled since the last socket read. If it exceeds 1, the client is
     /// pipelining.
     pub requests_since_read: usize,
+    /// The bytes received for the current request.
+    pub request_bytes: usize,
+    /// The most bytes that any request has had, to which hyper's buffer may have grown.
+    pub max_request_bytes: usize,
     /// The close reason after a failed read.
     pub failure: Option<&'static str>,
+}
+
+impl HttpActivity {
+    /// Records that the next bytes belong to another request.
+    pub(super) fn finish_request(&mut self) {
+        self.awaits_head = true;
+        self.request_bytes = 0;
+    }
+
+    /// Estimates the memory of the connection's HTTP state and buffers, in bytes.
+    pub(super) fn memory_size(&self) -> usize {
+        // Input is copied twice, and a longer body is streamed or has a lease of its own.
+        let input = 3 * self.max_request_bytes.min(64 << 10);
+        let output = if self.is_write_blocked {
+            BLOCKED_BYTES
+        } else {
+            0
+        };
+        IDLE_BYTES + input.next_multiple_of(4 << 10) + output
+    }
 }
 
 /// The I/O object that hyper uses for one connection.
@@ -77,6 +106,8 @@ impl Transport {
             is_write_blocked: false,
             awaits_head: true,
             requests_since_read: 0,
+            request_bytes: unread.len(),
+            max_request_bytes: unread.len(),
             failure: None,
         };
         let unread = escape_target(&unread).unwrap_or(unread).into();
@@ -101,6 +132,14 @@ impl Transport {
 
         let mut activity = self.socket.activity.lock();
         activity.requests_since_read = 0;
+        activity.request_bytes += received.len();
+        activity.max_request_bytes = activity.max_request_bytes.max(activity.request_bytes);
+        if activity.awaits_head && !received.is_empty() {
+            self.socket
+                .client
+                .has_request
+                .store(false, Ordering::Relaxed);
+        }
         let escaped = activity
             .awaits_head
             .then(|| escape_target(&received))

@@ -256,6 +256,7 @@ pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, ad
         deadline_timer: rt::LazyTimer::default(),
     };
     let flush = writer.submit(turn);
+    writer.charge(&handler.client, 0);
     rt::spawn(supervisor::isolate_task(handler.serve(flush)));
 }
 
@@ -402,6 +403,7 @@ impl ConnectionHandler {
             let is_deferred = std::mem::take(&mut this.is_deferred);
             this.is_paused = turn.should_yield() || is_deferred || this.protocol.is_blocked();
         });
+        self.writer.charge(&self.client, self.unread.capacity());
 
         // Throttle only bulk senders, since their messages are what fills the outboxes.
         let congested = flush.congested && (self.is_paused || bytes_read >= READ_SIZE / 2);

@@ -3,6 +3,7 @@
 //! Individual protocols plug in through [`connection_handler::Protocol`].
 
 pub mod connection_handler;
+mod eviction;
 pub mod input_gate;
 pub mod listener;
 pub mod proxy_protocol;

@@ -7,7 +7,7 @@ use super::tcp::Tcp;
 use super::tls::TlsAcceptor;
 use super::writer::Writer;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{Client, CloseReason, Format, Hub, LogLimit, Now, TurnContext};
+use hubbub_hub::{Client, Format, Hub, LogLimit, TurnContext};
 use hubbub_runtime::rt::{self, Acceptor, Socket};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
@@ -269,26 +269,13 @@ fn start(
 
 /// Evicts provisional connections (usually those not yet logged in) until the server is below its
 /// client limit or there are no more to evict.
-async fn evict_if_full(writer: &Writer) {
+async fn evict_if_full(writer: &Arc<Writer>) {
     while writer.sockets.count() >= writer.hub.limits.max_clients as u64 {
         let Some(victim) = writer.hub.provisional.pop_victim() else {
             return;
         };
         let closed = writer.sockets.closed.listen();
-        let mut turn = TurnContext::new(Now::read());
-        let error = ProtocolError::new(
-            Code::TooMany,
-            "this server is full; log in right after connecting",
-        );
-        writer
-            .hub
-            .close(&victim, CloseReason::Error(error), &mut turn);
-        writer.finish_turn(turn).await;
-
-        // Shut the socket down now. Otherwise it would linger and still count toward the limit.
-        if let Some(stream) = victim.stream() {
-            stream.shutdown(Shutdown::Both);
-        }
+        writer.evict(&victim);
         drop(victim);
         rt::timeout_at(clock::now() + ACCEPT_BACKOFF, closed).await;
     }

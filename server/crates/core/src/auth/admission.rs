@@ -4,8 +4,8 @@
 //! the quota as a `QuotaLease`, which returns the share when it is dropped.
 //!
 //! A connection's account is unknown until it logs in, so an anonymous connection is never rejected
-//! outright. If it has no permissions, or its address is over quota, it is *provisional*. A
-//! provisional connection may log in, but it is closed after a timeout and may be evicted earlier.
+//! outright. If it has no permissions, or its address is over quota, it may log in, but is closed
+//! after a timeout. Until then, it is [provisional](hubbub_hub::quota::ProvisionalConnections).
 
 use crate::context::{Caller, Result, Server};
 use hubbub_hub::quota::{self, Admission, QuotaLease, Resource, Tenant, Tier, network};
@@ -71,16 +71,14 @@ impl Server {
         client
             .is_over_quota
             .store(leases.is_err(), Ordering::Relaxed);
+        let was_waiting = admission.socket.is_none() && !admission.is_parked && is_same_tenant;
         (admission.connection, admission.socket) = leases.clone().unwrap_or_default();
-        if admission.socket.is_some() {
-            admission.provisional = None;
-        } else if admission.provisional.is_none() || admission.is_parked || !is_same_tenant {
-            admission.provisional = Some(
-                self.hub
-                    .provisional
-                    .register(client, network(addr), now)
-                    .into(),
-            );
+        admission.http_lease.take_if(|_| !is_same_tenant);
+        if login.is_some() || admission.is_public {
+            client.has_request.store(true, Ordering::Relaxed);
+        }
+        if admission.socket.is_none() && !was_waiting {
+            admission.provisional = Some(self.hub.provisional.register(client, network(addr), now));
         }
         (admission.quota, admission.is_parked) = (Some(quota), false);
         leases.map(drop)
@@ -111,28 +109,26 @@ impl Server {
         }
     }
 
-    /// Fails with `too-many` while a connection is anonymous and its address is over quota.
+    /// Records that a connection has made a request. Fails with `too-many` while it is anonymous and its
+    /// address is over quota.
     #[inline]
     pub fn require_admitted(&self, client: Option<&Arc<Client>>) -> Result<()> {
-        match client.filter(|client| client.is_over_quota.load(Ordering::Relaxed)) {
-            Some(client) => self.assign_tenant(client, client.login().as_deref(), clock::now()),
-            None => Ok(()),
+        let Some(client) = client else { return Ok(()) };
+        client.has_request.store(true, Ordering::Relaxed);
+        if client.is_over_quota.load(Ordering::Relaxed) {
+            self.assign_tenant(client, client.login().as_deref(), clock::now())?;
         }
+        Ok(())
     }
 
     /// Parks an idle connection from a reverse proxy, which releases the quota that it holds. Its
     /// next request may come from another tenant.
     pub fn park(&self, client: &Arc<Client>, now: Instant) {
-        let provisional = Some(
-            self.hub
-                .provisional
-                .register(client, network(client.addr.ip()), now)
-                .into(),
-        );
+        let network = network(client.addr.ip());
         let mut admission = client.admission.lock();
         *admission = Admission {
             quota: admission.quota.take(),
-            provisional,
+            provisional: Some(self.hub.provisional.register(client, network, now)),
             is_parked: true,
             ..Admission::default()
         };
@@ -151,6 +147,7 @@ impl Server {
             };
             let admission = client.admission.lock();
             !admission.is_parked
+                && admission.socket.is_none()
                 && admission
                     .provisional
                     .as_ref()

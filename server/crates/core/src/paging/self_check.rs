@@ -7,7 +7,7 @@
 use super::problems::Inspection;
 use crate::context::{Result, Server};
 use hubbub_engine::Hint;
-use hubbub_hub::quota::Tenant;
+use hubbub_hub::quota::{Tenant, memory};
 use hubbub_paging::delivery::health::{self, PagingHealth};
 use hubbub_paging::delivery::watchdog::{self, Watchdog, WatchdogUrl};
 use hubbub_runtime::rt;
@@ -15,6 +15,7 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
+use hubbub_shared::protocol::limits::MAX_PERMANENT_CHANNELS;
 use hubbub_store::repository::{self, alerts, lock_hub, queue};
 use hubbub_store::{DiskSpace, Transaction, Urgency};
 use std::pin::pin;
@@ -143,6 +144,7 @@ async fn check(
 ) -> Result<PagingHealth> {
     let disk = probe(server, is_suspicious).await?;
     let rejected = server.acl.take_rejected().await?;
+    let capacity = check_capacity(server);
     let this = server.clone();
     let read = server.store.query(Tenant::default().id, move |sql| {
         let inspection = Inspection {
@@ -154,6 +156,7 @@ async fn check(
         };
         let health =
             health::check_progress(sql, inspection.table, &this.access, inspection.now_ms)?;
+        let health = capacity.and(health);
         let due = match watchdog {
             Some(watchdog) if health.is_ok() && watchdog.is_due(sql)? => Some(watchdog),
             _ => None,
@@ -177,6 +180,24 @@ async fn check(
         server.delivery.wake(ping.await?);
     }
     Ok(health)
+}
+
+/// Checks that the server has room for another sender and its alert.
+fn check_capacity(server: &Server) -> PagingHealth {
+    let hub = &server.hub;
+    if !memory::may_hold(0) {
+        Err("the server has no memory left for new alerts")
+    } else if hub.channels.is_full()
+        || hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS
+    {
+        Err("the server has no room for the channel of a new alert")
+    } else if server.writer.sockets.count() >= hub.limits.max_clients as u64
+        && hub.provisional.bytes() == 0
+    {
+        Err("the server has no room for another sender's connection")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that the database would accept a critical alert, and measures its disk.

@@ -188,6 +188,10 @@ impl WriteOp for DurableBatch {
         self.batch.messages.memory() + self.effects.weight()
     }
 
+    fn is_paging(&self) -> bool {
+        self.effects.is_paging()
+    }
+
     fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
         self.pipeline_receipt.as_ref()
     }

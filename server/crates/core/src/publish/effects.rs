@@ -187,6 +187,11 @@ impl BatchEffects {
         self.alert_count * (16 << 10)
     }
 
+    /// Returns `true` if the batch changes an alert or is a ping.
+    pub(super) fn is_paging(&self) -> bool {
+        self.alert_count > 0 || self.source == monitor::Source::Ping
+    }
+
     pub(super) fn set_author(&mut self, author: impl FnOnce() -> AlertAuthor) {
         if let Some(alerts) = &mut self.alerts {
             alerts.1 = author();

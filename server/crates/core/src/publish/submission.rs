@@ -237,7 +237,9 @@ impl Submission {
 pub(super) fn submit(op: impl WriteOp + 'static, server: &Server) -> Result<(), ProtocolError> {
     server.require_shared_database()?;
     let store = &server.store;
-    if !store.has_capacity(op.bytes()) {
+    let fits_reserve =
+        || op.is_paging() && memory::may_hold_alerts(store.queued_bytes() + op.bytes());
+    if !store.has_capacity(op.bytes()) && !fits_reserve() {
         return Err(memory::exhausted_error());
     }
     store.write(Box::new(op));

@@ -90,7 +90,7 @@ impl HttpSession {
             result
         }
         .await;
-        self.activity.lock().awaits_head = true;
+        self.activity.lock().finish_request();
 
         let mut response = result.unwrap_or_else(|error| {
             let server = &self.shared.server;

@@ -42,6 +42,10 @@ impl IdleChannels {
         queue.set(channel, is_idle);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.values().all(|queue| queue.len() == 0)
+    }
+
     /// Removes and returns the next candidate for eviction.
     pub(crate) fn pop(&mut self) -> Option<Arc<Channel>> {
         self.0

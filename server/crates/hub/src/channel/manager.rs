@@ -178,6 +178,11 @@ impl ChannelManager {
         self.open_with_key(name, || IdleChannels::key(Tenant::default()), now)
     }
 
+    /// Returns `true` if the channel limit is reached, and no channel can be evicted.
+    pub fn is_full(&self) -> bool {
+        self.by_name.len() >= self.max_channels && self.idle.lock().is_empty()
+    }
+
     /// Like [`ChannelManager::open`]. For a new channel, `eviction_key` selects the eviction queue.
     fn open_with_key(
         &self,

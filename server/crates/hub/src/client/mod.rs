@@ -59,6 +59,8 @@ pub struct Client {
     /// Set while the client is anonymous and its address has too many connections. Logging in is
     /// then the only command allowed.
     pub is_over_quota: AtomicBool,
+    /// Set by a login or a command, and cleared while the head of an HTTP request is incomplete.
+    pub has_request: AtomicBool,
     stream: Option<Box<dyn Stream>>,
     /// Receives the output instead of `stream` while the HTTP library owns the socket.
     pipe: OnceLock<Arc<Pipe>>,
@@ -349,6 +351,7 @@ impl Client {
             waker: AtomicWaker::new(),
             admission: Mutex::default(),
             is_over_quota: AtomicBool::new(false),
+            has_request: AtomicBool::new(false),
             stream,
             pipe: OnceLock::new(),
             initial_format,

@@ -26,6 +26,11 @@ pub trait Stream: Send + Sync {
         0
     }
 
+    /// Estimates the memory that the stream holds, in bytes.
+    fn memory_size(&self) -> usize {
+        0
+    }
+
     /// Returns `true` if written bytes count as network traffic. Returns `false` for an in-memory
     /// [`Pipe`](crate::Pipe), whose bytes are counted when they reach the socket.
     fn is_socket(&self) -> bool {

@@ -37,9 +37,11 @@ const SMALL_USAGE_BYTES: usize = 4 << 10;
 /// The size of the reserve is the limit divided by this number. Only consumers that hold at most
 /// [`SMALL_USAGE_BYTES`] may use it.
 const RESERVE_DIVISOR: usize = 16;
-/// The limit divided by this number is withheld from all consumers, so that connections without
-/// buffered data can still be served.
+/// The limit divided by this number is withheld from all consumers, so that alerts, and
+/// connections without buffered data, can still be served.
 const EMERGENCY_RESERVE_DIVISOR: usize = 32;
+/// Provisional connections together may hold the limit divided by this number.
+const PROVISIONAL_DIVISOR: usize = 8;
 /// New clients are rejected when fewer bytes than this are free.
 const MIN_FREE_BYTES: usize = 256 << 10;
 
@@ -98,6 +100,18 @@ pub fn fair_share() -> usize {
 pub fn may_hold(bytes: usize) -> bool {
     bytes <= SMALL_USAGE_BYTES && free() > LIMIT.load(Ordering::Relaxed) / EMERGENCY_RESERVE_DIVISOR
         || bytes <= fair_share()
+}
+
+/// Returns `true` if a queue of `bytes` may take an alert, a ping or the message of a timer. These may
+/// use the memory that is withheld from all other consumers.
+pub fn may_hold_alerts(bytes: usize) -> bool {
+    bytes <= fair_share() + LIMIT.load(Ordering::Relaxed) / EMERGENCY_RESERVE_DIVISOR
+}
+
+/// Returns the number of bytes that all provisional connections together may currently hold.
+pub fn provisional_share() -> usize {
+    let share = LIMIT.load(Ordering::Relaxed) / PROVISIONAL_DIVISOR;
+    if is_low() { share / 4 } else { share }
 }
 
 /// Returns `true` if too little memory is free to accept another client.

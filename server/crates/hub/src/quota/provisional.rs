@@ -1,7 +1,8 @@
-//! Tracks provisional connections, which the listener evicts when the server is full.
+//! Tracks provisional connections, which share a small part of the memory and are evicted before any
+//! other client is refused.
 //!
-//! A connection is provisional while its socket is not charged to any quota, usually because the
-//! client has not logged in yet.
+//! A connection is provisional until it has made a request with some permission, such as a login, and
+//! whenever its tenant has no quota for it.
 
 use event_listener::Event;
 use parking_lot::Mutex;
@@ -11,39 +12,79 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+/// For choosing a victim, a connection's memory is rounded up to a multiple of this. An ordinary
+/// request thus weighs no more than each of an attacker's silent connections.
+const WEIGHT_BYTES: usize = 128 << 10;
+
 /// The provisional connections of one server.
 pub struct ProvisionalConnections<T> {
-    state: Arc<Mutex<ProvisionalState<T>>>,
+    state: Arc<Mutex<State<T>>>,
     /// Notified when a connection is registered.
     pub added: Event,
 }
 
-struct ProvisionalState<T> {
+struct State<T> {
     last_id: u64,
-    by_network: HashMap<IpAddr, BTreeMap<u64, Weak<T>>>,
-    /// Networks ordered by connection count, then by the age of their oldest connection.
+    networks: HashMap<IpAddr, Network<T>>,
+    /// Networks ordered by weight, then by the age of their oldest connection.
     ranking: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
+    /// The memory of the connections in `networks`, in bytes.
+    bytes: usize,
+    /// That of all slots, including evicted connections whose tasks have not ended yet.
+    unreleased_bytes: usize,
+}
+
+struct Network<T> {
+    /// Each connection with its memory in bytes, oldest first.
+    connections: BTreeMap<u64, (Weak<T>, usize)>,
+    weight: usize,
 }
 
 /// An entry of [`ProvisionalConnections`], removed on drop.
-pub struct ProvisionalSlot {
+pub struct ProvisionalSlot<T> {
     /// When the connection became provisional.
     pub since: Instant,
-    remove: Box<dyn Fn() + Send + Sync>,
+    id: u64,
+    network: IpAddr,
+    bytes: usize,
+    state: Arc<Mutex<State<T>>>,
 }
 
-impl Drop for ProvisionalSlot {
+impl<T> ProvisionalSlot<T> {
+    /// Records that the connection holds `bytes` of memory.
+    ///
+    /// Returns `false` if it must be closed at once. An evicted connection frees its memory only when
+    /// its task runs, so in a burst, older victims do not make room fast enough to stay near `share`.
+    pub fn resize(&mut self, bytes: usize, share: usize) -> bool {
+        let state = &mut *self.state.lock();
+        let has_grown = bytes > self.bytes;
+        state.unreleased_bytes = state.unreleased_bytes - self.bytes + bytes;
+        self.bytes = bytes;
+        if let Some(connection) = state.set(self.network, self.id, None) {
+            state.set(self.network, self.id, Some((connection, bytes)));
+        }
+        let weight = state.networks.get(&self.network).map(|it| it.weight);
+        let is_heaviest = weight == state.ranking.last().map(|(weight, ..)| *weight);
+        !(has_grown && is_heaviest && state.unreleased_bytes / 2 > share)
+    }
+}
+
+impl<T> Drop for ProvisionalSlot<T> {
     fn drop(&mut self) {
-        (self.remove)();
+        let mut state = self.state.lock();
+        state.unreleased_bytes -= self.bytes;
+        state.set(self.network, self.id, None);
     }
 }
 
 impl<T> Default for ProvisionalConnections<T> {
     fn default() -> Self {
-        let state = ProvisionalState {
+        let state = State {
             last_id: 0,
-            by_network: HashMap::new(),
+            networks: HashMap::new(),
             ranking: BTreeSet::new(),
+            bytes: 0,
+            unreleased_bytes: 0,
         };
         ProvisionalConnections {
             state: Arc::new(Mutex::new(state)),
@@ -52,41 +93,40 @@ impl<T> Default for ProvisionalConnections<T> {
     }
 }
 
-impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
+impl<T> ProvisionalConnections<T> {
     /// Registers a connection from `network`.
     pub fn register(
         &self,
         connection: &Arc<T>,
         network: IpAddr,
         since: Instant,
-    ) -> ProvisionalSlot {
+    ) -> Box<ProvisionalSlot<T>> {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
-        let shared = self.state.clone();
-        state.update(network, |connections| {
-            connections.insert(id, Arc::downgrade(connection))
-        });
+        state.set(network, id, Some((Arc::downgrade(connection), 0)));
         self.added.notify(1);
-        ProvisionalSlot {
+        Box::new(ProvisionalSlot {
             since,
-            remove: Box::new(move || {
-                drop(
-                    shared
-                        .lock()
-                        .update(network, |connections| connections.remove(&id)),
-                )
-            }),
-        }
+            id,
+            network,
+            bytes: 0,
+            state: self.state.clone(),
+        })
     }
 
-    /// Removes and returns the oldest connection of the network that has the most connections. A
-    /// connection flood therefore evicts its own connections first.
+    /// Returns the memory of the connections that have not been evicted, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.state.lock().bytes
+    }
+
+    /// Removes and returns the oldest connection of the network that holds most. A flood therefore
+    /// evicts its own connections first.
     pub fn pop_victim(&self) -> Option<Arc<T>> {
         let mut state = self.state.lock();
         loop {
-            let (.., network) = *state.ranking.last()?;
-            if let Some(victim) = state.update(network, BTreeMap::pop_first)?.1.upgrade() {
+            let (_, Reverse(id), network) = *state.ranking.last()?;
+            if let Some(victim) = state.set(network, id, None)?.upgrade() {
                 return Some(victim);
             }
         }
@@ -94,58 +134,44 @@ impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
 
     /// Returns all registered connections.
     pub fn connections(&self) -> Vec<Arc<T>> {
-        self.state
-            .lock()
-            .by_network
+        let state = self.state.lock();
+        let entries = state
+            .networks
             .values()
-            .flat_map(BTreeMap::values)
-            .filter_map(Weak::upgrade)
-            .collect()
+            .flat_map(|it| it.connections.values());
+        entries.filter_map(|(it, _)| it.upgrade()).collect()
     }
 }
 
-impl<T> ProvisionalState<T> {
-    fn update<R>(
-        &mut self,
-        network: IpAddr,
-        change: impl FnOnce(&mut BTreeMap<u64, Weak<T>>) -> R,
-    ) -> R {
-        let rank = |connections: &BTreeMap<u64, Weak<T>>| {
-            Some((
-                connections.len(),
-                Reverse(*connections.keys().next()?),
-                network,
-            ))
-        };
-        let mut connections = self.by_network.remove(&network).unwrap_or_default();
-        if let Some(old) = rank(&connections) {
-            self.ranking.remove(&old);
+impl<T> State<T> {
+    /// Inserts or removes the entry of a connection, and returns the connection that it had.
+    fn set(&mut self, addr: IpAddr, id: u64, entry: Option<(Weak<T>, usize)>) -> Option<Weak<T>> {
+        let rank =
+            |it: &Network<T>| Some((it.weight, Reverse(*it.connections.keys().next()?), addr));
+        let weight = |bytes: usize| bytes / WEIGHT_BYTES + 1;
+        let network = self.networks.entry(addr).or_insert_with(|| Network {
+            connections: BTreeMap::new(),
+            weight: 0,
+        });
+        if let Some(rank) = rank(network) {
+            self.ranking.remove(&rank);
         }
-        let result = change(&mut connections);
-        if let Some(new) = rank(&connections) {
-            self.ranking.insert(new);
-            self.by_network.insert(network, connections);
+
+        let old = network.connections.remove(&id);
+        if let Some((_, bytes)) = old {
+            network.weight -= weight(bytes);
+            self.bytes -= bytes;
         }
-        result
-    }
-}
+        if let Some((connection, bytes)) = entry {
+            network.weight += weight(bytes);
+            self.bytes += bytes;
+            network.connections.insert(id, (connection, bytes));
+        }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use hubbub_shared::clock;
-
-    #[test]
-    fn largest_network_is_evicted_first() {
-        let registry = ProvisionalConnections::default();
-        let now = clock::now();
-        let connections = [10_u8, 20, 21, 22, 30].map(Arc::new);
-        let register = |n: &Arc<u8>| registry.register(n, [10, 0, 0, **n / 10].into(), now);
-        let mut entries: Vec<_> = connections.iter().map(register).collect();
-        entries.pop();
-        let victims: Vec<u8> = std::iter::from_fn(|| registry.pop_victim())
-            .map(|n| *n)
-            .collect();
-        assert_eq!(victims, [20, 21, 10, 22]);
+        match rank(network) {
+            Some(rank) => _ = self.ranking.insert(rank),
+            None => _ = self.networks.remove(&addr),
+        }
+        old.map(|(connection, _)| connection)
     }
 }

@@ -37,6 +37,8 @@ const READ_SIZE: usize = 64 << 10;
 /// Maximum ciphertext buffered per connection, in bytes. It does not count toward the limit of the
 /// client's output queue.
 const SEND_BUFFER_LIMIT: usize = 64 << 10;
+/// The memory of a session with an incomplete record, in bytes.
+const SESSION_BYTES: usize = 28 << 10;
 /// Interval between checks of the certificate files for changes.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -182,6 +184,7 @@ impl MaybeTlsStream {
                 time_slice_wait: None,
                 read_closed: None,
                 bytes_sent: 0,
+                handshake_bytes: 0,
             };
             let _ = self.session.set(Box::new(Mutex::new(session)));
             // Defer the handshake to the next read, so that it is throttled by `poll_readable`.
@@ -252,6 +255,12 @@ impl Stream for MaybeTlsStream {
             .map_or(0, |session| session.lock().bytes_sent)
     }
 
+    fn memory_size(&self) -> usize {
+        self.session().map_or(0, |session| {
+            SESSION_BYTES + 2 * session.lock().handshake_bytes
+        })
+    }
+
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
         match self.session() {
             None => self.tcp.poll_readable(context),
@@ -314,6 +323,8 @@ struct ServerTls {
     read_closed: Option<Result<(), ErrorKind>>,
     /// Total ciphertext bytes sent.
     bytes_sent: u64,
+    /// The bytes received during the handshake, which rustls may have buffered.
+    handshake_bytes: usize,
 }
 
 thread_local! {
@@ -343,6 +354,9 @@ impl ServerTls {
                 Ok(_) => self.decrypt(&ciphertext, buffer),
                 Err(_) => Ok(()),
             };
+            if self.tls.is_handshaking() {
+                self.handshake_bytes += ciphertext.len();
+            }
             CIPHERTEXT_BUFFER.set(ciphertext);
             read_result?;
             if let Err(kind) = decrypted {

@@ -2,8 +2,10 @@
 
 use super::coverage::Coverage;
 use super::{DeliveryService, DeliveryTable, send};
+use crate::alerts::quota;
 use futures::{StreamExt, stream};
 use hubbub_auth::AccessControl;
+use hubbub_hub::quota::Tenant;
 use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -24,7 +26,8 @@ const NOTICE_CONCURRENCY: usize = 8;
 /// `Ok` if the hub can page, or else the reason why it cannot, which anybody may read.
 pub type PagingHealth = Result<(), &'static str>;
 
-/// Checks that no timer and no page is overdue at `now_ms`, and that somebody hears of each alert.
+/// Checks that there is room for alerts, that no timer and no page is overdue at `now_ms`, and that
+/// somebody hears of each alert.
 ///
 /// A page counts only if its alert has reached nobody and nothing holds it. Members can therefore not
 /// make the hub unhealthy with a broken device, unless they are on call.
@@ -34,6 +37,11 @@ pub fn check_progress(
     access: &AccessControl,
     now_ms: i64,
 ) -> Result<PagingHealth, Error> {
+    if quota::is_exhausted(sql, Tenant::default())? {
+        return Ok(Err(
+            "the hub has too many unresolved alerts to open another",
+        ));
+    }
     let before_ms = now_ms - OVERDUE_MS;
     for timers in [alerts::TIMER_QUEUE, monitors::TIMER_QUEUE] {
         if queue::is_overdue(sql, timers, before_ms, MAX_TIMER_ATTEMPTS)? {

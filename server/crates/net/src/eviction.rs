@@ -1,0 +1,68 @@
+//! Keeps the [provisional connections](hubbub_hub::quota::ProvisionalConnections) within their share
+//! of the memory, and makes room for new clients.
+
+use super::writer::Writer;
+use hubbub_hub::quota::{memory, network};
+use hubbub_hub::{Client, CloseReason, Now, TurnContext};
+use hubbub_shared::clock;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use std::net::Shutdown;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The measured memory of a connection without buffers, in bytes.
+const CONNECTION_BYTES: usize = 4 << 10;
+
+impl Writer {
+    /// Charges a connection to its tenant or else to the provisional ones, which may evict some of
+    /// them. Call this whenever it has run. `input_bytes` is the size of its incomplete input.
+    pub fn charge(self: &Arc<Self>, client: &Arc<Client>, input_bytes: usize) {
+        // Legacy clients are subscribed without asking.
+        let has_request =
+            client.has_request.load(Ordering::Relaxed) || client.subscription_count() > 0;
+        if has_request && client.admission.lock().try_confirm() {
+            return;
+        }
+
+        let stream_bytes = client.stream().map_or(0, |stream| stream.memory_size());
+        let bytes = CONNECTION_BYTES + stream_bytes + input_bytes + client.outbox.queued();
+        let network = network(client.ip());
+        let mut admission = client.admission.lock();
+        let bytes = bytes + admission.http_bytes;
+        let may_stay = admission
+            .provisional
+            .get_or_insert_with(|| self.hub.provisional.register(client, network, clock::now()))
+            .resize(bytes, memory::provisional_share());
+        drop(admission);
+        if !may_stay {
+            self.evict(client);
+        }
+        self.trim_provisional();
+    }
+
+    /// Evicts provisional connections until they fit their share of the memory.
+    pub fn trim_provisional(self: &Arc<Self>) {
+        let provisional = &self.hub.provisional;
+        while provisional.bytes() > memory::provisional_share()
+            && let Some(victim) = provisional.pop_victim()
+        {
+            self.evict(&victim);
+        }
+    }
+
+    /// Closes a provisional connection. Its client is told why only if the socket has room for that.
+    pub(crate) fn evict(self: &Arc<Self>, client: &Arc<Client>) {
+        let message = "this server is full; log in right after connecting";
+        let reason = CloseReason::Error(ProtocolError::new(Code::TooMany, message));
+        let mut turn = TurnContext::new(Now::read());
+        self.hub.close(client, reason, &mut turn);
+        if turn.take_dirty(client) {
+            self.flush(client);
+        }
+        let _ = self.submit(turn);
+        // Otherwise the connection would linger, and keep its socket and its memory.
+        if let Some(stream) = client.stream() {
+            stream.shutdown(Shutdown::Both);
+        }
+    }
+}
