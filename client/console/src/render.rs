@@ -14,7 +14,7 @@ use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::names::direct;
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
 use std::borrow::Cow;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 /// Formats the line that confirms that a message was published.
 pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {
@@ -234,9 +234,9 @@ pub fn clients(clients: &[ClientInfo]) -> Table<'_, ClientInfo> {
         .left("NAME", |client| {
             format!("{}@{}", client.name, client.server)
         })
-        .left("ADDRESS", |client| {
-            let ip = client.ip.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-            SocketAddr::new(ip, client.port)
+        .left("ADDRESS", |client| match client.ip.parse() {
+            Ok(ip) => SocketAddr::new(ip, client.port).to_string(),
+            Err(_) => client.ip.clone(),
         })
         .left("ENCODING", |client| &client.encoding)
         .right("DURATION", |client| format_seconds(client.duration_s));

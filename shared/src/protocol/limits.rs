@@ -240,6 +240,9 @@ pub const MAX_SMS_PER_WINDOW: usize = 5;
 /// The maximum number of calls and text messages per day that a non-admin account causes with tests
 /// and verification codes, on each server (`rate-limited`).
 pub const MAX_PAID_TESTS_PER_DAY: u64 = 10;
+/// The maximum number of those per day (UTC) on the whole hub, including those of admins
+/// (`rate-limited`). Pages do not count, and are never held back by it.
+pub const MAX_HUB_PAID_TESTS_PER_DAY: u64 = 100;
 /// The longest delay of a contact method, and of the first step of an escalation policy.
 pub const MAX_FIRST_PAGE_DELAY: Duration = Duration::from_secs(3_600);
 /// The maximum number of verification codes per hour for one account on each server (`rate-limited`).

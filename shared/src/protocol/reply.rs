@@ -291,9 +291,10 @@ pub struct ClientInfo {
     /// The account that the client is logged in to.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub account: Option<String>,
-    /// The client's IP address.
+    /// The client's IP address. Once the hub has accounts, only admins and the client's own account
+    /// see it, and others get `(hidden)`.
     pub ip: String,
-    /// The client's TCP port.
+    /// The client's TCP port, or 0 if its address is hidden.
     pub port: u16,
     /// When the connection was opened (RFC 3339).
     pub connected_at: String,

@@ -21,7 +21,7 @@ mod visibility;
 pub use cache::{AclCache, TokenUsage};
 pub use personal::{account_key, changes_channel};
 pub use read_filter::{AUTHORIZATION_COST, ReadFilter};
-pub use reserved_names::{resembles_label, skeleton};
+pub use reserved_names::{resembles_label, resembles_official, skeleton};
 pub use secrets::{
     constant_time_eq, digest, hash_password, new_ping_key, new_token, random_secret,
     token_id_and_hash, verify_password,

@@ -37,11 +37,26 @@ impl AclCache {
         }
     }
 
-    /// Adds to `changes` the deletion of the tokens and invitations that end with them.
+    /// Removes from `changes` what is already so, and adds the deletion of the tokens and invitations
+    /// that end with the rest.
     ///
     /// A token ends with its account and, unless it can only write, with the account's password. An
     /// invitation ends with the credential that created it, and when its author stops being an admin.
     pub fn cascade(&self, changes: &mut AclChanges) {
+        changes
+            .accounts
+            .retain(|key, new| self.account(key) != new.as_ref());
+        changes
+            .rules
+            .retain(|(grantee, subject), new| self.rule(grantee, subject) != *new);
+        changes
+            .bans
+            .retain(|target, new| self.ban(target) != new.as_ref());
+        changes
+            .private_channels
+            .retain(|name, new| self.private_channel(name) != new.as_ref());
+        changes.welcome.take_if(|new| *new == self.welcome);
+
         for (key, new) in &changes.accounts {
             let has_new_password = changes.has_new_password(self, key);
             for (id, token) in self.tokens_of(key) {

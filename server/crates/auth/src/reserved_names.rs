@@ -99,6 +99,28 @@ pub fn resembles_label(name: &str) -> bool {
     labels.map(skeleton).contains(&skeleton(name))
 }
 
+/// Returns `true` if `name` claims to speak for the hub, as `admin`, `Root2` and `hubbub-support` do.
+pub fn resembles_official(name: &str) -> bool {
+    let first_word = name
+        .split(|c: char| !c.is_alphabetic())
+        .next()
+        .unwrap_or(name);
+    let names = [
+        "admin",
+        "admins",
+        "administrator",
+        "root",
+        "system",
+        "hub",
+        "hubbub",
+        "hubbubd",
+    ];
+    names
+        .map(skeleton)
+        .iter()
+        .any(|it| *it == skeleton(name) || *it == skeleton(first_word))
+}
+
 /// Returns a form in which names that look alike are equal: the skeleton of Unicode Technical
 /// Standard #39, section 4, without case, accents, punctuation and spaces.
 pub fn skeleton(name: &str) -> String {

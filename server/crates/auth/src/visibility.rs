@@ -71,6 +71,10 @@ impl Visibility {
         if !self.includes_totals() {
             client.messages_in = None;
             client.messages_out = None;
+            let own = self.login.as_deref().and_then(Login::account);
+            if own.is_none() || own != client.account.as_deref() {
+                (client.ip, client.port) = (HIDDEN_NAME.to_owned(), 0);
+            }
         }
         true
     }

@@ -9,6 +9,7 @@ pub struct WebConfig {
     /// The hub's public URL, without a trailing slash.
     pub base_url: Option<String>,
     /// Whether the dedicated HTTP listeners only redirect to `base_url` and answer ACME challenges.
+    /// Browsers are then also told always to use HTTPS.
     pub redirects_http: bool,
     /// The channels and patterns that an invited account starts with.
     pub default_channels: Vec<String>,

@@ -13,6 +13,12 @@ CREATE TABLE secret_use (
     name TEXT NOT NULL -- for people
 );
 
+-- The number of calls and text messages that tests and verification codes have caused.
+CREATE TABLE paid_test (
+    day BIGINT PRIMARY KEY, -- days since the Unix epoch
+    count BIGINT NOT NULL
+);
+
 -- A ban of an account has disabled the tokens that it had issued to others, and those that were
 -- created with them. If the ban has no end, they must not come back.
 DELETE FROM token WHERE id IN (

@@ -83,6 +83,7 @@ pub(crate) const TABLES: &[&str] = &[
     "provider",
     "calendar",
     "secret_use",
+    "paid_test",
     // Append here.
 ];
 

@@ -208,11 +208,8 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
         log(format!("token/{id}"), &change);
     }
     for ((grantee, subject), new) in &changes.rules {
-        if new.is_some() || cache.rule(grantee, subject).is_some() {
-            let change =
-                new.map_or_else(|| "deleted".to_owned(), |access| format!("set to {access}"));
-            log(format!("rule/{grantee}/{subject}"), &change);
-        }
+        let change = new.map_or_else(|| "deleted".to_owned(), |access| format!("set to {access}"));
+        log(format!("rule/{grantee}/{subject}"), &change);
     }
     for (target, new) in &changes.bans {
         let change = new.as_ref().map_or_else(

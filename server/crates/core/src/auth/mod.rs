@@ -117,13 +117,15 @@ fn check_rule_count(cache: &AclCache, grantee: &str, changes: &AclChanges) -> Re
     Ok(())
 }
 
-fn check_password(password: &str) -> Result<()> {
-    if (MIN_PASSWORD_BYTES..=MAX_PASSWORD_BYTES).contains(&password.len()) {
-        return Ok(());
+/// Hashes a new password, unless it is among the most common ones. This is slow.
+fn hash_if_uncommon(password: &str) -> Result<String> {
+    if ::passwords::analyzer::is_common_password(password.to_lowercase()) {
+        return Err(ProtocolError::bad_argument(
+            "this password is among the most common ones, which attackers try first; choose \
+             another, such as four unrelated words",
+        ));
     }
-    Err(ProtocolError::bad_argument(format!(
-        "a password must be {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes long"
-    )))
+    hash_password(password)
 }
 
 pub(super) fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
@@ -261,12 +263,16 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<A
 
 /// Validates a new password, and hashes it on the worker pool.
 pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Result<String> {
-    check_password(password)?;
+    if !(MIN_PASSWORD_BYTES..=MAX_PASSWORD_BYTES).contains(&password.len()) {
+        return Err(ProtocolError::bad_argument(format!(
+            "a password must be {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes long"
+        )));
+    }
     let client = call.caller.client()?;
     let password = password.to_owned();
     let (sender, hash) = oneshot::channel();
     let _task = BlockingTask::start(&call.server.services.pool, client, move || {
-        let _ = sender.send(hash_password(&password));
+        let _ = sender.send(hash_if_uncommon(&password));
     })?;
     match until_closed(client, hash).await {
         Some(Ok(hash)) => hash,

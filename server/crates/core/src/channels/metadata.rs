@@ -281,11 +281,16 @@ impl Server {
         });
         let is_admin = privileges.is_admin();
         let audit_entry = caller.map(Caller::actor).zip(update.retention);
+        let rule_retention = channels.history.configured_retention(name);
         let audit = move |previous: &StoredChannel| {
             if let Some((actor, requested)) = audit_entry {
                 let keep = requested.map_or_else(|| "none".to_owned(), retention::format);
                 let object = format!("channel/{}", previous.name);
-                actor.log(&object, &format!("retention {keep}"));
+                if requested.or(rule_retention).map(to_stored_retention)
+                    != previous.metadata.retention
+                {
+                    actor.log(&object, &format!("retention {keep}"));
+                }
                 if is_admin && let Some(owner) = non_admin_owner(&previous.metadata) {
                     actor.log(&object, &format!("taken over from {owner}"));
                 }
@@ -314,7 +319,7 @@ impl Server {
             sender,
             is_default,
             has_accounts: self.access.has_accounts(),
-            rule_retention: channels.history.configured_retention(name),
+            rule_retention,
             min_bytes: self.hub.limits.history_bytes as u64,
         };
         let access = self.access.clone();

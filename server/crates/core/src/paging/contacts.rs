@@ -15,7 +15,7 @@ use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON,
-    MAX_FIRST_PAGE_DELAY, MAX_PAID_TESTS_PER_DAY, MAX_PHONES_PER_PERSON, MAX_VERIFICATION_ATTEMPTS,
+    MAX_FIRST_PAGE_DELAY, MAX_PHONES_PER_PERSON, MAX_VERIFICATION_ATTEMPTS,
     MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
 };
 use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
@@ -369,8 +369,6 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
 
-    charge_paid(call, std::slice::from_ref(contact))?;
-
     let random = u128::from_str_radix(&digest(&[&random_secret()?]), 16).unwrap_or_default();
     let code = format!("{:06}", random % 1_000_000);
     let stored = code.clone();
@@ -458,20 +456,5 @@ fn test(call: Arc<OwnedCall>, table: &DeliveryTable) -> Result<Stage> {
         let message = format!("an account may run {MAX_CONTACT_TESTS_PER_HOUR} tests per hour");
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
-    charge_paid(&call, &contacts)?;
     Ok(targets::test(call, contacts))
-}
-
-/// Charges a member for the calls and text messages to `contacts`. Fails with `rate-limited`.
-fn charge_paid(call: &OwnedCall, contacts: &[Arc<Destination>]) -> Result<()> {
-    let count = contacts.iter().filter(|it| it.target.is_paid()).count() as u64;
-    let account = call.caller.principal().namespace();
-    let quota = &call.server.paid_test_quota;
-    if count == 0 || call.is_admin() || quota.consume(&account, count, clock::now()) {
-        return Ok(());
-    }
-    let message = format!(
-        "an account gets at most {MAX_PAID_TESTS_PER_DAY} tests and codes per day by call or text message"
-    );
-    Err(ProtocolError::new(Code::RateLimited, message))
 }

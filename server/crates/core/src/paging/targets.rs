@@ -14,10 +14,11 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_HUB_PAID_TESTS_PER_DAY, MAX_PAID_TESTS_PER_DAY};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::Sql;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
-use hubbub_store::repository::{alerts, lock_hub};
+use hubbub_store::repository::{alerts, lock_hub, providers};
+use hubbub_store::{Sql, Transaction};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -121,10 +122,41 @@ fn reserve_threads(call: &OwnedCall, count: usize) -> Result<(Arc<Tenant>, Quota
     Ok((tenant, lease))
 }
 
+/// Charges the caller and the hub for the calls and text messages to `targets`. Fails with
+/// `rate-limited` or `storage`.
+async fn charge_paid(call: &OwnedCall, targets: &[Arc<Destination>]) -> Result<()> {
+    let count = targets.iter().filter(|it| it.target.is_paid()).count() as u64;
+    if count == 0 {
+        return Ok(());
+    }
+    let server = &call.server;
+    let account = call.caller.principal().namespace();
+    let charge_hub = move |sql: &mut dyn Transaction| {
+        providers::charge_tests(sql, count, MAX_HUB_PAID_TESTS_PER_DAY)
+    };
+    let (payer, limit) = if !call.is_admin()
+        && !server
+            .paid_test_quota
+            .consume(&account, count, clock::now())
+    {
+        ("an account", MAX_PAID_TESTS_PER_DAY)
+    } else if !server.store.transact(charge_hub).await? {
+        ("the hub", MAX_HUB_PAID_TESTS_PER_DAY)
+    } else {
+        return Ok(());
+    };
+    let message = format!(
+        "{payer} may send at most {limit} tests and codes per day by call or text message; pages \
+         are not affected"
+    );
+    Err(ProtocolError::new(Code::RateLimited, message))
+}
+
 /// Makes one attempt to send a notification to each of `targets`, and records the responses.
 ///
 /// # Errors
-/// `too-many` if the caller, or all callers together, occupy too many threads.
+/// `too-many` if the caller, or all callers together, occupy too many threads. Otherwise like
+/// [`charge_paid`].
 pub(super) async fn send_now(
     call: &OwnedCall,
     targets: Vec<Arc<Destination>>,
@@ -134,6 +166,7 @@ pub(super) async fn send_now(
     let OwnedCall { server, caller, .. } = call;
     let (tenant, lease) = reserve_threads(call, targets.len())?;
     let lease = Arc::new(lease);
+    charge_paid(call, &targets).await?;
 
     let send = |destination: Arc<Destination>| {
         let notification = OutboundMessage {

@@ -10,7 +10,7 @@ use crate::auth::commit::done;
 use crate::auth::{hash_new_password, new_account, parse_account_name, parse_expiry};
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, text_reply, validate_short_text};
 use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
-use hubbub_auth::{constant_time_eq, random_secret, token_id_and_hash};
+use hubbub_auth::{constant_time_eq, random_secret, resembles_official, token_id_and_hash};
 use hubbub_hub::Timestamp;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -233,6 +233,11 @@ impl Signup {
             Grant::FirstAdmin => (Role::Admin, server.invitation_defaults.channels.clone()),
             Grant::Member(id, mut invitation) => {
                 require_admin_account(server)?;
+                let mut names = [name].into_iter().chain(self.display_name.as_deref());
+                if let Some(name) = names.find(|name| resembles_official(name)) {
+                    let message = format!("{name} is reserved for the hub; choose your own name");
+                    return Err(ProtocolError::new(Code::NameTaken, message));
+                }
                 let channels = invitation.channels.clone();
                 invitation.uses += 1;
                 let remaining = (invitation.uses < invitation.max_uses).then_some(invitation);

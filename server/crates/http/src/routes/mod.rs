@@ -115,6 +115,10 @@ impl HttpSession {
             self.release_quota();
         }
 
+        // Browsers ignore this header on a connection without TLS (RFC 6797, section 8.1).
+        if self.shared.web.redirects_http {
+            response = response.with_header(header::STRICT_TRANSPORT_SECURITY, "max-age=31536000");
+        }
         // Any page may read the response, because `admit` has already rejected unwanted cross-site
         // requests. `nosniff` stops browsers from interpreting untrusted text as a script or HTML.
         response

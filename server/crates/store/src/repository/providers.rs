@@ -72,3 +72,11 @@ pub fn record_test(
     sql.execute(update, &[&tested.kind, &tested.url, &sender, &error])
         .map(drop)
 }
+
+/// Counts `count` paid tests toward the current day (UTC). Returns `false`, and counts nothing, if
+/// that would exceed `limit`.
+pub fn charge_tests(sql: &mut dyn Sql, count: u64, limit: u64) -> Result<bool, Error> {
+    let upsert = "INSERT INTO paid_test (day, count) VALUES (now_ms() / 86400000, $1)
+        ON CONFLICT (day) DO UPDATE SET count = paid_test.count + $1 WHERE paid_test.count + $1 <= $2";
+    Ok(count <= limit && sql.execute(upsert, &[&count, &limit])? > 0)
+}
