@@ -323,13 +323,8 @@ impl App {
 
     /// Scrolls up by `rows_up` rows, or down if it is negative.
     pub(super) fn scroll(&mut self, rows_up: isize) {
-        let width = self.last_frame.messages.width;
-        let height = usize::from(self.last_frame.messages.height);
         let active = self.active();
-        let options = self.layout_options(usize::from(width));
-        let position = active
-            .scroll
-            .scrolled(rows_up, &active.scrollback, &options, height);
+        let position = self.active_viewport().scrolled(active.scroll, rows_up);
         match position {
             ScrollPosition::Newest if active.scrollback.newer.is_none() && rows_up < 0 => {
                 self.active_mut().scroll_to_newest();
@@ -343,13 +338,7 @@ impl App {
         if self.active().scrollback.older.is_some() && self.connection.lost_at.is_none() {
             self.request_page(self.active_index, PageSpec::Around(MessageId::default()));
         }
-        let width = self.last_frame.messages.width;
-        let height = usize::from(self.last_frame.messages.height);
-        let position = ScrollPosition::oldest(
-            &self.active().scrollback,
-            &self.layout_options(usize::from(width)),
-            height,
-        );
+        let position = self.active_viewport().oldest();
         self.active_mut().scroll = position;
     }
 
@@ -491,19 +480,12 @@ impl App {
     }
 
     fn move_copy_cursor_to(&mut self, index: usize) {
-        let width = self.last_frame.messages.width;
-        let height = usize::from(self.last_frame.messages.height);
         let scrollback = &self.active().scrollback;
         let last = scrollback.len().saturating_sub(1);
         let Some(id) = scrollback.get(index.min(last)).map(|entry| entry.id) else {
             return;
         };
-        let position = ScrollPosition::showing(
-            id,
-            scrollback,
-            &self.layout_options(usize::from(width)),
-            height,
-        );
+        let position = self.active_viewport().showing(id);
         let visible = self.last_frame.row_entries.contains(&Some(id));
         if let Mode::Copy(selection) = &mut self.mode {
             selection.cursor = id;

@@ -25,7 +25,7 @@ use super::input::keys::{KeyAction, Keymap};
 use super::input::picker::Picker;
 use super::input::switcher::Switcher;
 use super::model::conversation::{Conversation, ConversationKind};
-use super::model::scroll_position::ScrollPosition;
+use super::model::scroll_position::{ScrollPosition, Viewport};
 use super::view::layout::{LayoutOptions, local_clock};
 use crate::parser::Addressee;
 pub(super) use commands::LineResult;
@@ -415,6 +415,20 @@ impl App {
             search,
             expand_key: self.key_name(KeyAction::Expand),
         }
+    }
+
+    /// Returns the viewport that shows the conversation at `index` in `area`.
+    pub(super) fn viewport(&self, index: usize, area: Rect) -> Viewport<'_> {
+        Viewport {
+            scrollback: &self.conversations[index].scrollback,
+            options: self.layout_options(usize::from(area.width)),
+            height: usize::from(area.height),
+        }
+    }
+
+    /// Returns the viewport of the active conversation, at the size of the last frame.
+    fn active_viewport(&self) -> Viewport<'_> {
+        self.viewport(self.active_index, self.last_frame.messages)
     }
 
     /// Returns the display name of the first key bound to `action`.

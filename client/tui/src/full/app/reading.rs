@@ -4,7 +4,6 @@
 use super::{App, HubQuery};
 use crate::full::model::entry::{Entry, id_before, parse_timestamp};
 use crate::full::model::paging::{PageBounds, PageSpec};
-use crate::full::model::scroll_position::ScrollPosition;
 use hubbub_client::{Message, MessageId};
 
 /// How long after the last input messages still become read. If it is too long, the hub cancels a
@@ -133,9 +132,7 @@ impl App {
         let Some(entry) = scrollback.iter().find(|entry| is_target(entry)) else {
             return;
         };
-        let options = self.layout_options(usize::from(area.width));
-        let position =
-            ScrollPosition::starting_at(entry.id, scrollback, &options, usize::from(area.height));
+        let position = self.viewport(index, area).starting_at(entry.id);
         self.conversations[index].scroll = position;
     }
 

@@ -7,7 +7,6 @@ use crate::full::input::completion::{
 use crate::full::input::picker::Picker;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::EntryKind;
-use crate::full::model::scroll_position::ScrollPosition;
 use crate::full::text::mention::find_ignore_case;
 
 impl App {
@@ -171,8 +170,6 @@ impl App {
 
     /// Moves to the next older or newer match and scrolls it into view.
     pub(super) fn find_next(&mut self, older: bool) {
-        let height = usize::from(self.last_frame.messages.height);
-        let width = self.last_frame.messages.width;
         let Mode::Search(search) = &self.mode else {
             return;
         };
@@ -203,8 +200,7 @@ impl App {
             search.match_id = id.or(search.match_id);
         }
         if let Some(id) = id {
-            let options = self.layout_options(usize::from(width));
-            let position = ScrollPosition::showing(id, &self.active().scrollback, &options, height);
+            let position = self.active_viewport().showing(id);
             self.active_mut().scroll = position;
         }
     }

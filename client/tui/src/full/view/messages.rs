@@ -75,21 +75,15 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     let height = usize::from(area.height);
     // Clamp the scroll position, because after a resize the viewport may reach the newest entry.
     if matches!(app.mode, Mode::Typing) && !app.active().scroll.is_following() {
-        let options = app.layout_options(usize::from(area.width));
-        let position = app
-            .active()
-            .scroll
-            .scrolled(0, &app.active().scrollback, &options, height);
+        let viewport = app.viewport(app.active_index, area);
+        let position = viewport.scrolled(app.active().scroll, 0);
         app.active_mut().scroll = position;
     }
 
     // Count the messages that scrolled past without being drawn. This must be done first, because
     // the indicator below reports their number.
-    let visible = app.active().scroll.visible_rows(
-        &app.active().scrollback,
-        &app.layout_options(usize::from(area.width)),
-        height,
-    );
+    let viewport = app.viewport(app.active_index, area);
+    let visible = viewport.visible_rows(app.active().scroll);
     let mut entries: Vec<u64> = visible.iter().filter_map(|row| row.entry_id).collect();
     entries.dedup();
     app.active_mut().record_frame(entries.len());

@@ -278,10 +278,9 @@ fn scrolling_works_after_visible_entries_are_evicted() {
         receive(&mut app, "ops", "eve", json!(n));
     }
     assert_eq!(app.active().scrollback.len(), 100);
-    let view =
-        app.active()
-            .scroll
-            .visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
+    let view = app
+        .viewport(app.active_index, ratatui::layout::Rect::new(0, 0, 60, 10))
+        .visible_rows(app.active().scroll);
     assert!(!view.is_empty());
     press(&mut app, "page-down page-up ctrl-end");
     assert!(app.active().scroll.is_following());

@@ -264,10 +264,9 @@ fn search_steps_through_matches() {
     assert_eq!(current_match(&app).as_deref(), Some("eve: Needle 60"));
     press(&mut app, "down");
     assert_eq!(current_match(&app).as_deref(), Some("eve: Needle 110"));
-    let rows =
-        app.active()
-            .scroll
-            .visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
+    let rows = app
+        .viewport(app.active_index, ratatui::layout::Rect::new(0, 0, 60, 10))
+        .visible_rows(app.active().scroll);
     let text: Vec<String> = rows
         .iter()
         .map(|r| r.segments.iter().map(|(t, _)| t.as_str()).collect())
@@ -314,10 +313,9 @@ fn expand_key_toggles_json_folding() {
         json!({"state": "failed", "steps": [1, 2]}),
     );
     let rows = |app: &App| {
-        let rows =
-            app.active()
-                .scroll
-                .visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
+        let rows = app
+            .viewport(app.active_index, ratatui::layout::Rect::new(0, 0, 60, 10))
+            .visible_rows(app.active().scroll);
         let text = |r: &crate::full::view::layout::ScreenRow| {
             r.segments
                 .iter()
