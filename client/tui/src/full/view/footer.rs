@@ -44,7 +44,7 @@ pub(super) fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
         }
         segments.push((" ".repeat(remaining), plain));
     }
-    draw_segments(&segments, buffer, (area.x, area.y), area.right());
+    draw_segments(&segments, buffer, area);
 }
 
 fn copy_mode_instructions(has_range: bool) -> String {
@@ -169,7 +169,7 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
             (text, app.theme.text),
             (hint.to_owned(), app.theme.dim),
         ];
-        draw_segments(&segments, buffer, (area.x, area.y), area.right());
+        draw_segments(&segments, buffer, area);
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }
 
@@ -182,8 +182,7 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
         draw_segments(
             &[(prompt, app.theme.text), (hint, app.theme.dim)],
             buffer,
-            (area.x, area.y),
-            area.right(),
+            area,
         );
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }
@@ -198,12 +197,7 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
     } else {
         app.theme.dim
     };
-    draw_segments(
-        &[(prompt.to_owned(), style)],
-        buffer,
-        (area.x, area.y),
-        area.right(),
-    );
+    draw_segments(&[(prompt.to_owned(), style)], buffer, area);
     let columns = u16::try_from(PROMPT_WIDTH).unwrap_or(0).min(area.width);
     let area = Rect {
         x: area.x + columns,
@@ -228,8 +222,7 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
         draw_segments(
             &[(pad_or_truncate(&placeholder, usize::from(area.width)), dim)],
             buffer,
-            (area.x, area.y),
-            area.right(),
+            area,
         );
         return Some(Position::new(area.x, area.y));
     }

@@ -457,21 +457,16 @@ fn push_segments(
     }
 }
 
-/// Draws `segments` starting at `(x, y)`, clipped at column `end`. Wide characters occupy two
-/// cells.
-pub(crate) fn draw_segments(
-    segments: &[Segment],
-    buffer: &mut Buffer,
-    (x, y): (u16, u16),
-    end: u16,
-) {
-    let mut x = x;
+/// Draws `segments` in the first row of `area`, clipped at its right edge. Wide characters occupy
+/// two cells.
+pub(crate) fn draw_segments(segments: &[Segment], buffer: &mut Buffer, area: Rect) {
+    let Rect { mut x, y, .. } = area;
     for (text, style) in segments {
         for (symbol, columns) in cells(text) {
-            if columns == 0 || x.saturating_add(columns) > end {
-                if columns == 0 {
-                    continue;
-                }
+            if columns == 0 {
+                continue;
+            }
+            if x.saturating_add(columns) > area.right() {
                 return;
             }
             if let Some(cell) = buffer.cell_mut((x, y)) {

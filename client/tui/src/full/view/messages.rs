@@ -64,7 +64,7 @@ pub(super) fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
             app.theme.title,
         ),
     ];
-    draw_segments(&segments, buffer, (area.x, area.y), area.right());
+    draw_segments(&segments, buffer, area);
 }
 
 /// Draws the messages, aligned to the bottom, and returns the ID of the entry in each row.
@@ -119,7 +119,7 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     let mut row_entries: Vec<Option<u64>> = vec![None; top];
     for (offset, row) in rows.iter().enumerate() {
         let y = area.y + u16::try_from(top + offset).unwrap_or(0);
-        draw_segments(&row.segments, buffer, (area.x, y), area.right());
+        draw_segments(&row.segments, buffer, Rect { y, ..area });
         if let Some(selection) = &selection
             && let Some(id) = row.entry_id
             && let Some(index) = conversation.scrollback.index_of(id)
@@ -143,8 +143,7 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
         draw_segments(
             &[(text, app.theme.unread.add_modifier(Modifier::REVERSED))],
             buffer,
-            (area.x, y),
-            area.right(),
+            Rect { y, ..area },
         );
     }
     row_entries.resize(height, None);

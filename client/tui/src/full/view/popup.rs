@@ -30,10 +30,14 @@ const HELP_TWO_COLUMN_WIDTH: usize = 60;
 /// Draws the open popup, if any. Returns the cursor position if the popup has a text input. List
 /// popups are placed just above row `bottom`.
 pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<Position> {
+    let above = Rect {
+        height: bottom.saturating_sub(area.y),
+        ..area
+    };
     match &app.mode {
         Mode::Typing | Mode::Password(_) | Mode::Search(_) | Mode::Copy(_) => None,
         Mode::Completion(menu) => {
-            let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)));
+            let height = MAX_ROWS.min(usize::from(above.height));
             let candidates = menu.candidates();
             let selected = menu.selected_index().unwrap_or(0);
             let visible = window(candidates, selected, height);
@@ -44,20 +48,14 @@ pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> O
                     Some(index) == menu.selected_index(),
                 )
             };
-            draw_list(
-                app,
-                buffer,
-                area,
-                bottom,
-                "",
-                &visible.map(to_row).collect::<Vec<_>>(),
-            );
+            let rows: Vec<_> = visible.map(to_row).collect();
+            draw_list(app, buffer, above, "", &rows);
             None
         }
-        Mode::Switcher(switcher) => draw_switcher(app, buffer, area, bottom, switcher),
-        Mode::HistorySearch(picker) => draw_history_search(app, buffer, area, bottom, picker),
+        Mode::Switcher(switcher) => draw_switcher(app, buffer, above, switcher),
+        Mode::HistorySearch(picker) => draw_history_search(app, buffer, above, picker),
         Mode::Results(results) => {
-            draw_results(app, buffer, area, bottom, results);
+            draw_results(app, buffer, above, results);
             None
         }
         Mode::Help(top) => {
@@ -75,10 +73,9 @@ fn draw_switcher(
     app: &App,
     buffer: &mut Buffer,
     area: Rect,
-    bottom: u16,
     switcher: &Switcher,
 ) -> Option<Position> {
-    let height = (2 * MAX_ROWS).min(usize::from(bottom.saturating_sub(area.y)).saturating_sub(1));
+    let height = (2 * MAX_ROWS).min(usize::from(area.height).saturating_sub(1));
     let selected = switcher.selected();
     let rows: Vec<_> = window(switcher.rows(), selected.unwrap_or(0), height)
         .map(|(index, item)| {
@@ -88,12 +85,12 @@ fn draw_switcher(
         .collect();
     let query = format!("go to: {}", sanitize_line(switcher.query()));
     let note = if selected.is_none() { "  no match" } else { "" };
-    let popup = draw_list(app, buffer, area, bottom, &format!("{query}{note}"), &rows)?;
+    let popup = draw_list(app, buffer, area, &format!("{query}{note}"), &rows)?;
     Some(cursor_after(&query, popup))
 }
 
-fn draw_results(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16, results: &SearchResults) {
-    let height = usize::from(bottom.saturating_sub(area.y)).saturating_sub(2);
+fn draw_results(app: &App, buffer: &mut Buffer, area: Rect, results: &SearchResults) {
+    let height = usize::from(area.height).saturating_sub(2);
     let rows: Vec<_> = window(&results.hits, results.selected, height)
         .map(|(index, hit)| {
             let time = (app.clock)(hit.timestamp).format("%d %b %H:%M");
@@ -128,17 +125,16 @@ fn draw_results(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16, results
     let title = sanitize_line(&format!("search: {}  {status}", results.words())).into_owned();
     // The padding makes the list as wide as the screen.
     let title = pad_or_truncate(&title, usize::from(area.width));
-    draw_list(app, buffer, area, bottom, &title, &rows);
+    draw_list(app, buffer, area, &title, &rows);
 }
 
 fn draw_history_search(
     app: &App,
     buffer: &mut Buffer,
     area: Rect,
-    bottom: u16,
     picker: &Picker,
 ) -> Option<Position> {
-    let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)).saturating_sub(1));
+    let height = MAX_ROWS.min(usize::from(area.height).saturating_sub(1));
     let rows = picker.rows(height);
     let rows: Vec<_> = rows
         .map(|(_, text, selected)| (vec![sanitize_line(text).into_owned()], selected))
@@ -149,7 +145,7 @@ fn draw_history_search(
     } else {
         format!("  {}", picker.len())
     };
-    let popup = draw_list(app, buffer, area, bottom, &format!("{query}{count}"), &rows)?;
+    let popup = draw_list(app, buffer, area, &format!("{query}{count}"), &rows)?;
     Some(cursor_after(&query, popup))
 }
 
@@ -161,13 +157,12 @@ fn cursor_after(query: &str, popup: Rect) -> Position {
     Position::new(x.min(popup.right().saturating_sub(1)), popup.y)
 }
 
-/// Draws a list that ends just above row `bottom` and returns its area. Each of `rows` has one or
-/// two columns of text and a flag that is `true` if the row is selected.
+/// Draws a list at the bottom of `area` and returns the part that it covers. Each of `rows` has one
+/// or two columns of text and a flag that is `true` if the row is selected.
 fn draw_list(
     app: &App,
     buffer: &mut Buffer,
     area: Rect,
-    bottom: u16,
     title: &str,
     rows: &[(Vec<String>, bool)],
 ) -> Option<Rect> {
@@ -188,16 +183,14 @@ fn draw_list(
     // Allow for padding and the right border.
     let columns = (widest + 3).min(usize::from(area.width));
     let height = rows.len() + usize::from(!title.is_empty());
-    let height = u16::try_from(height)
-        .unwrap_or(0)
-        .min(bottom.saturating_sub(area.y));
+    let height = u16::try_from(height).unwrap_or(0).min(area.height);
     if height == 0 || columns < 3 {
         return None;
     }
 
     let popup = Rect {
         x: area.x,
-        y: bottom - height,
+        y: area.bottom() - height,
         width: u16::try_from(columns).unwrap_or(area.width),
         height,
     };
@@ -210,18 +203,12 @@ fn draw_list(
     };
     let columns = columns - 1;
 
-    let mut y = popup.y;
     if !title.is_empty() {
         let bold = app.theme.popup.add_modifier(Modifier::BOLD);
-        draw_segments(
-            &[(format!(" {title}"), bold)],
-            buffer,
-            (popup.x, y),
-            popup.right(),
-        );
-        y += 1;
+        draw_segments(&[(format!(" {title}"), bold)], buffer, popup);
     }
-    for (texts, selected) in rows.iter().take(usize::from(popup.bottom() - y)) {
+    let row_areas = popup.rows().skip(usize::from(!title.is_empty()));
+    for ((texts, selected), row_area) in rows.iter().zip(row_areas) {
         let style = if *selected {
             app.theme.popup_selected
         } else {
@@ -235,8 +222,7 @@ fn draw_list(
             [] => String::new(),
         };
         let row = format!(" {}", pad_or_truncate(&text, columns.saturating_sub(1)));
-        draw_segments(&[(row, style)], buffer, (popup.x, y), popup.right());
-        y += 1;
+        draw_segments(&[(row, style)], buffer, row_area);
     }
     Some(popup)
 }
@@ -302,18 +288,12 @@ fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
         " Keys: arrows and PageDown scroll, Esc closes; /help lists the commands",
         usize::from(popup.width),
     );
-    draw_segments(
-        &[(title, app.theme.popup_selected)],
-        buffer,
-        (popup.x, popup.y),
-        popup.right(),
-    );
+    draw_segments(&[(title, app.theme.popup_selected)], buffer, popup);
 
     let height = usize::from(popup.height).saturating_sub(1);
     let top = top.min(rows.len().saturating_sub(height));
-    for (offset, row) in rows.iter().skip(top).take(height).enumerate() {
-        let y = popup.y + 1 + u16::try_from(offset).unwrap_or(0);
-        draw_segments(row, buffer, (popup.x, y), popup.right());
+    for (row, row_area) in rows.iter().skip(top).zip(popup.rows().skip(1)) {
+        draw_segments(row, buffer, row_area);
     }
 }
 
@@ -333,7 +313,7 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &Confi
         width: popup.width.saturating_sub(2),
         ..popup
     };
-    for (offset, row) in rows.iter().take(usize::from(popup.height)).enumerate() {
+    for (offset, (row, row_area)) in rows.iter().zip(popup.rows()).enumerate() {
         let bold = offset == 0 || offset + 1 == rows.len();
         let style = if bold {
             app.theme.popup.add_modifier(Modifier::BOLD)
@@ -341,8 +321,7 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &Confi
             app.theme.popup
         };
         let row = truncate(row, usize::from(popup.width)).into_owned();
-        let y = popup.y + u16::try_from(offset).unwrap_or(0);
-        draw_segments(&[(row, style)], buffer, (popup.x, y), popup.right());
+        draw_segments(&[(row, style)], buffer, row_area);
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> 
             (name, name_style),
             (count, count_style),
         ];
-        draw_segments(&segments, buffer, (row.x, row.y), row.right());
+        draw_segments(&segments, buffer, row);
         row_areas.push((row, index));
     }
     row_areas
@@ -141,12 +141,7 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
         )]);
     }
 
-    for (offset, row) in rows.iter().take(height).enumerate() {
-        draw_segments(
-            row,
-            buffer,
-            (area.x, area.y + u16::try_from(offset).unwrap_or(0)),
-            area.right(),
-        );
+    for (row, row_area) in rows.iter().zip(area.rows()) {
+        draw_segments(row, buffer, row_area);
     }
 }
