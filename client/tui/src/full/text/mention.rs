@@ -8,10 +8,7 @@ const MAX_SEARCH_BYTES: usize = 32 << 10;
 /// Returns `true` if the JSON payload `raw` is a string that contains one of `words` as a whole
 /// word, ignoring ASCII case. Names inside structured JSON are data, not mentions.
 pub(crate) fn mentions_any(raw: &str, words: &[String]) -> bool {
-    let end = (0..=MAX_SEARCH_BYTES.min(raw.len()))
-        .rev()
-        .find(|&pos| raw.is_char_boundary(pos))
-        .unwrap_or(0);
+    let end = raw.floor_char_boundary(MAX_SEARCH_BYTES);
     // Truncate a long payload and add a closing quote. Drop trailing backslashes, which could
     // escape that quote.
     let truncated;

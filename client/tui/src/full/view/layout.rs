@@ -250,7 +250,7 @@ fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> StyledT
             Highlight::Literal => theme.json_literal,
             Highlight::Punctuation => theme.json_punctuation,
         };
-        let end = floor_boundary(&highlighted.text, MAX_EXPANDED_BYTES);
+        let end = highlighted.text.floor_char_boundary(MAX_EXPANDED_BYTES);
         let spans = highlighted
             .spans
             .iter()
@@ -271,19 +271,12 @@ fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> StyledT
     } else {
         MAX_FOLDED_BYTES
     };
-    let end = floor_boundary(&text, max_bytes);
+    let end = text.floor_char_boundary(max_bytes);
     StyledText {
         text: sanitize(&text[..end]).into_owned(),
         spans: Vec::new(),
         truncated_bytes: text.len() - end,
     }
-}
-
-fn floor_boundary(text: &str, max_bytes: usize) -> usize {
-    (0..=max_bytes.min(text.len()))
-        .rev()
-        .find(|&offset| text.is_char_boundary(offset))
-        .unwrap_or(0)
 }
 
 /// Wraps `body` and appends its rows, followed by a note if it was truncated.
