@@ -86,30 +86,15 @@ pub(crate) fn layout_entry(
             }
             push_message(message, entry, options, &mut rows);
         }
-        EntryKind::Notice(text) => push_block(
-            ("*", options.theme.notice),
-            text,
-            options.theme.notice,
-            entry,
-            options,
-            &mut rows,
-        ),
-        EntryKind::Error(text) => push_block(
-            ("!", options.theme.error),
-            text,
-            options.theme.error,
-            entry,
-            options,
-            &mut rows,
-        ),
-        EntryKind::Reply { text, .. } => push_block(
-            ("", options.theme.dim),
-            text,
-            options.theme.text,
-            entry,
-            options,
-            &mut rows,
-        ),
+        EntryKind::Notice(text) => {
+            push_block("*", text, options.theme.notice, entry, options, &mut rows)
+        }
+        EntryKind::Error(text) => {
+            push_block("!", text, options.theme.error, entry, options, &mut rows)
+        }
+        EntryKind::Reply { text, .. } => {
+            push_block("", text, options.theme.text, entry, options, &mut rows)
+        }
         EntryKind::Gap(label) => {
             rows.push(horizontal_rule(label, options.theme.gap, options.width))
         }
@@ -185,7 +170,7 @@ fn push_message(
 /// Appends the rows of a notice, an error or command output, with `marker` in place of a sender
 /// name.
 fn push_block(
-    (marker, marker_style): (&str, Style),
+    marker: &str,
     text: &str,
     style: Style,
     entry: &Entry,
@@ -194,10 +179,10 @@ fn push_block(
 ) {
     let label = SenderLabel {
         name: marker.to_owned(),
-        name_style: marker_style,
+        name_style: style,
     };
     let body = StyledText {
-        text: sanitize(trim_end(text)).into_owned(),
+        text: sanitize(text.trim_end_matches('\n')).into_owned(),
         spans: Vec::new(),
         truncated_bytes: 0,
     };
@@ -208,10 +193,6 @@ fn push_block(
         ..*entry
     };
     push_rows(&label, &body, style, &entry, options, rows);
-}
-
-fn trim_end(text: &str) -> &str {
-    text.trim_end_matches('\n')
 }
 
 /// The sender name or marker in the first row of an entry.
@@ -425,27 +406,23 @@ fn push_segments(
         let hit = matches.get(matches.partition_point(|hit| hit.end <= pos));
         let mut end = range.end;
         let mut style = base_style;
-        if let Some((span, span_style)) = span {
-            end = end.min(if span.start > pos {
-                span.start
-            } else {
-                span.end
-            });
-            style = if span.start <= pos {
-                base_style.patch(*span_style)
-            } else {
-                style
-            };
+        match span {
+            Some((span, _)) if span.start > pos => end = end.min(span.start),
+            Some((span, span_style)) => {
+                end = end.min(span.end);
+                style = style.patch(*span_style);
+            }
+            None => {}
         }
-        if let Some(hit) = hit {
-            end = end.min(if hit.start > pos { hit.start } else { hit.end });
+        match hit {
+            Some(hit) if hit.start > pos => end = end.min(hit.start),
+            Some(hit) => {
+                end = end.min(hit.end);
+                style = style.patch(match_style);
+            }
+            None => {}
         }
         segments.push((text[pos..end].to_owned(), style));
-        if hit.is_some_and(|hit| hit.start <= pos)
-            && let Some(last) = segments.last_mut()
-        {
-            last.1 = last.1.patch(match_style);
-        }
         pos = end;
     }
 }
