@@ -11,21 +11,28 @@ use crossterm::event::{
     DisableBracketedPaste, DisableFocusChange, DisableMouseCapture, EnableBracketedPaste,
     EnableFocusChange, EnableMouseCapture,
 };
+use crossterm::style::Print;
 use crossterm::terminal::{
     BeginSynchronizedUpdate, EndSynchronizedUpdate, EnterAlternateScreen, LeaveAlternateScreen,
     SetTitle, disable_raw_mode, enable_raw_mode,
 };
-use crossterm::{Command, cursor, execute, queue};
+use crossterm::{cursor, execute, queue};
 use ratatui::Terminal;
 use ratatui::backend::CrosstermBackend;
 use ratatui::layout::{Position, Rect};
-use std::fmt;
 use std::io::{self, BufWriter, Stdout, Write};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Size of the write buffer: enough for one frame of a large screen.
 const BUFFER_BYTES: usize = 256 << 10;
+
+/// The BEL control character.
+const BELL: &str = "\x07";
+/// Pushes the window title onto the terminal's title stack (XTWINOPS 22).
+const PUSH_TITLE: &str = "\x1b[22;0t";
+/// Pops the window title from the terminal's title stack (XTWINOPS 23).
+const POP_TITLE: &str = "\x1b[23;0t";
 
 /// Whether the terminal is in raw mode and still needs to be restored.
 static IN_RAW_MODE: AtomicBool = AtomicBool::new(false);
@@ -96,7 +103,7 @@ impl Screen {
     }
 
     pub(super) fn ring_bell(&mut self) -> io::Result<()> {
-        execute!(self.terminal.backend_mut(), Bell)
+        execute!(self.terminal.backend_mut(), Print(BELL))
     }
 
     /// Copies `text` to the clipboard, if the terminal allows it (OSC 52).
@@ -147,7 +154,7 @@ fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
     let mut out = io::stdout();
     let result = execute!(
         out,
-        PushTitle,
+        Print(PUSH_TITLE),
         EnterAlternateScreen,
         EnableBracketedPaste,
         EnableFocusChange
@@ -179,31 +186,9 @@ fn restore_terminal() {
     let mut out = io::stdout();
     let _ = execute!(out, EndSynchronizedUpdate, DisableMouseCapture);
     let _ = execute!(out, DisableFocusChange, DisableBracketedPaste);
-    let _ = execute!(out, LeaveAlternateScreen, cursor::Show, PopTitle);
+    let _ = execute!(out, LeaveAlternateScreen, cursor::Show, Print(POP_TITLE));
     let _ = disable_raw_mode();
     let _ = out.flush();
-}
-
-/// The BEL control character.
-struct Bell;
-/// Pushes the window title onto the terminal's title stack (XTWINOPS 22).
-struct PushTitle;
-/// Pops the window title from the terminal's title stack (XTWINOPS 23).
-struct PopTitle;
-
-macro_rules! sequence {
-    ($($name:ident $bytes:literal)*) => {$(
-        impl Command for $name {
-            fn write_ansi(&self, out: &mut impl fmt::Write) -> fmt::Result {
-                out.write_str($bytes)
-            }
-        }
-    )*};
-}
-sequence! {
-    Bell "\x07"
-    PushTitle "\x1b[22;0t"
-    PopTitle "\x1b[23;0t"
 }
 
 #[cfg(test)]
