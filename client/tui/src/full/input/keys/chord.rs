@@ -139,11 +139,6 @@ pub(crate) fn parse_key(text: &str) -> Result<Chord, String> {
         } else {
             lower(c).unwrap_or(c)
         };
-        let shifted = if modifiers == KeyModifiers::SHIFT {
-            upper(c)
-        } else {
-            None
-        };
         // Terminals never report `shift-1`; they send a layout-dependent symbol instead.
         if modifiers.contains(KeyModifiers::SHIFT) && upper(c).is_none() {
             return Err(format!(
@@ -151,7 +146,7 @@ pub(crate) fn parse_key(text: &str) -> Result<Chord, String> {
                 quote(text)
             ));
         }
-        return Ok(normalize(KeyCode::Char(shifted.unwrap_or(c)), modifiers));
+        return Ok(normalize(KeyCode::Char(c), modifiers));
     }
 
     let number = rest

@@ -4,14 +4,13 @@ use super::chord::{Chord, format_key, normalize, parse_key, pretty_key};
 use super::{BINDINGS, Binding, KeyAction, KeyContext};
 use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use hubbub_shared::names::{closest_match, quote};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 /// The effective key bindings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Keymap {
     /// The chords of each entry of [`BINDINGS`], in the same order.
     chords_by_binding: Vec<Vec<Chord>>,
-    actions: HashMap<(KeyContext, KeyCode, KeyModifiers), KeyAction>,
 }
 
 /// An invalid entry in the `[keys]` configuration section.
@@ -94,18 +93,12 @@ impl Keymap {
             }
         }
 
-        let mut actions = HashMap::new();
-        for (binding, chords) in BINDINGS.iter().zip(&chords_by_binding) {
-            actions.extend(
-                chords.iter().map(|(code, modifiers)| {
-                    ((binding.context, *code, *modifiers), binding.action)
-                }),
-            );
-        }
-        Ok(Keymap {
-            chords_by_binding,
-            actions,
-        })
+        Ok(Keymap { chords_by_binding })
+    }
+
+    /// Returns each binding with its effective chords.
+    fn bindings(&self) -> impl Iterator<Item = (&Binding, &Vec<Chord>)> {
+        BINDINGS.iter().zip(&self.chords_by_binding)
     }
 
     /// Returns the action bound to `key` in `context` or globally. Key releases are ignored.
@@ -114,11 +107,12 @@ impl Keymap {
             return None;
         }
         let (code, modifiers) = normalize(key.code, key.modifiers);
-        let lookup = |modifiers| {
-            let specific = self.actions.get(&(context, code, modifiers));
-            specific
-                .or_else(|| self.actions.get(&(KeyContext::Anywhere, code, modifiers)))
-                .copied()
+        // At most one binding matches, because conflicts are rejected.
+        let lookup = |modifiers: KeyModifiers| {
+            self.bindings()
+                .filter(|(binding, _)| [context, KeyContext::Anywhere].contains(&binding.context))
+                .find(|(_, chords)| chords.contains(&(code, modifiers)))
+                .map(|(binding, _)| binding.action)
         };
         // With Alt, an uppercase letter is more likely due to Caps Lock than to Shift.
         let may_be_caps_lock =
@@ -132,11 +126,8 @@ impl Keymap {
 
     /// Returns the display names of the keys bound to `action`.
     pub(crate) fn keys_for(&self, action: KeyAction) -> Vec<String> {
-        let bindings = BINDINGS
-            .iter()
-            .zip(&self.chords_by_binding)
-            .filter(|(binding, _)| binding.action == action);
-        bindings
+        self.bindings()
+            .filter(|(binding, _)| binding.action == action)
             .flat_map(|(_, chords)| chords)
             .map(|chord| pretty_key(*chord))
             .collect()
@@ -149,16 +140,14 @@ impl Keymap {
         let is_default = |(binding, chords): (&Binding, &Vec<Chord>)| {
             default_chords(binding).as_ref() == Ok(chords)
         };
-        let collapse = BINDINGS
-            .iter()
-            .zip(&self.chords_by_binding)
+        let collapse = self
+            .bindings()
             .filter(|(binding, _)| is_numbered(binding))
             .all(is_default);
 
         let mut lines = Vec::new();
-        for (binding, chords) in BINDINGS
-            .iter()
-            .zip(&self.chords_by_binding)
+        for (binding, chords) in self
+            .bindings()
             .filter(|(binding, _)| binding.context == context)
         {
             let mut keys: Vec<String> = chords.iter().map(|chord| pretty_key(*chord)).collect();
