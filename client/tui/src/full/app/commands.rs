@@ -111,9 +111,7 @@ impl App {
     fn show_error(&mut self, text: String) {
         let now = self.now;
         self.active_mut().scroll_to_newest();
-        self.active_mut()
-            .scrollback
-            .push(now, EntryKind::Error(text.into()));
+        self.active_mut().push_error(now, &text);
     }
 
     /// Submits `line`: runs it here if it is a local command, and otherwise emits an effect that
@@ -300,9 +298,7 @@ impl App {
                 (true, false) => format!("{failure}; not sent: {line}"),
                 (false, _) => failure.clone(),
             };
-            self.conversations[index]
-                .scrollback
-                .push(now, EntryKind::Error(text.into()));
+            self.conversations[index].push_error(now, &text);
         }
         if !is_message_text || result.failures.is_empty() {
             return;

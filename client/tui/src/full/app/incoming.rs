@@ -4,7 +4,7 @@ use super::{App, HubQuery, SessionIdentity};
 use crate::alerts::page_lines;
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
-use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
+use crate::full::model::entry::{ChatMessage, parse_timestamp, text_payload};
 use crate::full::text::mention;
 use crate::inbox::{InboxItem, ServiceRequest};
 use crate::session::SentDirect;
@@ -49,11 +49,7 @@ impl App {
                     "unsubscribed from {pattern}: the hub rejected the subscription; use /join to \
                      retry"
                 );
-                let now = self.now;
-                self.update_hub_and_active(|c| {
-                    c.scrollback
-                        .push(now, EntryKind::Error(text.as_str().into()));
-                });
+                self.report_error(&text);
             }
             InboxItem::Closed => self.closed = true,
         }
@@ -96,13 +92,9 @@ impl App {
     /// Shows a page wherever the user is, and rings unless the bell is disabled.
     pub(super) fn handle_paged(&mut self, page: &PageEvent) {
         let lines = page_lines(page);
-        let now = self.now;
-        self.update_hub_and_active(|c| {
-            for line in &lines {
-                c.scrollback
-                    .push(now, EntryKind::Error(line.as_str().into()));
-            }
-        });
+        for line in &lines {
+            self.report_error(line);
+        }
         self.count_hub_mention();
         // The newest entries may be scrolled out of view, or covered by a popup.
         self.flash(&lines[0]);
@@ -280,9 +272,7 @@ impl App {
         }
         if sent.channel.is_none() && conversation.direct_channel.is_some() {
             let text = "delivered, but not saved: it will be missing from the history";
-            conversation
-                .scrollback
-                .push(self.now, EntryKind::Error(text.into()));
+            conversation.push_error(self.now, text);
         }
         if index != self.active_index {
             self.flash(format!("sent to {}", sent.to));
@@ -308,11 +298,7 @@ impl App {
             // Ignored here, because the same gap also arrives as `Incoming::Gap`.
             Event::Gap(_) => return,
             Event::Rejected(error) => {
-                let now = self.now;
-                return self.update_hub_and_active(|c| {
-                    let text = render::label_direct_channels(&error.to_string());
-                    c.scrollback.push(now, EntryKind::Error(text.into()));
-                });
+                return self.report_error(&render::label_direct_channels(&error.to_string()));
             }
             Event::Disconnected { .. } => {
                 self.connection.lost_at = Some(self.connection.lost_at.unwrap_or(self.now));
@@ -337,6 +323,12 @@ impl App {
             let text = text.trim_start_matches("* ").to_owned();
             self.update_hub_and_active(|conversation| conversation.push_notice(now, text.clone()));
         }
+    }
+
+    /// Shows an error in the hub conversation and in the active one.
+    fn report_error(&mut self, text: &str) {
+        let now = self.now;
+        self.update_hub_and_active(|conversation| conversation.push_error(now, text));
     }
 
     /// Applies `update` to the hub conversation and to the active one.

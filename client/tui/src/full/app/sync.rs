@@ -8,7 +8,7 @@
 use super::{App, HubQuery, UiEffect};
 use crate::account::feed_patterns;
 use crate::full::model::conversation::{Conversation, ConversationKind};
-use crate::full::model::entry::{EntryKind, parse_timestamp};
+use crate::full::model::entry::parse_timestamp;
 use hubbub_client::MessageId;
 use hubbub_client::conversation::{
     ConversationChange, ConversationInfo, ConversationsReply, NotifyLevel,
@@ -247,8 +247,7 @@ impl App {
             Err(error) => {
                 let text =
                     format!("this conversation is not saved for your other devices: {error}");
-                let scrollback = &mut self.conversations[index].scrollback;
-                scrollback.push(self.now, EntryKind::Error(text.into()));
+                self.conversations[index].push_error(self.now, &text);
             }
         }
     }

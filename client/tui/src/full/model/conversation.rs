@@ -282,6 +282,11 @@ impl Conversation {
             .push(timestamp, EntryKind::Notice(text.into()));
     }
 
+    pub(crate) fn push_error(&mut self, timestamp: i64, text: &str) {
+        self.scrollback
+            .push(timestamp, EntryKind::Error(text.into()));
+    }
+
     /// Appends a marker for missing messages.
     pub(crate) fn push_gap(&mut self, timestamp: i64, text: String) {
         self.scrollback.push(timestamp, EntryKind::Gap(text.into()));
