@@ -226,7 +226,7 @@ fn first_word(line: &str) -> &str {
 }
 
 fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<ParsedLine, ProtocolError> {
-    send_action(require_target(context)?, text)
+    Ok(send_action(require_target(context)?, text))
 }
 
 fn require_target(context: ParseContext<'_>) -> Result<&Addressee, ProtocolError> {
@@ -238,8 +238,8 @@ fn require_target(context: ParseContext<'_>) -> Result<&Addressee, ProtocolError
 }
 
 /// Returns the action that sends `text` to `target`.
-pub(crate) fn send_action(target: &Addressee, text: &str) -> Result<ParsedLine, ProtocolError> {
-    Ok(match target {
+pub(crate) fn send_action(target: &Addressee, text: &str) -> ParsedLine {
+    match target {
         Addressee::Channel(channel) => ParsedLine::Publish {
             channel: channel.clone(),
             text: text.to_owned(),
@@ -254,7 +254,7 @@ pub(crate) fn send_action(target: &Addressee, text: &str) -> Result<ParsedLine, 
                 requires_operator: false,
             })
         }
-    })
+    }
 }
 
 fn local_action(

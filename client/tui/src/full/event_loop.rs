@@ -334,7 +334,7 @@ impl EventLoop {
             futures::select_biased! {
                 _ = self.signals.recv().fuse() => return Ok(()),
                 event = events.next().fuse() => match event {
-                    Some(event) => self.handle_terminal_event(event?)?,
+                    Some(event) => self.handle_terminal_event(event?),
                     None => return Ok(()),
                 },
                 completed = self.running_lines.select_next_some() => self.finish_line(completed),
@@ -360,7 +360,7 @@ impl EventLoop {
             let Poll::Ready(Some(event)) = events.poll_next_unpin(cx) else {
                 break;
             };
-            self.handle_terminal_event(event?)?;
+            self.handle_terminal_event(event?);
         }
         let start = clock::now();
         while clock::since(start) < INCOMING_BUDGET {
@@ -455,12 +455,10 @@ impl EventLoop {
         self.dirty |= self.app.sending_since.is_some();
         self.app.set_identity(identity(&self.session));
         self.app.tick();
-        if self.restored {
-            self.save_state();
-        }
+        self.save_state();
     }
 
-    fn handle_terminal_event(&mut self, event: Event) -> io::Result<()> {
+    fn handle_terminal_event(&mut self, event: Event) {
         self.app.set_now(now());
         self.dirty = true;
         match event {
@@ -477,7 +475,6 @@ impl EventLoop {
                 self.screen.invalidate();
             }
         }
-        Ok(())
     }
 
     fn draw(&mut self) -> io::Result<()> {

@@ -300,8 +300,7 @@ impl ChatSession {
                 let action = text.map(|text| send_action(&target, &text));
                 self.target = Some(target);
                 match action {
-                    Some(Ok(action)) => self.perform(action),
-                    Some(Err(error)) => rejected(error),
+                    Some(action) => self.perform(action),
                     None => async { ChatOutcome::default() }.boxed_local(),
                 }
             }
