@@ -261,14 +261,9 @@ impl Subscriber {
             if let Some(message) = self.pending_message.take() {
                 return Ok(Received::Message(message));
             }
-            let save = match self.checkpoint.as_ref().and_then(Checkpoint::next_save) {
-                Some(due) => Either::Left(Timer::at(due)),
-                None => Either::Right(pending()),
-            };
-            let deadline = match self.deadline {
-                Some(deadline) => Either::Left(Timer::at(deadline)),
-                None => Either::Right(pending()),
-            };
+            let next_save = self.checkpoint.as_ref().and_then(Checkpoint::next_save);
+            let save = next_save.map_or_else(Timer::never, Timer::at);
+            let deadline = self.deadline.map_or_else(Timer::never, Timer::at);
             let item = futures::select_biased! {
                 delivery = self.subscription.next() => self.handle_delivery(delivery)?,
                 event = self.events.select_next_some() => self.handle_event(event),

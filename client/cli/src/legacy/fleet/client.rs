@@ -13,8 +13,8 @@ use super::writer_process::{Progress, WRITER_GRACE_PERIOD, WriterProcess, hang_e
 use crate::progress::{REFRESH_INTERVAL, elapsed_fraction, fraction_bar, set_fraction};
 use async_io::Timer;
 use async_signal::Signals;
+use async_std::future;
 use clap::Args;
-use futures::future::{Either, select};
 use futures::{FutureExt, select_biased};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
@@ -299,12 +299,8 @@ impl FleetSession<'_> {
             let response = match due {
                 None => Some(self.coordinator.recv(signals).await?),
                 Some(due) => {
-                    let response = self.coordinator.recv(signals);
-                    futures::pin_mut!(response);
-                    match select(response, Timer::at(due)).await {
-                        Either::Left((response, _)) => Some(response?),
-                        Either::Right(_) => None,
-                    }
+                    let response = timeout_at(due, self.coordinator.recv(signals)).await;
+                    response.transpose()?
                 }
             };
             match response
@@ -344,26 +340,18 @@ impl FleetSession<'_> {
                 self.log(&unexpected_line_message(&line));
             }
         };
-        futures::pin_mut!(wait);
-        match select(wait, Timer::after(timeout)).await {
-            Either::Left((result, _)) => result,
-            Either::Right(_) => Err(Failure::timeout(
-                "the coordinator assigned an id but did not send run_tests",
-            )
-            .into()),
-        }
+        let message = "the coordinator assigned an id but did not send run_tests";
+        future::timeout(timeout, wait)
+            .await
+            .map_err(|_| Failure::timeout(message))?
     }
 
     /// Receives the coordinator's next line, sending heartbeats while waiting.
     async fn recv_with_heartbeats(&mut self, signals: &mut Signals) -> Result<String, Abort> {
         loop {
-            {
-                let line = self.coordinator.recv(signals);
-                futures::pin_mut!(line);
-                if let Either::Left((line, _)) = select(line, Timer::at(self.next_heartbeat)).await
-                {
-                    return line;
-                }
+            let line = self.coordinator.recv(signals);
+            if let Some(line) = timeout_at(self.next_heartbeat, line).await {
+                return line;
             }
             self.heartbeat_if_due().await?;
         }
@@ -482,16 +470,10 @@ impl FleetSession<'_> {
     ) -> Result<(), Abort> {
         let deadline = clock::now() + timeout;
         loop {
-            let line = {
-                let line = self.coordinator.lines.next();
-                futures::pin_mut!(line);
-                match interruptible(signals, select(line, Timer::at(deadline))).await? {
-                    Either::Left((line, _)) => line,
-                    Either::Right(_) => {
-                        let message = "the coordinator did not close the connection after done";
-                        return Err(Failure::timeout(message).into());
-                    }
-                }
+            let line = timeout_at(deadline, self.coordinator.lines.next());
+            let Some(line) = interruptible(signals, line).await? else {
+                let message = "the coordinator did not close the connection after done";
+                return Err(Failure::timeout(message).into());
             };
             match line {
                 Ok(Some(line)) => self.log(&unexpected_line_message(&line)),
@@ -506,6 +488,12 @@ enum FleetInput {
     Tick,
     Coordinator(String),
     Writer(Progress),
+}
+
+/// Returns the output of `work`, or `None` if it is still pending at `deadline`.
+async fn timeout_at<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
+    let remaining = deadline.saturating_duration_since(clock::now());
+    future::timeout(remaining, work).await.ok()
 }
 
 fn monitor_error(error: std::io::Error) -> Abort {

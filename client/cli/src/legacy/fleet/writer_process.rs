@@ -7,10 +7,9 @@ use super::plan::Plan;
 use super::wire::Lines;
 use super::work_dir::WorkDir;
 use super::writer::ACK_BYTE;
-use async_io::Timer;
 use async_process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use async_std::future::timeout;
 use futures::AsyncWriteExt;
-use futures::future::{Either, select};
 use hubbub_console::output::print_error;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -168,14 +167,10 @@ impl WriterProcess {
 
     /// Returns `true` if the writer exits within the grace period.
     async fn wait_for_exit(&mut self) -> Result<bool, Abort> {
-        let status = self.child.status();
-        futures::pin_mut!(status);
-        match select(status, Timer::after(WRITER_GRACE_PERIOD)).await {
-            Either::Left((Ok(_), _)) => Ok(true),
-            Either::Left((Err(error), _)) => {
-                Err(local_error(format!("cannot wait for the writer: {error}")))
-            }
-            Either::Right(_) => Ok(false),
+        match timeout(WRITER_GRACE_PERIOD, self.child.status()).await {
+            Ok(Ok(_)) => Ok(true),
+            Ok(Err(error)) => Err(local_error(format!("cannot wait for the writer: {error}"))),
+            Err(_) => Ok(false),
         }
     }
 }
