@@ -64,8 +64,6 @@ pub(crate) struct Checkpoint {
     /// The last sequence numbers that the previous invocation processed, by channel and origin. An
     /// entry is removed when the first new message for it arrives.
     previous_seqs: HashMap<(String, String), Seq>,
-    /// A logical clock that advances with each processed message.
-    clock: u64,
     /// The messages being processed, oldest first, as (message, is completed).
     in_flight: VecDeque<(Message, bool)>,
     /// The number of messages removed from the front of `in_flight`. Messages are identified by
@@ -156,7 +154,6 @@ impl Checkpoint {
             resumed_at: since.and_then(Since::cursor),
             seen,
             previous_seqs,
-            clock: 0,
             in_flight: VecDeque::new(),
             committed: 0,
             is_dirty: false,
@@ -242,7 +239,6 @@ impl Checkpoint {
     /// Advances the checkpoint past a processed message.
     fn commit(&mut self, message: Message) {
         self.committed += 1;
-        self.clock += 1;
         if let Some(id) = message.id {
             self.since = Some(Cursor::advance(self.since.and_then(Since::cursor), id).into());
         }
@@ -252,7 +248,7 @@ impl Checkpoint {
                 (message.channel, message.origin),
                 LastProcessed {
                     seq: message.seq,
-                    tick: self.clock,
+                    tick: self.committed,
                 },
             );
         }
