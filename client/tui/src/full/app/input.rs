@@ -8,6 +8,7 @@ use crate::full::model::scroll_position::ScrollPosition;
 use crate::full::text::sanitize::sanitize;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
 use hubbub_client::MessageId;
+use hubbub_shared::encoding::text::pluralize;
 use ratatui::layout::Position;
 use ratatui_textarea::CursorMove;
 
@@ -545,10 +546,7 @@ impl App {
             .collect();
         self.emit(UiEffect::Copy(lines.join("\n")));
         self.exit_copy_mode();
-        self.flash(format!(
-            "copied {count} message{}",
-            if count == 1 { "" } else { "s" }
-        ));
+        self.flash(format!("copied {}", pluralize(count, "message")));
     }
 
     pub(crate) fn handle_mouse(&mut self, mouse: MouseEvent) {

@@ -7,6 +7,7 @@ use crate::full::input::keys::KeyAction;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::text::sanitize::{sanitize_line, truncate, width};
 use crate::session::display_name;
+use hubbub_shared::encoding::text::pluralize;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 use ratatui::style::Modifier;
@@ -97,11 +98,8 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
         }
     }
     if columns >= 60 {
-        let servers = match app.connection.live_servers.len() {
-            0 | 1 => " · 1 server".to_owned(),
-            n => format!(" · {n} servers"),
-        };
-        segments.push((servers, plain));
+        let servers = pluralize(app.connection.live_servers.len().max(1), "server");
+        segments.push((format!(" · {servers}"), plain));
     }
     // Show "sending" only if the command has been running for at least a second.
     if app

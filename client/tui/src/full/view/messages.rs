@@ -167,10 +167,8 @@ fn scroll_indicator(conversation: &Conversation) -> Option<String> {
         below,
     ) {
         (true, 0, _) | (false, 0, 0) => None,
-        (true, 1, _) => Some("1 message skipped, press End".to_owned()),
-        (true, n, _) => Some(format!("{n} messages skipped, press End")),
-        (false, _, 1) => Some("1 newer message, press End".to_owned()),
-        (false, _, n) => Some(format!("{n} newer messages, press End")),
+        (true, n, _) => Some(format!("{} skipped, press End", pluralize(n, "message"))),
+        (false, _, n) => Some(format!("{}, press End", pluralize(n, "newer message"))),
     }
 }
 
