@@ -43,7 +43,7 @@ const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '5s'; SET lock
     SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET search_path = hubbub";
 
 /// Polls the connection's I/O. Yields `None` once the connection is closed.
-type PgDriver =
+type PollMessage =
     Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, PgError>>> + Send>;
 /// The owned parameters of a statement.
 pub(super) type Values = Vec<Box<dyn ToSql + Sync + Send>>;
@@ -53,11 +53,38 @@ pub(super) struct PgConnection {
     client: Client,
     driver: PgDriver,
     statements: HashMap<&'static str, Statement>,
+    is_closed: bool,
+}
+
+/// Drives a connection's I/O, and records the asynchronous messages that arrive.
+struct PgDriver {
+    poll_message: PollMessage,
     /// The first warning received since the last call to [`PgConnection::take_warning`].
     warning: Option<String>,
     /// Whether a `NOTIFY` has been received and not yet consumed.
     has_notification: bool,
-    is_closed: bool,
+}
+
+impl PgDriver {
+    /// Receives the next asynchronous message. Fails once the connection is closed.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        let Some(message) = ready!((self.poll_message)(context)) else {
+            let message = "PostgreSQL closed the connection";
+            return Poll::Ready(Err(Error::new(ErrorKind::Unavailable, message)));
+        };
+        match message {
+            Ok(AsyncMessage::Notice(notice))
+                if notice.parsed_severity() == Some(Severity::Warning) =>
+            {
+                self.warning
+                    .get_or_insert_with(|| notice.message().to_owned());
+            }
+            Ok(AsyncMessage::Notification(_)) => self.has_notification = true,
+            Ok(_) => {}
+            Err(error) => return Poll::Ready(Err(convert_error(&error))),
+        }
+        Poll::Ready(Ok(()))
+    }
 }
 
 impl PgConnection {
@@ -140,15 +167,17 @@ impl PgConnection {
             })?,
             (result, _) => result.map_err(describe)?,
         };
-        let driver: PgDriver = Box::new(move |context| connection.poll_message(context));
+        let driver = PgDriver {
+            poll_message: Box::new(move |context| connection.poll_message(context)),
+            warning: None,
+            has_notification: false,
+        };
 
         let mut connection = Self {
             socket,
             client,
             driver,
             statements: HashMap::new(),
-            warning: None,
-            has_notification: false,
             is_closed: false,
         };
 
@@ -177,22 +206,12 @@ impl PgConnection {
     /// Returns `true` if the connection is usable. Detects whether the server closed it while it
     /// was idle.
     pub(super) fn is_open(&mut self) -> bool {
-        let Self {
-            socket,
-            driver,
-            warning,
-            has_notification,
-            is_closed,
-            ..
-        } = self;
         let closed = poll_fn(|context| {
-            while let Some(Ok(message)) = ready!(driver(context)) {
-                handle_async_message(message, warning, has_notification);
-            }
+            while ready!(self.driver.poll(context)).is_ok() {}
             Poll::Ready(())
         });
-        *is_closed = *is_closed || socket.block_on(Duration::ZERO, closed).is_some();
-        !*is_closed
+        self.is_closed = self.is_closed || self.socket.block_on(Duration::ZERO, closed).is_some();
+        !self.is_closed
     }
 
     /// Drives the connection until the future returned by `work` completes or `timeout` elapses.
@@ -201,48 +220,28 @@ impl PgConnection {
         timeout: Duration,
         work: impl FnOnce(&'c Client) -> W,
     ) -> Result<T, Error> {
-        let Self {
-            socket,
-            client,
-            driver,
-            warning,
-            has_notification,
-            is_closed,
-            ..
-        } = self;
-        if *is_closed {
+        if self.is_closed {
             return Err(Error::new(
                 ErrorKind::Unavailable,
                 "the connection to PostgreSQL was lost",
             ));
         }
 
-        let mut work = pin!(work(client));
-        let result = socket.block_on(
-            timeout,
-            poll_fn(|context| {
-                // Poll the response first, because it may have arrived before the connection
-                // closed.
-                loop {
-                    if let Poll::Ready(result) = work.as_mut().poll(context) {
-                        return Poll::Ready(Some(result));
-                    }
-                    match driver(context) {
-                        Poll::Ready(Some(Ok(message))) => {
-                            handle_async_message(message, warning, has_notification)
-                        }
-                        Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                        Poll::Ready(None) => return Poll::Ready(None),
-                        Poll::Pending => return Poll::Pending,
-                    }
+        let mut work = pin!(work(&self.client));
+        let response = poll_fn(|context| -> Poll<Result<T, Error>> {
+            // Poll the response first, because it may have arrived before the connection
+            // closed.
+            loop {
+                if let Poll::Ready(result) = work.as_mut().poll(context) {
+                    return Poll::Ready(result.map_err(|error| convert_error(&error)));
                 }
-            }),
-        );
+                ready!(self.driver.poll(context))?;
+            }
+        });
 
-        let error = match result {
-            Some(Some(Ok(result))) => return Ok(result),
-            Some(Some(Err(error))) => convert_error(&error),
-            Some(None) => Error::new(ErrorKind::Unavailable, "PostgreSQL closed the connection"),
+        let error = match self.socket.block_on(timeout, response) {
+            Some(Ok(result)) => return Ok(result),
+            Some(Err(error)) => error,
             None => {
                 let message = format!(
                     "PostgreSQL did not respond within {} seconds",
@@ -251,7 +250,7 @@ impl PgConnection {
                 Error::new(ErrorKind::Unavailable, message)
             }
         };
-        *is_closed |= error.kind == ErrorKind::Unavailable;
+        self.is_closed |= error.kind == ErrorKind::Unavailable;
         Err(error)
     }
 
@@ -340,44 +339,22 @@ impl PgConnection {
 
     /// Returns and clears the first warning received since the last call.
     pub(super) fn take_warning(&mut self) -> Option<String> {
-        self.warning.take()
+        self.driver.warning.take()
     }
 
     /// Waits for a `NOTIFY`. Returns `false` if `timeout` elapses first.
     pub(super) fn wait_for_notification(&mut self, timeout: Duration) -> Result<bool, Error> {
-        if std::mem::take(&mut self.has_notification) {
+        if std::mem::take(&mut self.driver.has_notification) {
             return Ok(true);
         }
-        let Self {
-            socket,
-            driver,
-            warning,
-            has_notification,
-            ..
-        } = self;
-        let result = socket.block_on(
-            timeout,
-            poll_fn(|context| {
-                loop {
-                    match driver(context) {
-                        Poll::Ready(Some(Ok(message))) => {
-                            handle_async_message(message, warning, has_notification)
-                        }
-                        Poll::Ready(Some(Err(error))) => {
-                            return Poll::Ready(Err(convert_error(&error)));
-                        }
-                        Poll::Ready(None) => {
-                            let message = "PostgreSQL closed the connection";
-                            return Poll::Ready(Err(Error::new(ErrorKind::Unavailable, message)));
-                        }
-                        Poll::Pending if std::mem::take(has_notification) => {
-                            return Poll::Ready(Ok(true));
-                        }
-                        Poll::Pending => return Poll::Pending,
-                    }
-                }
-            }),
-        );
+        let notified = poll_fn(|context| -> Poll<Result<bool, Error>> {
+            while self.driver.poll(context)?.is_ready() {}
+            if std::mem::take(&mut self.driver.has_notification) {
+                return Poll::Ready(Ok(true));
+            }
+            Poll::Pending
+        });
+        let result = self.socket.block_on(timeout, notified);
         self.is_closed |= matches!(result, Some(Err(_)));
         result.unwrap_or(Ok(false))
     }
@@ -436,20 +413,6 @@ impl Sql for PgConnection {
         })?;
         let decode = |rows: &Vec<Row>| rows.iter().map(dialect::decode).collect();
         results.iter().map(decode).collect()
-    }
-}
-
-fn handle_async_message(
-    message: AsyncMessage,
-    warning: &mut Option<String>,
-    has_notification: &mut bool,
-) {
-    match message {
-        AsyncMessage::Notice(notice) if notice.parsed_severity() == Some(Severity::Warning) => {
-            warning.get_or_insert_with(|| notice.message().to_owned());
-        }
-        AsyncMessage::Notification(_) => *has_notification = true,
-        _ => {}
     }
 }
 
