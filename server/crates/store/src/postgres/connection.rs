@@ -287,18 +287,6 @@ impl PgConnection {
             .ok_or_else(|| Error::new(ErrorKind::Other, "the query returned no rows"))
     }
 
-    /// Runs a statement and returns the number of affected rows.
-    pub(super) fn execute(
-        &mut self,
-        sql: &'static str,
-        values: &[&(dyn ToSql + Sync)],
-    ) -> Result<u64, Error> {
-        let statement = self.prepare(sql)?;
-        self.run(STATEMENT_TIMEOUT, |client| async move {
-            client.execute(&statement, values).await
-        })
-    }
-
     /// Runs one or more statements without parameters.
     pub(super) fn execute_batch(&mut self, sql: &str) -> Result<(), Error> {
         self.run(STATEMENT_TIMEOUT, |client| client.batch_execute(sql))
@@ -316,24 +304,12 @@ impl PgConnection {
                 values.iter().map(|value| &**value as _).collect();
             prepared.push((self.prepare(sql)?, values));
         }
-        self.run(STATEMENT_TIMEOUT, |client| {
-            // Each request is sent when it is first polled, and `FuturesOrdered` polls in order.
-            let mut requests = FuturesOrdered::new();
-            for (statement, values) in &prepared {
-                requests.push_back(client.query(statement, values));
-            }
-            async move {
-                let mut results = Vec::new();
-                let mut first_error = None;
-                while let Some(rows) = requests.next().await {
-                    match rows {
-                        Ok(rows) => results.push(rows),
-                        // Later statements fail as a consequence of the first error.
-                        Err(error) => drop(first_error.get_or_insert(error)),
-                    }
-                }
-                first_error.map_or(Ok(results), Err)
-            }
+        let prepared = &prepared;
+        self.run(STATEMENT_TIMEOUT, |client| async move {
+            let requests = prepared
+                .iter()
+                .map(|(statement, values)| client.query(statement, values));
+            send_all(requests).await
         })
     }
 
@@ -390,12 +366,7 @@ impl Sql for PgConnection {
     ) -> Result<Vec<u64>, Error> {
         let statement = &self.prepare(sql)?;
         self.run(STATEMENT_TIMEOUT, |client| async move {
-            // Each request is sent when it is first polled, and `FuturesOrdered` polls in order.
-            let requests: FuturesOrdered<_> = rows
-                .iter()
-                .map(|row| client.execute_raw(statement, row))
-                .collect();
-            requests.collect::<Vec<_>>().await.into_iter().collect()
+            send_all(rows.iter().map(|row| client.execute_raw(statement, row))).await
         })
     }
 
@@ -408,12 +379,21 @@ impl Sql for PgConnection {
         let results: Vec<Vec<Row>> = self.run(STATEMENT_TIMEOUT, |client| async move {
             let query =
                 |row| async move { client.query_raw(statement, row).await?.try_collect().await };
-            let requests: FuturesOrdered<_> = rows.iter().map(query).collect();
-            requests.collect::<Vec<_>>().await.into_iter().collect()
+            send_all(rows.iter().map(query)).await
         })?;
         let decode = |rows: &Vec<Row>| rows.iter().map(dialect::decode).collect();
         results.iter().map(decode).collect()
     }
+}
+
+/// Sends the requests in one round trip and waits for all responses. Returns the first error,
+/// because later statements fail as a consequence of it.
+async fn send_all<T, F: Future<Output = Result<T, PgError>>>(
+    requests: impl Iterator<Item = F>,
+) -> Result<Vec<T>, PgError> {
+    // Each request is sent when it is first polled, and `FuturesOrdered` polls in order.
+    let requests: FuturesOrdered<F> = requests.collect();
+    requests.collect::<Vec<_>>().await.into_iter().collect()
 }
 
 /// Returns an error's message without the "db error" prefix.

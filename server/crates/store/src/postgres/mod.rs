@@ -75,7 +75,7 @@ impl Postgres {
             WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number)
             ORDER BY n LIMIT 1
             ON CONFLICT (name) DO NOTHING";
-        connection.execute(insert, &[&name])?;
+        connection.fetch_all(insert, &[&name])?;
         wait_for_previous_session(&mut connection, name)?;
 
         // Remove stopped servers from the `peer` table. If this also removes a server that is

@@ -70,7 +70,7 @@ impl Sql for PostgresReader {
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        Sql::execute(self.connection()?, sql, params)
+        self.connection()?.execute(sql, params)
     }
 }
 

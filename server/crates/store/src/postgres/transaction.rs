@@ -273,17 +273,6 @@ impl<'a> PostgresTransaction<'a> {
         Ok(id)
     }
 
-    /// Sends the buffered statements followed by `sql`, and returns the rows of `sql`.
-    fn flush_and_query(&mut self, sql: &'static str, values: Values) -> Result<Vec<Row>, Error> {
-        let mut statements = self.take_buffered();
-        statements.push((sql, values));
-        Ok(self
-            .connection
-            .pipeline(&statements)?
-            .pop()
-            .unwrap_or_default())
-    }
-
     fn take_buffered(&mut self) -> Vec<(&'static str, Values)> {
         let BufferedRows {
             mut messages,
@@ -630,7 +619,9 @@ impl Transaction for PostgresTransaction<'_> {
             ));
         }
 
-        let result = self.flush_and_query("COMMIT", Vec::new());
+        let mut statements = self.take_buffered();
+        statements.push(("COMMIT", Vec::new()));
+        let result = self.connection.pipeline(&statements);
         let in_doubt = |reason: &str| {
             let message = format!("PostgreSQL did not confirm the last commit: {reason}");
             Err(Error::new(ErrorKind::InDoubt, message))
