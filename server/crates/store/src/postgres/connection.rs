@@ -406,15 +406,13 @@ fn error_message(error: &PgError) -> String {
     }
 }
 
-fn has_source<E: std::error::Error + 'static>(error: &PgError) -> bool {
-    std::error::Error::source(error).is_some_and(|source| source.is::<E>())
-}
-
 /// Classifies a PostgreSQL error by its SQLSTATE.
 fn convert_error(error: &PgError) -> Error {
     let severity = error
         .as_db_error()
         .and_then(|db_error| db_error.parsed_severity());
+    let is_io_error =
+        std::error::Error::source(error).is_some_and(|source| source.is::<io::Error>());
     let is_in_class = |code: &SqlState, classes: &[&str]| {
         classes.iter().any(|class| code.code().starts_with(class))
     };
@@ -432,16 +430,11 @@ fn convert_error(error: &PgError) -> Error {
             "timed out waiting for a lock in PostgreSQL",
         ),
         Some(&SqlState::DISK_FULL) => (ErrorKind::Full, "the PostgreSQL disk is full"),
-        Some(code)
-            if *code == SqlState::T_R_DEADLOCK_DETECTED
-                || *code == SqlState::T_R_SERIALIZATION_FAILURE =>
-        {
-            (
-                ErrorKind::InUse,
-                "the transaction conflicted with another server",
-            )
-        }
-        Some(code) if *code == SqlState::READ_ONLY_SQL_TRANSACTION => {
+        Some(&SqlState::T_R_DEADLOCK_DETECTED | &SqlState::T_R_SERIALIZATION_FAILURE) => (
+            ErrorKind::InUse,
+            "the transaction conflicted with another server",
+        ),
+        Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
             (ErrorKind::Unavailable, "PostgreSQL has become read-only")
         }
         // 57P is operator intervention such as a shutdown, 08 a connection exception, and 53
@@ -450,7 +443,7 @@ fn convert_error(error: &PgError) -> Error {
             (ErrorKind::Unavailable, "PostgreSQL is unavailable")
         }
         Some(_) => (ErrorKind::Other, "PostgreSQL rejected the request"),
-        None if error.is_closed() || has_source::<io::Error>(error) => (
+        None if error.is_closed() || is_io_error => (
             ErrorKind::Unavailable,
             "the connection to PostgreSQL was lost",
         ),
