@@ -231,10 +231,12 @@ impl AclCache {
 
     /// Returns the rules of an account or of `everyone`, in order of precedence.
     pub fn rules_of(&self, grantee: &str) -> &[Rule] {
-        self.rules
-            .get(&*fold_case(grantee))
-            .map(Vec::as_slice)
-            .unwrap_or_default()
+        self.rules_by_key(&fold_case(grantee))
+    }
+
+    /// Like [`AclCache::rules_of`], but for a name that is already case-folded.
+    pub(super) fn rules_by_key(&self, key: &str) -> &[Rule] {
+        self.rules.get(key).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Looks up the rule for exactly this subject.

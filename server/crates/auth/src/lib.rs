@@ -32,7 +32,7 @@ use event_listener::Event;
 use hubbub_hub::quota::TenantLimits;
 use hubbub_hub::{Client, Login, Principal, PrivateChannels};
 use hubbub_shared::names::{
-    ClientName, fold_case, has_prefix, is_dead_letter_channel, is_system_channel, quote, strip_hash,
+    ClientName, has_prefix, is_dead_letter_channel, is_system_channel, quote, strip_hash,
 };
 use hubbub_shared::protocol::access::{
     Access as AccessLevel, PUSH_TOPICS, Permission, Rule, Subject, SubjectKind, is_push_topic,
@@ -383,20 +383,13 @@ impl AccessControl {
         cache: &'a AclCache,
         login: Option<&Login>,
     ) -> impl Iterator<Item = &'a Rule> + Clone {
-        let lookup = |grantee: &str| {
-            cache
-                .rules
-                .get(grantee)
-                .map(Vec::as_slice)
-                .unwrap_or_default()
-        };
         let account_rules = login
             .and_then(Login::account)
-            .map(|name| lookup(&fold_case(name)));
+            .map(|name| cache.rules_of(name));
         let shared_rules = if cache.is_member(login.and_then(Login::account)) {
             cache.member_rules.as_slice()
         } else {
-            lookup(EVERYONE)
+            cache.rules_by_key(EVERYONE)
         };
         account_rules
             .unwrap_or_default()
@@ -407,11 +400,7 @@ impl AccessControl {
 
     /// Returns the rules that apply to all callers when no configured rule matches.
     fn default_rules(&self, cache: &AclCache) -> &'static [Rule] {
-        let everyone = cache
-            .rules
-            .get(EVERYONE)
-            .map(Vec::as_slice)
-            .unwrap_or_default();
+        let everyone = cache.rules_by_key(EVERYONE);
         let allows_all = self.anonymous == AnonymousPolicy::Open
             && !cache.has_accounts()
             && !everyone
@@ -723,11 +712,7 @@ impl AccessControl {
             return (false, "no rule matches".to_owned());
         };
 
-        let is_own = cache
-            .rules
-            .get(&*fold_case(grantee))
-            .is_some_and(|rules| rules.contains(rule));
-        let rule_owner = if is_own {
+        let rule_owner = if cache.rules_of(grantee).contains(rule) {
             grantee
         } else if cache.is_member(Some(grantee)) && !cache.rules_of(EVERYONE).contains(rule) {
             "a member"
@@ -760,18 +745,12 @@ impl AccessControl {
             names.push(EVERYONE);
         }
 
-        let lookup = |name: &&str| {
-            let rules = cache
-                .rules
-                .get(&*fold_case(name))
-                .cloned()
-                .unwrap_or_default();
-            rules
-                .into_iter()
-                .map(|rule| ((*name).to_owned(), rule))
-                .collect::<Vec<_>>()
-        };
-        let mut rules: Vec<_> = names.iter().flat_map(lookup).collect();
+        let mut rules = Vec::new();
+        for name in names {
+            for rule in cache.rules_of(name) {
+                rules.push((name.to_owned(), rule.clone()));
+            }
+        }
         if let Some(member) = grantee
             && is_member
         {
