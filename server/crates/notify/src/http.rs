@@ -208,14 +208,11 @@ impl HttpClient {
     fn failure(&self, error: &ureq::Error, secrets: &[String]) -> SendOutcome {
         let reason = match error {
             ureq::Error::Other(error) if error.is::<PrivateAddress>() => {
-                return SendOutcome::new(Verdict::Rejected, &error.to_string());
+                return SendOutcome::rejected(&error.to_string());
             }
             // The messages of these errors can quote the URL.
             ureq::Error::BadUri(_) | ureq::Error::Http(_) | ureq::Error::RequireHttpsOnly(_) => {
-                return SendOutcome::new(
-                    Verdict::Rejected,
-                    "the URL or a request header is invalid",
-                );
+                return SendOutcome::rejected("the URL or a request header is invalid");
             }
             ureq::Error::Timeout(_) => format!("timed out after {:?}", self.options.timeout),
             ureq::Error::Io(error) => {
@@ -223,7 +220,7 @@ impl HttpClient {
             }
             error => redact(&error.to_string(), secrets),
         };
-        SendOutcome::new(Verdict::Retry(None), &reason)
+        SendOutcome::retry(&reason)
     }
 }
 

@@ -53,13 +53,23 @@ impl SendOutcome {
             receipt: None,
         }
     }
+
+    /// Creates the outcome of a failure that may be temporary.
+    pub(crate) fn retry(reason: &str) -> Self {
+        Self::new(Verdict::Retry(None), reason)
+    }
+
+    /// Creates the outcome of a notification that cannot be sent.
+    pub(crate) fn rejected(reason: &str) -> Self {
+        Self::new(Verdict::Rejected, reason)
+    }
 }
 
 impl From<Invalid> for SendOutcome {
     /// Returns the outcome of an attempt that lacks a setting. It is retried, because an admin can
     /// supply that.
     fn from(Invalid(reason): Invalid) -> SendOutcome {
-        SendOutcome::new(Verdict::Retry(None), &reason)
+        SendOutcome::retry(&reason)
     }
 }
 

@@ -206,7 +206,7 @@ impl Relay {
         let deadline = clock::now() + self.options.timeout;
         let time_left = || deadline.saturating_duration_since(clock::now());
         let Some(_permit) = self.acquire(deadline) else {
-            return retry("all connections to the mail relay are busy");
+            return SendOutcome::retry("all connections to the mail relay are busy");
         };
 
         let mut connection = match block_on(timeout(time_left(), self.connect())) {
@@ -325,7 +325,7 @@ impl Relay {
     }
 
     fn timed_out(&self) -> SendOutcome {
-        retry(&format!(
+        SendOutcome::retry(&format!(
             "the mail relay timed out after {:?}",
             self.options.timeout
         ))
@@ -342,10 +342,6 @@ impl Relay {
             &[password.clone(), BASE64_STANDARD.encode(password), plain],
         )
     }
-}
-
-fn retry(reason: &str) -> SendOutcome {
-    SendOutcome::new(Verdict::Retry(None), reason)
 }
 
 fn is_loopback(host: &str) -> bool {

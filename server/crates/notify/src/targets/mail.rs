@@ -4,7 +4,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundMessage, SendOutcome, Verdict};
+use crate::{Invalid, OutboundMessage, SendOutcome};
 use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, MultiPart};
@@ -36,12 +36,7 @@ impl Notifier for Mail {
             &relay.from,
             &self.0,
         )
-        .map_err(|error| {
-            SendOutcome::new(
-                Verdict::Rejected,
-                &format!("could not compose the mail: {error}"),
-            )
-        })?;
+        .map_err(|error| SendOutcome::rejected(&format!("could not compose the mail: {error}")))?;
         Ok(relay.send(self.0.clone(), &message.formatted()))
     }
 

@@ -21,7 +21,7 @@ pub(crate) use self::twilio::parse_number;
 use self::notifier::{Notifier, Parsed};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Context, Invalid, Network, OutboundMessage, Providers, SendOutcome, Sender, Verdict};
+use crate::{Context, Invalid, Network, OutboundMessage, Providers, SendOutcome, Sender};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt;
@@ -312,7 +312,7 @@ impl Sender {
             context.network = Network::Any;
         }
         if let Err(Invalid(reason)) = check_address(target, context.network) {
-            return SendOutcome::new(Verdict::Rejected, &reason);
+            return SendOutcome::rejected(&reason);
         }
 
         let deadline = self.http.deadline();

@@ -7,7 +7,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundKind, SendOutcome, SenderConfig, Verdict};
+use crate::{Invalid, OutboundKind, SendOutcome, SenderConfig};
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
@@ -48,15 +48,14 @@ impl Notifier for NtfyIos {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let notification = attempt.notification;
         let Some(base_url) = &attempt.sender.settings.base_url else {
-            return Err(SendOutcome::new(Verdict::Retry(None), NEEDS_BASE_URL));
+            return Err(SendOutcome::retry(NEEDS_BASE_URL));
         };
         let poll_id = match notification.kind {
             OutboundKind::Test => Some(TEST_POLL_ID),
             _ => notification.message_id.as_deref(),
         };
         let (Some(channel), Some(poll_id)) = (&notification.channel, poll_id) else {
-            return Err(SendOutcome::new(
-                Verdict::Rejected,
+            return Err(SendOutcome::rejected(
                 "ntfy's app can only fetch messages that are stored in a channel",
             ));
         };

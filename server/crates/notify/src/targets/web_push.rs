@@ -92,10 +92,7 @@ impl Notifier for Device {
             ..
         } = attempt;
         let Some(vapid) = context.vapid else {
-            return Err(SendOutcome::new(
-                Verdict::Retry(None),
-                "the hub's VAPID key is not available",
-            ));
+            return Err(SendOutcome::retry("the hub's VAPID key is not available"));
         };
 
         let payload = payload(
@@ -103,16 +100,11 @@ impl Notifier for Device {
             self.origin.as_deref().unwrap_or(sender.hub_url()),
         )
         .ok_or_else(|| {
-            SendOutcome::new(
-                Verdict::Rejected,
-                "the title and the links exceed the size of a push message",
-            )
+            SendOutcome::rejected("the title and the links exceed the size of a push message")
         })?;
         let body = PrivateKey::generate(&ECDH_P256)
             .and_then(|ephemeral| self.keys.encrypt(payload.as_bytes(), &ephemeral, &random()))
-            .map_err(|_| {
-                SendOutcome::new(Verdict::Rejected, "could not encrypt the push message")
-            })?;
+            .map_err(|_| SendOutcome::rejected("could not encrypt the push message"))?;
 
         let subject = subject(&sender.settings, context.providers, self.origin.as_deref());
         let jwt = sender.jwt_cache.get(

@@ -4,7 +4,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::keys::sign_webhook;
 use crate::sender::SendAttempt;
-use crate::{OutboundKind, OutboundMessage, SendOutcome, Verdict};
+use crate::{OutboundKind, OutboundMessage, SendOutcome};
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_shared::protocol::delivery::DeliveryReason;
@@ -27,21 +27,14 @@ impl Notifier for Webhook {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let notification = attempt.notification;
         let body = serde_json::to_vec(&WebhookBody::new(notification, attempt.sender.hub_url()))
-            .map_err(|_| {
-                SendOutcome::new(
-                    Verdict::Rejected,
-                    "the message's headers are not valid JSON",
-                )
-            })?;
+            .map_err(|_| SendOutcome::rejected("the message's headers are not valid JSON"))?;
 
         let now = clock::unix_ms() / 1000;
         let signature = attempt
             .context
             .signing_secret
             .and_then(|secret| sign_webhook(secret, &notification.id, now, &body))
-            .ok_or_else(|| {
-                SendOutcome::new(Verdict::Rejected, "the route has no valid signing secret")
-            })?;
+            .ok_or_else(|| SendOutcome::rejected("the route has no valid signing secret"))?;
 
         let headers = [
             ("content-type", "application/json"),
