@@ -136,6 +136,7 @@ to_param! {
     i64 => |number| Param::Int(*number);
     u32 => |number| Param::Int((*number).into());
     u16 => |number| Param::Int((*number).into());
+    u8 => |number| Param::Int((*number).into());
     bool => |flag| Param::Int((*flag).into());
     // Values above `i64::MAX` saturate, which suits counts and limits. To store all bits of a hash
     // or a random number, cast it to `i64` first.

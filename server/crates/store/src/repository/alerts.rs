@@ -265,8 +265,7 @@ pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
 pub fn count_urgent(sql: &mut dyn Sql, tenant: &str, priority: u8) -> Result<usize, Error> {
     let select =
         "SELECT count(*) FROM alert WHERE tenant = $1 AND priority >= $2 AND resolved_ms IS NULL";
-    sql.query_one(select, &[&tenant, &u16::from(priority)])?
-        .get(0)
+    sql.query_one(select, &[&tenant, &priority])?.get(0)
 }
 
 /// Returns who opened the oldest of a tenant's unresolved alerts.
@@ -337,7 +336,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.payload,
             &alert.is_json,
             &alert.headers,
-            &u16::from(alert.priority),
+            &alert.priority,
             &alert.members,
             &alert.open_count,
             &alert.round,
@@ -350,7 +349,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.sender,
             &alert.reporters.join(" "),
             &alert.acked_principal,
-            &u16::from(alert.announced_priority),
+            &alert.announced_priority,
             &alert.next_news_ms,
             &alert.has_deferred_news,
         ],

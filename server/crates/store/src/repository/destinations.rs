@@ -375,7 +375,7 @@ pub fn count_due_pages(
         "SELECT count(*), count(DISTINCT owner) FROM job WHERE priority = $2 AND ",
         due_pages!("$1")
     );
-    let row = sql.query_one(select, &[&destination, &u16::from(priority)])?;
+    let row = sql.query_one(select, &[&destination, &priority])?;
     Ok((row.get(0)?, row.get(1)?))
 }
 
@@ -392,7 +392,7 @@ pub fn oldest_due_page_ms(
         WHERE priority <= $2 AND owner = coalesce($3, owner) AND NOT is_leased AND ",
         due_pages!("$1")
     );
-    sql.query_one(select, &[&destination, &u16::from(priority), &owner])?
+    sql.query_one(select, &[&destination, &priority, &owner])?
         .get(0)
 }
 
@@ -474,10 +474,7 @@ pub fn hold_pages(
             fence: row.get(1)?,
         })
     };
-    let rows = sql.query(
-        update,
-        &[&destination, &u16::from(priority), &until_ms, &owner],
-    )?;
+    let rows = sql.query(update, &[&destination, &priority, &until_ms, &owner])?;
     rows.iter().map(decode).collect()
 }
 
@@ -535,8 +532,7 @@ pub fn record_failed_page(
 ) -> Result<(), Error> {
     let update =
         "UPDATE destination SET failed_priority = $2 WHERE queue = $1 AND failed_priority < $2";
-    sql.execute(update, &[&destination, &u16::from(priority)])
-        .map(drop)
+    sql.execute(update, &[&destination, &priority]).map(drop)
 }
 
 /// Returns the destinations that have not caught up with their pages since [`record_failed_page`], each

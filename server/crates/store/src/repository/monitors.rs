@@ -134,7 +134,7 @@ pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
             &monitor.cron,
             &monitor.tz,
             &monitor.grace_s,
-            &u16::from(monitor.priority),
+            &monitor.priority,
             &monitor.armed_ms,
             &monitor.success_ms,
             &monitor.excused_ms,

@@ -306,7 +306,7 @@ pub fn expedite(sql: &mut dyn Sql, queue: QueueId, key: &str, priority: u8) -> R
     let update = "UPDATE job
         SET due_ms = 0, priority = CASE WHEN priority < $3 THEN $3 ELSE priority END
         WHERE queue = $1 AND key = $2 AND NOT (is_leased AND due_ms > now_ms())";
-    Ok(sql.execute(update, &[&queue, &key, &u16::from(priority)])? > 0)
+    Ok(sql.execute(update, &[&queue, &key, &priority])? > 0)
 }
 
 /// Like [`ack`], for many leases with few distinct fencing tokens. Returns the keys of the jobs
