@@ -8,8 +8,8 @@ use crate::history::reader::DATABASE_SOURCE;
 use futures::future::try_join;
 use hubbub_auth::Visibility;
 use hubbub_cluster::rpc::{PeerRequest, lists};
-use hubbub_hub::{Retention, Timestamp, retention};
-use hubbub_persistence::Store;
+use hubbub_hub::{Timestamp, retention};
+use hubbub_persistence::{Store, from_stored_retention};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
@@ -157,10 +157,7 @@ impl StoredChannelsQuery {
             return None;
         }
 
-        let durable_retention = retention.map(|stored| Retention {
-            seconds: stored.max_age_ms.map(|ms| ms / 1000),
-            bytes: stored.max_bytes,
-        });
+        let durable_retention = retention.map(from_stored_retention);
         Some(ChannelInfo {
             name,
             topic,

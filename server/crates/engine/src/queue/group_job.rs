@@ -139,10 +139,7 @@ impl Envelope {
     /// server number.
     pub fn new(record: &Record<'_>, server: u16) -> Envelope {
         Envelope {
-            id: MessageId {
-                hlc: record.hlc,
-                server: record.server.unwrap_or(server),
-            },
+            id: hubbub_persistence::message_id(record, server),
             origin: record.origin.to_owned(),
             seq: record.seq,
             at_ms: record.at_ms,

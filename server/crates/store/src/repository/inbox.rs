@@ -3,8 +3,8 @@
 //!
 //! Accounts are identified by their case-folded names.
 
-use super::envelope;
 use super::queue::{self, NewJob, QueueId};
+use super::{destinations, envelope};
 use crate::{Error, Sql};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::event::StoredDirect;
@@ -56,11 +56,7 @@ pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
     if let Some(id) = find(sql, account, serial)? {
         return Ok(Some(id));
     }
-    let select = "SELECT key FROM account WHERE key = $1 AND serial = $2";
-    if sql
-        .query_opt(select, &[&account, &(serial as i64)])?
-        .is_none()
-    {
+    if !destinations::account_exists(sql, account, serial)? {
         return Ok(None);
     }
 

@@ -510,7 +510,7 @@ pub(super) fn delete_by_channel(
     sql.execute(delete, &[&channel, &except])
 }
 
-fn by_fence(leases: &[Lease]) -> BTreeMap<i64, Vec<i64>> {
+pub(super) fn by_fence(leases: &[Lease]) -> BTreeMap<i64, Vec<i64>> {
     let mut jobs = BTreeMap::<i64, Vec<i64>>::new();
     for lease in leases {
         jobs.entry(lease.fence).or_default().push(lease.job);

@@ -73,13 +73,9 @@ pub fn add(
 /// exclusive claim) is no longer valid.
 pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
     lock_hub(sql)?;
-    let mut by_fence = HashMap::<i64, Vec<i64>>::new();
-    for lease in leases {
-        by_fence.entry(lease.fence).or_default().push(lease.job);
-    }
 
     let mut freed = HashMap::<String, i64>::new();
-    for (fence, jobs) in &by_fence {
+    for (fence, jobs) in &queue::by_fence(leases) {
         let delete = "DELETE FROM job WHERE id = ANY($1) AND fence = $2 RETURNING owner, bytes";
         for row in sql.query(delete, &[jobs, fence])? {
             if let Some(owner) = row.get::<Option<String>>(0)? {

@@ -552,17 +552,13 @@ fn detach(
 
     let mut set_timer = |name, key, seconds: u32, metadata| {
         let due_ms = Some(disconnected_ms + 1000 * i64::from(seconds.min(expiry_s)));
-        let timers = queue::open(sql, name)?;
-        queue::enqueue(
-            sql,
-            timers,
-            &[NewJob {
-                key: Some(key),
-                due_ms,
-                metadata,
-                ..NewJob::default()
-            }],
-        )
+        let timer = NewJob {
+            key: Some(key),
+            due_ms,
+            metadata,
+            ..NewJob::default()
+        };
+        queue::set_timer(sql, name, timer)
     };
     let expiry_key = expiry_key(id);
     set_timer(EXPIRIES, &expiry_key, expiry_s, "")?;
