@@ -232,13 +232,7 @@ pub fn evictions(
     let rows = match query.names {
         Some(names) => {
             let select = "SELECT name, evicted_hlc, is_durable FROM channel WHERE name = ANY($1)";
-            sql.query(
-                select,
-                &[&names
-                    .iter()
-                    .map(|&name| name.to_owned())
-                    .collect::<Vec<_>>()],
-            )?
+            sql.query(select, &[&to_strings(names)])?
         }
         None => {
             // The redundant `evicted_hlc > 0` lets the planner use the partial index.
@@ -401,6 +395,11 @@ fn count_fitting(
         .count()
 }
 
+/// Copies channel names into a list that can be a statement parameter.
+pub(super) fn to_strings(names: &[&str]) -> Vec<String> {
+    names.iter().map(|&name| name.to_owned()).collect()
+}
+
 /// The index or table in which a message is looked up by HLC value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum HlcIndex {
@@ -466,12 +465,7 @@ impl PageSearch<'_> {
     }
 
     fn find_write_behind(&mut self, after: Hlc) -> Result<(), Error> {
-        let names = self.query.names.map(|names| {
-            names
-                .iter()
-                .map(|&name| name.to_owned())
-                .collect::<Vec<_>>()
-        });
+        let names = self.query.names;
         let select = select_keys!("message WHERE server <> 0");
         if names.is_some() || !self.scan_all_channels(HlcIndex::WriteBehind, select, after)? {
             self.scan_matching_channels(HlcIndex::WriteBehind, after, Hlc::MAX)?;
@@ -485,7 +479,7 @@ impl PageSearch<'_> {
             HlcIndex::Staged,
             select,
             after,
-            &[&names.is_none(), &names.unwrap_or_default()],
+            &[&names.is_none(), &to_strings(names.unwrap_or_default())],
         )?;
         self.stop_at(end);
         Ok(())

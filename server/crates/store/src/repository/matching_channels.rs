@@ -1,6 +1,6 @@
 //! Lists the channels that match a history [`HistoryQuery`], a few at a time.
 
-use super::history::HistoryQuery;
+use super::history::{HistoryQuery, to_strings};
 use crate::{Error, Row, Sql};
 use hubbub_shared::message::id::Hlc;
 
@@ -45,8 +45,7 @@ impl<'a> MatchingChannels<'a> {
         {
             let select =
                 "SELECT name, id, last_hlc, write_behind_hlc FROM channel WHERE name = ANY($1)";
-            let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-            self.add(&sql.query(select, &[&names])?)?;
+            self.add(&sql.query(select, &[&to_strings(names)])?)?;
             self.prefixes.clear();
         }
 
