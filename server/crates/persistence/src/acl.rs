@@ -350,21 +350,11 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
 
     let mut changes = AclChanges::default();
     if let Some(keys) = &keys {
-        changes
-            .accounts
-            .extend(keys.accounts.iter().map(|key| (key.clone(), None)));
-        changes
-            .tokens
-            .extend(keys.tokens.iter().map(|key| (key.clone(), None)));
-        changes
-            .bans
-            .extend(keys.bans.iter().map(|key| (key.clone(), None)));
-        changes
-            .invitations
-            .extend(keys.invitations.iter().map(|key| (key.clone(), None)));
-        changes
-            .private_channels
-            .extend(keys.private_channels.iter().map(|key| (key.clone(), None)));
+        changes.accounts = deletions(&keys.accounts);
+        changes.tokens = deletions(&keys.tokens);
+        changes.bans = deletions(&keys.bans);
+        changes.invitations = deletions(&keys.invitations);
+        changes.private_channels = deletions(&keys.private_channels);
         for (grantee, subject) in &keys.rules {
             changes.rules.insert(
                 (
@@ -455,6 +445,11 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
         .map(|row| row.get(0))
         .transpose()?;
     Ok(changes)
+}
+
+/// Returns changes that delete the rows with these keys.
+fn deletions<T>(keys: &BTreeSet<String>) -> BTreeMap<String, Option<T>> {
+    keys.iter().map(|key| (key.clone(), None)).collect()
 }
 
 fn decode_account(row: &Row) -> Result<Account, Error> {
