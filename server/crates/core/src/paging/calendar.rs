@@ -2,7 +2,7 @@
 
 use super::arguments::no_such_account;
 use super::lists;
-use super::rotations::no_such_rotation;
+use super::rotations::find_rotation;
 use crate::context::{OwnedCall, Result, Server};
 use chrono::DateTime;
 use hubbub_auth::records::Account;
@@ -121,11 +121,7 @@ impl CalendarFeed {
         self.access.require_any_permission(Some(&login))?;
         let visibility = Visibility::new(&self.access, Some(login));
         let rotations = match rotation {
-            Some(name) => vec![
-                self.table
-                    .rotation(name)
-                    .ok_or_else(|| no_such_rotation(name))?,
-            ],
+            Some(name) => vec![find_rotation(&self.table, name)?],
             None => self.table.rotations.values().collect(),
         };
         let find = |name: &str| {

@@ -2,7 +2,7 @@
 
 use super::change::{ChangeResult, Draft, change, describe_changes};
 use super::oncall::Viewer;
-use super::rotations::no_such_rotation;
+use super::rotations::find_rotation;
 use super::{arguments, lists, targets};
 use crate::context::{OwnedCall, Result, Stage};
 use hubbub_paging::delivery::forecast::example_channel;
@@ -74,10 +74,7 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
     let name = command.required("name")?;
     let table = &changed.table;
     let viewer = Viewer::new(call, table, &changed.observations, changed.now_ms)?;
-    let policy = table
-        .policies
-        .get(&name)
-        .ok_or_else(|| no_such_policy(&name))?;
+    let policy = find_policy(table, &name)?;
     let channel = preview
         .channel
         .as_deref()
@@ -97,12 +94,13 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
     })))
 }
 
-fn no_such_policy(name: &str) -> ProtocolError {
-    let message = format!(
-        "there is no policy named {}; the policies command lists them",
-        quote(name)
-    );
-    ProtocolError::bad_argument(message)
+fn find_policy<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Policy> {
+    table.policies.get(name).ok_or_else(|| {
+        ProtocolError::bad_argument(format!(
+            "there is no policy named {}; the policies command lists them",
+            quote(name)
+        ))
+    })
 }
 
 /// Creates a policy, or changes what the command gives. Returns the changes, and the secrets of new
@@ -291,10 +289,7 @@ impl StepParser<'_, '_> {
 
     fn parse_recipient(&mut self, text: &str) -> Result<Recipient> {
         let Draft { call, table, .. } = self.draft;
-        let rotation = |name: &str| {
-            let rotation = table.rotation(name).ok_or_else(|| no_such_rotation(name));
-            rotation.map(|rotation| rotation.name.clone())
-        };
+        let rotation = |name: &str| find_rotation(table, name).map(|it| it.name.clone());
         let mut stored = table
             .destinations()
             .filter(|it| it.purpose == Purpose::PolicyTarget);
@@ -383,8 +378,8 @@ fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String);
 /// Deletes a policy. The default one pages the admins again.
 fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
     let name = draft.call.command().required("name")?;
-    if draft.table.policies.get(&name).is_none() {
-        return Ok(lists::nothing_deleted(no_such_policy(&name)));
+    if let Err(missing) = find_policy(&draft.table, &name) {
+        return Ok(lists::nothing_deleted(missing));
     }
     draft.put_policy(&name, None, "deleted")?;
     Ok(lists::deleted(&format!("policy {name}"), draft.is_dry_run))
@@ -394,10 +389,7 @@ fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
 fn test(call: Arc<OwnedCall>) -> Result<Stage> {
     let name = call.command().required("name")?;
     let table = call.server.delivery.table();
-    let policy = table
-        .policies
-        .get(&name)
-        .ok_or_else(|| no_such_policy(&name))?;
+    let policy = find_policy(&table, &name)?;
     let used = table
         .destinations()
         .filter(|it| policy.targets().any(|id| id == it.id));

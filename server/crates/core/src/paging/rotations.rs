@@ -5,6 +5,7 @@ use super::contacts::require_account;
 use super::oncall::Viewer;
 use super::{arguments, lists};
 use crate::context::{OwnedCall, Result};
+use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::forecast::{HORIZON_MS, Observations};
 use hubbub_paging::oncall::rotation::{Override, Rotation, RotationSchedule};
 use hubbub_paging::oncall::validate_name;
@@ -43,10 +44,7 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let changed = change(&call, is_dry_run, work).await?;
     let name = command.required("name")?;
-    let rotation = changed
-        .table
-        .rotation(&name)
-        .ok_or_else(|| no_such_rotation(&name))?;
+    let rotation = find_rotation(&changed.table, &name)?;
     // The preview shows everybody's turn.
     let (schedule, applies_ms) = rotation.schedule();
     let cycle_ms = schedule.people.len() as i64 * schedule.every_s as i64 * 1000;
@@ -80,11 +78,7 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
         let now_ms = clock::unix_ms();
         let viewer = Viewer::new(call, &table, &observations, now_ms)?;
         let listed = match command.text("name")? {
-            Some(name) => vec![
-                table
-                    .rotation(&name)
-                    .ok_or_else(|| no_such_rotation(&name))?,
-            ],
+            Some(name) => vec![find_rotation(&table, &name)?],
             None => table.rotations.values().collect(),
         };
         let length_s = arguments::seconds(command, "for", Duration::from_secs(1))?;
@@ -109,11 +103,13 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
         .await?
 }
 
-pub(super) fn no_such_rotation(name: &str) -> ProtocolError {
-    ProtocolError::bad_argument(format!(
-        "there is no rotation named {}; the rotations command lists them, and rotation set ops ann bob creates one",
-        quote(name)
-    ))
+pub(super) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Rotation> {
+    table.rotation(name).ok_or_else(|| {
+        ProtocolError::bad_argument(format!(
+            "there is no rotation named {}; the rotations command lists them, and rotation set ops ann bob creates one",
+            quote(name)
+        ))
+    })
 }
 
 /// Creates a rotation, or changes the people and the options that the command gives.
@@ -234,10 +230,7 @@ fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {
 fn find_for_override(draft: &Draft<'_>) -> Result<Rotation> {
     let call = draft.call;
     let name = call.command().required("name")?;
-    let rotation = draft
-        .table
-        .rotation(&name)
-        .ok_or_else(|| no_such_rotation(&name))?;
+    let rotation = find_rotation(&draft.table, &name)?;
     let own = call.caller.principal().account();
     if !call.is_admin()
         && !rotation
@@ -330,8 +323,8 @@ fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
         .access
         .require_admin(call.login(), "deleting a rotation")?;
     let name = call.command().required("name")?;
-    if draft.table.rotation(&name).is_none() {
-        return Ok(lists::nothing_deleted(no_such_rotation(&name)));
+    if let Err(missing) = find_rotation(&draft.table, &name) {
+        return Ok(lists::nothing_deleted(missing));
     }
     if let Some(policy) = draft
         .table
