@@ -167,11 +167,7 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<()> {
         caller.refresh();
-        if caller
-            .login
-            .as_ref()
-            .is_some_and(|login| login.is_authenticated())
-        {
+        if caller.is_authenticated() {
             return Ok(());
         }
         self.access.require_any_permission(None)?;

@@ -353,11 +353,7 @@ impl Server {
     /// Returns the limits that apply to a caller. Clients that must still log in get smaller
     /// buffers.
     pub fn limits_for(&self, caller: &Caller) -> &Limits {
-        let is_authenticated = caller
-            .login
-            .as_ref()
-            .is_some_and(|login| login.is_authenticated());
-        if is_authenticated || self.access.has_any_permission(None, None) {
+        if caller.is_authenticated() || self.access.has_any_permission(None, None) {
             &self.hub.limits
         } else {
             &self.pre_login_limits
@@ -518,6 +514,11 @@ impl Caller {
         self.login
             .as_ref()
             .map_or(&Principal::Anonymous, |login| &login.principal)
+    }
+
+    /// Returns `true` if the caller is an account or the operator.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        *self.principal() != Principal::Anonymous
     }
 
     /// Returns the caller as the author of a change.
