@@ -2,7 +2,8 @@
 //! database.
 
 use crate::context::{
-    Call, Outcome, RequestContext, Result, merge_lists, run_incrementally, spawn_then,
+    Call, Outcome, RequestContext, Result, merge_lists, optional_pattern, run_incrementally,
+    spawn_then,
 };
 use crate::history::reader::DATABASE_SOURCE;
 use futures::future::try_join;
@@ -29,12 +30,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 type StoredChannels = (ChannelsReply, HashMap<String, u64>);
 
 pub(crate) fn channels(call: Call<'_>) -> Result<Outcome> {
-    let pattern = call
-        .command
-        .text("match")?
-        .as_deref()
-        .map(Pattern::parse)
-        .transpose()?;
+    let pattern = optional_pattern(call.command, "match")?;
     let mut list_local = lists::channels(
         pattern.clone(),
         Visibility::new(&call.server.access, call.caller.login.clone()),

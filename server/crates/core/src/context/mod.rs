@@ -937,6 +937,12 @@ pub(super) fn payload<'a>(command: &Command<'a>, name: &str) -> Option<Payload<'
     })
 }
 
+/// Parses an optional argument as a channel pattern.
+pub(crate) fn optional_pattern(command: &Command<'_>, name: &str) -> Result<Option<Pattern>> {
+    let text = command.text(name)?;
+    text.as_deref().map(Pattern::parse).transpose()
+}
+
 /// Checks that the caller has the permissions that the command's
 /// [`CommandSpec`](hubbub_shared::protocol::command::CommandSpec) requires.
 pub(crate) fn check_permissions(

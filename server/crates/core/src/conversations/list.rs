@@ -1,7 +1,7 @@
 //! The `conversations` command, which counts unread messages and mentions.
 
 use super::too_many_conversations;
-use crate::context::{OwnedCall, Result, SqlResult};
+use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use hubbub_auth::{account_key, changes_channel};
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
@@ -26,8 +26,7 @@ use std::sync::Arc;
 const CHANNELS_PER_QUERY: usize = 256;
 
 pub(crate) async fn conversations(call: Arc<OwnedCall>) -> Result<Reply> {
-    let only = call.command().text("channel")?;
-    let only = only.as_deref().map(Pattern::parse).transpose()?;
+    let only = optional_pattern(&call.command(), "channel")?;
     let markers = match call.command().value("markers") {
         None | Some(Value::Json("null")) => Vec::new(),
         Some(Value::Text(raw) | Value::Json(raw)) => {

@@ -4,7 +4,7 @@
 //! replies with the alert's new state.
 
 use super::{arguments, lists};
-use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
+use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_pattern};
 use crate::publish::effects::AlertAuthor;
 use crate::publish::{PublishFuture, parse_headers};
 use futures::future::try_join_all;
@@ -180,7 +180,7 @@ pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
 pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
     let caller = &call.caller;
     let command = &call.command();
-    let pattern = arguments::pattern(command)?;
+    let pattern = optional_pattern(command, "match")?;
     let states: &[bool] = match command.choice("state", &["unresolved", "resolved", "all"])? {
         Some("resolved") => &[true],
         Some("all") => &[false, true],

@@ -7,7 +7,7 @@ use hubbub_paging::time::{Filter, Zone, parse_next_time};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::parse_priority;
-use hubbub_shared::names::{Pattern, is_system_channel, quote, validate_channel_name};
+use hubbub_shared::names::{is_system_channel, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::Conditions;
@@ -154,13 +154,4 @@ pub(super) fn ordinary_channel(name: &str) -> Result<String> {
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     Ok(name.to_owned())
-}
-
-/// Parses the optional `match` argument of a list.
-pub(super) fn pattern(command: &Command<'_>) -> Result<Option<Pattern>> {
-    command
-        .text("match")?
-        .as_deref()
-        .map(Pattern::parse)
-        .transpose()
 }

@@ -3,7 +3,7 @@
 use super::change::{ChangeResult, nest};
 use super::{arguments, lists};
 use crate::auth::ownership::{already_owned, outranks};
-use crate::context::{OwnedCall, Result, SqlResult};
+use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::translate::TOPICS;
 use hubbub_auth::{AccessControl, Visibility, new_ping_key};
 use hubbub_engine::Hint;
@@ -68,7 +68,7 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
                 .chain([TOPICS.pattern(&text)?])
                 .collect()
         }
-        _ => Vec::from_iter(arguments::pattern(&call.command())?),
+        _ => Vec::from_iter(optional_pattern(&call.command(), "match")?),
     };
     let has_runs = patterns
         .last()

@@ -1,7 +1,7 @@
 //! The `oncall` and `policies` commands, and what a caller may see of policies and rotations.
 
 use super::{arguments, lists};
-use crate::context::{OwnedCall, Result};
+use crate::context::{OwnedCall, Result, optional_pattern};
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_paging::delivery::DeliveryTable;
@@ -51,11 +51,7 @@ pub(crate) async fn policies(call: Arc<OwnedCall>) -> Result<Reply> {
 
 pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
-    let channel = command
-        .text("channel")?
-        .as_deref()
-        .map(Pattern::parse)
-        .transpose()?;
+    let channel = optional_pattern(command, "channel")?;
     if let Some(channel) = &channel {
         call.authorize(Permission::Read, channel.as_str())?;
     }

@@ -2,7 +2,7 @@
 
 use super::change::{ChangeResult, Draft, change, to_json};
 use super::{arguments, lists, targets};
-use crate::context::{OwnedCall, Result, SqlResult, Stage, text_reply};
+use crate::context::{OwnedCall, Result, SqlResult, Stage, optional_pattern, text_reply};
 use hubbub_hub::is_server_local;
 use hubbub_paging::delivery::{DeliveryTable, Destination, watchdog};
 use hubbub_paging::time::Filter;
@@ -31,7 +31,7 @@ pub(crate) async fn route(call: Arc<OwnedCall>) -> Result<Stage> {
 
 /// Lists the routes for an admin. Others see none.
 pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
-    let filter = arguments::pattern(&call.command())?;
+    let filter = optional_pattern(&call.command(), "match")?;
     if !call.is_admin() {
         return Ok(Reply::Routes(RoutesReply::default()));
     }
