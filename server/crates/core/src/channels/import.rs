@@ -82,11 +82,9 @@ fn validate_imported(message: &Message, max_hlc: Hlc) -> Result<()> {
         return invalid("channel", &message.channel);
     }
     validate_sender(&message.from)?;
-    message
-        .reply
-        .as_deref()
-        .map(validate_channel_name)
-        .transpose()?;
+    if let Some(reply) = message.reply.as_deref() {
+        validate_channel_name(reply)?;
+    }
     let origin = &message.origin;
     if origin.is_empty()
         || origin.len() > MAX_ORIGIN_BYTES
@@ -94,11 +92,9 @@ fn validate_imported(message: &Message, max_hlc: Hlc) -> Result<()> {
     {
         return invalid("origin", origin);
     }
-    message
-        .headers
-        .as_json()
-        .map(Headers::parse_stored)
-        .transpose()?;
+    if let Some(json) = message.headers.as_json() {
+        Headers::parse_stored(json)?;
+    }
     match hubbub_persistence::timestamp_and_hlc(message) {
         None => invalid("time", &message.at),
         // A future id would sort after the ids of newly published messages.

@@ -90,12 +90,8 @@ pub(super) fn store(
         };
         // A peer may already have stored this message, or this server may have done so before a
         // restart.
-        if key
-            .as_deref()
-            .map(|key| queue::get(sql, id, key))
-            .transpose()?
-            .flatten()
-            .is_some()
+        if let Some(key) = &key
+            && queue::get(sql, id, key)?.is_some()
         {
             return Ok(Ok(wakeups));
         }
