@@ -60,7 +60,7 @@ impl SendOutcome {
     }
 
     /// Creates the outcome of a notification that cannot be sent.
-    pub(crate) fn rejected(reason: &str) -> Self {
+    pub fn rejected(reason: &str) -> Self {
         Self::new(Verdict::Rejected, reason)
     }
 }

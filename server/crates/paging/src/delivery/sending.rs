@@ -3,7 +3,7 @@
 use super::destination::Destination;
 use super::metrics;
 use super::table::DeliveryTable;
-use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, Verdict};
+use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender};
 use hubbub_runtime::supervisor;
 use hubbub_shared::clock;
 
@@ -24,12 +24,8 @@ pub fn send(
     let started = clock::now();
     let target = &destination.target;
     let outcome = supervisor::isolate(|| sender.send(target, notification, context));
-    let outcome = outcome.unwrap_or_else(|| SendOutcome {
-        verdict: Verdict::Rejected,
-        response: "internal error; see the server's log".to_owned(),
-        moved_to: None,
-        receipt: None,
-    });
+    let outcome =
+        outcome.unwrap_or_else(|| SendOutcome::rejected("internal error; see the server's log"));
     metrics::record(target.kind(), outcome.verdict, clock::since(started));
     outcome
 }
