@@ -147,6 +147,18 @@ impl Envelope {
             failure: None,
         }
     }
+
+    /// Creates an envelope for a notification, which needs no origin or sequence number.
+    pub fn unsequenced(id: MessageId, at_ms: i64, from: &str) -> Envelope {
+        Envelope {
+            id,
+            origin: String::new(),
+            seq: Seq::ZERO,
+            at_ms,
+            from: from.to_owned(),
+            failure: None,
+        }
+    }
 }
 
 /// An encoded message that can be enqueued for any number of groups.

@@ -14,9 +14,9 @@ use crate::oncall::policy::Policy;
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
+use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
 use hubbub_shared::protocol::limits::{MAX_HOPS, MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
@@ -549,18 +549,13 @@ impl<'a> Pager<'a> {
             headers: headers.as_json(),
             ..Item::new(transition::payload(alert))
         };
+        let changed_ms = alert.resolved_ms.or(alert.acked_ms);
         let job = DeliveryJob {
-            message: Envelope {
+            message: Envelope::unsequenced(
                 id,
-                origin: String::new(),
-                seq: Seq::ZERO,
-                at_ms: alert
-                    .resolved_ms
-                    .or(alert.acked_ms)
-                    .unwrap_or(alert.opened_ms),
-                from: alert.sender.clone(),
-                failure: None,
-            },
+                changed_ms.unwrap_or(alert.opened_ms),
+                &alert.sender,
+            ),
             notification_id: match (delivery.round, step) {
                 (_, ..0) | (0, 0) => format!("msg_{id}"),
                 (round, step) => format!("msg_{id}_{round}_{step}"),

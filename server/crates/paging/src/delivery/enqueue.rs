@@ -12,7 +12,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Item};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, shorten};
-use hubbub_shared::message::{Headers, ItemBuf, Seq, alert, mentions};
+use hubbub_shared::message::{Headers, ItemBuf, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
@@ -174,15 +174,9 @@ pub fn enqueue_direct(
             continue;
         }
 
+        let id = stored.map(|stored| stored.id).unwrap_or_default();
         let delivery = DeliveryJob {
-            message: Envelope {
-                id: stored.map(|stored| stored.id).unwrap_or_default(),
-                origin: String::new(),
-                seq: Seq::ZERO,
-                at_ms: message.at_ms,
-                from: message.from.clone(),
-                failure: None,
-            },
+            message: Envelope::unsequenced(id, message.at_ms, &message.from),
             notification_id: message.notification_id.clone(),
             subject: JobSubject::Direct,
             more: 0,

@@ -5,7 +5,7 @@ use hubbub_hub::Item;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};
-use hubbub_shared::message::{Headers, Seq, alert};
+use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::HUB_SENDER;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::repository::alerts::AlertId;
@@ -70,14 +70,7 @@ impl DeliveryJob {
         at_ms: i64,
     ) -> DeliveryJob {
         DeliveryJob {
-            message: Envelope {
-                id: MessageId::default(),
-                origin: String::new(),
-                seq: Seq::ZERO,
-                at_ms,
-                from: HUB_SENDER.to_owned(),
-                failure: None,
-            },
+            message: Envelope::unsequenced(MessageId::default(), at_ms, HUB_SENDER),
             notification_id,
             subject,
             more: 0,
