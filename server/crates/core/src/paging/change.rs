@@ -6,7 +6,6 @@
 
 use super::oncall::reduction_warning;
 use crate::context::{OwnedCall, Result, SqlResult};
-use hubbub_engine::Hint;
 use hubbub_notify::{Target, new_signing_secret};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, hand_over};
@@ -135,8 +134,10 @@ pub(super) async fn change<T: Send + 'static>(
     }
     if !audit_entries.is_empty() {
         call.server.delivery.propagate().await;
-        let hint = Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned());
-        call.server.engine.hints.broadcast(hint);
+        call.server
+            .engine
+            .queue(alerts::TIMER_QUEUE)
+            .wake_consumers();
     }
     call.server.delivery.wake(wakeups);
 

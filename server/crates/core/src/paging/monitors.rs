@@ -6,7 +6,6 @@ use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::translate::TOPICS;
 use hubbub_auth::{AccessControl, Visibility, new_ping_key};
-use hubbub_engine::Hint;
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Login, Principal};
 use hubbub_paging::alerts::schedule::CronSchedule;
@@ -201,7 +200,6 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let requested = with_new_key(&call, requested)?;
 
-    let engine = &server.engine;
     let requested = match requested.cron {
         Some(_) => rt::unblock(move || resolve_cron(requested)).await?,
         None => requested,
@@ -216,9 +214,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
         call.audit(&format!("monitor/{}", reply.monitor.channel), change);
     }
 
-    engine
-        .hints
-        .broadcast(Hint::NamedQueue(TIMER_QUEUE.to_owned()));
+    server.engine.queue(TIMER_QUEUE).wake_consumers();
     // Only durable messages count as signs of life, so every server must know that the channel
     // is durable.
     if reply.created {

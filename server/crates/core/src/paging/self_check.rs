@@ -6,7 +6,6 @@
 
 use super::problems::Inspection;
 use crate::context::{Result, Server};
-use hubbub_engine::Hint;
 use hubbub_hub::quota::{Tenant, memory};
 use hubbub_paging::delivery::health::{self, PagingHealth};
 use hubbub_paging::delivery::watchdog::{self, Watchdog, WatchdogUrl};
@@ -131,8 +130,7 @@ async fn expedite_alerts(server: &Server, pattern: &str) -> Result<u32> {
         alerts::expedite_timers(sql, &patterns)
     });
     expedite.await?;
-    let hint = Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned());
-    server.engine.hints.broadcast(hint);
+    server.engine.queue(alerts::TIMER_QUEUE).wake_consumers();
     Ok((open + acked) as u32)
 }
 

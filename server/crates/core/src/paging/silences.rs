@@ -5,7 +5,6 @@ use crate::auth::revocation::silence_permissions;
 use crate::context::{Call, Outcome, OwnedCall, Result, SqlResult, validate_short_text};
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
-use hubbub_engine::Hint;
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_paging::time::{Zone, parse_next_time};
@@ -93,8 +92,7 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
     if !change.is_empty() {
         call.audit(&format!("silence/{name}"), &clauses.join("; "));
         server.delivery.propagate().await;
-        let hint = Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned());
-        server.engine.hints.broadcast(hint);
+        server.engine.queue(alerts::TIMER_QUEUE).wake_consumers();
     }
 
     if let Some(new) = &change.new {

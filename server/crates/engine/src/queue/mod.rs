@@ -125,7 +125,7 @@ impl Queue {
     }
 
     /// Wakes the consumers on all servers with a hint (a best-effort notification).
-    fn wake_consumers(&self) {
+    pub fn wake_consumers(&self) {
         self.engine
             .hints
             .broadcast(Hint::NamedQueue(self.name.to_owned()));

@@ -10,7 +10,7 @@
 use super::TaskContext;
 use crate::context::Result;
 use crate::groups::dead_letters::StageOutcome;
-use hubbub_engine::{Hint, JobFailure, POLL_INTERVAL};
+use hubbub_engine::{JobFailure, POLL_INTERVAL};
 use hubbub_hub::groups::{ConsumerGroup, GroupId};
 use hubbub_hub::quota::Tenant;
 use hubbub_runtime::rt;
@@ -107,10 +107,7 @@ impl TaskContext {
                 group = &*group.key.1, evicted = staged.len(), discarded;
                 "a group has exceeded --max-job-bytes"
             );
-            self.server
-                .engine
-                .hints
-                .broadcast(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));
+            self.server.engine.queue(DEAD_LETTER_QUEUE).wake_consumers();
         }
     }
 }
