@@ -58,17 +58,11 @@ pub struct FeedChanges<T> {
 impl<T> FeedChanges<T> {
     /// Converts the rows.
     pub fn map<U>(self, convert: impl FnMut(T) -> U) -> FeedChanges<U> {
-        let FeedChanges {
-            cursor,
-            is_snapshot,
-            deleted,
-            rows,
-        } = self;
         FeedChanges {
-            cursor,
-            is_snapshot,
-            deleted,
-            rows: rows.into_iter().map(convert).collect(),
+            cursor: self.cursor,
+            is_snapshot: self.is_snapshot,
+            deleted: self.deleted,
+            rows: self.rows.into_iter().map(convert).collect(),
         }
     }
 }
@@ -201,13 +195,14 @@ pub(super) fn changes<T>(
     rows_after: impl FnOnce(&mut dyn Sql, i64) -> Result<Vec<T>, Error>,
 ) -> Result<FeedChanges<T>, Error> {
     let (cursor, horizon) = cursor(sql, feed)?;
+    let mut changes = FeedChanges {
+        cursor,
+        is_snapshot: false,
+        deleted: Vec::new(),
+        rows: Vec::new(),
+    };
     if cursor == since {
-        return Ok(FeedChanges {
-            cursor,
-            is_snapshot: false,
-            deleted: Vec::new(),
-            rows: Vec::new(),
-        });
+        return Ok(changes);
     }
 
     if cursor.is_reachable_from(since) && horizon <= since.version {
@@ -215,24 +210,16 @@ pub(super) fn changes<T>(
         let keys = sql.query(select, &[&feed, &since.version])?;
         // Check the horizon again, because the log may have been pruned in the meantime.
         if version_and_horizon(sql, feed)?.1 <= since.version {
-            let deleted = keys
-                .iter()
-                .map(|row| row.get(0))
-                .collect::<Result<_, _>>()?;
-            return Ok(FeedChanges {
-                cursor,
-                is_snapshot: false,
-                deleted,
-                rows: rows_after(sql, since.version)?,
-            });
+            for row in keys {
+                changes.deleted.push(row.get(0)?);
+            }
+            changes.rows = rows_after(sql, since.version)?;
+            return Ok(changes);
         }
     }
-    Ok(FeedChanges {
-        cursor,
-        is_snapshot: true,
-        deleted: Vec::new(),
-        rows: rows_after(sql, 0)?,
-    })
+    changes.is_snapshot = true;
+    changes.rows = rows_after(sql, 0)?;
+    Ok(changes)
 }
 
 /// Returns the cursor at the end of a feed and the feed's horizon.
