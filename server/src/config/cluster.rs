@@ -1,5 +1,6 @@
 //! Cluster options: name, secrets, seed addresses and the peer listen address.
 
+use super::web::format_list;
 use super::{MaybeDefault, Resolver, format_path, is_external, values};
 use crate::config::values::ParseResult;
 use hubbub_cluster::config::{ClusterConfig, JoinAddr, MIN_SECRET_CHARS, Secret};
@@ -40,7 +41,7 @@ impl Resolver {
     ) -> (ClusterConfig, MaybeDefault<SocketAddr>) {
         let name = self.cluster_name().value;
         let join = self.resolve("join", Vec::new(), parse_join_addrs, |addrs| {
-            format_join_addrs(addrs)
+            format_list(addrs)
         });
         let secrets = self.secrets();
         let lan = self.resolve("lan", false, values::boolean, bool::to_string);
@@ -107,17 +108,6 @@ impl Resolver {
             (None, from_option) => from_option.into_iter().collect(),
         }
     }
-}
-
-fn format_join_addrs(addrs: &[JoinAddr]) -> String {
-    if addrs.is_empty() {
-        return "none".into();
-    }
-    addrs
-        .iter()
-        .map(JoinAddr::to_string)
-        .collect::<Vec<_>>()
-        .join(",")
 }
 
 fn parse_join_addrs(text: &str) -> ParseResult<Vec<JoinAddr>> {
@@ -267,10 +257,7 @@ mod tests {
             ("[2001:db8::7]:9", "[2001:db8::7]:9"),
             ("a, b:1 ,[::1]", "a:7412,b:1,[::1]:7412"),
         ] {
-            assert_eq!(
-                format_join_addrs(&parse_join_addrs(text).unwrap()),
-                expected
-            );
+            assert_eq!(format_list(&parse_join_addrs(text).unwrap()), expected);
         }
         for text in [
             "",
@@ -321,7 +308,7 @@ mod tests {
         #[test]
         fn join_addresses_round_trip(text in "[\\[a-z0-9.:,\\] -]{0,40}") {
             if let Ok(addrs) = parse_join_addrs(&text) {
-                prop_assert_eq!(parse_join_addrs(&format_join_addrs(&addrs)), Ok(addrs));
+                prop_assert_eq!(parse_join_addrs(&format_list(&addrs)), Ok(addrs));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The `--legacy` option, which enables listeners for legacy protocols.
 
 use super::values::{self, ParseResult};
+use super::web::format_list;
 use super::{Resolver, is_external};
 use hubbub_shared::legacy::{LEGACY_PROTOCOLS, LegacyProtocol};
 use hubbub_shared::names::quote;
@@ -90,14 +91,11 @@ fn parse_listener(text: &str) -> ParseResult<(&'static LegacyProtocol, SocketAdd
 }
 
 fn format_listeners(listeners: &Listeners) -> String {
-    if listeners.is_empty() {
-        return "none".into();
-    }
-    listeners
+    let items: Vec<_> = listeners
         .iter()
         .map(|(protocol, addr)| format!("{}={addr}", protocol.name))
-        .collect::<Vec<_>>()
-        .join(",")
+        .collect();
+    format_list(&items)
 }
 
 #[cfg(test)]

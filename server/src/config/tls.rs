@@ -2,6 +2,7 @@
 
 use super::Resolver;
 use super::values::ParseResult;
+use super::web::{format_list, split_list};
 use hubbub_acme::AcmeConfig;
 use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_shared::names::quote;
@@ -31,11 +32,8 @@ pub struct TlsConfig {
 impl Resolver {
     /// Resolves the TLS options. Returns `None` if TLS is disabled.
     pub(super) fn tls(&mut self, acme: Option<AcmeConfig>) -> Option<TlsConfig> {
-        let keywords = self.resolve("tls", Vec::new(), parse_keywords, |keywords| match keywords
-            .as_slice()
-        {
-            [] => "none".into(),
-            keywords => keywords.join(","),
+        let keywords = self.resolve("tls", Vec::new(), parse_keywords, |words| {
+            format_list(words)
         });
         let certificate = self.resolve_path("tls-cert");
         let key = self.resolve_path("tls-key");
@@ -92,11 +90,7 @@ impl Resolver {
 
 fn parse_keywords(text: &str) -> ParseResult<Vec<&'static str>> {
     let mut keywords = Vec::new();
-    for word in text
-        .split(',')
-        .map(str::trim)
-        .filter(|word| !word.is_empty() && *word != "none")
-    {
+    for word in split_list(text) {
         let known = [SELF_SIGNED, REQUIRED, NATS_FIRST]
             .into_iter()
             .find(|known| *known == word);
