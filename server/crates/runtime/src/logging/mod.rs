@@ -27,7 +27,7 @@ use std::os::fd::AsFd;
 use std::panic::PanicHookInfo;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
@@ -129,12 +129,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
         .location()
         .map(|location| location.to_string())
         .unwrap_or_default();
-    let payload = panic.payload();
-    let text = payload
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| payload.downcast_ref::<String>().map(|s| &**s));
-    let message = text.unwrap_or("non-string payload");
+    let message = panic.payload_as_str().unwrap_or("non-string payload");
     let thread = thread::current().name().unwrap_or("unnamed").to_owned();
     if log::log_enabled!(log::Level::Error) {
         log::error!(location, thread = thread; "panic: {message}");
@@ -146,10 +141,6 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     }
 }
 
-fn now_ms() -> i64 {
-    clock::unix_ms()
-}
-
 /// Runs the reader thread, which renders events and queues the lines without blocking.
 fn read_events(
     source: impl Read,
@@ -159,17 +150,10 @@ fn read_events(
 ) {
     let mut source = BufReader::with_capacity(BATCH_BYTES, source);
     let mut raw = Vec::new();
-    loop {
-        match read_event(&mut source, &mut raw) {
-            // Reading from our own pipe is not expected to fail, so an error is treated as end of
-            // file.
-            Ok(None) | Err(_) => return,
-            Ok(Some(event)) => match lines.try_send(event.render(style)) {
-                Ok(()) => {}
-                Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
-                    dropped.fetch_add(1, Ordering::Relaxed);
-                }
-            },
+    // Reading from our own pipe is not expected to fail, so an error is treated as end of file.
+    while let Ok(Some(event)) = read_event(&mut source, &mut raw) {
+        if lines.try_send(event.render(style)).is_err() {
+            dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -186,7 +170,7 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
         return Ok(None);
     }
     if raw.len() < MAX_LINE_BYTES || raw.ends_with(b"\n") {
-        return Ok(Some(LogEvent::parse(raw, now_ms())));
+        return Ok(Some(LogEvent::parse(raw, clock::unix_ms())));
     }
 
     source.skip_until(b'\n')?;
@@ -194,7 +178,7 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
     let start = String::from_utf8_lossy(raw).into_owned();
     let message = format!("truncated an event larger than {MAX_LINE_BYTES} bytes");
     Ok(Some(LogEvent::new(
-        now_ms(),
+        clock::unix_ms(),
         Level::Warn,
         message,
         vec![("start".into(), start.into())],
@@ -226,7 +210,8 @@ fn write_lines(
         if lost > 0 {
             let message = "dropped log lines because standard output was not being read";
             let fields = vec![("dropped".into(), lost.into())];
-            let line = LogEvent::new(now_ms(), Level::Warn, message.into(), fields).render(style);
+            let line =
+                LogEvent::new(clock::unix_ms(), Level::Warn, message.into(), fields).render(style);
             write_or_drop(&mut output, &line, lost, dropped, &mut is_mid_line);
         }
     }

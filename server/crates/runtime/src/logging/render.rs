@@ -94,12 +94,7 @@ impl LogEvent {
     pub(super) fn parse(line: &[u8], now_ms: i64) -> Self {
         Self::parse_femme(line).unwrap_or_else(|| {
             let message = String::from_utf8_lossy(line).trim_end().to_owned();
-            Self {
-                time_ms: now_ms,
-                level: Level::Info,
-                message,
-                fields: Vec::new(),
-            }
+            Self::new(now_ms, Level::Info, message, Vec::new())
         })
     }
 
