@@ -92,15 +92,10 @@ async fn read_header(socket: &Socket) -> io::Result<Header> {
     let mut received = Vec::new();
     let mut chunk = [0; READ_SIZE];
     loop {
-        let peeked = match stream.peek(&mut chunk) {
-            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-            Ok(peeked) => peeked,
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
-                socket.readable().await?;
-                continue;
-            }
-            Err(e) => return Err(e),
-        };
+        let peeked = socket.peek(&mut chunk).await?;
+        if peeked == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
         let consumed = received.len();
         received.extend_from_slice(&chunk[..peeked]);
 

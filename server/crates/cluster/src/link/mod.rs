@@ -12,13 +12,14 @@ use self::handshake::{Decryptor, Encryptor, HandshakeConfig, Initiator, LinkSess
 use super::driver::NodeDriver;
 use super::peers::peer::Peer;
 use super::rpc::responses;
+use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_hub::{Hub, Now, Remote, Stream, TurnContext};
 use hubbub_net::tcp::Tcp;
 use hubbub_runtime::rt::{self, Socket};
 use hubbub_shared::clock;
 use parking_lot::Mutex;
 use std::future::poll_fn;
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -60,10 +61,10 @@ pub async fn dial(driver: Arc<NodeDriver>, to: Uuid, addr: SocketAddr) {
     };
     let exchange = async {
         let (initiator, hello) = Initiator::new(config, to)?;
-        write_all(&socket, &hello).await?;
+        (&socket).write_all(&hello).await?;
         let mut received = Vec::new();
         let (session, proof) = initiator.finish(&read_message(&socket, &mut received).await?)?;
-        write_all(&socket, &proof).await?;
+        (&socket).write_all(&proof).await?;
         Ok((session, received))
     };
 
@@ -120,7 +121,7 @@ pub async fn accept(
         let mut response = Vec::new();
         let responder =
             Responder::new(config, &hello, |member| driver.admit(member), &mut response);
-        write_all(&socket, &response).await?;
+        (&socket).write_all(&response).await?;
         let session = responder?.finish(&read_message(&socket, &mut received).await?)?;
         driver.wait_until_registered(session.peer.id).await;
         Ok((session, received))
@@ -443,22 +444,9 @@ async fn send_backlog(driver: Arc<NodeDriver>, peer: Arc<Peer>) {
     }
 }
 
-async fn write_all(socket: &Socket, mut bytes: &[u8]) -> io::Result<()> {
-    while !bytes.is_empty() {
-        match socket.get_ref().write(bytes) {
-            Ok(0) => return Err(ErrorKind::WriteZero.into()),
-            Ok(n) => bytes = &bytes[n..],
-            Err(e) if e.kind() == ErrorKind::WouldBlock => socket.writable().await?,
-            Err(e) if e.kind() == ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
-        }
-    }
-    Ok(())
-}
-
 /// Reads one handshake message, leaving any bytes that follow it in `received`.
 async fn read_message(
-    socket: &Socket,
+    mut socket: &Socket,
     received: &mut Vec<u8>,
 ) -> Result<Vec<u8>, handshake::HandshakeError> {
     let mut buffer = [0; 1024];
@@ -466,12 +454,9 @@ async fn read_message(
         if let Some(message) = handshake::take_message(received)? {
             return Ok(message);
         }
-        match socket.get_ref().read(&mut buffer) {
-            Ok(0) => return Err(io::Error::from(ErrorKind::UnexpectedEof).into()),
-            Ok(n) => received.extend_from_slice(&buffer[..n]),
-            Err(e) if e.kind() == ErrorKind::WouldBlock => socket.readable().await?,
-            Err(e) if e.kind() == ErrorKind::Interrupted => {}
-            Err(e) => return Err(e.into()),
+        match socket.read(&mut buffer).await? {
+            0 => return Err(io::Error::from(ErrorKind::UnexpectedEof).into()),
+            n => received.extend_from_slice(&buffer[..n]),
         }
     }
 }
