@@ -470,12 +470,9 @@ struct FrameReader<'a> {
 
 impl<'a> FrameReader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], &'static str> {
-        let (bytes, rest) = self
-            .rest
-            .split_at_checked(length)
-            .ok_or("unexpected end of frame")?;
-        self.rest = rest;
-        Ok(bytes)
+        self.rest
+            .split_off(..length)
+            .ok_or("unexpected end of frame")
     }
 
     fn finish(&self) -> Result<(), &'static str> {

@@ -8,7 +8,7 @@
 //! Names, addresses and lengths are validated during decoding.
 
 use super::member::{MAX_VERSION_BYTES, Member};
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, TryGetError};
 use foca::{Header, Message, State};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
@@ -105,6 +105,12 @@ impl foca::Identity for FocaId {
 #[error("{0}")]
 pub(super) struct CodecError(&'static str);
 
+impl From<TryGetError> for CodecError {
+    fn from(_: TryGetError) -> Self {
+        CodecError("unexpected end of packet")
+    }
+}
+
 /// The encoder and decoder for foca's packets.
 pub(super) struct Codec {
     /// This server's peer address. A packet that is addressed to a placeholder identity is treated
@@ -127,13 +133,6 @@ const SAME_IP: u8 = 4;
 /// The state byte of a member that left gracefully. It extends foca's three states, 0 to 2.
 const STATE_LEFT: u8 = 3;
 
-fn ensure_remaining(buf: &impl Buf, bytes: usize) -> Result<(), CodecError> {
-    if buf.remaining() < bytes {
-        return Err(CodecError("unexpected end of packet"));
-    }
-    Ok(())
-}
-
 fn put_ip(buf: &mut impl BufMut, ip: IpAddr) {
     match ip {
         IpAddr::V4(ip) => buf.put_slice(&ip.octets()),
@@ -142,29 +141,21 @@ fn put_ip(buf: &mut impl BufMut, ip: IpAddr) {
 }
 
 fn get_ip(buf: &mut impl Buf, v6: bool) -> Result<IpAddr, CodecError> {
-    ensure_remaining(buf, if v6 { 16 } else { 4 })?;
     let ip = if v6 {
-        Ipv6Addr::from_bits(buf.get_u128()).into()
+        Ipv6Addr::from_bits(buf.try_get_u128()?).into()
     } else {
-        Ipv4Addr::from_bits(buf.get_u32()).into()
+        Ipv4Addr::from_bits(buf.try_get_u32()?).into()
     };
     Ok(IpAddr::to_canonical(&ip))
 }
 
-fn get_port(buf: &mut impl Buf) -> Result<u16, CodecError> {
-    ensure_remaining(buf, 2)?;
-    Ok(buf.get_u16())
-}
-
 fn get_text(buf: &mut impl Buf, max_length: usize) -> Result<String, CodecError> {
-    ensure_remaining(buf, 1)?;
-    let length = usize::from(buf.get_u8());
+    let length = usize::from(buf.try_get_u8()?);
     if length > max_length {
         return Err(CodecError("string too long"));
     }
-    ensure_remaining(buf, length)?;
     let mut text = vec![0; length];
-    buf.copy_to_slice(&mut text);
+    buf.try_copy_to_slice(&mut text)?;
     String::from_utf8(text).map_err(|_| CodecError("invalid UTF-8"))
 }
 
@@ -213,19 +204,18 @@ impl Codec {
     }
 
     fn get_full(&self, buf: &mut impl Buf) -> Result<FocaId, CodecError> {
-        ensure_remaining(buf, 1 + 16 + 2 + 4)?;
-        let flags = buf.get_u8();
-        let id = Uuid::from_u128(buf.get_u128());
-        let generation = buf.get_u16();
-        let pid = buf.get_u32();
+        let flags = buf.try_get_u8()?;
+        let id = Uuid::from_u128(buf.try_get_u128()?);
+        let generation = buf.try_get_u16()?;
+        let pid = buf.try_get_u32()?;
         let peer_ip = get_ip(buf, flags & V6_PEER != 0)?;
-        let peer_addr = SocketAddr::new(peer_ip, get_port(buf)?);
+        let peer_addr = SocketAddr::new(peer_ip, buf.try_get_u16()?);
         let client_ip = if flags & SAME_IP != 0 {
             peer_ip
         } else {
             get_ip(buf, flags & V6_CLIENT != 0)?
         };
-        let client_addr = SocketAddr::new(client_ip, get_port(buf)?);
+        let client_addr = SocketAddr::new(client_ip, buf.try_get_u16()?);
         let name = get_text(buf, MAX_NAME_BYTES)?;
         let version = get_text(buf, MAX_VERSION_BYTES)?;
 
@@ -262,15 +252,13 @@ impl Codec {
     }
 
     fn get_key(&self, buf: &mut impl Buf) -> Result<FocaId, CodecError> {
-        ensure_remaining(buf, 16)?;
-        let id = Uuid::from_u128(buf.get_u128());
+        let id = Uuid::from_u128(buf.try_get_u128()?);
         if id.is_nil() {
             return Ok(FocaId::placeholder(self.local_addr));
         }
-        ensure_remaining(buf, 3)?;
-        let generation = buf.get_u16();
-        let v6 = buf.get_u8() != 0;
-        let addr = SocketAddr::new(get_ip(buf, v6)?, get_port(buf)?);
+        let generation = buf.try_get_u16()?;
+        let v6 = buf.try_get_u8()? != 0;
+        let addr = SocketAddr::new(get_ip(buf, v6)?, buf.try_get_u16()?);
         self.check_addr(addr)?;
         Ok(FocaId::from_key(id, generation, addr))
     }
@@ -332,12 +320,10 @@ impl foca::Codec<FocaId> for Codec {
 
     fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<FocaId>, CodecError> {
         let src = self.get_full(&mut buf)?;
-        ensure_remaining(&buf, 2)?;
-        let src_incarnation = buf.get_u16();
+        let src_incarnation = buf.try_get_u16()?;
         let dst = self.get_key(&mut buf)?;
-        ensure_remaining(&buf, 2)?;
-        let kind = buf.get_u8();
-        let probe_number = buf.get_u8();
+        let kind = buf.try_get_u8()?;
+        let probe_number = buf.try_get_u8()?;
         let mut third_party = || self.get_key(&mut buf);
         let message = match kind {
             0 => Message::Ping(probe_number),
@@ -394,9 +380,8 @@ impl foca::Codec<FocaId> for Codec {
     }
 
     fn decode_member(&mut self, mut buf: impl Buf) -> Result<foca::Member<FocaId>, CodecError> {
-        ensure_remaining(&buf, 3)?;
-        let kind = buf.get_u8();
-        let incarnation = buf.get_u16();
+        let kind = buf.try_get_u8()?;
+        let incarnation = buf.try_get_u16()?;
         let state = match kind {
             0 => State::Alive,
             1 => State::Suspect,
