@@ -132,11 +132,18 @@ impl<'a> HttpRequest<'a> {
 
     /// Returns the trimmed value of the first header called `name`, if it is valid UTF-8.
     pub(crate) fn header(&self, name: &str) -> Option<&'a str> {
+        std::str::from_utf8(self.raw_header(name)?)
+            .ok()
+            .map(str::trim)
+    }
+
+    /// Returns the value of the first header called `name`, as it was received.
+    fn raw_header(&self, name: &str) -> Option<&'a [u8]> {
         let (_, value) = self
             .headers
             .iter()
             .find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
-        std::str::from_utf8(value).ok().map(str::trim)
+        Some(*value)
     }
 
     /// Returns the names of all headers, in lower case.
@@ -157,11 +164,7 @@ impl<'a> HttpRequest<'a> {
     /// precedence.
     pub(crate) fn parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         let header = |name: &&str| {
-            let (_, value) = self
-                .headers
-                .iter()
-                .find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
-            Some(decode_header(value)).filter(|text| !text.is_empty())
+            Some(decode_header(self.raw_header(name)?)).filter(|text| !text.is_empty())
         };
         names
             .iter()
@@ -175,11 +178,8 @@ impl<'a> HttpRequest<'a> {
         let is_rfc_9218 = |text: &Cow<'_, str>| text.contains("u=") || text.trim() == "i";
         let names = ["x-priority", "priority", "prio", "p"];
         let in_header = names.iter().find_map(|name| {
-            let (_, value) = self
-                .headers
-                .iter()
-                .find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
-            Some(decode_header(value)).filter(|text| !text.is_empty() && !is_rfc_9218(text))
+            Some(decode_header(self.raw_header(name)?))
+                .filter(|text| !text.is_empty() && !is_rfc_9218(text))
         });
         in_header.or_else(|| self.query_parameter(&names))
     }
