@@ -274,20 +274,11 @@ pub(super) fn reply(
                         turn.now.instant,
                     );
                 }
-                match result {
-                    Ok(payload) => hub.send(
-                        client,
-                        &Outgoing::Response(command_id.as_deref(), &service, payload),
-                        0,
-                        turn,
-                    ),
-                    Err(error) => hub.send(
-                        client,
-                        &Outgoing::Error(command_id.as_deref(), error),
-                        0,
-                        turn,
-                    ),
+                let outgoing = match result {
+                    Ok(payload) => Outgoing::Response(command_id.as_deref(), &service, payload),
+                    Err(error) => Outgoing::Error(command_id.as_deref(), error),
                 };
+                hub.send(client, &outgoing, 0, turn);
                 client
                     .pending_bytes
                     .fetch_sub(charged_bytes, Ordering::Release);
@@ -329,7 +320,7 @@ pub(super) fn reply(
     }
 }
 
-fn push_reply(
+pub(super) fn push_reply(
     server: &Arc<dyn RemoteServer>,
     id: u64,
     result: Result<Payload<'_>, &ProtocolError>,

@@ -587,10 +587,7 @@ impl Services {
                 .get(id, key)
                 .map(|pending| &mut pending.kind)
             {
-                let name = gather.waiting.iter().find(|(waiting, _)| *waiting == key);
-                gather
-                    .missing
-                    .extend(name.map(|(_, name)| name.to_string()));
+                gather.mark_missing(key);
                 let completed = dispatcher.pending.mark_responded(id, key);
                 drop(dispatcher);
                 if let Some(pending) = completed {

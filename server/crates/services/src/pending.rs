@@ -96,6 +96,14 @@ pub(super) struct ScatterGather {
     pub _pending_command: Option<PendingCommand>,
 }
 
+impl ScatterGather {
+    /// Adds the name of the awaited peer `server` to `missing`.
+    pub(super) fn mark_missing(&mut self, server: u64) {
+        let peer = self.waiting.iter().find(|(key, _)| *key == server);
+        self.missing.extend(peer.map(|(_, name)| name.to_string()));
+    }
+}
+
 /// Processes the responses to a scatter-gather query. Returns the reply to send, if any.
 pub(super) type GatherCallback =
     Box<dyn FnOnce(GatheredResponses<'_>) -> Result<Option<Reply>, ProtocolError> + Send>;

@@ -2,7 +2,7 @@
 //! scatter-gather queries to peers.
 
 use super::Services;
-use super::dispatch::reply;
+use super::dispatch::{push_reply, reply};
 use super::pending::{GatherCallback, Pending, PendingKind, ReplyTo, RoutedRequest, ScatterGather};
 use super::service::Service;
 use hubbub_hub::{Hub, PendingCommand, Remote, TurnContext};
@@ -201,21 +201,13 @@ impl Services {
             payload,
             timeout,
         } = *request;
-        let reject = |error: &ProtocolError, turn: &mut TurnContext| {
-            let remote: Arc<dyn Remote> = server.clone();
-            turn.write_to_peer(&remote, |out| server.push_reply(id, Err(error), out));
-        };
         let Ok(from) = ClientName::parse(from) else {
-            return reject(
-                &ProtocolError::new(Code::BadName, "invalid caller name"),
-                turn,
-            );
+            let error = ProtocolError::new(Code::BadName, "invalid caller name");
+            return push_reply(server, id, Err(&error), turn);
         };
         if hub.is_draining() {
-            return reject(
-                &ProtocolError::new(Code::NoResponders, hub.draining_error().message),
-                turn,
-            );
+            let error = ProtocolError::new(Code::NoResponders, hub.draining_error().message);
+            return push_reply(server, id, Err(&error), turn);
         }
 
         let pending = Box::new(Pending {
@@ -247,46 +239,30 @@ impl Services {
         result: Result<Payload<'_>, ProtocolError>,
         turn: &mut TurnContext,
     ) {
-        let completed = {
-            let mut dispatcher = self.dispatcher.lock();
-            let Some(pending) = dispatcher.pending.get(id, server) else {
-                return;
-            };
-            if let PendingKind::ScatterGather(gather) = &mut pending.kind {
-                if result.is_err() {
-                    let failed = gather.waiting.iter().find(|(key, _)| *key == server);
-                    gather
-                        .missing
-                        .extend(failed.map(|(_, name)| name.to_string()));
-                }
-                gather
-                    .responses
-                    .push(result.map(|response| response.to_str().into_owned()));
-                dispatcher
-                    .pending
-                    .mark_responded(id, server)
-                    .map(|pending| (pending, Ok(Payload::Json("null"))))
-            } else {
-                let Some(pending) = dispatcher.pending.take(id, server) else {
-                    return;
-                };
-                // The peer lost its last provider, but other servers may still have one.
-                if result
-                    .as_ref()
-                    .is_err_and(|error| error.code == Code::NoResponders)
-                {
-                    return dispatcher.redeliver(pending, hub, turn);
-                }
-                dispatcher.record_completion(&pending, result.is_ok(), turn);
-                // Reply under the lock, so that a retry finds the request either pending or cached.
-                if pending.has_idempotency_key() {
-                    return reply(pending, result.as_ref().copied(), hub, turn);
-                }
-                Some((pending, result))
-            }
+        let mut dispatcher = self.dispatcher.lock();
+        let Some(pending) = dispatcher.pending.get(id, server) else {
+            return;
         };
-        if let Some((pending, result)) = completed {
-            reply(pending, result.as_ref().copied(), hub, turn);
+        if let PendingKind::ScatterGather(gather) = &mut pending.kind {
+            if result.is_err() {
+                gather.mark_missing(server);
+            }
+            gather
+                .responses
+                .push(result.map(|response| response.to_str().into_owned()));
+            let completed = dispatcher.pending.mark_responded(id, server);
+            drop(dispatcher);
+            if let Some(pending) = completed {
+                reply(pending, Ok(Payload::Json("null")), hub, turn);
+            }
+        } else if let Some(pending) = dispatcher.pending.take(id, server) {
+            match result.as_ref().copied() {
+                // The peer lost its last provider, but other servers may still have one.
+                Err(error) if error.code == Code::NoResponders => {
+                    dispatcher.redeliver(pending, hub, turn)
+                }
+                result => Self::complete(dispatcher, pending, result, hub, turn),
+            }
         }
     }
 }
