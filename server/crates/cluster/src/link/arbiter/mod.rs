@@ -206,25 +206,16 @@ impl LinkArbiter {
             return;
         };
         peer.is_member = false;
-        if let Some((link, _)) = peer.active.take() {
-            self.links.remove(&link);
-            self.actions.extend([
-                ArbiterAction::Lost { peer: id },
-                ArbiterAction::Close {
-                    link,
-                    reason: LinkCloseReason::NotMember,
-                },
-            ]);
-        }
-        for (link, _) in std::mem::take(&mut peer.pending) {
-            self.links.remove(&link);
-            self.actions.push_back(ArbiterAction::Close {
-                link,
-                reason: LinkCloseReason::NotMember,
-            });
-        }
+        let active = peer.active.take();
+        let pending = std::mem::take(&mut peer.pending);
         if !peer.is_dialing {
             self.peers.remove(&id);
+        }
+        if active.is_some() {
+            self.actions.push_back(ArbiterAction::Lost { peer: id });
+        }
+        for (link, _) in active.into_iter().chain(pending) {
+            self.close(link, LinkCloseReason::NotMember);
         }
     }
 
@@ -235,10 +226,7 @@ impl LinkArbiter {
         }
         let is_decider = self.is_decider(id);
         let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.is_member) else {
-            self.actions.push_back(ArbiterAction::Close {
-                link,
-                reason: LinkCloseReason::NotMember,
-            });
+            self.close(link, LinkCloseReason::NotMember);
             if outbound {
                 self.peers.remove(&id);
             }
@@ -256,10 +244,7 @@ impl LinkArbiter {
                     if outbound
                         || now.saturating_duration_since(since) < SIMULTANEOUS_DIAL_WINDOW =>
                 {
-                    self.actions.push_back(ArbiterAction::Close {
-                        link,
-                        reason: LinkCloseReason::Redundant,
-                    });
+                    self.close(link, LinkCloseReason::Redundant);
                 }
                 _ => {
                     self.links.insert(link, id);
@@ -271,11 +256,7 @@ impl LinkArbiter {
             self.links.insert(link, id);
             if peer.pending.len() > MAX_PENDING_LINKS {
                 let (oldest, _) = peer.pending.remove(0);
-                self.links.remove(&oldest);
-                self.actions.push_back(ArbiterAction::Close {
-                    link: oldest,
-                    reason: LinkCloseReason::NotAdopted,
-                });
+                self.close(oldest, LinkCloseReason::NotAdopted);
             }
         }
     }
@@ -287,10 +268,7 @@ impl LinkArbiter {
         };
         if self.is_decider(id) {
             self.on_link_lost(now, link);
-            self.actions.push_back(ArbiterAction::Close {
-                link,
-                reason: LinkCloseReason::UnexpectedAdopt,
-            });
+            self.close(link, LinkCloseReason::UnexpectedAdopt);
         } else if self
             .peers
             .get(&id)
@@ -306,22 +284,17 @@ impl LinkArbiter {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };
+        peer.reported_dead = false;
+        peer.reported_suspect = false;
+        peer.reported_conflict = None;
         let old = peer.active.replace((link, now));
         if old.is_some() {
             self.actions.push_back(ArbiterAction::Lost { peer: id });
         }
         let others = old.into_iter().chain(std::mem::take(&mut peer.pending));
         for (other, _) in others.filter(|(other, _)| *other != link) {
-            self.links.remove(&other);
-            self.actions.push_back(ArbiterAction::Close {
-                link: other,
-                reason: LinkCloseReason::Replaced,
-            });
+            self.close(other, LinkCloseReason::Replaced);
         }
-
-        peer.reported_dead = false;
-        peer.reported_suspect = false;
-        peer.reported_conflict = None;
         if is_decider {
             self.actions.push_back(ArbiterAction::Adopt { link });
         }
@@ -453,17 +426,14 @@ impl LinkArbiter {
                 .iter()
                 .take_while(|(_, since)| *since + ADOPTION_TIMEOUT <= now)
                 .count();
-            for (link, _) in peer.pending.drain(..expired_count) {
-                self.links.remove(&link);
-                self.actions.push_back(ArbiterAction::Close {
-                    link,
-                    reason: LinkCloseReason::NotAdopted,
-                });
-            }
+            let expired: Vec<_> = peer.pending.drain(..expired_count).collect();
             if expired_count > 0 {
                 peer.back_off(now, earliest);
             }
             peer.apply_jitter(id, jitter);
+            for (link, _) in expired {
+                self.close(link, LinkCloseReason::NotAdopted);
+            }
             self.dial_if_due(now, id);
         }
     }
@@ -484,6 +454,13 @@ impl LinkArbiter {
     /// Returns the next pending action.
     pub fn poll(&mut self) -> Option<ArbiterAction> {
         self.actions.pop_front()
+    }
+
+    /// Forgets `link` and asks the driver to close it.
+    fn close(&mut self, link: u64, reason: LinkCloseReason) {
+        self.links.remove(&link);
+        self.actions
+            .push_back(ArbiterAction::Close { link, reason });
     }
 }
 
