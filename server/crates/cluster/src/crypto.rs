@@ -109,24 +109,18 @@ impl KeyRing {
     /// Derives one key from each non-empty secret. If there are no such secrets, uses a publicly
     /// known key.
     pub fn new(cluster: &str, secrets: &[String]) -> KeyRing {
-        let has_secret = secrets.iter().any(|s| !s.is_empty());
-        let mut effective: Vec<&str> = secrets
+        let mut keys: Vec<_> = secrets
             .iter()
-            .map(String::as_str)
-            .filter(|s| !s.is_empty())
+            .filter(|secret| !secret.is_empty())
+            .map(|secret| ClusterKey::new(cluster, secret))
             .collect();
+        let has_secret = !keys.is_empty();
         if !has_secret {
-            effective.push("");
+            keys.push(ClusterKey::new(cluster, ""));
         }
-        let keys = Arc::new(RwLock::new(
-            effective
-                .into_iter()
-                .map(|secret| ClusterKey::new(cluster, secret))
-                .collect(),
-        ));
         KeyRing {
             cluster: cluster.to_owned(),
-            keys,
+            keys: Arc::new(RwLock::new(keys)),
             admitted: Arc::default(),
             has_secret,
         }

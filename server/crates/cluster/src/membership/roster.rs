@@ -84,16 +84,9 @@ impl Roster {
 
     /// Removes the oldest departed member if its retention has expired, and returns its run ID.
     pub(super) fn pop_expired(&mut self, now: Instant) -> Option<Uuid> {
-        let is_expired = self
-            .departed
-            .front()
-            .is_some_and(|entry| now >= entry.since + DEPARTED_RETENTION);
-        if is_expired {
-            self.departed.pop_front()
-        } else {
-            None
-        }
-        .map(|entry| entry.member.id)
+        self.departed
+            .pop_front_if(|entry| now >= entry.since + DEPARTED_RETENTION)
+            .map(|entry| entry.member.id)
     }
 
     pub(super) fn live_at(&self, addr: SocketAddr) -> Option<&RosterEntry> {
