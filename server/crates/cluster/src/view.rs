@@ -16,7 +16,7 @@ use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -60,7 +60,7 @@ pub struct ClusterView {
     /// This server's load at the last heartbeat.
     load: Mutex<Load>,
     /// Gossip bytes received and sent.
-    gossip_bytes: [AtomicU64; 2],
+    gossip_traffic: Mutex<GossipTraffic>,
     /// Whether this server is shutting down and accepts no new clients.
     is_leaving: AtomicBool,
     /// Whether this server began serving clients before all expected links were established.
@@ -92,7 +92,7 @@ impl ClusterView {
             members: Mutex::default(),
             balancer: Mutex::new(Balancer::new(local.id)),
             load: Mutex::default(),
-            gossip_bytes: Default::default(),
+            gossip_traffic: Mutex::default(),
             is_leaving: AtomicBool::new(false),
             started_without_all_links: AtomicBool::new(false),
         }
@@ -116,18 +116,13 @@ impl ClusterView {
 
     /// Updates the gossip byte counters.
     pub fn set_gossip_traffic(&self, traffic: GossipTraffic) {
-        let [received, sent] = &self.gossip_bytes;
-        received.store(traffic.bytes_in, Ordering::Relaxed);
-        sent.store(traffic.bytes_out, Ordering::Relaxed);
+        *self.gossip_traffic.lock() = traffic;
     }
 
     /// Returns the gossip bytes received and sent.
     pub fn gossip_bytes(&self) -> (u64, u64) {
-        let [received, sent] = &self.gossip_bytes;
-        (
-            received.load(Ordering::Relaxed),
-            sent.load(Ordering::Relaxed),
-        )
+        let traffic = self.gossip_traffic.lock();
+        (traffic.bytes_in, traffic.bytes_out)
     }
 
     /// Records this server's latest load.

@@ -250,7 +250,6 @@ impl Membership {
         from: SocketAddr,
         packet: &[u8],
     ) -> Result<(), PacketError> {
-        self.traffic.packets_in += 1;
         self.traffic.bytes_in += packet.len() as u64;
         let result = self.process_packet(now, from, packet);
         self.traffic.packets_rejected += u64::from(result.is_err());

@@ -80,8 +80,6 @@ pub struct MemberRef<'a> {
 /// Gossip traffic counters since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GossipTraffic {
-    /// Packets received, including rejected ones.
-    pub packets_in: u64,
     pub packets_out: u64,
     /// Bytes received, excluding UDP and IP headers.
     pub bytes_in: u64,
