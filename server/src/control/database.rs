@@ -25,19 +25,12 @@ pub fn check_database(
     let db_dir = sqlite_dir(selector, store, "check it with pg_amcheck")?;
     let report = hubbub_store::check(&db_dir)?;
     if json {
-        let CheckReport {
-            channels,
-            messages,
-            bytes,
-            corruption,
-            inconsistencies,
-            ..
-        } = &report;
         let time = |ms: Option<i64>| ms.map(|ms| Timestamp::from_unix_ms(ms).to_string());
         let report = json!({
-            "data_dir": db_dir, "channels": channels, "messages": messages, "bytes": bytes,
+            "data_dir": db_dir, "channels": report.channels,
+            "messages": report.messages, "bytes": report.bytes,
             "oldest": time(report.oldest_ms), "newest": time(report.newest_ms),
-            "corruption": corruption, "inconsistencies": inconsistencies,
+            "corruption": report.corruption, "inconsistencies": report.inconsistencies,
         });
         writeln!(out, "{report}")?;
     } else {

@@ -290,12 +290,10 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
                 re: Some(1),
                 error: Some(error),
                 ..
-            }) if error.code == Code::NotAllowed.as_str() => return Ok(None),
-            Ok(Reply {
-                re: Some(1),
-                error: Some(error),
-                ..
             }) => {
+                if error.code == Code::NotAllowed.as_str() {
+                    return Ok(None);
+                }
                 bail!("request rejected: {}", escape_text(&error.message))
             }
             // Skip greetings and notices, unless the line is an error that the server sends before

@@ -109,9 +109,7 @@ pub(crate) fn start(
     let (mut listener, busy_ports) =
         bind_with_fallback(config.listen.value, config.listen.is_default, listen)
             .with_context(|| format!("cannot listen on {}", config.listen.value))?;
-    let client_addr = listener
-        .local_addr()
-        .context("cannot get the listener's address")?;
+    let client_addr = local_addr(&listener)?;
     log_fallback_port("clients", client_addr, &busy_ports, &running);
     let certificate = match &config.tls {
         None => None,
@@ -132,11 +130,9 @@ pub(crate) fn start(
         if !(protocol == "http" && config.web.redirects_http) {
             extra.tls.clone_from(&listener.tls);
         }
-        ports.entry(protocol.to_owned()).or_insert(
-            extra
-                .local_addr()
-                .context("cannot get the listener's address")?,
-        );
+        ports
+            .entry(protocol.to_owned())
+            .or_insert(local_addr(&extra)?);
         extra_listeners.push((protocol, extra));
     }
 
@@ -157,10 +153,7 @@ pub(crate) fn start(
     for (protocol, addr) in &config.legacy {
         let listener =
             listen(*addr).map_err(|error| legacy_bind_error(protocol, *addr, error, &running))?;
-        let addr = listener
-            .local_addr()
-            .context("cannot get the listener's address")?;
-        legacy_addrs.insert(protocol.name.to_owned(), addr);
+        legacy_addrs.insert(protocol.name.to_owned(), local_addr(&listener)?);
         extra_listeners.push((protocol.name, listener));
     }
 
@@ -248,6 +241,12 @@ pub(crate) fn start(
     Ok((resources, bound))
 }
 
+fn local_addr(listener: &Listener) -> anyhow::Result<SocketAddr> {
+    listener
+        .local_addr()
+        .context("cannot get the listener's address")
+}
+
 /// Binds a client listener. If that needs a privilege, or the port is in use, the error says what
 /// to do.
 fn bind(addr: SocketAddr) -> io::Result<Listener> {
@@ -312,9 +311,7 @@ fn enable_tls(
             }
         }
         (None, None) => {
-            let addr = listener
-                .local_addr()
-                .context("cannot get the listener's address")?;
+            let addr = local_addr(listener)?;
             let host = rustix::system::uname()
                 .nodename()
                 .to_string_lossy()
