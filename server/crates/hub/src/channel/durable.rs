@@ -32,10 +32,7 @@ impl Channel {
         matcher: &Matcher,
         turn: &mut TurnContext,
     ) -> Result<(u64, u64), ChannelRemoved> {
-        let mut state = self.state.lock();
-        if state.is_removed {
-            return Err(ChannelRemoved);
-        }
+        let mut state = self.lock_live()?;
         state.recently_used = true;
         state.durable_seq = state.durable_seq.max(batch.last_seq());
         state.committed_count += batch.items.len() as u64;

@@ -27,7 +27,7 @@ use crate::turn::TurnContext;
 use hubbub_shared::message::id::{Hlc, Position};
 use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use hubbub_shared::names::is_inbox;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -184,6 +184,16 @@ impl Channel {
         }
     }
 
+    /// Locks the state, or fails if the channel has been removed.
+    #[inline(always)]
+    fn lock_live(&self) -> Result<MutexGuard<'_, ChannelInner>, ChannelRemoved> {
+        let state = self.state.lock();
+        if state.is_removed {
+            return Err(ChannelRemoved);
+        }
+        Ok(state)
+    }
+
     /// Assigns sequence numbers to a batch, delivers it and appends it to the history. `origin` is
     /// the ID of this server process.
     ///
@@ -197,10 +207,7 @@ impl Channel {
         history: &History,
         turn: &mut TurnContext,
     ) -> Result<(PublishOutcome, bool), ChannelRemoved> {
-        let mut state = self.state.lock();
-        if state.is_removed {
-            return Err(ChannelRemoved);
-        }
+        let mut state = self.lock_live()?;
 
         let is_transient = publisher.scope == DeliveryScope::Transient;
         debug_assert!(!is_transient || items.len() == 1);
@@ -300,10 +307,7 @@ impl Channel {
         matcher: &Matcher,
         turn: &mut TurnContext,
     ) -> Result<u64, ChannelRemoved> {
-        let mut state = self.state.lock();
-        if state.is_removed {
-            return Err(ChannelRemoved);
-        }
+        let mut state = self.lock_live()?;
 
         state.recently_used = true;
         if batch.first_id.position().is_some() {
@@ -371,10 +375,7 @@ impl Channel {
         client: &Arc<Client>,
         subscription: &ClientSubscription,
     ) -> Result<(), ChannelRemoved> {
-        let mut state = self.state.lock();
-        if state.is_removed {
-            return Err(ChannelRemoved);
-        }
+        let mut state = self.lock_live()?;
         state
             .subscribers
             .get_or_insert_default()
@@ -387,10 +388,7 @@ impl Channel {
     }
 
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>) -> Result<(), ChannelRemoved> {
-        let mut state = self.state.lock();
-        if state.is_removed {
-            return Err(ChannelRemoved);
-        }
+        let mut state = self.lock_live()?;
         state
             .subscribers
             .get_or_insert_default()
@@ -457,10 +455,7 @@ impl Channel {
         is_permanent: bool,
         is_durable: bool,
     ) -> Result<(), ChannelRemoved> {
-        let mut state = self.state.lock();
-        if state.is_removed {
-            return Err(ChannelRemoved);
-        }
+        let mut state = self.lock_live()?;
         state.is_permanent = is_permanent;
         self.is_durable.store(is_durable, Ordering::Relaxed);
         Ok(())
