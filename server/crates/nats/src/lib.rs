@@ -394,11 +394,7 @@ impl Protocol for NatsSession {
         let server = self.nats.server.clone();
         let mut consumed = 0;
         if self.awaits_tls {
-            if !self
-                .client
-                .stream()
-                .is_some_and(|stream| stream.is_encrypted())
-            {
+            if !self.client.is_encrypted() {
                 if !unread.is_empty() {
                     server.hub.close(
                         &self.client,
@@ -465,11 +461,7 @@ impl Protocol for NatsSession {
     }
 
     fn has_work(&self) -> bool {
-        let needs_info = self.awaits_tls
-            && self
-                .client
-                .stream()
-                .is_some_and(|stream| stream.is_encrypted());
+        let needs_info = self.awaits_tls && self.client.is_encrypted();
         needs_info
             || self.is_paused
             || !self.command_slot.is_empty()

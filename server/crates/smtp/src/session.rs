@@ -119,24 +119,19 @@ impl SmtpSession {
         }
     }
 
-    fn is_encrypted(&self) -> bool {
-        let stream = self.client.stream();
-        stream.is_some_and(|stream| stream.is_encrypted())
-    }
-
     fn offers_tls(&self) -> bool {
-        self.smtp.server.cluster.tls.is_some() && !self.is_encrypted()
+        self.smtp.server.cluster.tls.is_some() && !self.client.is_encrypted()
     }
 
     /// Returns `true` if `--tls required` forbids logins and mail until `STARTTLS`.
     fn needs_tls(&self) -> bool {
         let tls = self.smtp.server.cluster.tls.as_ref();
-        !self.is_encrypted() && tls.is_some_and(|tls| tls.is_required_for(self.client.addr))
+        !self.client.is_encrypted() && tls.is_some_and(|tls| tls.is_required_for(self.client.addr))
     }
 
     /// Takes one step, consuming the start of `input`. Returns `None` if the session has to wait.
     fn advance(&mut self, input: &mut &[u8], turn: &mut TurnContext) -> Option<()> {
-        let is_encrypted = self.is_encrypted();
+        let is_encrypted = self.client.is_encrypted();
         let server = &self.smtp.server;
         match &mut self.state {
             State::Command => {

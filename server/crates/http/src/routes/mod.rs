@@ -764,11 +764,8 @@ impl HttpSession {
         if let Some(url) = &self.shared.web.base_url {
             return url.clone();
         }
-        let is_encrypted = self
-            .client
-            .stream()
-            .is_some_and(|stream| stream.is_encrypted())
-            || request.header("x-forwarded-proto") == Some("https");
+        let is_encrypted =
+            self.client.is_encrypted() || request.header("x-forwarded-proto") == Some("https");
         let scheme = if is_encrypted { "https" } else { "http" };
         format!("{scheme}://{}", request.header("host").unwrap_or_default())
     }

@@ -437,6 +437,11 @@ impl Client {
         self.stream().is_some_and(Stream::is_proxied)
     }
 
+    /// Returns `true` if the connection has completed a TLS handshake.
+    pub fn is_encrypted(&self) -> bool {
+        self.stream().is_some_and(Stream::is_encrypted)
+    }
+
     /// Returns `true` if direct messages can be delivered to this connection.
     pub fn accepts_direct(&self) -> bool {
         self.format().receives_messages
@@ -520,17 +525,7 @@ impl Client {
 
     /// Returns the name of the authenticated account, if any.
     pub fn account(&self) -> Option<Arc<str>> {
-        Some(
-            self.state
-                .lock()
-                .login
-                .as_ref()?
-                .principal
-                .account()?
-                .name
-                .as_ref()
-                .into(),
-        )
+        self.state.lock().login.as_ref()?.account().map(Arc::from)
     }
 
     pub fn principal(&self) -> Principal {
