@@ -51,10 +51,7 @@ impl NatsSession {
             Ok(()) => {}
             Err(error) => {
                 self.flush(batch, server, turn);
-                self.send_error(
-                    &permissions_violation("Publish", subject, Some(&error)),
-                    turn,
-                );
+                self.reject_publish(subject, &error, turn);
             }
         }
     }
@@ -136,10 +133,7 @@ impl NatsSession {
                 .caller
                 .charge_rate_limit(1, || message.byte_len(), turn.now)
             {
-                self.send_error(
-                    &permissions_violation("Publish", subject, Some(&error)),
-                    turn,
-                );
+                self.reject_publish(subject, &error, turn);
                 return true;
             }
             let error = message.headers.get(ERROR_HEADER);
@@ -236,10 +230,7 @@ impl NatsSession {
             match batch.publish(self.options.echo, None, &self.caller, server, turn) {
                 Ok(published) => published.is_some_and(|published| published.receivers == 0),
                 Err(error) => {
-                    self.send_error(
-                        &permissions_violation("Publish", &batch.name, Some(&error)),
-                        turn,
-                    );
+                    self.reject_publish(&batch.name, &error, turn);
                     return batch.messages.clear();
                 }
             };
@@ -286,5 +277,11 @@ impl NatsSession {
             Err(error) => server.reject(&self.client, Some(id), &error, turn),
         }
         turn.record_command();
+    }
+
+    /// Tells the client that its message to `subject` was rejected.
+    fn reject_publish(&self, subject: &str, error: &ProtocolError, turn: &mut TurnContext) {
+        let text = permissions_violation("Publish", subject, Some(error));
+        self.send_error(&text, turn);
     }
 }
