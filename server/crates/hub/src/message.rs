@@ -108,6 +108,11 @@ impl<'a> MessageBatch<'a> {
             .saturating_add(self.items.len().saturating_sub(1) as u64)
     }
 
+    /// Returns the ID of the last message.
+    pub(crate) fn last_id(&self) -> MessageId {
+        self.first_id.offset_by(self.items.len().saturating_sub(1))
+    }
+
     /// Returns the batch without its first `count` messages and without idempotency keys.
     pub(crate) fn skip(&self, count: usize) -> MessageBatch<'a> {
         MessageBatch {

@@ -265,16 +265,13 @@ impl FlushQueue {
         }
 
         state.bytes += bytes;
-        let is_first = state.dirty.is_empty();
-        if is_first {
+        if state.dirty.is_empty() {
             state.dirty = dirty;
             state.started = Some(started);
+            self.task.wake();
         } else {
             state.dirty.clients.extend(dirty.clients);
             state.dirty.peers.extend(dirty.peers);
-        }
-        if is_first {
-            self.task.wake();
         }
         Ok(state.completed_cycles + 1 + u64::from(state.is_writing))
     }

@@ -382,12 +382,7 @@ impl ChannelManager {
     /// from the database instead.
     pub fn deliver_durable(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) -> Option<u64> {
         let mut tail = self.tail.lock();
-        let last_hlc = self.history.observe(
-            batch
-                .first_id
-                .offset_by(batch.items.len().saturating_sub(1))
-                .hlc,
-        );
+        let last_hlc = self.history.observe(batch.last_id().hlc);
         let Some((already_delivered, local_publisher)) = tail.advance(batch, last_hlc) else {
             self.tail.request_catch_up();
             return None;
@@ -428,12 +423,7 @@ impl ChannelManager {
         if audience.ungrouped && batch.first_id.position().is_some() {
             return Ok(self.deliver_durable(batch, turn).unwrap_or(0));
         }
-        self.history.observe(
-            batch
-                .first_id
-                .offset_by(batch.items.len().saturating_sub(1))
-                .hlc,
-        );
+        self.history.observe(batch.last_id().hlc);
         self.deliver_as(
             batch,
             &Publisher::named(batch.from, DeliveryScope::Server),

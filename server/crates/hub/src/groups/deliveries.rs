@@ -352,15 +352,11 @@ impl DeliveriesState {
         if jobs == 0 || !client.outbox.is_open() {
             return Capacity::default();
         }
-        if client.outbox.is_backlogged() && self.ids_for_client(client).next().is_some() {
-            return Capacity {
-                jobs: 0,
-                is_backpressured: true,
-            };
-        }
+        let is_backpressured =
+            client.outbox.is_backlogged() && self.ids_for_client(client).next().is_some();
         Capacity {
-            jobs,
-            is_backpressured: false,
+            jobs: if is_backpressured { 0 } else { jobs },
+            is_backpressured,
         }
     }
 
