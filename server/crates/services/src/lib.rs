@@ -667,7 +667,7 @@ impl Observer for Services {
             turn.consume_budget(WITHDRAW_COST);
         }
         let until = turn.now.instant + RETRY_WINDOW;
-        drop(dispatcher.pending.detach_client(client.key, until));
+        dispatcher.pending.detach_client(client.key, until);
         if dispatcher.pending.next_deadline() == Some(until) {
             self.deadline_changed.notify(1);
         }

@@ -214,26 +214,18 @@ impl PendingReplies {
     }
 
     /// Removes all entries created by a client or peer.
-    #[allow(clippy::vec_box)] // they are boxed already
-    pub(super) fn take_by_caller(&mut self, caller: u64) -> Vec<Box<Pending>> {
-        ids_for_key(&self.by_caller, caller)
-            .into_iter()
-            .filter_map(|id| self.remove(id))
-            .collect()
+    pub(super) fn remove_by_caller(&mut self, caller: u64) {
+        for id in ids_for_key(&self.by_caller, caller) {
+            self.remove(id);
+        }
     }
 
-    /// Removes and returns the entries of a disconnected client.
+    /// Removes the entries of a disconnected client.
     ///
     /// A request with an idempotency key is detached instead, unless it runs in the worker pool. It
     /// stays in the table until `retry_deadline`, so that the client can reconnect and retry it. If
     /// the detached requests exceed their total size limit, the oldest are removed.
-    #[allow(clippy::vec_box)] // they are boxed already
-    pub(super) fn detach_client(
-        &mut self,
-        client: u64,
-        retry_deadline: Instant,
-    ) -> Vec<Box<Pending>> {
-        let mut removed = Vec::new();
+    pub(super) fn detach_client(&mut self, client: u64, retry_deadline: Instant) {
         for id in ids_for_key(&self.by_caller, client) {
             match self.by_id.get(&id).map(|pending| &pending.kind) {
                 Some(PendingKind::Request(request))
@@ -244,16 +236,15 @@ impl PendingReplies {
                     }
                     self.set_deadline(id, |deadline| deadline.min(retry_deadline));
                 }
-                _ => removed.extend(self.remove(id)),
+                _ => drop(self.remove(id)),
             }
         }
         while self.detached_bytes > MAX_ORPHANED_REQUEST_BYTES {
             let Some(oldest) = self.detached.first().copied() else {
                 break;
             };
-            removed.extend(self.remove(oldest));
+            self.remove(oldest);
         }
-        removed
     }
 
     fn set_deadline(&mut self, id: u64, change: impl FnOnce(Instant) -> Instant) {

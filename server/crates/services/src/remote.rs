@@ -182,7 +182,7 @@ impl Services {
     /// Handles a lost connection to a peer. Reassigns the requests that were forwarded to the peer,
     /// and drops the requests that were received from it.
     pub fn on_peer_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
-        drop(self.dispatcher.lock().pending.take_by_caller(key));
+        self.dispatcher.lock().pending.remove_by_caller(key);
         self.on_responder_lost(key, hub, turn);
     }
 
