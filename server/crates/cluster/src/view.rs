@@ -2,7 +2,7 @@
 //! connections) to them.
 
 use super::Peer;
-use super::balancer::{Balancer, PeerLoad, Placement};
+use super::balancer::{Balancer, PeerLoad};
 use super::config::LocalServer;
 use super::membership::member::{Load, Member, origin};
 use super::membership::{GossipTraffic, MemberState};
@@ -143,10 +143,7 @@ impl ClusterView {
             clients: clients as u32,
             ..*self.load.lock()
         };
-        match self.balancer.lock().place(&own_load, &others) {
-            Placement::Local => None,
-            Placement::Redirect(addrs) => Some(addrs),
-        }
+        self.balancer.lock().place(&own_load, &others)
     }
 
     /// Returns the addresses to redirect one client to while this server drains, best first.

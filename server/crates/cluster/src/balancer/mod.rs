@@ -49,15 +49,6 @@ pub(crate) struct PeerLoad {
     pub load: Load,
 }
 
-/// The balancer's decision for a new client.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Placement {
-    /// Serve the client on this server.
-    Local,
-    /// Redirect the client to one of these addresses, best first.
-    Redirect(Vec<String>),
-}
-
 /// Chooses the server for a client, accounting for redirects that load reports do not reflect yet.
 #[derive(Debug)]
 pub(crate) struct Balancer {
@@ -70,7 +61,7 @@ pub(crate) struct Balancer {
 }
 
 /// The number of clients redirected to a server since its load report `report_seq`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct RedirectCount {
     report_seq: u32,
     clients: u32,
@@ -96,10 +87,11 @@ impl Balancer {
     }
 
     /// Chooses the server for one new client that supports redirects, and records the decision.
+    /// Returns the addresses to redirect it to, best first, or `None` to serve it here.
     ///
     /// `own` is this server's current load, which may or may not include the new client. `peers`
     /// are the other live servers.
-    pub(crate) fn place(&mut self, own: &Load, peers: &[PeerLoad]) -> Placement {
+    pub(crate) fn place(&mut self, own: &Load, peers: &[PeerLoad]) -> Option<Vec<String>> {
         self.prune_redirects(peers);
         let scores = self.score_servers(own, peers);
         let targets = if own.draining || is_full(own, own.clients) {
@@ -124,10 +116,7 @@ impl Balancer {
                 Vec::new()
             }
         };
-        match self.choose(targets) {
-            targets if targets.is_empty() => Placement::Local,
-            targets => Placement::Redirect(targets),
-        }
+        Some(self.choose(targets)).filter(|addrs| !addrs.is_empty())
     }
 
     /// Returns the redirect targets for one client of a draining server, least loaded first.
@@ -161,10 +150,7 @@ impl Balancer {
             by_score.then_with(|| (a.id.as_u128() ^ own).cmp(&(b.id.as_u128() ^ own)))
         });
         if let Some(best) = candidates.first() {
-            let redirects = self.redirects.entry(best.id).or_insert(RedirectCount {
-                report_seq: best.report_seq,
-                clients: 0,
-            });
+            let redirects = self.redirects.entry(best.id).or_default();
             if redirects.report_seq != best.report_seq {
                 *redirects = RedirectCount {
                     report_seq: best.report_seq,

@@ -49,10 +49,7 @@ fn server_number(addr: SocketAddr) -> usize {
 }
 
 fn place(balancer: &mut Balancer, own: &Load, peers: &[PeerLoad]) -> Vec<usize> {
-    match balancer.place(own, peers) {
-        Placement::Local => Vec::new(),
-        Placement::Redirect(targets) => server_numbers(&targets),
-    }
+    server_numbers(&balancer.place(own, peers).unwrap_or_default())
 }
 
 /// Places one client with a new balancer and returns the numbers of the target servers. An empty
@@ -273,7 +270,7 @@ fn redirects_have_hysteresis() {
     let peers = peers_with(&[100, 100, 100]);
     let mut balancer = Balancer::new(OWN_ID);
     // With n local clients, the mean is about 75 + n / 4 and the margin is a fifth of the mean.
-    let mut redirects_at = |n| balancer.place(&load(n), &peers) != Placement::Local;
+    let mut redirects_at = |n| balancer.place(&load(n), &peers).is_some();
     assert!(!redirects_at(120));
     assert!(redirects_at(140));
     assert!(redirects_at(125), "still above half the margin");
@@ -417,7 +414,7 @@ proptest! {
             let scores = balancer.score_servers(&own, &peers);
             let expected: Vec<u32> =
                 peers.iter().map(|peer| balancer.estimated_clients(peer)).collect();
-            let Placement::Redirect(targets) = balancer.place(&own, &peers) else { continue };
+            let Some(targets) = balancer.place(&own, &peers) else { continue };
             prop_assert!(!targets.is_empty() && targets.len() <= MAX_TARGETS);
             let forced = own.draining || is_full(&own, own.clients);
             let mut last = f64::MIN;
