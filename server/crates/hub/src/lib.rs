@@ -28,6 +28,7 @@ pub use channel::manager::{
 };
 pub use channel::metadata::{Metadata, MetadataCache};
 pub use channel::{Channel, Retention, UnsavedState};
+pub use client::admission::Admission;
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
 pub use client::pending::{CommitCallback, CommitReceipt, PendingCommand};
 pub use client::principal::{AccountId, Credential, Principal};

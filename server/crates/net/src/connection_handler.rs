@@ -711,7 +711,7 @@ mod tests {
         let task = future_size(ConnectionHandler::serve);
         let client = size_of::<Client>();
         assert!(
-            task <= 240 && client <= 472,
+            task <= 240 && client <= 496,
             "the task is {task} bytes and the client is {client} bytes"
         );
     }

@@ -8,8 +8,8 @@
 //! after a timeout. Until then, it is [provisional](hubbub_hub::quota::ProvisionalConnections).
 
 use crate::context::{Caller, Result, Server};
-use hubbub_hub::quota::{self, Admission, QuotaLease, Resource, Tenant, Tier, network};
-use hubbub_hub::{Client, CloseReason, Login, Principal, TurnContext};
+use hubbub_hub::quota::{self, QuotaLease, Resource, Tenant, Tier, network};
+use hubbub_hub::{Admission, Client, CloseReason, Login, Principal, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};

@@ -1,15 +1,17 @@
 //! A connected client: its identity, subscriptions and outbox (output queue).
 
+pub(crate) mod admission;
 pub(crate) mod manager;
 pub(crate) mod pending;
 pub(crate) mod principal;
 
+use crate::client::admission::Admission;
 use crate::client::principal::Principal;
 use crate::outbox::Outbox;
 use crate::outbox::format::Format;
 use crate::outbox::pipe::Pipe;
 use crate::outbox::stream::Stream;
-use crate::quota::{Admission, Quota, QuotaLease, RateLimiter, Resource, Tenant};
+use crate::quota::{Quota, QuotaLease, RateLimiter, Resource, Tenant};
 use crate::time::{Now, Timestamp, seconds};
 use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;

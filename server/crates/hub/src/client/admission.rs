@@ -1,0 +1,58 @@
+//! What a connection is charged for, and to whom.
+
+use super::Client;
+use crate::quota::{ProvisionalSlot, Quota, QuotaLease, Resource, memory};
+
+/// The quota state of one connection.
+#[derive(Default)]
+pub struct Admission {
+    /// The quota that the connection's resources are charged to.
+    pub quota: Option<Quota>,
+    /// The lease on [`Resource::Connections`].
+    pub connection: Option<QuotaLease>,
+    /// The lease on [`Resource::Sockets`]. A connection without one must log in soon.
+    pub socket: Option<QuotaLease>,
+    /// The lease on [`Resource::Memory`] for incomplete input.
+    pub input: QuotaLease,
+    /// The estimated size of the connection's HTTP buffers, in bytes.
+    pub http_bytes: usize,
+    /// The lease on [`Resource::Memory`] for `http_bytes`.
+    pub http_lease: Option<QuotaLease>,
+    /// Set while the connection may be evicted. See
+    /// [`ProvisionalConnections`](crate::quota::ProvisionalConnections).
+    pub provisional: Option<Box<ProvisionalSlot<Client>>>,
+    /// Whether this is a proxy's idle keep-alive connection, which belongs to no tenant.
+    pub is_parked: bool,
+    /// Whether the connection is using a public feature, such as a download, and so need not log
+    /// in.
+    pub is_public: bool,
+}
+
+impl Admission {
+    /// Sets [`Admission::http_bytes`].
+    pub fn set_http_bytes(&mut self, bytes: usize) {
+        if std::mem::replace(&mut self.http_bytes, bytes) != bytes {
+            self.http_lease = None;
+        }
+    }
+
+    /// Charges the connection to its tenant, and ends its provisional state. Returns `false` if the
+    /// tenant has no permission or no quota for it, or the memory that is left is reserved.
+    pub fn try_confirm(&mut self) -> bool {
+        let needs_lease = self.http_bytes > 0 && self.http_lease.is_none();
+        let Some(quota) = self.quota.as_ref().filter(|_| self.socket.is_some()) else {
+            return false;
+        };
+        if (needs_lease || self.provisional.is_some()) && memory::fair_share() <= self.http_bytes {
+            return false;
+        }
+        if needs_lease {
+            let Ok(lease) = quota.acquire(Resource::Memory, self.http_bytes) else {
+                return false;
+            };
+            self.http_lease = Some(lease);
+        }
+        self.provisional = None;
+        true
+    }
+}
