@@ -16,8 +16,8 @@ use hubbub_shared::clock;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_store::repository::retention::cost;
 use hubbub_store::{
-    BatchSize, Budget, ChannelFilter, Database, Durability, Error, ErrorKind, Expiry, Transaction,
-    WriteIntent,
+    BatchSize, Budget, ChannelPredicate, Database, Durability, Error, ErrorKind, Expiry,
+    Transaction, WriteIntent,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -122,13 +122,13 @@ pub(super) struct Writer {
 }
 
 /// Returns the filter for the channels to which strangers may write, if a rule lets them.
-fn public_channels(access: Arc<AccessControl>) -> Option<ChannelFilter> {
+fn public_channels(access: Arc<AccessControl>) -> Option<ChannelPredicate> {
     let has_rule = access
         .cache()
         .rules_of(EVERYONE)
         .iter()
         .any(|rule| rule.access.grants(Permission::Write));
-    (has_rule && access.has_accounts()).then(|| -> ChannelFilter {
+    (has_rule && access.has_accounts()).then(|| -> ChannelPredicate {
         Arc::new(move |name| {
             access.may_only_push(None, name)
                 || access.allows(None, Permission::Write, SubjectKind::Channel, name)

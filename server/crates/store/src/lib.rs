@@ -44,7 +44,7 @@ pub use error::{Error, ErrorKind};
 pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
 pub use postgres::{Postgres, PostgresUrl};
-pub use repository::retention::{Budget, ChannelFilter, Expiry};
+pub use repository::retention::{Budget, ChannelPredicate, Expiry};
 pub use sql::{Param, Row, Sql, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check};
 pub use traits::{

@@ -91,11 +91,11 @@ pub struct Budget {
     pub channels: usize,
     /// Selects the non-durable channels to which strangers may write, or is `None` if there are no such
     /// channels. Their durable ones are those in the share `anonymous`.
-    pub is_public: Option<ChannelFilter>,
+    pub is_public: Option<ChannelPredicate>,
 }
 
 /// A predicate on the names of channels.
-pub type ChannelFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+pub type ChannelPredicate = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 impl Budget {
     pub const UNLIMITED: Budget = Budget {
