@@ -15,6 +15,7 @@ use hubbub_runtime::rt;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The server-wide state of all protocols.
 pub struct Protocols {
@@ -172,6 +173,11 @@ fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port
         _ => return None,
     };
 
+    // These protocols have no login, and their clients may wait in silence. Connecting is the request.
+    let factory: ProtocolFactory = Box::new(move |client, turn| {
+        client.has_request.store(true, Ordering::Relaxed);
+        factory(client, turn)
+    });
     let detector_server = server.clone();
     // Reject HTTP explicitly, because a web page can send requests to any port.
     let detectors: Vec<ProtocolDetector> = vec![Box::new(move |client, bytes| {
