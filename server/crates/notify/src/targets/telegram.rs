@@ -129,6 +129,7 @@ impl Notifier for Telegram {
     fn masked(&self) -> String {
         let chat = self.address(&self.chat);
         match &self.endpoint {
+            Some(_) if self.options.is_empty() => format!("telegram:…/{chat}"),
             Some(endpoint) => format!("telegram:…/{chat}?api={}", endpoint.origin()),
             None => format!("telegram:{chat}"),
         }
