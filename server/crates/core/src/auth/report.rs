@@ -137,7 +137,8 @@ impl Report {
     }
 }
 
-/// Returns the message that tells a person of a new token. Sessions and programs get none.
+/// Returns the message that tells a person of a new token, unless that is a session, or the only way
+/// to reach the account.
 fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(AccountId, String)> {
     let cache = change.before.cache();
     let account = cache.account(&token.account)?;
@@ -147,7 +148,11 @@ fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(A
         token.describe(id),
         change.author
     );
-    (!token.is_session() && !change.table.is_program(account)).then(|| (account.id(), text))
+    let key = &*fold_case(&account.name);
+    let is_reachable = account.can_log_in()
+        || !change.table.contacts_of(key).is_empty()
+        || account.role != Role::User && cache.tokens_of(key).next().is_some();
+    (is_reachable && !token.is_session()).then(|| (account.id(), text))
 }
 
 /// Describes which of a person's own things a new password ends, and which it does not.
