@@ -439,7 +439,7 @@ commands! {
     Access "access" [] "[WHO [read|write SUBJECT]]"
         "list accounts, tokens and rules; with WHO, show that account's permissions; with \
          SUBJECT, explain the access decision"
-        [opt("who", Word), opt("permission", Word), opt("subject", Word)] Public
+        [opt("who", Word), opt("permission", Word), opt("subject", Word)] Public + Scripts
         -> Access | Decision, ReadOnly;
     Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]"
         "add, change or delete an account; dry_run=on only previews"

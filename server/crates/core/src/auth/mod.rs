@@ -602,7 +602,7 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// Lists the accounts, tokens, bans and rules of one account, or all of them if `account` is
-/// `None`.
+/// `None`. A script sees no token but its own.
 async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply> {
     let acl = &call.server.acl;
     let tenant = call.tenant().id;
@@ -612,7 +612,12 @@ async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply>
     );
     let access = call.server.access.clone();
     let list = move || build_list(&access, account.as_deref(), &last_used, authors.as_ref());
-    call.wait(rt::unblock(list)).await
+    let mut reply = call.wait(rt::unblock(list)).await?;
+    if call.server.is_script(call.login()) {
+        let own = call.caller.principal().token();
+        reply.tokens.retain(|token| Some(&*token.id) == own);
+    }
+    Ok(Reply::Access(Box::new(reply)))
 }
 
 /// Builds the reply to `access`. `authors` is `None` if the caller may not see who made the entries.
@@ -621,7 +626,7 @@ fn build_list(
     account: Option<&str>,
     last_used: &HashMap<String, i64>,
     authors: Option<&BTreeMap<String, String>>,
-) -> Reply {
+) -> AccessReply {
     let is_included =
         |grantee: &str| account.is_none_or(|account| account.eq_ignore_ascii_case(grantee));
     let format_time = |at_ms: i64| Timestamp::from_unix_ms(at_ms).to_string();
@@ -685,7 +690,7 @@ fn build_list(
         .into_iter()
         .map(to_info)
         .collect();
-    Reply::Access(Box::new(reply))
+    reply
 }
 
 /// Parses the target of a ban, which is an IP address or an account name.
