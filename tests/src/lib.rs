@@ -9,6 +9,7 @@ pub mod client;
 pub mod cluster;
 pub mod environment;
 pub mod exit;
+pub mod flood;
 pub mod hub;
 pub mod load;
 mod noise;

@@ -16,6 +16,7 @@ mod memory;
 mod pauses;
 mod slow_consumers;
 mod stalls;
+mod strangers;
 
 use hubbub_tests::process::raise_descriptor_limit;
 use hubbub_tests::{Canary, Hub, wait};
