@@ -28,6 +28,8 @@ impl Canary {
         let mut subscriber = hub.client(Encoding::Json);
         let mut publisher = hub.client(Encoding::Json);
         subscriber.call("subscribe canary.song").ok();
+        // A connection that has made no request may be evicted.
+        publisher.call("ping").ok();
 
         let stop = Arc::new(AtomicBool::new(false));
         let should_stop = stop.clone();

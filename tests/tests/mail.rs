@@ -37,7 +37,8 @@ fn start() -> Setup {
     let hub = hub::builder().args(args).start();
     let mut operator = hub.operator();
     operator.call("account add root role=admin").ok();
-    let account = json!({"op": "account", "action": "add", "name": "nas", "password": "password1"});
+    let account =
+        json!({"op": "account", "action": "add", "name": "nas", "password": "pass-word-9"});
     operator.call_json(account).ok();
     operator.call("allow nas ops write").ok();
     Setup {
@@ -98,7 +99,7 @@ fn msmtp_delivers_with_a_token_or_a_login() {
     let login = [
         "--auth=login",
         "--user=nas",
-        "--passwordeval=echo password1",
+        "--passwordeval=echo pass-word-9",
         "ops",
     ];
     send("plain", &login).ok();
@@ -118,7 +119,7 @@ fn smtplib_delivers_over_one_connection() {
         &*setup.port,
         &setup.certificate,
         "nas",
-        "password1",
+        "pass-word-9",
         "ops@localhost",
     ];
     args.extend(files.iter().map(String::as_str));

@@ -220,10 +220,23 @@ impl Client {
 
     fn receive(&mut self) -> Option<Received> {
         let timeout = self.socket.timeout;
-        self.codec
-            .receive(&mut self.socket, timeout)
-            .unwrap_or_else(|| panic!("received nothing from the hub within {timeout:?}"))
+        loop {
+            let received = self.codec.receive(&mut self.socket, timeout);
+            match received
+                .unwrap_or_else(|| panic!("received nothing from the hub within {timeout:?}"))
+            {
+                Some(Received::Event(line, _))
+                    if line.strip_prefix("<$hub> ").is_some_and(is_security_notice) => {}
+                received => return received,
+            }
+        }
     }
+}
+
+/// Returns `true` if `text` tells a person of a new token, contact method or password. A [`Client`]
+/// skips these, because nearly every test's set-up causes some, and they arrive at any time.
+pub fn is_security_notice(text: &str) -> bool {
+    text.starts_with("Your password was changed") || text.contains("If you did not expect that")
 }
 
 impl Event {

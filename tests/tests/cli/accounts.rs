@@ -566,30 +566,6 @@ fn access_shows_what_an_account_can_really_do() {
 }
 
 #[test]
-fn token_that_expires_with_its_issuer_says_so() {
-    let hub = Hub::start();
-    let mut operator = hub.operator();
-    operator.call("account add ann role=admin").ok();
-    let parent = operator.call("token create ann expires=1d").json().clone();
-    let create = [
-        "--token",
-        parent["token"].as_str().unwrap(),
-        "token",
-        "create",
-        "ann",
-    ];
-
-    let created = run_as_operator(&hub, &create, "");
-    assert!(created.stderr.contains("the token expires"), "{created:?}");
-    let longer = run_as_operator(
-        &hub,
-        &[&create[..], &["--expires=90d", "--json"]].concat(),
-        "",
-    );
-    assert_eq!(longer.json()[0]["expires_at"], parent["expires_at"]);
-}
-
-#[test]
 fn logout_spares_a_given_token_and_what_it_has_created() {
     let hub = team_hub();
     let mut operator = hub.operator();
@@ -620,31 +596,27 @@ fn login_accepts_a_token_that_the_previous_login_has_created() {
     ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
     let token = ann(&["token", "create", "ann"], "");
 
-    let output = ann(&["login", "--with-token"], token.ok());
-    output.ok();
-    assert!(output.stderr.contains("not revoked"), "{output:?}");
+    ann(&["login", "--with-token"], token.ok()).ok();
     ann(&["pub", "team.x", "hi"], "").ok();
+    let access = hub.operator().call("access ann");
+    assert_eq!(access.json()["tokens"].as_array().unwrap().len(), 1);
 }
 
 #[test]
-fn password_change_replaces_a_given_token_only_if_it_is_revoked() {
+fn password_change_replaces_a_given_token() {
     let hub = team_hub();
     let home = tempfile::tempdir().unwrap();
     let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
     let saved = || std::fs::read_to_string(home.path().join("config/hubbub/logins.json")).unwrap();
-    ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
-    let own = ann(&["token", "create", "ann"], "");
-    let issued = run_as_operator(&hub, &["token", "create", "ann"], "");
-
-    for (token, passwords, is_kept) in [
-        (own, format!("{PASSWORD}\n{PASSWORD} 2\n"), false),
-        (issued, format!("{PASSWORD} 2\n{PASSWORD} 3\n"), true),
-    ] {
-        ann(&["login", "--with-token"], token.ok()).ok();
-        ann(&["account", "password"], &passwords).ok();
-        assert_eq!(saved().contains(token.ok().trim()), is_kept);
-        ann(&["pub", "team.x", "hi"], "").ok();
-    }
+    let token = run_as_operator(&hub, &["token", "create", "ann"], "");
+    ann(&["login", "--with-token"], token.ok()).ok();
+    ann(
+        &["account", "password"],
+        &format!("{PASSWORD}\n{PASSWORD} 2\n"),
+    )
+    .ok();
+    assert!(!saved().contains(token.ok().trim()));
+    ann(&["pub", "team.x", "hi"], "").ok();
 }
 
 #[test]

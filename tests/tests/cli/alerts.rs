@@ -168,6 +168,8 @@ fn monitor_is_added_and_deleted() {
             .contains("/v1/ping/hb_")
     );
     assert!(run(&hub, "monitor list").ok().contains(" every 1d "));
+    let [first, second] = [(); 2].map(|()| run(&hub, "monitor regenerate backups"));
+    assert!(second.ok().contains("/v1/ping/hb_") && second.ok() != first.ok());
     run(&hub, "monitor add backups --every 1d --kind activity").ok();
     run(&hub, "publish backups done").ok();
     assert!(run(&hub, "monitors backups").ok().contains(" success "));

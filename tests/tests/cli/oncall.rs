@@ -14,7 +14,7 @@ fn add_people(hub: &Hub, names: &[&str]) {
     operator.call("account add root role=admin").ok();
     for name in names {
         operator
-            .call(&format!("account add {name} can=read-write=>"))
+            .call(&format!("account add {name} role=member"))
             .ok();
     }
 }

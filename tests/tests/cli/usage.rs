@@ -407,7 +407,8 @@ fn operator_authenticates_with_token_from_data_directory() {
 #[test]
 fn full_and_unreachable_servers_give_different_errors() {
     let hub = hub::builder().args(["--max-clients", "1"]).start();
-    let _only_client = hub.client(Encoding::Text);
+    let mut only_client = hub.client(Encoding::Text);
+    only_client.call("subscribe ops").ok();
     assert!(
         hubbub(&hub, ["pub", "ops", "hi"])
             .failed(EXIT_REJECTED)

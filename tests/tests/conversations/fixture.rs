@@ -42,7 +42,7 @@ impl Team {
     /// Creates an ordinary member, and returns a connection of theirs to the first server.
     #[track_caller]
     pub(crate) fn add(&mut self, name: &str) -> Client {
-        self.run(&format!("account add {name} can=read-write=>"));
+        self.run(&format!("account add {name} role=member can=read-write=>"));
         self.login(name, 0)
     }
 

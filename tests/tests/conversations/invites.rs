@@ -36,7 +36,10 @@ fn invitation_creates_one_member(storage: &Storage) {
     for (attempt, code) in [
         ("r00t long password", "name-taken"),
         ("everyone long password", "bad-name"),
+        ("Admin long password", "name-taken"),
+        ("hubbub-support long password", "name-taken"),
         ("bob short", "bad-argument"),
+        ("bob Password123", "bad-argument"),
     ] {
         let reply = guests[1].call(&format!("signup {token} {attempt}"));
         assert_eq!(reply.code(), code, "{attempt}");

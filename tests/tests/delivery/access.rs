@@ -35,6 +35,7 @@ fn users_manage_only_their_own_contact_methods(storage: &Storage) {
         "rotation delete ops",
         "contact add https://example.org/hook",
         "contact add slack:https://example.org/hook",
+        "contact add telegram:1:secret/2?api=https://example.org",
         &format!("contact add person=bob {public}"),
         &format!("contact delete person=bob {public}"),
         "contact test person=bob",
@@ -46,7 +47,6 @@ fn users_manage_only_their_own_contact_methods(storage: &Storage) {
         device("http://push.example.org/1"),
         device("https://127.0.0.1/1"),
         device("https://[::ffff:10.0.0.1]/1"),
-        "telegram:1:secret/2?api=https://10.0.0.1".to_owned(),
     ] {
         let reply = ann.call(&format!("contact add {private}"));
         assert_eq!(reply.code(), "bad-argument", "{private}");
@@ -170,8 +170,8 @@ fn deleted_account_leaves_shared_routes_to_the_operator(storage: &Storage) {
     f.run("account delete ann");
     let report = text(root.event().get("data"));
     for part in [
-        format!("keeps sending: [route {shared} (webhook)]"),
-        "admins: backup".to_owned(),
+        format!("hubbub route delete {shared}"),
+        "hubbub monitor regenerate backup".to_owned(),
     ] {
         assert!(report.contains(&part), "{report}");
     }
@@ -185,7 +185,7 @@ fn deleted_account_leaves_shared_routes_to_the_operator(storage: &Storage) {
 
     f.run("publish ops still working");
     assert_eq!(f.receiver.next("chat").json()["data"], "still working");
-    assert_ne!(f.run("monitor add backup every=1h")["ping_url"], ping_url);
+    assert_eq!(f.run("monitor add backup every=1h")["ping_url"], ping_url);
 }
 
 #[test]

@@ -27,6 +27,37 @@ fn logged_author(hub: &Hub, object: &str, change: &str) -> String {
 }
 
 #[test]
+fn repeated_command_is_audited_once() {
+    let mut f = with_json_log();
+    let hook = f.receiver.url("hook");
+    let commands = [
+        "account add bob role=member",
+        "account change bob role=user",
+        "allow bob ops read",
+        "ban 192.0.2.9",
+        "create ops keep=30d",
+        "topic ops urgent",
+        "monitor add backup",
+        &format!("route add ops {hook}"),
+        &format!("contact add person=bob {hook}"),
+        "rotation set day bob from=00:00 tz=UTC",
+        "policy set ops channels=ops rotation:day",
+        "provider set pushover https://app@pushover.example.org",
+    ];
+    let mut count_after = |marker: &str, commands: &[&str]| {
+        for command in commands {
+            f.run(command);
+        }
+        f.run(&format!("account add {marker}"));
+        logged_author(&f.hub, &format!("account/{marker}"), "");
+        f.hub.log().matches(r#""change":"#).count()
+    };
+    let first = count_after("first", &commands);
+    let second = count_after("second", &commands[1..]);
+    assert_eq!(second, first + 1, "{}", f.hub.log());
+}
+
+#[test]
 fn changes_name_the_account_instead_of_the_connection() {
     let mut f = with_json_log();
     let mut eve = f.account("eve", "role=admin");
@@ -188,11 +219,11 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
     let warning = text(&f.run("account change ann role=user")["warning"]);
     let report = summary(&f.next(&phone));
     for part in [
-        "ban/192.0.2.9 rule/everyone/status",
-        "keeps sending: [contact method",
-        "of bob (webhook)] [route",
-        "monitor/backup rejects pings",
-        "from ann to bob",
+        "ban/192.0.2.9, rule/everyone/status",
+        "of bob (hubbub contact delete",
+        "(webhook) (hubbub route delete",
+        "hubbub monitor regenerate backup",
+        "hubbub token create bob",
     ] {
         assert!(report.contains(part), "{report}");
         assert!(warning.contains(part), "{warning}");
@@ -209,7 +240,7 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
     // The gap also pages the admins.
     let mut sent = std::iter::repeat_with(|| summary(&f.next(&phone)));
     let report = sent.find(|text| text.starts_with("direct")).unwrap();
-    assert!(report.contains("policy:ops rotation:day"), "{report}");
+    assert!(report.contains("policy:ops, rotation:day"), "{report}");
 }
 
 fn acknowledgments_end_with_a_revocation_but_not_with_a_logout(storage: &Storage) {

@@ -128,7 +128,7 @@ fn web_pages_cannot_ping_without_the_key() {
 }
 
 #[test]
-fn key_is_subject_to_the_rate_limit_and_permissions_of_the_owner() {
+fn key_is_rate_limited_and_outlasts_the_permission_of_its_author() {
     let hub = Hub::with(["--user-messages", "5"]);
     let request_line = format!("GET {}", add_monitor(&hub, &add_ann(&hub), "ops.db"));
     let mut socket = hub.socket();
@@ -138,7 +138,7 @@ fn key_is_subject_to_the_rate_limit_and_permissions_of_the_owner() {
     });
 
     hub.operator().call("deny ann ops.db").ok();
-    wait::until("the denial", || {
-        (hub.http(&request_line, &[], "").status == 403).then_some(())
+    wait::until("the rate limit to end", || {
+        (hub.http(&request_line, &[], "").status == 200).then_some(())
     });
 }

@@ -7,11 +7,10 @@ on_every_store!(channel_named_like_a_person_stays_a_channel);
 
 fn channel_named_like_a_person_stays_a_channel(storage: &Storage) {
     let hub = storage.hub().start();
-    let token = add_account(&mut add_admin(&hub), "eve", "read-write=>");
-    let mut eve = login(&hub, &token);
-    let restricted = create_token(&mut eve, "eve can=read=#person:,write=#person:ann");
+    let mut operator = add_admin(&hub);
+    add_account(&mut operator, "eve", "read-write=>");
+    let restricted = create_token(&mut operator, "eve can=read=#person:,write=#person:ann");
     let route = "#person:ann http://127.0.0.1:9/";
-    let mut operator = hub.operator();
     operator.call(&format!("route add {route}")).ok();
     operator
         .call("policy set odd channels=#person:ann person:eve")

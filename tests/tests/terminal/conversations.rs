@@ -222,7 +222,8 @@ fn page_rings_in_both_interfaces_without_joining_its_channel() {
     let hub = Hub::start();
     let (mut ann, _) = add_account(&hub, "ann", "admin");
     let (_, token) = add_account(&hub, "bob", "member");
-    ann.call("contact add person=bob http://127.0.0.1:9/").ok();
+    let added = ann.call("contact add person=bob http://127.0.0.1:9/");
+    let contact = &added.json()["contact"]["id"];
     ann.call("policy set db channels=db person:bob").ok();
     let full = terminal_of(&hub, &token).start();
     let plain = terminal_of(&hub, &token).args(["--plain"]).start();
@@ -231,7 +232,7 @@ fn page_rings_in_both_interfaces_without_joining_its_channel() {
     plain.type_line("/conversation add ops");
     wait_for_sidebar_entry(&full, 2, "ops");
 
-    plain.type_line("/contact delete 1 dry_run=on");
+    plain.type_line(&format!("/contact delete {contact} dry_run=on"));
     plain.wait_for_text("ok preview, nothing was deleted");
 
     ann.call("alert open db key=db1 disk full").ok();

@@ -74,6 +74,12 @@ fn domain_gets_a_trusted_certificate_and_redirects_http() {
         .arg(format!("http://{http}/v1/health"));
     assert_eq!(Program::start(curl).finish().json()[0]["healthy"], true);
 
+    let page = hub.http("GET /", &[], "");
+    assert!(
+        page.head.contains("Strict-Transport-Security: max-age="),
+        "{page:?}"
+    );
+
     let request = |line, headers| request_on(&mut Socket::connect(http), line, headers, "");
     let authorization = format!("Authorization: Bearer {}", hub.token());
     let headers = ["Host: evil.example", &authorization];

@@ -92,9 +92,9 @@ fn login_before_starttls_is_forgotten() {
     // "ops@localhost" and "tk_any" select an address, as long as the hub has no accounts.
     assert_forgotten("AG9wc0Bsb2NhbGhvc3QAdGtfYW55", "ops@example.org");
     let account = json!({
-        "op": "account", "action": "add", "name": "root", "role": "admin", "password": "password1",
+        "op": "account", "action": "add", "name": "root", "role": "admin", "password": "pass-word-9",
     });
     hub.operator().call_json(account).ok();
-    // "root" and "password1".
-    assert_forgotten("AHJvb3QAcGFzc3dvcmQx", "ops@hub.lan");
+    // "root" and "pass-word-9".
+    assert_forgotten("AHJvb3QAcGFzcy13b3JkLTk=", "ops@hub.lan");
 }

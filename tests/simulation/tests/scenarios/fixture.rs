@@ -2,6 +2,7 @@
 
 use hubbub_shared::names::HUB_ALERTS;
 use hubbub_simulation::{Builder, Hub, Receiver, wait};
+use hubbub_tests::client::is_security_notice;
 use hubbub_tests::environment::receiver::{Request, Response};
 use hubbub_tests::{Client, Encoding};
 use serde_json::{Value, json};
@@ -158,10 +159,17 @@ impl Fixture {
     }
 
     /// Waits until a webhook's queue is empty, and returns the [`summary`] of each request that has
-    /// not been taken yet. They are sorted, because they may be sent concurrently.
+    /// not been taken yet, except security notices. They are sorted, because they may be sent
+    /// concurrently.
     #[track_caller]
     pub(crate) fn sent(&mut self, webhook: &Webhook) -> Vec<String> {
-        self.sent_where(webhook, |_| true)
+        self.sent_where(webhook, |event| !is_notice(&event))
+    }
+
+    /// Like [`Fixture::sent`], but returns only the security notices.
+    #[track_caller]
+    pub(crate) fn notices(&mut self, webhook: &Webhook) -> Vec<String> {
+        self.sent_where(webhook, |event| is_notice(&event))
     }
 
     /// Like [`Fixture::sent`], but returns only what is about alerts other than the hub's own.
@@ -235,6 +243,11 @@ impl Fixture {
     pub(crate) fn monitor(&mut self, channel: &str) -> Value {
         self.run(&format!("monitors {channel}"))["monitors"][0].clone()
     }
+}
+
+/// Returns `true` if a webhook's event tells a person of a new token, contact method or password.
+pub(crate) fn is_notice(event: &Value) -> bool {
+    event["data"].as_str().is_some_and(is_security_notice)
 }
 
 /// Returns the type and the text of a webhook's event, such as `alert.opened disk full`.

@@ -4,7 +4,9 @@
 
 mod access;
 mod attachments;
+mod credentials;
 mod direct;
+mod disk_shares;
 mod fixture;
 mod history;
 mod mail;

@@ -349,15 +349,11 @@ fn role_follows_the_groups_at_each_login(world: &World) {
     f.login(&issued);
     f.run("account add root role=admin");
 
-    // The demotion applies to her other logins, and revokes what she has issued as an admin.
+    // The demotion applies to her other logins, and not to the program's token that she created.
     log_in(&f.hub, json!(["staff"])).ok();
     assert_eq!(role(), ["member"]);
     assert_eq!(admin.call("account add eve").code(), "not-allowed");
-    let revoked = f
-        .hub
-        .client(Encoding::Json)
-        .call(&format!("login {issued}"));
-    assert_eq!(revoked.code(), "not-allowed");
+    f.login(&issued);
 
     f.run("account change ann role=user");
     log_in(&f.hub, json!(["staff"])).ok();
@@ -491,7 +487,12 @@ fn credentials_expire_but_paging_needs_no_provider(world: &World) {
         assert_eq!(client.call(command).code(), "not-allowed");
     }
     let derived = client.call("token create ann expires=900d").json().clone();
-    assert_eq!(derived["expires_at"], reply["expires_at"]);
+    assert_eq!(
+        text(&derived["expires_at"])[..19],
+        text(&reply["expires_at"])[..19]
+    );
+    let writer = client.call("token create ann can=write=ops").json().clone();
+    assert_eq!(writer["expires_at"], Value::Null);
     let push = device(&Receiver.url("push"));
     client.call(&format!("contact add {push}")).ok();
     f.run("contact add person=ann pushover:u123456789abcdefghijklmnopqrst");

@@ -109,8 +109,8 @@ fn restrict(hub: Hub) -> Hub {
     for line in [
         "account add root role=admin",
         "account add target",
-        "account add reader can=read=team.>,read=service:>,read=person:>",
-        "account add writer can=write=team.>,write=service:>,write=person:>",
+        "account add reader can=read=team.>,read=service:>,read=person:> battery-staple",
+        "account add writer can=write=team.>,write=service:>,write=person:> battery-staple",
         "deny everyone >",
     ] {
         admin.call(line).ok();
@@ -317,7 +317,7 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
 }
 
 #[test]
-fn token_expires_with_its_creator_and_can_revoke_itself() {
+fn restricted_token_lists_only_itself_and_deletes_no_token() {
     let hub = restricted_hub();
     let mut admin = hub.operator();
     let token = |client: &mut Client, line: &str| {
@@ -333,36 +333,15 @@ fn token_expires_with_its_creator_and_can_revoke_itself() {
     let unscoped_token = token(&mut admin, "token create writer expires=1h");
 
     let mut writer = hub.client(Encoding::Json);
-    writer.call(&format!("login {unscoped_token}")).ok();
-    let error = writer.call("token create writer").error();
-    assert!(
-        error.1.contains("requires admin privileges"),
-        "a passwordless account cannot create tokens: {error:?}"
-    );
-    admin.call("account change writer battery-staple").ok();
-    token(&mut writer, "token create writer expires=9d");
-
-    let tokens = admin.call("access writer").json()["tokens"]
-        .as_array()
-        .unwrap()
-        .clone();
-    let expirations: std::collections::BTreeSet<_> = tokens
-        .iter()
-        .map(|token| token["expires_at"].as_str())
-        .collect();
-    // A token cannot outlive the token that created it, so two of the three expire at the same
-    // time.
-    assert_eq!((tokens.len(), expirations.len()), (3, 2), "{expirations:?}");
-
     writer.call(&format!("login {scoped_token}")).ok();
-    assert_eq!(
-        writer
-            .call(&format!("token delete {unscoped_token}"))
-            .code(),
-        "not-allowed"
-    );
-    writer.send(&format!("token delete {scoped_token}"));
-    assert!(writer.expect_close("not-allowed").contains("revoked"));
+    let access = writer.call("access");
+    assert_eq!(access.json()["tokens"].as_array().unwrap().len(), 1);
+    for token in [unscoped_token, scoped_token] {
+        assert_eq!(
+            writer.call(&format!("token delete {token}")).code(),
+            "not-allowed"
+        );
+    }
 }
 
 fn revocation_takes_effect_immediately(encoding: Encoding) {

@@ -262,6 +262,25 @@ fn traffic_totals_require_the_token_of_an_admin() {
     }
 }
 
+#[test]
+fn only_admins_see_the_addresses_of_others() {
+    let mut team = Team::start(Hub::start(), |_| {});
+    for (account, expected) in [
+        ("ann", "127.0.0.1"),
+        ("bob", "127.0.0.1"),
+        ("mia", "(hidden)"),
+    ] {
+        let mut client = login(&team.hub, &create_token(&mut team.operator, account));
+        for list in ["clients bob", "who ops.db", "whois bob"] {
+            let reply = client.call(list).json().to_string();
+            assert!(
+                reply.contains(&format!(r#""ip":"{expected}""#)),
+                "{account}: {reply}"
+            );
+        }
+    }
+}
+
 /// A hub on which Bob has put a row into every list.
 struct Team {
     hub: Hub,
@@ -277,10 +296,10 @@ impl Team {
             &mut operator,
             &[
                 "name setup",
-                "account add bob can=read-write=>",
+                "account add bob can=read-write=> battery-staple",
                 "account add mia role=member",
-                "account add rita can=read=ops.>,read=*.db",
-                "account add will can=write=ops.db,write=person:>",
+                "account add rita can=read=ops.>,read=*.db battery-staple",
+                "account add will can=write=ops.db,write=person:> battery-staple",
                 "allow everyone ops.chat read",
                 "deny everyone denied",
                 "create denied keep=30d",

@@ -75,7 +75,8 @@ fn lists_are_filtered_before_they_are_truncated() {
                         // `missing` lists the servers that did not respond.
                         .filter(|reply| reply["missing"][0].is_null())
                 });
-                let text = reply.to_string();
+                // Only admins see the addresses of others.
+                let text = reply.to_string().replace(r#""ip":"(hidden)""#, "");
                 assert!(
                     text.contains("shown") && !text.contains("hidden"),
                     "{list}: {text}"

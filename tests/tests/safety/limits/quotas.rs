@@ -399,12 +399,12 @@ fn account_may_use_half_of_channel_group_limit() {
 
 #[test]
 fn token_creation_is_limited_per_day() {
-    let (hub, [eve, bob]) = hub_with_accounts(&[]);
-    let [mut eve, mut bob] = [("eve", eve), ("bob", bob)].map(|(name, token)| {
+    let (hub, _) = hub_with_accounts(&[]);
+    let [mut eve, mut bob] = ["eve", "bob"].map(|name| {
         hub.operator()
             .call(&format!("account change {name} {PASSWORD}"))
             .ok();
-        login(&hub, &token).unwrap()
+        login(&hub, &format!("{name} {PASSWORD}")).unwrap()
     });
     for _ in 0..MAX_TOKENS_PER_DAY / 100 {
         pipeline(&mut eve, &["token create eve expires=1ms"; 100]);

@@ -139,7 +139,7 @@ fn admins_are_notified_of_orphaned_channels(storage: &Storage) {
         assert_eq!(event.get("from"), "$hub");
         assert_eq!(
             event.get("data"),
-            "the account bob was deleted, and its channels now belong to the admins: builds ops"
+            "bob is deleted, and the admins now own the channels: builds, ops"
         );
     }
 }

@@ -66,7 +66,7 @@ fn feed_ends_when_it_is_revoked(world: &World) {
 fn feed_shows_what_its_account_may_see(world: &World) {
     let mut f = Fixture::new(world.hub().start());
     let all = create(&mut f.account("root", "role=admin"));
-    let limited = create(&mut f.account("ann", "can=read=ops"));
+    let limited = create(&mut f.account("ann", "can=read=ops correct-horse"));
     f.run("rotation set ops from=00:00 tz=UTC ann root");
     f.run("rotation set hourly every=1h from=00:00 tz=UTC root");
 

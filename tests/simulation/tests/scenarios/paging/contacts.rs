@@ -18,10 +18,16 @@ simulate!(
 /// The path at which the receiver stands in for Telegram.
 const BOT: &str = "bot1:secret/sendMessage";
 
+fn start(world: &World) -> Fixture {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run("provider set telegram http://1:secret@127.0.0.1:8080");
+    f
+}
+
 /// Adds a Telegram chat, and returns the reply.
 #[track_caller]
 fn add(client: &mut Client, chat: u64) -> Value {
-    let command = format!("contact add telegram:1:secret/{chat}");
+    let command = format!("contact add telegram:{chat}");
     client.call(&command).json().clone()
 }
 
@@ -35,7 +41,7 @@ fn code() -> String {
 }
 
 fn address_gets_nothing_until_it_is_verified(world: &World) {
-    let mut f = Fixture::with_accounts(world.hub());
+    let mut f = start(world);
     let mut ann = f.account("ann", "role=member");
     let added = add(&mut ann, 42);
     assert_eq!(added["contact"]["state"], "unverified");
@@ -74,7 +80,7 @@ fn address_gets_nothing_until_it_is_verified(world: &World) {
 }
 
 fn code_ends_with_its_attempts_its_time_and_its_successor(world: &World) {
-    let mut f = Fixture::with_accounts(world.hub());
+    let mut f = start(world);
     let mut ann = f.account("ann", "role=member");
     let verify = format!("contact verify {}", add(&mut ann, 42)["contact"]["id"]);
     let refusal = |ann: &mut Client, code: &str| ann.call(&format!("{verify} {code}")).error().1;
@@ -105,7 +111,7 @@ fn code_ends_with_its_attempts_its_time_and_its_successor(world: &World) {
 }
 
 fn codes_are_limited_per_account_and_per_address(world: &World) {
-    let mut f = Fixture::with_accounts(world.hub());
+    let mut f = start(world);
     let mut ann = f.account("ann", "role=member");
     let mut bob = f.account("bob", "role=member");
     let verify = format!("contact verify {}", add(&mut ann, 42)["contact"]["id"]);

@@ -183,8 +183,8 @@ fn device_ends_with_its_login_but_not_with_its_expiry(world: &World) {
         .error();
     f.token("ann");
     assert_eq!(
-        [phone, desktop].map(|id| f.contact_method(id).unwrap()["state"].clone()),
-        ["untested", "untested"]
+        [phone, desktop].map(|id| f.contact_method(id).is_some()),
+        [true, true]
     );
 
     f.run("account change ann another-horse");

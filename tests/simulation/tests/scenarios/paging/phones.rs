@@ -1,7 +1,7 @@
 //! Calls, text messages, Pushover and the hub's Telegram bot. The receiver plays the services.
 
 use crate::fixture::{Fixture, text};
-use hubbub_shared::protocol::limits::MAX_CONTACTS_PER_PERSON;
+use hubbub_shared::protocol::limits::{MAX_CONTACTS_PER_PERSON, MAX_HUB_PAID_TESTS_PER_DAY};
 use hubbub_simulation::{
     Builder, DAY, DatabaseFault, HOUR, MINUTE, Receiver, SECOND, World, simulate,
 };
@@ -11,6 +11,7 @@ use std::collections::HashMap;
 
 simulate!(
     members_verify_phones_within_limits,
+    daily_limit_of_the_hub_stops_tests_but_no_page,
     stalled_tests_of_others_leave_room_for_a_code,
     missing_settings_are_named,
     provider_applies_on_every_server_and_after_a_restart,
@@ -57,7 +58,7 @@ fn on_call(world: &World, repeat: &str, contacts: &[&str]) -> Fixture {
     Receiver.set_body(PUSHES, r#"{"status":1,"receipt":"r1"}"#);
     let mut f = start(world.hub());
     f.run("account add root role=admin");
-    f.run("account add ann can=read=ops");
+    f.run("account add ann can=read=ops correct-horse");
     for contact in contacts {
         f.run(&format!("contact add person=ann {contact}"));
     }
@@ -94,7 +95,7 @@ fn cancellation(push: &Form) -> String {
 fn members_verify_phones_within_limits(world: &World) {
     let mut f = start(world.hub());
     f.run("account add root role=admin");
-    let mut ann = f.account("ann", "can=read=ops");
+    let mut ann = f.account("ann", "role=member");
     assert_eq!(
         ann.call("contacts").json()["available"],
         json!(["webpush", "telegram", "pushover", "sms", "call"])
@@ -158,6 +159,32 @@ fn members_verify_phones_within_limits(world: &World) {
     assert!(error.contains("only page"), "{error}");
 }
 
+fn daily_limit_of_the_hub_stops_tests_but_no_page(world: &World) {
+    let mut f = on_call(world, "1h", &[SMS]);
+    let mut beta = Fixture::start(world.hub_named("beta"));
+    let test = "contact test person=ann";
+    for _ in 0..MAX_HUB_PAID_TESTS_PER_DAY {
+        f.run(test);
+        world.advance(SECOND);
+    }
+    assert_eq!(
+        Receiver.take(TEXTS).len() as u64,
+        MAX_HUB_PAID_TESTS_PER_DAY
+    );
+
+    assert_eq!(beta.operator.call(test).code(), "rate-limited");
+    let added = f
+        .account("bob", "role=member")
+        .call("contact add sms:+12025550143");
+    assert!(text(&added.json()["warning"]).contains("the hub may send at most"));
+    open(&mut f, "db", 5);
+    assert!(form(&Receiver.next(TEXTS))["Body"].contains("db is down"));
+
+    f.run("alert resolve ops db");
+    world.fast_forward(DAY);
+    f.run(test);
+}
+
 fn stalled_tests_of_others_leave_room_for_a_code(world: &World) {
     let mut f = start(world.hub());
     f.run("account add root role=admin");
@@ -176,7 +203,7 @@ fn stalled_tests_of_others_leave_room_for_a_code(world: &World) {
     }
     world.advance(SECOND);
 
-    let mut cat = f.account("cat", "can=read=ops");
+    let mut cat = f.account("cat", "role=member");
     cat.call(&format!("contact add {SMS}")).json();
     assert_eq!(Receiver.take(TEXTS).len(), 1);
 

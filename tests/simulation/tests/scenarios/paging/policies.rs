@@ -375,7 +375,7 @@ fn new_account_inherits_nothing_from_its_name(world: &World) {
     assert_eq!(f.pages(&old), OPENED);
 
     f.run("account delete ann");
-    let mut ann = f.account("ann", "can=read=ops");
+    let mut ann = f.account("ann", "can=read=ops correct-horse");
     assert_eq!(ann.call("contacts").json()["contacts"], json!([]));
     let new = f.contact("ann", "new", "");
     world.fast_forward(6 * MINUTE);
@@ -408,7 +408,7 @@ fn paging_outlives_the_admin_who_set_it_up(world: &World) {
     for change in ["account change eve role=member", "account delete eve"] {
         for command in [&*format!("{change} dry_run=on"), change] {
             let warning = text(&f.run(command)["warning"]);
-            assert!(warning.contains("keeps sending"), "{warning}");
+            assert!(warning.contains("keeps working"), "{warning}");
         }
         f.run(&format!("alert open ops {change}"));
         world.advance(SECOND);
@@ -473,8 +473,8 @@ fn page_rings_in_open_clients_on_any_server(world: &World) {
     let mut beta = Fixture::start(world.hub_named("beta"));
     f.person("ann");
     f.person("later");
-    f.run("account add deviceless can=read=ops");
-    f.run("account add denied can=read=other");
+    f.run("account add deviceless can=read=ops correct-horse");
+    f.run("account add denied can=read=other correct-horse");
     let mut clients = ["ann", "deviceless", "denied", "later"].map(|name| {
         let token = beta.token(name);
         let mut client = beta.login(&token);

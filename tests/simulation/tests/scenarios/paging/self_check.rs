@@ -1,7 +1,7 @@
 //! The hub watches itself: its own alerts, the notice without a database, its health and the
 //! watchdog.
 
-use crate::fixture::{Fixture, NOTHING, device, summary, text};
+use crate::fixture::{Fixture, NOTHING, device, is_notice, summary, text};
 use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_simulation::{DAY, DatabaseFault, Hub, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Backend;
@@ -37,6 +37,7 @@ fn titles(path: &str) -> Vec<String> {
         .into_iter()
         .map(|request| request.json());
     events
+        .filter(|event| !is_notice(event))
         .map(|event| {
             format!(
                 "{} {}",
@@ -375,7 +376,7 @@ fn hanging_database_is_an_outage(world: &World) {
 
 fn only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
-    let mut bob = f.account("bob", "can=read-write=>");
+    let mut bob = f.account("bob", "role=member");
     let health_after = |hub: &Hub, duration| {
         world.fast_forward(duration);
         world.advance(6 * SECOND);

@@ -45,13 +45,15 @@ macro_rules! on_backend {
 
 mod sqlite {
     on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
+    on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead);
 }
 
 mod postgres {
     on_backend!(Postgres:
         #[ignore = "system test"] released_databases_are_usable,
         #[ignore = "system test"] released_schemas_are_frozen,
-        #[ignore = "system test"] recorder_works
+        #[ignore = "system test"] recorder_works,
+        #[ignore = "system test"] tokens_that_a_ban_had_disabled_stay_dead
     );
 }
 
@@ -74,6 +76,36 @@ fn released_schemas_are_frozen(backend: Backend) {
             migrated.iter().zip(&new).find(|(old, new)| old != new)
         );
     }
+}
+
+/// In 0.3.0, the ban of an account disabled the tokens that it had issued. Eve is banned for good.
+fn tokens_that_a_ban_had_disabled_stay_dead(backend: Backend) {
+    let issuer = |name: &str, token: &str| {
+        format!(r#"{{"Account":[{{"name":"{name}","serial":1}},{{"Token":"{token}"}}]}}"#)
+    };
+    let path = fixtures_dir().join("0.3.0").join(file_name(backend));
+    let mut dump = std::fs::read_to_string(path).unwrap();
+    for (id, account, issued_by) in [
+        ("xown", "eve", issuer("eve", "none")),
+        ("xissued", "bob", issuer("eve", "xown")),
+        ("xderived", "bob", issuer("bob", "xissued")),
+        ("xother", "bob", issuer("ann", "none")),
+    ] {
+        let table = if backend == Backend::Postgres {
+            "hubbub.token"
+        } else {
+            "token"
+        };
+        dump += &format!(
+            "INSERT INTO {table} VALUES ('{id}', '{account}', '', '', NULL, NULL, '{issued_by}', false, 0, NULL);\n"
+        );
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, dump).unwrap();
+    World::run_on_dump(backend, file.path(), |world| {
+        let ids = world.sql("SELECT id FROM token WHERE id LIKE 'x%' ORDER BY id");
+        assert_eq!(ids, ["xother", "xown"]);
+    });
 }
 
 /// Records a database and checks it. With `RECORD_FIXTURE=VERSION`, saves it as that release's.

@@ -221,6 +221,10 @@ fn paging(f: &mut Fixture, ann: &mut Client) {
         &[
             &format!("contact add {browser} label=laptop priority=max"),
             "provider set mail smtp://hub:fake@mail.invalid from=hub@example.org",
+            "provider set twilio http://AC1:fake@127.0.0.1:8080 from=+12025550100",
+            "contact add sms:+12025550142",
+            "contact delete sms:+12025550142",
+            "provider delete twilio",
             "rotation set ops bob ann every=1w from=09:00 tz=Europe/Berlin",
             "rotation override ops cat for=1d",
             &format!("policy set ops channels=ops.> repeat=5m rotation:ops 8m={manager}"),
