@@ -122,6 +122,7 @@ fn text_syntax(spec: &CommandSpec) -> String {
 fn description(spec: &CommandSpec) -> String {
     let restriction = match (spec.required_access, spec.encodings) {
         (RequiredAccess::Admin, _) => " (admins only)",
+        _ if !spec.allows_scripts => " (people only)",
         (_, Encodings::JsonOnly) => " (JSON only)",
         (_, Encodings::TextOnly) => " (text only)",
         (_, Encodings::All) => "",
