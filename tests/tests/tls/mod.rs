@@ -5,6 +5,7 @@ mod authority;
 mod certificates;
 mod cli;
 mod cluster;
+mod memory;
 mod outgoing;
 mod protocols;
 mod starttls;

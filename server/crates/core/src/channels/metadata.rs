@@ -350,7 +350,7 @@ impl Server {
             );
             return Err(ProtocolError::new(Code::TooMany, message));
         }
-        if !memory::may_hold(0) {
+        if memory::is_exhausted() {
             return Err(memory::exhausted_error());
         }
         self.quotas

@@ -183,7 +183,7 @@ async fn check(
 /// Checks that the server has room for another sender and its alert.
 fn check_capacity(server: &Server) -> PagingHealth {
     let hub = &server.hub;
-    if !memory::may_hold(0) {
+    if memory::is_exhausted() {
         Err("the server has no memory left for new alerts")
     } else if hub.channels.is_full()
         || hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS

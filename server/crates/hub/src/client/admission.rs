@@ -1,7 +1,7 @@
 //! What a connection is charged for, and to whom.
 
 use super::Client;
-use crate::quota::{ProvisionalSlot, Quota, QuotaLease, Resource, memory};
+use crate::quota::{ProvisionalSlot, Quota, QuotaLease, Resource, Tier, memory};
 
 /// The quota state of one connection.
 #[derive(Default)]
@@ -43,6 +43,10 @@ impl Admission {
         let Some(quota) = self.quota.as_ref().filter(|_| self.socket.is_some()) else {
             return false;
         };
+        // No quota counts the buffers of TLS, which grow after a connection has been confirmed.
+        if quota.tenant.tier == Tier::Anonymous && memory::is_scarce() {
+            return false;
+        }
         if (needs_lease || self.provisional.is_some()) && memory::fair_share() <= self.http_bytes {
             return false;
         }

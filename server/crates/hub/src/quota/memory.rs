@@ -90,6 +90,11 @@ pub fn is_low() -> bool {
     free() < LIMIT.load(Ordering::Relaxed) / LOW_MEMORY_DIVISOR
 }
 
+/// Returns `true` if so little memory is free, even without caches, that anonymous clients get no more.
+pub fn is_scarce() -> bool {
+    free() < LIMIT.load(Ordering::Relaxed) / LOW_MEMORY_DIVISOR / 2
+}
+
 /// Returns the number of bytes that one consumer may currently hold.
 pub fn fair_share() -> usize {
     free().saturating_sub(LIMIT.load(Ordering::Relaxed) / RESERVE_DIVISOR) / FAIR_SHARE_DIVISOR
