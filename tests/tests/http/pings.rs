@@ -2,7 +2,7 @@
 
 use crate::http::alerts::{FOREIGN_HOST, add_ann, alerts, as_operator, last_message};
 use hubbub_tests::client::http::request_on;
-use hubbub_tests::{Hub, wait};
+use hubbub_tests::{Encoding, Hub, wait};
 
 /// Creates a monitor as the holder of `token`, and returns the path of its ping URL.
 fn add_monitor(hub: &Hub, token: &str, channel: &str) -> String {
@@ -11,6 +11,20 @@ fn add_monitor(hub: &Hub, token: &str, channel: &str) -> String {
     let reply = hub.http(&request_line, &[&login], "").ok();
     let url = reply["ping_url"].as_str().unwrap();
     url[url.find("/v1/ping/").unwrap()..].to_owned()
+}
+
+#[test]
+fn key_works_while_strangers_have_used_up_their_quota() {
+    let hub = Hub::with(["--max-clients", "32"]);
+    let request_line = format!("GET {}", add_monitor(&hub, &add_ann(&hub), "ops.db"));
+    hub.operator().call("allow everyone status read").ok();
+    let mut strangers = Vec::new();
+    while hub.http("GET /status/json?poll=1", &[], "").status != 429 {
+        let mut stranger = hub.client(Encoding::Json);
+        stranger.call("subscribe status");
+        strangers.push(stranger);
+    }
+    assert_eq!(hub.http(&request_line, &[], "").status, 200);
 }
 
 #[test]

@@ -75,10 +75,11 @@ impl HttpSession {
                 error_response = error_format(endpoint);
                 secret = endpoint.secret(&request);
                 let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
-                self.admit(&request, credentials).await?;
+                self.admit(&request, credentials, endpoint.is_capability_url())
+                    .await?;
                 Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
             } else {
-                self.admit(&request, Credentials::from_request(&request))
+                self.admit(&request, Credentials::from_request(&request), false)
                     .await?;
                 self.dispatch(&request, &mut body).await
             };

@@ -104,7 +104,7 @@ impl HttpSession {
             PingCredential::Key(key) => {
                 let owner = self.wait_for(server.ping_key_owner(channel, key, tenant));
                 let owner = owner.await?.ok_or_else(not_found)?;
-                server.admit_public(&self.client, clock::now())?;
+                let _ = server.admit_public(&self.client, clock::now());
                 owner
             }
             PingCredential::Token(_) => {

@@ -270,10 +270,14 @@ impl HttpSession {
 
     /// Logs in with a request's `credentials`, or logs out if it has none, and checks the sender's
     /// quota. Also rejects cross-site requests from browsers.
+    ///
+    /// A request for a capability URL is served even if anonymous clients have used up their quota, so
+    /// that they cannot block pings and acknowledgments. Its connection then stays provisional.
     pub(super) async fn admit(
         &mut self,
         request: &HttpRequest<'_>,
         credentials: Option<Credentials>,
+        is_capability_url: bool,
     ) -> Result<(), HttpError> {
         let shared = self.shared.clone();
         let HttpContext { server, web, .. } = &*shared;
@@ -303,11 +307,16 @@ impl HttpSession {
             }
         }
 
+        let mut admitted = Ok(());
         if self.is_forwarded {
-            server.assign_tenant(&self.client, self.caller.login.as_deref(), clock::now())?;
+            admitted =
+                server.assign_tenant(&self.client, self.caller.login.as_deref(), clock::now());
             self.caller.refresh();
         }
-        server.require_admitted(Some(&self.client))?;
+        if !is_capability_url {
+            admitted?;
+            server.require_admitted(Some(&self.client))?;
+        }
         let is_authenticated = self.is_authenticated();
         if !is_authenticated && !origin::is_public(request) {
             origin::check(web, request, server.access.has_any_permission(None, None))?;
