@@ -12,6 +12,7 @@ simulate!(
     new_password_ends_what_can_read_and_says_so,
     token_does_not_end_with_the_login_that_created_it,
     person_hears_of_new_tokens_and_contact_methods,
+    notices_of_one_member_do_not_fill_the_inboxes,
     overrides_end_with_their_person,
     secrets_of_the_hub_outlast_their_author_and_are_listed,
     deleting_a_token_names_what_it_has_added,
@@ -372,6 +373,18 @@ fn person_hears_of_new_tokens_and_contact_methods(world: &World) {
     f.token("bot");
     world.advance(SECOND);
     bot.assert_no_events();
+}
+
+fn notices_of_one_member_do_not_fill_the_inboxes(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run(&format!("account add bob role=member {PASSWORD}"));
+    for _ in 0..150 {
+        f.token("bob");
+    }
+    assert_eq!(
+        world.sql("SELECT count(*) FROM job JOIN inbox USING (queue)"),
+        ["100"]
+    );
 }
 
 fn overrides_end_with_their_person(world: &World) {

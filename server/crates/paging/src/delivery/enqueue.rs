@@ -29,6 +29,10 @@ const MAX_DISPLAYED_BYTES: usize = 16 << 10;
 /// would collapse any further ones anyway.
 const MAX_PERSONAL_BATCH: usize = 16;
 
+/// The maximum number of the hub's messages in one inbox. Members can cause them, and all inboxes
+/// share one quota.
+const MAX_UNREAD_REPORTS: usize = 100;
+
 /// Replaces a direct message between accounts on a contact method that somebody else has added.
 const WITHHELD_TEXT: &str = "You have a new direct message.";
 
@@ -222,8 +226,11 @@ pub fn enqueue_report(
         let Some(queue) = inbox::open(sql, &name, account.serial)? else {
             continue;
         };
-        inbox::push(sql, queue, Tenant::default().id, Some(&key), &stored)?;
-        wakeups.hints.insert(Hint::Inbox(name.to_string()));
+        let hub = Tenant::default().id;
+        if inbox::usage(sql, queue, hub)?.conversation_messages < MAX_UNREAD_REPORTS {
+            inbox::push(sql, queue, hub, Some(&key), &stored)?;
+            wakeups.hints.insert(Hint::Inbox(name.to_string()));
+        }
 
         let message = DirectMessage {
             to: name,
