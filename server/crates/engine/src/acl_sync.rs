@@ -8,7 +8,7 @@ use hubbub_auth::{AccessControl, token_id_and_hash};
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::Tenant;
 use hubbub_net::writer::Writer;
-use hubbub_persistence::acl::{self, SecretUse};
+use hubbub_persistence::acl::{self, SecretName, SecretUse};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -167,7 +167,7 @@ impl AclSync {
 
     /// Records a use of the token or ping key with this ID, unless one was recorded recently. `name`
     /// returns [`SecretUse::name`].
-    pub fn record_use(&self, id: &str, at_ms: i64, name: impl FnOnce() -> Option<String>) {
+    pub fn record_use(&self, id: &str, at_ms: i64, name: impl FnOnce() -> Option<SecretName>) {
         let mut uses = self.uses.lock();
         if !uses.recent.contains_key(id) {
             let (id, name) = (id.to_owned(), name());
@@ -186,7 +186,7 @@ impl AclSync {
 
     /// Returns the ID and the name of each secret that was rejected since the last call, but has
     /// been in use before. Fails with `storage`.
-    pub async fn take_rejected(&self) -> Result<Vec<(String, String)>, ProtocolError> {
+    pub async fn take_rejected(&self) -> Result<Vec<(String, SecretName)>, ProtocolError> {
         let ids = Vec::from_iter(std::mem::take(&mut self.uses.lock().rejected));
         if ids.is_empty() {
             return Ok(Vec::new());

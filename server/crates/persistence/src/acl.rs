@@ -33,7 +33,15 @@ pub struct SecretUse {
     pub at_ms: i64,
     /// What the admins are told if the secret is rejected later. `None` for a session, on which no
     /// script relies.
-    pub name: Option<String>,
+    pub name: Option<SecretName>,
+}
+
+/// Describes a token or a ping key without revealing it.
+pub struct SecretName {
+    /// The account of a token, or the author of a ping key.
+    pub owner: String,
+    /// For people, such as `token 3f9c01d2ab45 of ci`.
+    pub text: String,
 }
 
 /// The primary keys of the rows modified by a change.
@@ -245,24 +253,28 @@ pub fn save_uses(sql: &mut dyn Sql, uses: &[SecretUse]) -> Result<(), Error> {
     lock_hub(sql)?;
     let update = "UPDATE token SET used_ms = $2 WHERE id = $1 AND coalesce(used_ms, 0) < $2";
     // One write a day is precise enough.
-    let upsert = "INSERT INTO secret_use (id, used_ms, name) VALUES ($1, $2, $3)
+    let upsert = "INSERT INTO secret_use (id, used_ms, owner, name) VALUES ($1, $2, $3, $4)
         ON CONFLICT (id) DO UPDATE SET used_ms = $2 WHERE secret_use.used_ms + 86400000 < $2";
     for SecretUse { id, at_ms, name } in uses {
         sql.execute(update, &[id, at_ms])?;
         if let Some(name) = name {
-            sql.execute(upsert, &[id, at_ms, name])?;
+            sql.execute(upsert, &[id, at_ms, &name.owner, &name.text])?;
         }
     }
     Ok(())
 }
 
 /// Returns the ID and the name of those secrets among `ids` that have been in use.
-pub fn used_secrets(sql: &mut dyn Sql, ids: &[String]) -> Result<Vec<(String, String)>, Error> {
-    let select = "SELECT id, name FROM secret_use WHERE id = ANY($1) AND used_ms > now_ms() - $2";
+pub fn used_secrets(sql: &mut dyn Sql, ids: &[String]) -> Result<Vec<(String, SecretName)>, Error> {
+    let select = "SELECT id, owner, name FROM secret_use
+        WHERE id = ANY($1) AND used_ms > now_ms() - $2";
     let rows = sql.query(select, &[&ids, &IN_USE_MS])?;
-    rows.iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect()
+    let mut secrets = Vec::new();
+    for row in rows {
+        let (owner, text) = (row.get(1)?, row.get(2)?);
+        secrets.push((row.get(0)?, SecretName { owner, text }));
+    }
+    Ok(secrets)
 }
 
 /// Forgets that a secret has been in use. Returns `false` if that had happened already.

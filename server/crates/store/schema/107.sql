@@ -10,6 +10,7 @@ ALTER TABLE monitor ADD COLUMN token TEXT;
 CREATE TABLE secret_use (
     id TEXT PRIMARY KEY, -- the start of the secret's SHA-256
     used_ms BIGINT NOT NULL,
+    owner TEXT NOT NULL, -- the name of its account, or of its author
     name TEXT NOT NULL -- for people
 );
 

@@ -17,6 +17,7 @@ simulate!(
     secrets_of_the_hub_outlast_their_author_and_are_listed,
     deleting_a_token_names_what_it_has_added,
     ended_secret_that_is_still_in_use_opens_one_alert,
+    member_cannot_crowd_out_the_alert_about_a_program,
     script_changes_only_its_own_monitors,
     program_cannot_be_on_call,
 );
@@ -489,7 +490,8 @@ fn ended_secret_that_is_still_in_use_opens_one_alert(world: &World) {
         f.run(&format!("token delete {token}"));
     }
     f.run("ban bob");
-    f.run("monitor regenerate jobs.backup");
+    let live = f.run("monitor regenerate jobs.backup");
+    assert_eq!(ping(&f, &live), 200);
     world.fast_forward(HOUR + MINUTE);
     for secret in [&unused, &login, "tk_guessedguessedguessedguessedg"] {
         assert!(!works(&f, secret));
@@ -499,6 +501,9 @@ fn ended_secret_that_is_still_in_use_opens_one_alert(world: &World) {
         &[],
         "",
     );
+    let url = text(&live["ping_url"]);
+    let typo = &url[url.find("/v1/ping").unwrap()..url.len() - 1];
+    assert_eq!(f.hub.http(&format!("POST {typo}"), &[], "").status, 404);
     assert_eq!(hub_alerts(&mut f, world), NOTHING);
 
     let present = |f: &Fixture| {
@@ -522,6 +527,32 @@ fn ended_secret_that_is_still_in_use_opens_one_alert(world: &World) {
     }
     present(&f);
     assert_eq!(hub_alerts(&mut f, world), NOTHING);
+}
+
+fn member_cannot_crowd_out_the_alert_about_a_program(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut eve = f.account("eve", "role=member");
+    let mut monitor = eve.call("monitor add noise").json().clone();
+    for _ in 0..12 {
+        assert_eq!(ping(&f, &monitor), 200);
+        let next = eve.call("monitor regenerate noise").json().clone();
+        assert_eq!(ping(&f, &std::mem::replace(&mut monitor, next)), 404);
+    }
+    let alerts = hub_alerts(&mut f, world);
+    assert_eq!(
+        alerts
+            .iter()
+            .filter(|it| it.contains("eve created"))
+            .count(),
+        10
+    );
+
+    f.run("account add ci can=write=ops");
+    let token = f.token("ci");
+    assert!(works(&f, &token));
+    f.run(&format!("token delete {token}"));
+    assert!(!works(&f, &token));
+    assert_contains(&hub_alerts(&mut f, world).concat(), &["of ci"]);
 }
 
 fn script_changes_only_its_own_monitors(world: &World) {

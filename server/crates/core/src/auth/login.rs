@@ -6,6 +6,7 @@ use hubbub_auth::records::Account;
 use hubbub_hub::{
     ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
 };
+use hubbub_persistence::acl::SecretName;
 use hubbub_runtime::logging::audit;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
@@ -108,7 +109,15 @@ impl Server {
             Some(None) => {}
             Some(Some(id)) => self.acl.record_use(id, now.unix_ms, || {
                 let cache = access.cache();
-                Some(cache.token(id).filter(|it| !it.is_session())?.describe(id))
+                let token = cache.token(id)?;
+                // With single sign-on, an unrestricted token is the login of the command line.
+                let is_login = token.is_session()
+                    || token.restrictions.is_none()
+                        && cache.account(&token.account)?.oidc_id.is_some();
+                (!is_login).then(|| SecretName {
+                    owner: token.account.clone(),
+                    text: token.describe(id),
+                })
             }),
         }
         login

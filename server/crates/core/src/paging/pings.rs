@@ -11,6 +11,7 @@ use hubbub_auth::records::Role;
 use hubbub_auth::{constant_time_eq, token_id_and_hash};
 use hubbub_hub::{AccountId, Login, Principal, TurnContext};
 use hubbub_paging::alerts::monitor::Source;
+use hubbub_persistence::acl::SecretName;
 use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::ClientName;
@@ -107,14 +108,24 @@ impl Server {
         tenant: u64,
     ) -> Result<Option<Principal>> {
         let monitor = self.load_monitor(channel, tenant).await?;
+        // With the channel, a mistyped URL is not taken for one that has ended.
+        let secret = format!("{key}/{channel}");
         let Some(monitor) = monitor.filter(|it| constant_time_eq(&it.ping_key, key)) else {
-            self.acl.record_rejection(key);
+            self.acl.record_rejection(&secret);
             return Ok(None);
         };
-        let name = || Some(format!("ping URL for {}", self.public_name(channel)));
-        self.acl
-            .record_use(&token_id_and_hash(key).0, clock::unix_ms(), name);
-        parse_owner(&monitor).map(Some)
+        let owner = parse_owner(&monitor)?;
+        let (id, _) = token_id_and_hash(&secret);
+        self.acl.record_use(&id, clock::unix_ms(), || {
+            Some(SecretName {
+                owner: owner.to_string(),
+                text: format!(
+                    "ping URL that {owner} created for {}",
+                    self.public_name(channel)
+                ),
+            })
+        });
+        Ok(Some(owner))
     }
 
     /// Returns whether a caller's messages are those of a program or of a person.

@@ -16,7 +16,7 @@ use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, watchdog};
 use hubbub_paging::oncall::policy::Policy;
-use hubbub_persistence::acl;
+use hubbub_persistence::acl::{self, SecretName};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -42,7 +42,7 @@ const MAX_LISTED: usize = 20;
 const REJECTED_SCHEDULES: &str = "rejected-schedules";
 /// The start of the keys of the alerts about a token or a ping URL that has ended.
 const REJECTED_SECRET: &str = "rejected-secret";
-/// The number of those that may be unresolved, so that a member cannot open them without limit.
+/// The number of those that may be unresolved for one owner, because a member can cause them.
 const MAX_REJECTED_SECRETS: usize = 10;
 const PRIVATE_CHANNEL: &str = "a private channel";
 const DISK_KEY: &str = "disk";
@@ -74,7 +74,7 @@ pub(super) struct Inspection<'a> {
     pub now_ms: i64,
     pub disk: Option<DiskSpace>,
     /// The ID and the name of each secret that was in use, and has been rejected since the last check.
-    pub rejected: Vec<(String, String)>,
+    pub rejected: Vec<(String, SecretName)>,
 }
 
 impl Inspection<'_> {
@@ -98,11 +98,14 @@ impl Inspection<'_> {
                 messages.push(message(&alert.key, Some(alert), resolution(alert)));
             }
         }
-        let reported = unresolved
-            .iter()
-            .filter(|it| it.key.starts_with(REJECTED_SECRET));
-        let room = MAX_REJECTED_SECRETS.saturating_sub(reported.count());
-        messages.extend(self.rejected.iter().take(room).map(rejected_secret));
+        let mut keys = Vec::from_iter(unresolved.iter().map(|alert| alert.key.clone()));
+        for (id, name) in &self.rejected {
+            let prefix = format!("{REJECTED_SECRET}:{}:", name.owner.replace(' ', "-"));
+            if keys.iter().filter(|key| key.starts_with(&prefix)).count() < MAX_REJECTED_SECRETS {
+                keys.push(format!("{prefix}{id}"));
+                messages.push(rejected_secret(format!("{prefix}{id}"), id, &name.text));
+            }
+        }
         Ok(messages)
     }
 
@@ -349,9 +352,9 @@ impl Server {
 
 /// Returns the message that reports a rejected secret. Of all such messages, only the first is
 /// published.
-fn rejected_secret((id, name): &(String, String)) -> TimerMessage {
+fn rejected_secret(key: String, id: &str, name: &str) -> TimerMessage {
     let problem = Problem {
-        key: format!("{REJECTED_SECRET}:{id}"),
+        key,
         title: "A sender is being turned away".to_owned(),
         text: format!(
             "The {name} no longer works, but something still uses it, so its messages do not \
@@ -361,7 +364,7 @@ fn rejected_secret((id, name): &(String, String)) -> TimerMessage {
         priority: DEFAULT_ALERT_PRIORITY,
         members: Vec::new(),
     };
-    let id = id.clone();
+    let id = id.to_owned();
     TimerMessage {
         precondition: Arc::new(move |sql| acl::forget_use(sql, &id)),
         ..message(&problem.key, None, problem.opening())
