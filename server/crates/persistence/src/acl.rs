@@ -179,9 +179,10 @@ pub fn load_if_changed(
     load(sql).map(|(cache, _)| Some(access.with_cache(cache)))
 }
 
-/// Records who has added the accounts, and set the rules and bans, in `changes`.
+/// Records who has let somebody into the accounts, and set the rules and bans, in `changes`.
 pub fn write_authors(
     sql: &mut dyn Sql,
+    cache: &AclCache,
     changes: &AclChanges,
     author: &Principal,
 ) -> Result<(), Error> {
@@ -193,11 +194,30 @@ pub fn write_authors(
         .bans
         .iter()
         .map(|(target, new)| (format!("ban/{target}"), new.is_some()));
-    // Only adding or deleting an account changes its name.
-    let accounts = changes.names.keys().map(|key| {
-        let exists = matches!(changes.accounts.get(key), Some(Some(_)));
-        (format!("account/{key}"), exists)
-    });
+    // A sign-up is the work of whoever has sent the invitation.
+    let invitation = changes
+        .invitations
+        .keys()
+        .find_map(|id| cache.invitation(id));
+    let author = match (author, invitation) {
+        (Principal::Anonymous, Some(invitation)) => &invitation.issued_by,
+        _ => author,
+    };
+    let mut accounts = Vec::new();
+    for (key, new) in &changes.accounts {
+        let is_own = author
+            .account()
+            .is_some_and(|id| id.name.eq_ignore_ascii_case(key));
+        let is_notable = match (cache.account(key), new) {
+            (Some(old), Some(new)) => {
+                !is_own && (old.role != new.role || changes.has_new_password(cache, key))
+            }
+            _ => true,
+        };
+        if is_notable {
+            accounts.push((format!("account/{key}"), new.is_some()));
+        }
+    }
     for (object, exists) in rules.chain(bans).chain(accounts) {
         sql.execute("DELETE FROM acl_author WHERE object = $1", &[&object])?;
         if exists && let Some(account) = author.account() {

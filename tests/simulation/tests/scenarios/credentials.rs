@@ -455,10 +455,19 @@ fn deleting_a_token_names_what_it_has_added(world: &World) {
         f.login(&stolen).call(line).ok();
     }
     f.login(&own).call("monitor add jobs.real").ok();
+    f.run("account add ci");
+    f.login(&stolen).call("account change ci role=admin").ok();
+    let invitation = text(&f.login(&stolen).call("invite create").json()["token"]);
+    f.hub
+        .client(Encoding::Json)
+        .call(&format!("signup {invitation} mallory {PASSWORD}"))
+        .ok();
 
     let warning = text(&f.run(&format!("token delete {stolen}"))["warning"]);
     let parts = [
         "account/backdoor",
+        "account/ci",
+        "account/mallory",
         "spare",
         "rule/everyone/ops",
         "jobs.fake",

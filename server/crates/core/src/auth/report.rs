@@ -33,9 +33,7 @@ pub(super) struct Report {
 impl Report {
     /// Describes a change that has not been written yet.
     pub(super) fn new(sql: &mut dyn Sql, change: &Comparison<'_>) -> Result<Report, Error> {
-        let Comparison {
-            changes, author, ..
-        } = change;
+        let changes = change.changes;
         let cache = &*change.before.cache();
         let mut report = Report::default();
 
@@ -60,10 +58,7 @@ impl Report {
             let mut urls = Vec::new();
             for (channel, owner, _) in monitors::owners(sql)? {
                 let owner: Principal = serde_json::from_str(&owner).unwrap_or_default();
-                // Members could otherwise fill the inboxes of the admins by leaving channels.
-                if owner.account() != author.account()
-                    && change.loses(&owner, &[Permission::Write], &channel)
-                {
+                if change.loses(&owner, &[Permission::Write], &channel) {
                     urls.push(describe_ping_url(&channel));
                 }
             }

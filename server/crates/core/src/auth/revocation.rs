@@ -75,7 +75,7 @@ pub(super) fn write(
         }
     }
     let version = acl::write(sql, &cache, changes)?;
-    acl::write_authors(sql, changes, author)?;
+    acl::write_authors(sql, &cache, changes, author)?;
 
     let wakeups = &mut consequences.wakeups;
     for (person, text) in report.notices {
