@@ -156,7 +156,7 @@ pub fn print_notice(message: &str) {
 pub fn print_warning(out: &mut Output, warning: Option<&str>) -> Result<(), Failure> {
     out.flush()?;
     if let Some(warning) = warning {
-        print_notice(&format!("warning: {warning}"));
+        format!("warning: {warning}").lines().for_each(print_notice);
     }
     Ok(())
 }

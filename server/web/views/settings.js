@@ -252,8 +252,8 @@ export class SettingsDialog {
     onSubmit(form, async () => {
       try {
         const warning = await this.#session.changePassword(currentInput.value, newInput.value);
-        const text = `Your password has been changed. ${warning ? rephrase(`${warning}.`) : ""}`;
-        this.#show("Password", el("p", { role: "status" }, text));
+        const text = `Your password has been changed.\n${rephrase(warning ?? "")}`;
+        this.#show("Password", el("p", { class: "lines", role: "status" }, text));
       } catch (cause) {
         error.textContent = errorMessage(cause);
       }

@@ -219,7 +219,7 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
     let warning = text(&f.run("account change ann role=user")["warning"]);
     let report = summary(&f.next(&phone));
     for part in [
-        "ban/192.0.2.9, rule/everyone/status",
+        "- the ban of 192.0.2.9\n- the rule for everyone on status",
         "of bob (hubbub contact delete",
         "(webhook) (hubbub route delete",
         "hubbub monitor regenerate backup",
@@ -240,7 +240,10 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
     // The gap also pages the admins.
     let mut sent = std::iter::repeat_with(|| summary(&f.next(&phone)));
     let report = sent.find(|text| text.starts_with("direct")).unwrap();
-    assert!(report.contains("policy:ops, rotation:day"), "{report}");
+    assert!(
+        report.contains("- the policy ops\n- the rotation day"),
+        "{report}"
+    );
 }
 
 fn acknowledgments_end_with_a_revocation_but_not_with_a_logout(storage: &Storage) {

@@ -176,9 +176,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     };
     return task.run(async () => {
       const { warning } = await send({ dry_run: true });
-      const consequence = [prompt.consequence, warning && rephrase(`afterward, ${warning}.`)]
-        .join(" ")
-        .trim();
+      const consequence = `${prompt.consequence}\n${rephrase(warning ?? "")}`.trim();
       return consequence ? task.ask({ ...prompt, consequence }, work) : work();
     });
   }

@@ -150,7 +150,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
       const task = programs.open(name);
       return task.run(async () => {
         const { warning } = await admin.deleteAccount({ name, dry_run: true });
-        const consequence = `Its tokens stop working at once. ${warning ? rephrase(`afterward, ${warning}.`) : ""}`;
+        const consequence = `Its tokens stop working at once. ${rephrase(warning ?? "")}`;
         const prompt = { question: `Delete ${name}?`, consequence, answer: "Delete" };
         return task.ask(prompt, async () => void (await admin.deleteAccount({ name })));
       });
@@ -181,7 +181,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     const revoke = () =>
       tokenTask.run(async () => {
         const warning = await admin.revokeToken(id);
-        return warning && status("warn", rephrase(`the token is revoked, but ${warning}.`));
+        return warning && status("warn", rephrase(`the token is revoked, but ${warning}`));
       });
     return {
       key: id,

@@ -334,7 +334,8 @@ export function describeEdits(state, before, after) {
  * @param {string} text
  */
 export const rephrase = (text) =>
-  capitalize(localizeTimes(text))
+  localizeTimes(text)
+    .replace(/^.+/gm, capitalize)
     .replace(/ with contact verify \d+/, " with “Send it again”")
     .replace(/hubbub monitor regenerate [^)]+/g, "“Replace ping URL” under Monitors")
     .replace(/hubbub token create [^)]+/g, "“New token”, then “Revoke” under Tokens")

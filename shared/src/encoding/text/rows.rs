@@ -28,7 +28,9 @@ impl RowWriter<'_> {
 
     pub(super) fn warning(&mut self, warning: Option<&str>) {
         if let Some(warning) = warning {
-            self.row(&format!("warning: {warning}"));
+            for line in format!("warning: {warning}").lines() {
+                self.row(line);
+            }
         }
     }
 }

@@ -465,11 +465,11 @@ fn deleting_a_token_names_what_it_has_added(world: &World) {
 
     let warning = text(&f.run(&format!("token delete {stolen}"))["warning"]);
     let parts = [
-        "account/backdoor",
-        "account/ci",
-        "account/mallory",
+        "account backdoor",
+        "account ci",
+        "account mallory",
         "spare",
-        "rule/everyone/ops",
+        "rule for everyone on ops",
         "jobs.fake",
         "contact delete",
         "route delete",

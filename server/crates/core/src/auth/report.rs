@@ -87,9 +87,9 @@ impl Report {
         let has_new_password = changes.has_new_password(cache, key);
         if has_new_password {
             let clauses = describe_new_password(change, key);
-            let mut text = format!("Your password was changed by {}", change.author);
-            text.extend(clauses.iter().map(|clause| format!("; {clause}")));
-            self.notices.push((account.id(), text + "."));
+            let mut text = format!("Your password was changed by {}.", change.author);
+            text.extend(clauses.iter().map(|clause| format!("\n{clause}")));
+            self.notices.push((account.id(), text));
             self.warnings.extend(clauses);
         }
 
@@ -121,8 +121,8 @@ impl Report {
             ));
         }
         if !clauses.is_empty() {
-            self.for_admins
-                .push(format!("{name} is {event}, and {}", clauses.join("; ")));
+            self.for_admins.push(format!("{name} is {event}"));
+            self.for_admins.extend(clauses);
         }
         if matches!(event, "deleted" | "banned") {
             self.warnings
@@ -247,7 +247,18 @@ fn added_by(
         }
     }
     let entries = acl::authored_by(sql, name, token)?;
+    let entries = entries.iter().map(|it| describe_entry(it)).collect();
     Ok([tokens, urls, targets, entries].map(abbreviate).concat())
+}
+
+/// Describes an `account/NAME`, `rule/GRANTEE/SUBJECT` or `ban/TARGET`.
+fn describe_entry(object: &str) -> String {
+    match object.splitn(3, '/').collect::<Vec<_>>()[..] {
+        ["rule", grantee, subject] => format!("the rule for {grantee} on {subject}"),
+        ["account", name] => format!("the account {name}"),
+        ["ban", target] => format!("the ban of {target}"),
+        _ => object.to_owned(),
+    }
 }
 
 fn describe_ping_url(channel: &str) -> String {
@@ -292,7 +303,7 @@ fn describe_ways_back(change: &Comparison<'_>, cache: &AclCache, account: &Accou
     warnings
 }
 
-/// Returns the policies and rotations that name an account, such as `rotation:ops`.
+/// Returns the policies and rotations that name an account, such as `the rotation ops`.
 fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
     let recipient = Recipient::Person(account.clone());
     let policies = table
@@ -303,14 +314,14 @@ fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
         .rotations
         .values()
         .filter(|rotation| rotation.schedule().0.people.contains(account));
-    (policies.map(|policy| format!("policy:{}", policy.name)))
-        .chain(rotations.map(|rotation| format!("rotation:{}", rotation.name)))
+    (policies.map(|policy| format!("the policy {}", policy.name)))
+        .chain(rotations.map(|rotation| format!("the rotation {}", rotation.name)))
         .collect()
 }
 
-/// Returns `introduction` followed by `entries`, unless there are none.
+/// Returns `introduction` followed by a line for each of the `entries`, unless there are none.
 fn clause(introduction: &str, entries: Vec<String>) -> Option<String> {
-    (!entries.is_empty()).then(|| format!("{introduction}: {}", entries.join(", ")))
+    (!entries.is_empty()).then(|| format!("{introduction}:\n- {}", entries.join("\n- ")))
 }
 
 /// Replaces the entries beyond [`MAX_LISTED`] with their number.

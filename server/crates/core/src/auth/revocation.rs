@@ -85,7 +85,7 @@ pub(super) fn write(
         let cache = comparison.after().cache();
         let admins = cache.accounts().filter(|it| it.role == Role::Admin);
         let admins = Vec::from_iter(admins.map(Account::id));
-        let text = report.for_admins.join("; ");
+        let text = report.for_admins.join("\n");
         enqueue_report(sql, &table, &admins, &text, None, wakeups)?;
     }
 
@@ -95,7 +95,7 @@ pub(super) fn write(
             comparison.resume_paging(sql, &mut consequences)?,
         ));
     }
-    consequences.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
+    consequences.warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
     Ok((version, consequences))
 }
 
@@ -108,7 +108,7 @@ pub(super) fn preview(
 ) -> Result<Option<String>, Error> {
     let comparison = Comparison::new(sql, delivery, changes, author)?;
     let (_, Report { warnings, .. }) = comparison.assess(sql, &mut Consequences::default())?;
-    Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
+    Ok((!warnings.is_empty()).then(|| warnings.join("\n")))
 }
 
 /// The state before and after a change to access control.
