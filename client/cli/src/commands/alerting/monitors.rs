@@ -171,6 +171,9 @@ async fn put(globals: &Globals, params: Value) -> Result<(), Failure> {
         }
         details.push(("ping URL", reply.ping_url.clone()));
         out.text(&key_values(details, out.style))?;
+        if reply.ping_url.contains("/v1/ping/TOKEN/") {
+            out.line("In the ping URL, replace TOKEN with your token.")?;
+        }
 
         if reply.targets == 0 {
             out.flush()?;

@@ -72,8 +72,8 @@ impl Server {
                 .accept_and_audit(client, login, "token", turn)
                 .map(|()| None);
         }
-        let message = "the token is unknown or was revoked; create one with `hubbub token create`. \
-             A person can log in with NAME PASSWORD, or with the server's operator.token";
+        let message = "the token is unknown or was revoked; log in again with NAME PASSWORD, or \
+             use a new token from `hubbub token create`, or the server's operator.token";
         let error = ProtocolError::denied(DenialReason::InvalidToken, message);
         audit::login_failed(client, "token", None, &error);
         Err(error)

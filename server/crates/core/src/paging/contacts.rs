@@ -310,9 +310,10 @@ fn define(draft: &mut Draft<'_>) -> ChangeResult<Definition> {
     let (person, serial) = person(call)?;
     let text = call.command().required("target")?;
     let target = targets::parse(&text)?;
-    if !target.is_self_service() {
-        let action = "a contact method that does not use one of the hub's providers";
-        call.server.access.require_admin(call.login(), action)?;
+    if !target.is_self_service() && !call.is_admin() {
+        let message = "this contact method does not use one of the hub's providers; ask an admin to \
+             add it for you";
+        return Err(ProtocolError::new(Code::NotAllowed, message).into());
     }
     targets::check(call, &target)?;
 

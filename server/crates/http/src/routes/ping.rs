@@ -223,6 +223,7 @@ pub(super) fn error_response(error: &HttpError) -> Response {
 fn not_found() -> HttpError {
     HttpError::new(
         40401,
-        "no such monitor, or wrong key; create a monitor with `hubbub monitor add`",
+        "no such monitor, or wrong key; this ping URL may have been replaced. `hubbub monitor add` \
+         creates a monitor, or shows its current URL",
     )
 }
