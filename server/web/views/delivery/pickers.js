@@ -57,16 +57,23 @@ export class Picker {
   /** @param {() => void} redraw */
   constructor(redraw) {
     const field = this.#input;
-    this.#listbox = new Listbox(field, this.#list, ({ value }) => {
+    /** @param {{ value: string }} item */
+    const choose = ({ value }) => {
       field.value = "";
       this.#show([]);
       this.#add(value);
       redraw();
-    });
+    };
+    this.#listbox = new Listbox(field, this.#list, choose);
     const open = () => this.#show(this.#find(field.value.trim()));
     field.oninput = open;
     field.onclick = open;
-    field.onblur = () => this.#show([]);
+    field.onblur = () => {
+      const text = field.value.trim();
+      const typed = this.#find(text).find(({ value }) => value === text);
+      if (typed) choose(typed);
+      else this.#show([]);
+    };
     field.onkeydown = (event) => {
       if (event.key === "Escape") this.#show([]);
       if (event.key === "Tab" || this.#listbox.handleKey(event)) return;
