@@ -183,6 +183,8 @@ impl Server {
             let tenant = self.tenant(Some(&self.access.login(owner)), caller.client()?.ip());
             sender.rate = self.quotas.for_tenant(tenant, turn.now.instant).rate;
             sender.login = Some(self.access.login(Principal::Operator).into());
+            // The quota of anonymous connections does not apply.
+            sender.client = None;
         }
         sender.charge_rate_limit(1, || message.byte_len(), turn.now)?;
         self.commit_ping(&sender, channel, &from, message.item(), turn)
