@@ -602,7 +602,7 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// Lists the accounts, tokens, bans and rules of one account, or all of them if `account` is
-/// `None`. A script sees no token but its own, and a restricted token only its own rules.
+/// `None`. A script sees no token but its own.
 async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply> {
     let acl = &call.server.acl;
     let tenant = call.tenant().id;
@@ -616,9 +616,6 @@ async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply>
     if call.server.is_script(call.login()) {
         let own = call.caller.principal().token();
         reply.tokens.retain(|token| Some(&*token.id) == own);
-    }
-    if call.server.access.is_restricted(call.login()) {
-        reply.rules.clear();
     }
     Ok(Reply::Access(Box::new(reply)))
 }
