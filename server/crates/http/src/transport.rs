@@ -18,7 +18,8 @@ use std::time::Instant;
 /// The maximum number of response bytes to coalesce into one write when requests are pipelined.
 /// This holds about sixty publish replies.
 const MAX_COALESCED: usize = 16 << 10;
-/// The measured memory of an idle HTTP connection, in bytes.
+/// The estimated memory of an HTTP connection without its input, in bytes. Measurements show 13 kB
+/// while it is idle, and about 30 kB in all during a small request.
 const IDLE_BYTES: usize = 20 << 10;
 /// What hyper and rustls buffer for a client that does not read, in bytes.
 const BLOCKED_BYTES: usize = 128 << 10;
