@@ -10,7 +10,7 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The measured memory of a connection without buffers, in bytes.
+/// An upper bound of the memory of a connection without buffers, in bytes.
 const CONNECTION_BYTES: usize = 4 << 10;
 
 impl Writer {
@@ -34,7 +34,8 @@ impl Writer {
             .get_or_insert_with(|| self.hub.provisional.register(client, network, clock::now()))
             .resize(bytes, memory::provisional_share());
         drop(admission);
-        if !may_stay {
+        // A new connection always gets the chance to log in.
+        if !may_stay && bytes > CONNECTION_BYTES {
             self.evict(client);
         }
         self.trim_provisional();

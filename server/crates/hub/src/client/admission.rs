@@ -47,7 +47,7 @@ impl Admission {
         if quota.tenant.tier == Tier::Anonymous && memory::is_scarce() {
             return false;
         }
-        if (needs_lease || self.provisional.is_some()) && memory::fair_share() <= self.http_bytes {
+        if (needs_lease || self.provisional.is_some()) && !memory::may_hold(self.http_bytes + 1) {
             return false;
         }
         if needs_lease {
