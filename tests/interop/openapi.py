@@ -226,7 +226,7 @@ def accounts():
     command("allow", who="ann", subject=">", access="read-write")
     command("deny", who="ann", subject="secret")
     ann = client(ADDRESS, "correct-horse", user="ann")
-    restricted = command("token", action="create", of="ann", expires="1d", can="read=ops")
+    restricted = command("token", action="create", of="ann", expires="1d", can="write=ops")
     call("account_token", ann, json={"label": "phone"})
     command("password", ann, password="battery-staple")
     command("ban", target="192.0.2.1", reason="spam", **{"for": "1h"})

@@ -1,6 +1,5 @@
 //! A sustained flood of connections that never log in, on every listener of a hub that pages.
 
-use crate::client::http;
 use crate::environment::receiver::Receiver;
 use crate::{Hub, Socket, hub, process, wait};
 use std::collections::VecDeque;
@@ -52,12 +51,22 @@ impl Victim {
     }
 
     /// Opens a critical alert on a new connection, and returns the time until its page has arrived.
-    /// Panics if the alert is refused.
+    /// Panics if the alert is refused. Like a real sender, it connects again if it is evicted before
+    /// its request is read: among many addresses, the hub cannot tell it from a stranger until then.
     pub fn page(&self, key: &str) -> Duration {
         let started = Instant::now();
         let request =
             format!("POST /v1/alert?action=open&channel=ops.db&priority=5&key={key}&text=x");
-        http::request_on(&mut self.hub.socket(), &request, &[&self.authorization], "").ok();
+        let request = format!(
+            "{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n{}\r\n\r\n",
+            self.authorization
+        );
+        let status = (0..3).find_map(|_| {
+            let mut socket = self.hub.socket();
+            socket.try_send(&request).ok()?;
+            socket.line().filter(|line| line.starts_with("HTTP/"))
+        });
+        assert_eq!(status.as_deref().map(str::trim), Some("HTTP/1.1 200 OK"));
         self.await_page(key);
         started.elapsed()
     }

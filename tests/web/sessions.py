@@ -5,6 +5,7 @@ Usage: python3 sessions.py http://127.0.0.1:7411 OPERATOR_TOKEN
 The hub must start without accounts. The prerequisites are those of browser.py.
 """
 
+import base64
 import json
 import os
 import re
@@ -138,18 +139,16 @@ def password_change_revokes_only_other_sessions(page, other):
     log_in(other, "battery-stäple")
 
 
-def token_created_with_password_survives_logout(page, other):
+def token_survives_logout(page, other):
     page.goto(f"{HUB}/?admin=tokens")
     tokens = page.get_by_role("region", name="Tokens")
-    for password, expiry in (("", "It expires in"), ("battery-stäple", "It does not expire")):
-        tokens.get_by_role("button", name="New token").click()
-        submit(tokens.get_by_label("Your password"), password)
-        expect(tokens.get_by_role("status")).to_contain_text(expiry)
+    tokens.get_by_role("button", name="New token").click()
+    tokens.get_by_role("button", name="Create token").click()
+    expect(tokens.get_by_role("status")).to_contain_text("It does not expire")
     token = tokens.locator(".copy code").inner_text()
     count = len(command("access")["tokens"])
     log_out(page)
-    # The session token is revoked, with the token that was created without a password.
-    assert len(command("access")["tokens"]) == count - 2
+    assert len(command("access")["tokens"]) == count - 1
 
     page.goto(f"{HUB}/ops")
     page.get_by_role("button", name="Use a token").click()
@@ -222,7 +221,9 @@ def news_waits_for_a_person(page, _):
     def unread():
         return command("conversations", ann, channel="ops")["conversations"][0]["unread"]
 
-    ann = command("token", action="create", of="ann")["token"]
+    # Unlike another token, a session causes no unread message from the hub.
+    login = {"Authorization": f"Basic {base64.b64encode('ann:battery-stäple'.encode()).decode()}"}
+    ann = page.request.post(f"{HUB}/v1/token?action=create&of=ann", headers=login).json()["token"]
     command("conversation", ann, action="add", channel="db")
     context = page.context.browser.new_context(viewport=PHONE)
     context.clock.install()
@@ -316,7 +317,7 @@ with sync_playwright() as playwright:
         operator_logs_out,
         kick_keeps_the_login_and_drafts,
         password_change_revokes_only_other_sessions,
-        token_created_with_password_survives_logout,
+        token_survives_logout,
         queue_is_sent_only_by_its_author,
         tabs_share_a_login_until_the_browser_closes,
         connection_failure_is_explained,

@@ -166,8 +166,15 @@ fn team_sets_up_on_call_and_is_paged() {
 #[ignore = "system test"]
 fn new_user_selects_channel_and_changes_password() {
     wait::allow_long_operations();
-    let (hub, _) = hub_with_accounts();
-    hub.operator().call("create ops Release day").ok();
+    let hub = Hub::start();
+    for line in [
+        "account add root role=admin",
+        "account add ann can=read-write=> correct-horse",
+        "deny everyone >",
+        "create ops Release day",
+    ] {
+        hub.operator().call(line).ok();
+    }
     let mut chromium = browser_script(&script("../web/member.py"));
     chromium.args([&url(&hub, ""), "ann", "correct-horse"]);
     assert_eq!(collect_lines(Program::start(chromium)).len(), 3);

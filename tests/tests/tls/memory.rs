@@ -7,7 +7,7 @@ use rustls::StreamOwned;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
-/// Opens as many connections as it can. Each sends `line`, and then leaves a TLS record unfinished.
+/// Opens connections that send `line`. Then each leaves a TLS record unfinished.
 fn hold(hub: &Hub, line: &str) -> Vec<TcpStream> {
     let open = |_| -> io::Result<TcpStream> {
         let socket = TcpStream::connect(hub.addr())?;
@@ -16,11 +16,15 @@ fn hold(hub: &Hub, line: &str) -> Vec<TcpStream> {
         let mut stream = StreamOwned::new(session(&self_signed_certificate(hub), None), socket);
         stream.write_all(format!("{line}\n").as_bytes())?;
         stream.read_exact(&mut [0; 2])?;
-        let record = [&b"\x17\x03\x03\x40\x00"[..], &[0; 16_000]].concat();
-        stream.sock.write_all(&record)?;
         Ok(stream.sock)
     };
-    (0..2_000).flat_map(open).collect()
+    let mut sockets = Vec::from_iter((0..1_500).map(open).map(Result::unwrap));
+    let record = [&b"\x17\x03\x03\x40\x00"[..], &[0; 16_000]].concat();
+    for socket in &mut sockets {
+        // The hub may have evicted it.
+        let _ = socket.write_all(&record);
+    }
+    sockets
 }
 
 #[test]
@@ -28,9 +32,13 @@ fn hold(hub: &Hub, line: &str) -> Vec<TcpStream> {
 fn authorized_strangers_leave_memory_for_new_senders() {
     let victim = Victim::start();
     let mut operator = victim.hub.operator();
-    operator.call("allow everyone up* write").ok();
-    let _held = hold(&victim.hub, "ping");
-    assert!(victim.hub.stat("memory_bytes") > MAX_MEMORY / 3);
+    operator.call("allow everyone status read").ok();
+    let _held = hold(&victim.hub, "subscribe status");
+    wait::until("the hub to make room", || {
+        let stats = operator.call("stats");
+        let stat = |key: &str| stats.json()[key].as_u64().unwrap();
+        (stat("clients") < 1_200 && stat("memory_bytes") < MAX_MEMORY / 5 * 2).then_some(())
+    });
     victim.page("disk");
 }
 

@@ -100,10 +100,11 @@ fn set_up(hub: &Hub, pager: &Receiver) -> String {
 }
 
 fn attack(hub: &Hub, generator: &mut Generator) {
-    let mut operator = hub.operator();
-    let mut connect = |account: Option<&str>| {
+    let connect = |account: Option<&str>| {
         let mut socket = hub.socket();
-        let token = account.map(|name| create_token(&mut operator, name));
+        // These are sessions, which may do more than personal tokens.
+        let token =
+            account.map(|name| create_token(&mut login(hub, &format!("{name} {PASSWORD}")), name));
         let reply = call(&mut socket, json!({"op": "hello", "token": token})).unwrap();
         assert!(reply.get("ok").is_some(), "{reply}");
         socket
