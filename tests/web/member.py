@@ -26,7 +26,7 @@ def picks_channel(page):
     log_in(page)
     page.get_by_role("link", name="Release day").click()
     expect(page.get_by_role("heading", name="ops")).to_be_visible()
-    expect(page.locator(".navigation a")).to_have_text(["ops"])
+    expect(page.locator(".navigation a")).to_have_text(["ops", "root"])
 
 
 def changes_password(page):
