@@ -58,7 +58,10 @@ impl Report {
             let mut urls = Vec::new();
             for (channel, owner, _) in monitors::owners(sql)? {
                 let owner: Principal = serde_json::from_str(&owner).unwrap_or_default();
-                if change.loses(&owner, &[Permission::Write], &channel) {
+                // Members could otherwise flood the admins by leaving channels.
+                let is_own =
+                    owner.account().is_some() && owner.account() == change.author.account();
+                if !is_own && change.loses(&owner, &[Permission::Write], &channel) {
                     urls.push(describe_ping_url(&channel));
                 }
             }
