@@ -208,14 +208,15 @@ pub fn write_authors(
         let is_own = author
             .account()
             .is_some_and(|id| id.name.eq_ignore_ascii_case(key));
-        let is_notable = match (cache.account(key), new) {
+        let (account, change) = (format!("account/{key}"), format!("change/{key}"));
+        match (cache.account(key), new) {
+            (None, Some(_)) => accounts.push((account, true)),
+            (_, None) => accounts.extend([(account, false), (change, false)]),
             (Some(old), Some(new)) => {
-                !is_own && (old.role != new.role || changes.has_new_password(cache, key))
+                if !is_own && (old.role != new.role || changes.has_new_password(cache, key)) {
+                    accounts.push((change, true));
+                }
             }
-            _ => true,
-        };
-        if is_notable {
-            accounts.push((format!("account/{key}"), new.is_some()));
         }
     }
     for (object, exists) in rules.chain(bans).chain(accounts) {
@@ -237,8 +238,9 @@ pub fn authors(sql: &mut dyn Sql) -> Result<BTreeMap<String, String>, Error> {
         .collect()
 }
 
-/// Returns each `account/NAME`, `rule/GRANTEE/SUBJECT` and `ban/TARGET` that the account named
-/// `account` has added or last set, with any credential or only with `token`.
+/// Returns each `account/NAME`, `change/NAME` (of a role or a password), `rule/GRANTEE/SUBJECT` and
+/// `ban/TARGET` that the account named `account` has added or last set, with any credential or only
+/// with `token`.
 pub fn authored_by(
     sql: &mut dyn Sql,
     account: &str,

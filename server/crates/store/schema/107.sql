@@ -2,8 +2,8 @@
 
 -- The id of the token with which something was added, so that deleting the token can name it.
 -- `destination.token` now has this meaning for every destination, and `acl_author` also has a row
--- `account/KEY` for each account that an admin has added or invited, or whose role or password
--- an admin has set.
+-- `account/KEY` for each account that an admin has added or invited, and `change/KEY` for each
+-- whose role or password an admin has set.
 ALTER TABLE acl_author ADD COLUMN token TEXT;
 ALTER TABLE monitor ADD COLUMN token TEXT;
 

@@ -466,7 +466,7 @@ fn deleting_a_token_names_what_it_has_added(world: &World) {
     let warning = text(&f.run(&format!("token delete {stolen}"))["warning"]);
     let parts = [
         "account backdoor",
-        "account ci",
+        "password of ci",
         "account mallory",
         "spare",
         "rule for everyone on ops",

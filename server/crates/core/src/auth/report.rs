@@ -254,11 +254,12 @@ fn added_by(
     Ok([tokens, urls, targets, entries].map(abbreviate).concat())
 }
 
-/// Describes an `account/NAME`, `rule/GRANTEE/SUBJECT` or `ban/TARGET`.
+/// Describes an entry of [`acl::authored_by`].
 fn describe_entry(object: &str) -> String {
     match object.splitn(3, '/').collect::<Vec<_>>()[..] {
         ["rule", grantee, subject] => format!("the rule for {grantee} on {subject}"),
         ["account", name] => format!("the account {name}"),
+        ["change", name] => format!("the new role or password of {name}"),
         ["ban", target] => format!("the ban of {target}"),
         _ => object.to_owned(),
     }
