@@ -57,7 +57,7 @@ export class Picker {
   /** @param {() => void} redraw */
   constructor(redraw) {
     const field = this.#input;
-    /** @param {{ value: string }} item */
+    /** @param {{ label: Child, value: string }} item */
     const choose = ({ value }) => {
       field.value = "";
       this.#show([]);
@@ -71,11 +71,15 @@ export class Picker {
     field.onblur = () => {
       const text = field.value.trim();
       const typed = this.#find(text).find(({ value }) => value === text);
-      if (typed) choose(typed);
+      // The field stays active if the whole window loses the focus.
+      if (typed && document.activeElement !== field) choose({ label: text, value: text });
       else this.#show([]);
     };
     field.onkeydown = (event) => {
-      if (event.key === "Escape") this.#show([]);
+      if (event.key === "Escape") {
+        field.value = "";
+        this.#show([]);
+      }
       if (event.key === "Tab" || this.#listbox.handleKey(event)) return;
       if (event.key !== "ArrowDown" && event.key !== "Enter") return;
       event.preventDefault();
