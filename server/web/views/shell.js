@@ -108,7 +108,9 @@ export class Shell {
   /** @param {string} text The hub's warning, or "" to hide the bar. */
   #showWarning(text) {
     $("#warning").hidden = !text;
-    $("#warning p").textContent = `Warning: ${singleLine(localizeTimes(text), MAX_WARNING_LENGTH)}`;
+    const summary = localizeTimes(text).replace(/:\n- /g, ": ").replace(/\n- /g, ", ");
+    $("#warning p").textContent =
+      `Warning: ${singleLine(summary.replaceAll("\n", "; "), MAX_WARNING_LENGTH)}`;
   }
 
   #scheduleRender() {

@@ -149,7 +149,8 @@ export function renderCommandOutput({ result, error }) {
   );
   for (const [key, value] of entries) {
     if (key === "warning") {
-      tables.push(el("p", { class: "warning" }, `Warning: ${formatValue(value)}`));
+      const lines = `Warning: ${value}`.split("\n");
+      tables.push(...lines.map((line) => el("p", { class: "warning" }, formatValue(line))));
       continue;
     }
     if (key === "unchanged") {
