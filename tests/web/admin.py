@@ -90,7 +90,7 @@ def program_gets_a_token_and_rules(page):
     switch_to(page, "Tokens and access")
     click(page, "Add a program")
     page.locator("#delivery").get_by_label("Name", exact=True).fill("deploy")
-    pick(page, "Channel", "builds", "The channels below builds")
+    page.get_by_role("combobox", name="Channel").fill("builds.>")  # without choosing the suggestion
     click(page, "Add and create a token")
     page.get_by_label("Label").fill("CI")
     click(page, "Create token")

@@ -1,7 +1,7 @@
 //! Tests in Chromium: the web client, and cross-origin attacks on a hub that runs on the visitor's
 //! machine.
 
-use super::{PYTHON_ARGS, hub_with_accounts, program, script, url};
+use super::{PYTHON_ARGS, program, script, url};
 use hubbub_tests::pebble::Pebble;
 use hubbub_tests::{Encoding, Hub, Network, Program, hub, wait};
 use std::path::Path;
