@@ -176,7 +176,8 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     };
     return task.run(async () => {
       const { warning } = await send({ dry_run: true });
-      const consequence = `${prompt.consequence}\n${rephrase(warning ?? "")}`.trim();
+      const afterward = warning ? `Afterward:\n${rephrase(warning)}` : "";
+      const consequence = `${prompt.consequence} ${afterward}`.trim();
       return consequence ? task.ask({ ...prompt, consequence }, work) : work();
     });
   }

@@ -24,6 +24,8 @@ const MAX_LISTED: usize = 50;
 pub(super) struct Report {
     /// The clauses of the reply to its author.
     pub warnings: Vec<String>,
+    /// What has happened to an account, as the first line of the message to the admins.
+    pub headline: Option<String>,
     /// The clauses of a message to every admin.
     pub for_admins: Vec<String>,
     /// Messages to the people whose accounts it concerns.
@@ -123,10 +125,8 @@ impl Report {
                 named,
             ));
         }
-        if !clauses.is_empty() {
-            self.for_admins.push(format!("{name} is {event}"));
-            self.for_admins.extend(clauses);
-        }
+        self.headline = Some(format!("{name} is {event}"));
+        self.for_admins.extend(clauses);
         if matches!(event, "deleted" | "banned") {
             self.warnings
                 .extend(describe_ways_back(change, cache, account));

@@ -85,7 +85,8 @@ pub(super) fn write(
         let cache = comparison.after().cache();
         let admins = cache.accounts().filter(|it| it.role == Role::Admin);
         let admins = Vec::from_iter(admins.map(Account::id));
-        let text = report.for_admins.join("\n");
+        let lines = report.headline.into_iter().chain(report.for_admins);
+        let text = Vec::from_iter(lines).join("\n");
         enqueue_report(sql, &table, &admins, &text, None, wakeups)?;
     }
 
