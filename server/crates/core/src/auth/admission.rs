@@ -95,7 +95,8 @@ impl Server {
     }
 
     /// Exempts a connection from the login timeout while it uses a public feature, such as a
-    /// download. Fails with `too-many` if its tenant is over quota.
+    /// download. Fails with `too-many` if its tenant is over quota. The connection then stays
+    /// provisional, so a short request may still be served.
     pub fn admit_public(&self, client: &Arc<Client>, now: Instant) -> Result<()> {
         client.admission.lock().is_public = true;
         self.assign_tenant(client, client.login().as_deref(), now)

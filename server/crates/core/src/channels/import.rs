@@ -63,8 +63,10 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
         hubbub_persistence::import(sql, &channels, &messages, &call.server.hub)
     });
     let added = import.await?;
-    for name in names.iter().filter(|_| added > 0) {
-        call.audit(&format!("channel/{name}"), "imported messages");
+    if added > 0 {
+        for name in &names {
+            call.audit(&format!("channel/{name}"), "imported messages");
+        }
     }
     Ok(Reply::Import(ImportReply { added }))
 }
