@@ -36,7 +36,7 @@ type Seen = HashMap<(String, String), LastProcessed>;
 #[derive(Debug, Clone, Copy)]
 struct LastProcessed {
     seq: Seq,
-    /// The value of [`Checkpoint::clock`] when the message was processed, for LRU eviction.
+    /// The value of [`Checkpoint::committed`] when the message was processed, for LRU eviction.
     tick: u64,
 }
 
