@@ -1,31 +1,11 @@
 // The control that turns push notifications for this device on and off.
 
 /** @import { ViewContext } from "../core/app.js" */
-/** @import { Obstacle } from "../core/push.js" */
 /** @import { Child } from "../lib/dom.js" */
 
 import { $$, el, linkButton, toNodes } from "../lib/dom.js";
 import { formatRelative } from "../lib/format.js";
-
-/** @type {Record<Obstacle, string>} */
-export const OBSTACLES = {
-  insecure:
-    "Browsers allow push notifications only over HTTPS. Open the hub at an https:// address.",
-  homeScreen:
-    "On an iPhone or iPad, push notifications need iOS 16.4 and an app on the Home Screen. Tap " +
-    "Share, then Add to Home Screen, and open Hubbub from there.",
-  unsupported: "This browser does not support push notifications, or not in a private window.",
-  denied:
-    "The browser blocks notifications from this site. Allow them in the site's settings, beside " +
-    "the address bar.",
-};
-const NO_ACCOUNT = "Push notifications are sent to an account. Log in with one to turn them on.";
-const OFF =
-  "Receive pages, direct messages and mentions, even while Hubbub is closed. You will stay " +
-  "logged in on this device.";
-const ON =
-  "This device receives pages, direct messages and mentions, until you log out. For all " +
-  "messages of a channel, change Notifications below its member list.";
+import { HINTS } from "./hints.js";
 
 /** The user is asked to log in again this long before the login expires. */
 const LOGIN_WARNING_MS = 7 * 86_400_000;
@@ -74,8 +54,8 @@ export class DeviceControl {
   #renderContent() {
     const { device, user, loginExpiresAt } = this.#state;
     const actions = this.#actions.device;
-    if (device.obstacle) return [el("p", {}, OBSTACLES[device.obstacle])];
-    if (!user.account) return [el("p", {}, NO_ACCOUNT)];
+    if (device.obstacle) return [el("p", {}, HINTS.deviceObstacle[device.obstacle])];
+    if (!user.account) return [el("p", {}, HINTS.device.noAccount)];
 
     /**
      * @param {string} label
@@ -94,7 +74,7 @@ export class DeviceControl {
           { class: "row" },
           button("Notify this device", () => actions.enable()),
         ),
-        el("p", {}, OFF),
+        el("p", {}, HINTS.device.off),
       ];
     }
 
@@ -107,7 +87,7 @@ export class DeviceControl {
         button("Send a test", () => actions.sendTest()),
         button("Turn off", () => actions.disable()),
       ),
-      el("p", {}, ON),
+      el("p", {}, HINTS.device.on),
       isExpiring && this.#renderLoginWarning(loginExpiresAt),
     ];
   }
@@ -121,8 +101,7 @@ export class DeviceControl {
     return el(
       "p",
       {},
-      `Your login expires ${formatRelative(expiresAt)}. Notifications continue after that, but ` +
-        "opening one asks you to log in. ",
+      `${HINTS.device.loginExpires(formatRelative(expiresAt))} `,
       linkButton(`Log in for ${this.#state.hasPassword ? 90 : 30} days`, logIn),
     );
   }

@@ -12,6 +12,7 @@ import { renderTree } from "../lib/tree.js";
 import { copyable } from "./delivery/controls.js";
 import { rephrase } from "./delivery/descriptions.js";
 import { DeviceControl } from "./device-control.js";
+import { HINTS } from "./hints.js";
 import { renderShortcutHelp } from "./shortcuts.js";
 
 const THEMES = [
@@ -158,7 +159,7 @@ export class SettingsDialog {
     };
     return [
       el("label", { for: "notify" }, "Notifications"),
-      el("label", { class: "row" }, checkbox, "Mentions and alerts, while Hubbub is open"),
+      el("label", { class: "row" }, checkbox, HINTS.settings.notifications),
     ];
   }
 
@@ -178,9 +179,8 @@ export class SettingsDialog {
       user.account &&
         hasToken &&
         (!hasSessionToken(this.#state)
-          ? el("p", {}, "Logging out does not revoke the token that you entered.")
-          : !connection.isOnline &&
-            el("p", { class: "warning" }, "Logging out while offline does not revoke your token.")),
+          ? el("p", {}, HINTS.settings.enteredToken)
+          : !connection.isOnline && el("p", { class: "warning" }, HINTS.settings.offlineLogout)),
     );
   }
 
@@ -196,11 +196,7 @@ export class SettingsDialog {
     const form = el(
       "form",
       { class: "token-form" },
-      el(
-        "p",
-        {},
-        "Run this command, and paste a token. It is shown only once, and keeps working when you log out here.",
-      ),
+      el("p", {}, HINTS.settings.commandLine),
       command,
       result,
       error,
@@ -232,7 +228,7 @@ export class SettingsDialog {
       id: "new-password",
       autocomplete: "new-password",
       minlength: 8,
-      placeholder: "At least 8 characters",
+      placeholder: HINTS.settings.password,
     });
     const error = el("p", { class: "error", role: "alert" });
     const form = el(

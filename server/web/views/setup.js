@@ -17,7 +17,7 @@ import { ProviderForm } from "./admin/providers.js";
 import { button, buttonLink, copyable, hint, inline, line, status } from "./delivery/controls.js";
 import { describePaging } from "./delivery/descriptions.js";
 import { Task } from "./delivery/requests.js";
-import { OBSTACLES } from "./device-control.js";
+import { HINTS } from "./hints.js";
 
 /**
  * @typedef {object} Step
@@ -77,7 +77,7 @@ function deviceStep({ state, actions }) {
   };
   const label = contactId ? "Send a test" : "Notify this device";
   const name = singleLine(device?.label ?? "your device");
-  const failure = obstacle ? OBSTACLES[obstacle] : outcome?.isError && outcome.text;
+  const failure = obstacle ? HINTS.deviceObstacle[obstacle] : outcome?.isError && outcome.text;
   return {
     title: "Notify this device",
     text: device?.last_success_at
@@ -176,16 +176,14 @@ class Checklist {
       const control = buttonLink("Mail and phone", adminUrl("providers"));
       const hasAddress = state.delivery.contacts.items.some(({ kind }) => kind === "mail");
       const link = h("a", { href: contactsUrl() }, "How I am reached");
-      const details = [
-        !hasAddress && hint("To be paged by e-mail yourself, add your address under ", link, "."),
-      ];
+      const details = [!hasAddress && hint(HINTS.checklist.ownAddress, " ", link, ".")];
       return { title, text: "The SMTP server accepted a mail.", outcome: "Done", control, details };
     }
     const { skipsMail } = state.preferences;
     const toggle = () => actions.session.setPreferences({ skipsMail: !skipsMail });
     return {
       title,
-      text: "Lets everybody add their own address and be paged by e-mail.",
+      text: HINTS.provider.mail,
       outcome: skipsMail ? "Skipped" : undefined,
       control: button(skipsMail ? "Set up" : "Skip", toggle, "bare"),
       details: [!skipsMail && state.setup && this.#mailForm.render(state.setup.mail)],
@@ -243,7 +241,6 @@ class Checklist {
       });
     const page = () =>
       this.#messageTask.run(async () => renderTestPage(state, await actions.setup.sendTestPage()));
-    const terms = `Run this in any terminal. Its token can only write to ${channel}, and expires in 24 hours.`;
     return {
       title: "Send a first message",
       text: message
@@ -255,7 +252,8 @@ class Checklist {
         button("Send a test page", page),
       ),
       details: [
-        this.#command && h("div", {}, copyable(this.#command), hint(terms)),
+        this.#command &&
+          h("div", {}, copyable(this.#command), hint(HINTS.checklist.command(channel))),
         this.#command && !message && waiting("Waiting for the message. It will appear here."),
         this.#messageTask.render(),
       ],

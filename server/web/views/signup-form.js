@@ -6,6 +6,7 @@
 import { $, el, onSubmit, svg, toNodes } from "../lib/dom.js";
 import { errorMessage } from "../lib/format.js";
 import { searchForm } from "../lib/text.js";
+import { HINTS } from "./hints.js";
 
 /** The hub's rule for names. Patterns are compiled with the `v` flag, which needs these escapes. */
 const NAME_PATTERN = String.raw`\w[\w.\-\[\]\{\}^\|]*`;
@@ -149,9 +150,7 @@ export class SignupForm {
       spellcheck: "false",
       required: true,
     });
-    const codeHint = setupCode
-      ? "Filled in from the link in the server’s log."
-      : "Open or paste the link in the server’s log. hubbubd status shows it too.";
+    const codeHint = setupCode ? HINTS.signup.codeFilledIn : HINTS.signup.code;
     const intro = isSetup
       ? `${location.hostname} has no accounts yet.`
       : `Create your account on ${location.hostname}.`;
@@ -170,7 +169,7 @@ export class SignupForm {
       required: true,
       maxlength: 32,
       pattern: NAME_PATTERN,
-      title: "Letters from A to Z, digits, dots, dashes and underscores, such as zoe.m",
+      title: HINTS.signup.nameRule,
     });
     const password = input("signup-password", {
       type: "password",
@@ -186,13 +185,9 @@ export class SignupForm {
       el("h1", {}, isSetup ? "Create the first admin" : "Welcome"),
       el("p", { class: "intro" }, intro),
       ...(isSetup ? renderField("Set-up code", code, codeHint) : []),
-      ...renderField(
-        "Display name",
-        displayName,
-        "How others see you, such as Zoë Müller. Optional.",
-      ),
-      ...renderField("User name", name, "For logging in and mentions, such as zoe."),
-      ...renderField("Password", password, "At least 8 characters."),
+      ...renderField("Display name", displayName, HINTS.signup.displayName),
+      ...renderField("User name", name, HINTS.signup.name),
+      ...renderField("Password", password, HINTS.signup.password),
       el("label", { class: "row" }, stay, "Stay logged in on this device"),
       error,
       el("div", { class: "row" }, submit, setupCode === "" && leave),

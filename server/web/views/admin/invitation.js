@@ -25,6 +25,7 @@ import {
 } from "../delivery/controls.js";
 import { channelItem, offerChannels, Picker } from "../delivery/pickers.js";
 import { freshness, Query, Task } from "../delivery/requests.js";
+import { HINTS } from "../hints.js";
 
 /** The light margin that scanners need around a QR code, in modules (ISO/IEC 18004). */
 const QUIET_ZONE = 4;
@@ -35,9 +36,6 @@ const EXPIRIES = [
   ["7d", "7 days"],
   ["30d", "30 days"],
 ];
-const LOOPBACK_WARNING =
-  "This address works only on the hub's own machine. For other people, start the hub with " +
-  "--domain or --base-url.";
 
 export const TEAM_INVITATION = Object.freeze({ uses: "10", expires: "7d" });
 
@@ -138,7 +136,8 @@ export class Invitations {
           button("Revoke", revoke, "bare"),
         ),
       ),
-      /^https?:\/\/(localhost|127\.|\[::1\])/.test(url) && status("warn", LOOPBACK_WARNING),
+      /^https?:\/\/(localhost|127\.|\[::1\])/.test(url) &&
+        status("warn", HINTS.invitation.localAddress),
       row.qrRows && renderQrCode(row.qrRows),
       row.task.render(),
     );
@@ -193,7 +192,7 @@ export function invitationSection(context, redraw) {
           select(values, "expires", "Valid for", EXPIRIES),
         ),
       ),
-      line("Channels", channels, hint("Without any, people start in the default channels.")),
+      line("Channels", channels, hint(HINTS.invitation.channels)),
       line(
         null,
         inline(submitButton("Create link"), button("Cancel", close, "bare")),
@@ -208,7 +207,7 @@ export function invitationSection(context, redraw) {
     return section(
       {
         title: "Invite people",
-        note: "One link for the whole team. Whoever has it can sign up.",
+        note: HINTS.invitation.purpose,
         controls: [!draft && button("New link", open)],
       },
       h(

@@ -37,6 +37,7 @@ import {
 } from "../delivery/controls.js";
 import { canBePaged, describeMethods, rephrase } from "../delivery/descriptions.js";
 import { FieldError, Task } from "../delivery/requests.js";
+import { HINTS } from "../hints.js";
 import { findField, Table } from "./table.js";
 
 /** @type {Options} */
@@ -323,7 +324,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     const add = async () => {
       const { displayName: shown, name, password, role } = fields;
       if (!/^[\w.-]+$/.test(name)) {
-        throw new FieldError("name", "Use letters, digits, dots, dashes or underscores.");
+        throw new FieldError("name", HINTS.person.nameRule);
       }
       await admin.addAccount({ name, password, role });
       draft = null;
@@ -340,7 +341,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
       line(
         "Password",
         input(fields, "password", "Password", NEW_PASSWORD),
-        hint("At least 8 characters. With an invitation, people choose their own."),
+        hint(HINTS.person.password),
       ),
       line("Role", segments(fields, "role", "Role", ROLES)),
       line(null, inline(submitButton("Add person"), button("Cancel", close, "bare"))),

@@ -28,6 +28,7 @@ import {
 import { rephrase } from "../delivery/descriptions.js";
 import { TargetFields } from "../delivery/pickers.js";
 import { FieldError, freshness, Query, renderTestResults, Task } from "../delivery/requests.js";
+import { HINTS } from "../hints.js";
 
 /** @typedef {ProviderInfo["kind"]} Kind */
 /** @typedef {"server" | "security" | "user" | "secret" | "from" | "to"} Field */
@@ -48,13 +49,13 @@ const MAX_ERROR_LENGTH = 500;
 const SERVICES = {
   mail: {
     title: "Mail",
-    note: "Lets everybody add their own address and be paged by e-mail.",
+    note: HINTS.provider.mail,
     target: "mail",
     fields: {
       server: {
         label: "SMTP server",
         pattern: /^([\w.-]+|\[[\da-f:]+\])(:\d{1,5})?$/i,
-        advice: "Enter a name such as smtp.example.org, or smtp.example.org:2525 for another port.",
+        advice: HINTS.provider.mailServer,
       },
       security: { label: "Security" },
       user: { label: "User name" },
@@ -62,26 +63,26 @@ const SERVICES = {
       from: {
         label: "Send from",
         pattern: /.@./,
-        advice: "Enter an address such as hub@example.org.",
+        advice: HINTS.provider.mailSender,
       },
       to: { label: "Your address, for the test" },
     },
   },
   twilio: {
     title: "SMS and calls",
-    note: "Through Twilio. Calls need the hub's public address.",
+    note: HINTS.provider.twilio,
     api: "https://api.twilio.com",
     target: "sms",
     fields: {
       user: {
         label: "Account SID",
         pattern: /^[a-z\d]+$/i,
-        advice: "Copy the SID, which starts with AC, from Twilio's console.",
+        advice: HINTS.provider.twilioAccount,
       },
       secret: {
         label: "Auth token",
         pattern: /./,
-        advice: "Copy the token from Twilio's console.",
+        advice: HINTS.provider.twilioToken,
       },
       from: { label: "Twilio number" },
       to: { label: "Your number, for the test" },
@@ -89,28 +90,28 @@ const SERVICES = {
   },
   pushover: {
     title: "Pushover",
-    note: "Can wake a silenced phone.",
+    note: HINTS.provider.pushover,
     api: "https://api.pushover.net",
     target: "pushover",
     fields: {
       secret: {
         label: "Application token",
         pattern: /^[a-z\d]+$/i,
-        advice: "Register an application at pushover.net, and copy its token.",
+        advice: HINTS.provider.pushoverToken,
       },
       to: { label: "Your user key, for the test" },
     },
   },
   telegram: {
     title: "Telegram",
-    note: "The hub's bot, which writes to whoever has started a chat with it.",
+    note: HINTS.provider.telegram,
     api: "https://api.telegram.org",
     target: "telegram",
     fields: {
       secret: {
         label: "Bot token",
         pattern: /^\d+:[\w-]+$/,
-        advice: "Copy the token from BotFather, such as 123456:ABC-DEF.",
+        advice: HINTS.provider.telegramToken,
       },
       to: { label: "Your chat ID, for the test" },
     },

@@ -27,6 +27,7 @@ import { renderFacts, timedFact } from "../delivery/parts.js";
 import { channelLine, OUTSIDE_KINDS, Picker, TargetFields } from "../delivery/pickers.js";
 import { confirmedAction, RecordList } from "../delivery/record-list.js";
 import { renderTestResults, Task } from "../delivery/requests.js";
+import { HINTS } from "../hints.js";
 
 const MAX_TEXT_LENGTH = 500;
 
@@ -127,7 +128,7 @@ export function routesSection({ state, actions: { delivery } }, redraw) {
       ...draft.target.render([...OUTSIDE_KINDS, "ntfy-ios"], { mayUseOwnBot: true }),
       priorityLine(draft),
       hoursLine(draft.hours, {
-        outside: "All other hours are quiet, except for the highest priority.",
+        outside: HINTS.route.hours,
       }),
       line(null, inline(submitButton("Add route"), button("Cancel", close, "bare"))),
     );
@@ -138,7 +139,7 @@ export function routesSection({ state, actions: { delivery } }, redraw) {
     return section(
       {
         title: "Routes",
-        note: "A route forwards a channel to a webhook, a mailbox or a chat service.",
+        note: HINTS.route.purpose,
         controls: [!opened && button("New route", open)],
       },
       opened && renderForm(opened),

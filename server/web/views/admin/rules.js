@@ -11,7 +11,6 @@ import { h } from "../../lib/tree.js";
 import {
   button,
   form,
-  hint,
   inline,
   input,
   line,
@@ -26,6 +25,7 @@ import {
 import { describeChannels } from "../delivery/descriptions.js";
 import { channelLine, Picker } from "../delivery/pickers.js";
 import { FieldError, Task } from "../delivery/requests.js";
+import { HINTS } from "../hints.js";
 import { Table } from "./table.js";
 
 /** What each access means for each kind of subject. @type {Record<string, Record<string, string>>} */
@@ -187,7 +187,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
     const accounts = [["everyone", "Everyone, even without a login"], ...accountOptions(state)];
     const subject =
       mode === "edit"
-        ? [line("Rule", hint(`${draft.who}: ${describeSubject(fields.readSubject())}`))]
+        ? [line("Rule", soft(`${draft.who}: ${describeSubject(fields.readSubject())}`))]
         : [
             line("Who", select(draft, "who", "Who", accounts, { autofocus: true })),
             ...fields.renderSubject(state, task, "rule"),
@@ -235,7 +235,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
     return section(
       {
         title: "Access rules",
-        note: "They grant to users, and can deny to members.",
+        note: HINTS.access.rules,
         controls: state.isAdmin && !opened ? controls : undefined,
       },
       opened && renderForm(opened),

@@ -27,6 +27,7 @@ import {
 } from "../delivery/controls.js";
 import { rephrase } from "../delivery/descriptions.js";
 import { Task } from "../delivery/requests.js";
+import { HINTS } from "../hints.js";
 import { isProgram, lastSeen } from "./people.js";
 import { accountOptions, describePermission, PermissionFields } from "./rules.js";
 import { findField, Table } from "./table.js";
@@ -205,7 +206,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     return section(
       {
         title: "Programs and devices",
-        note: "Each has an account without a password, and logs in with a token.",
+        note: HINTS.access.programs,
         controls: [!program && button("Add a program", open)],
       },
       program && renderProgramForm(program),
@@ -234,7 +235,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
       section(
         {
           title: "Tokens",
-          note: "Each login of a browser has one, too.",
+          note: HINTS.access.tokens,
           controls: [findField(filter, "Find a token"), create],
         },
         token && renderTokenForm(token),

@@ -8,11 +8,9 @@ import { channelKey, kindOf, nameOf } from "../../core/names.js";
 import { el, linkButton, onSubmit, query } from "../../lib/dom.js";
 import { errorMessage } from "../../lib/format.js";
 import { hasOnlyNameCharacters } from "../../lib/text.js";
+import { HINTS } from "../hints.js";
 import { channelIcon } from "../labels.js";
 import { PeoplePicker } from "./people-picker.js";
-
-const INVALID_NAME =
-  "Use letters, digits, dashes and dots in the name, such as release-4 or ops.eu.";
 
 /**
  * @param {HTMLInputElement} radio
@@ -79,19 +77,20 @@ export class ChannelDialog {
       el(
         "div",
         { role: "radiogroup", "aria-labelledby": "channel-visibility", onchange: update },
-        renderVisibility(publicRadio, false, "Everyone on this hub can find and read it."),
+        renderVisibility(publicRadio, false, HINTS.newChannel.public),
         renderVisibility(
           privateRadio,
           true,
-          hasAccount ? "Only its members and the admins can read it." : "Requires an account.",
+          hasAccount ? HINTS.newChannel.private : HINTS.newChannel.privateNeedsAccount,
         ),
       ),
-      el("p", { class: "note" }, `Its messages are kept ${describeRetention(TEAM_RETENTION)}.`),
+      el("p", { class: "note" }, HINTS.newChannel.history(describeRetention(TEAM_RETENTION))),
     ];
     this.#show("New channel", fields, picker, submitButton, async () => {
       const channel = nameInput.value.trim().replace(/^#/, "").normalize();
       const isValid = hasOnlyNameCharacters(channel) && !channel.split(".").includes("");
-      if (!isValid || kindOf(channelKey(channel)) !== "channel") throw new Error(INVALID_NAME);
+      if (!isValid || kindOf(channelKey(channel)) !== "channel")
+        throw new Error(HINTS.newChannel.nameRule);
       if (privateRadio.checked)
         await this.#actions.channels.createPrivate(channel, picker.selected);
       else await this.#actions.channels.createPublic(channel);

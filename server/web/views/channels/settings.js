@@ -27,6 +27,7 @@ import {
 import { noticeView } from "../delivery/editor.js";
 import { offerPeople, Picker, personItem } from "../delivery/pickers.js";
 import { freshness, Query, Task } from "../delivery/requests.js";
+import { HINTS } from "../hints.js";
 
 /** Spelled as the hub prints them. */
 const PERIODS = ["forever", "1year", "6months", "30days", "7days"];
@@ -131,8 +132,8 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
         ),
         hint(
           durable
-            ? "Beyond a limit, the oldest messages are deleted."
-            : `For now, they are kept ${describeRetention(retention)}. After a change, each is stored before it is delivered.`,
+            ? HINTS.channelSettings.history
+            : HINTS.channelSettings.defaultHistory(describeRetention(retention)),
         ),
         retentionTask.render(),
       ),
@@ -176,8 +177,8 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
       {
         title: pluralize(members.length, "member"),
         note: isPrivate
-          ? "Only they and the admins can read this channel, with all earlier messages."
-          : "This channel is public. People join and leave it themselves.",
+          ? HINTS.channelSettings.privateMembers
+          : HINTS.channelSettings.publicMembers,
       },
       isPrivate &&
         may_write &&

@@ -14,6 +14,7 @@ import { capitalize, formatMoment, formatNumber } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
 import { DeviceControl } from "../device-control.js";
+import { HINTS } from "../hints.js";
 import {
   button,
   durations,
@@ -73,7 +74,7 @@ const delayLine = (draft) =>
   line(
     "When",
     select(draft, "after", "Delay", durations(DELAY_MINUTES, draft.after, describeDelay)),
-    draft.after !== "0" && hint("Only for pages, and earlier if no method before it works."),
+    draft.after !== "0" && hint(HINTS.contactMethod.delay),
   );
 
 /** @param {Contact} contact */
@@ -264,7 +265,7 @@ class MethodRow {
       delayLine(draft),
       priorityLine(draft),
       hoursLine(draft.hours, {
-        outside: "All other hours are quiet, except for the highest priority.",
+        outside: HINTS.contactMethod.hours,
       }),
       line(null, inline(submitButton("Save"), button("Cancel", close, "bare"))),
     );
@@ -372,10 +373,10 @@ export function contactsPage(context, redraw) {
       h(
         "span",
         {},
-        `${kind === "call" ? "Calls are" : `${targetName(kind)} is`} not set up on this hub. `,
+        `${HINTS.contactMethod.unavailable(kind === "call" ? "calls" : describeMethods([kind]))} `,
         isAdmin
           ? h("a", { href: adminUrl("providers") }, "Set up mail and phone")
-          : "Ask an admin to set it up, or choose another method.",
+          : HINTS.contactMethod.askAdmin,
       );
 
     const submit = () =>
@@ -401,7 +402,7 @@ export function contactsPage(context, redraw) {
     const hasAddress = kind !== "webpush" && !unavailable;
     device.render();
     return section(
-      { title: "Add a method", note: "Only admins can see the addresses of others." },
+      { title: "Add a method", note: HINTS.contactMethod.privacy },
       form(
         { submit },
         ...fields.render(kinds, { mayUseOwnBot: isAdmin, unavailable }),
@@ -450,7 +451,7 @@ export function contactsPage(context, redraw) {
     const methods = section(
       {
         title: "Contact methods",
-        note: "Tried in this order until somebody acknowledges. Muting a chat never affects pages.",
+        note: HINTS.contactMethod.order,
       },
       h(
         "div",

@@ -6,9 +6,8 @@
 
 import { foldName } from "../../core/people.js";
 import { h } from "../../lib/tree.js";
+import { HINTS } from "../hints.js";
 import { buttonLink, form, hint, input, line, status } from "./controls.js";
-
-const NAME_RULE = "Use up to 32 letters, digits, dots, dashes or underscores, such as ops.";
 
 /**
  * Returns what is wrong with the name of a new policy or rotation, if anything.
@@ -18,7 +17,7 @@ const NAME_RULE = "Use up to 32 letters, digits, dots, dashes or underscores, su
 export function checkName(name, existing) {
   const taken = existing.find((other) => foldName(other.name) === foldName(name));
   if (taken) return `The name ${taken.name} is taken.`;
-  return /^[\w.-]{0,32}$/.test(name) ? undefined : NAME_RULE;
+  return /^[\w.-]{0,32}$/.test(name) ? undefined : HINTS.editor.nameRule;
 }
 
 /**

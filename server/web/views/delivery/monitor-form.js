@@ -9,6 +9,7 @@ import { displayName } from "../../core/people.js";
 import { localZone, parseSimpleCron, simpleCron } from "../../core/schedules.js";
 import { formatInterval, formatList, formatMoment } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
+import { HINTS } from "../hints.js";
 import {
   button,
   durations,
@@ -28,13 +29,6 @@ import { FieldError, freshness, Query, Task } from "./requests.js";
 
 const INTERVAL_MINUTES = [1, 5, 15, 30, 60, 360, 720, 1440, 7 * 1440];
 const GRACE_MINUTES = [1, 5, 15, 30, 60, 360, 1440];
-const KIND_HINTS = new Map([
-  [
-    "ping",
-    "A job requests a URL when it ends. Choose Activity to watch a channel or an MQTT topic.",
-  ],
-  ["activity", "Counts what devices and programs publish. A person's chat never counts."],
-]);
 
 /**
  * Returns the arguments that add a monitor again as it is.
@@ -171,9 +165,13 @@ export class MonitorForm {
           "Channel",
           input(draft, "channel", name, nameProps),
           this.#task.render("channel"),
-          hint("It names the monitor, and gets its alerts."),
+          hint(HINTS.monitor.channel),
         ),
-      line("Kind", kinds, hint(KIND_HINTS.get(draft.kind))),
+      line(
+        "Kind",
+        kinds,
+        hint(draft.kind === "ping" ? HINTS.monitor.ping : HINTS.monitor.activity),
+      ),
       line("Expected", schedule),
       line(
         "Alert",

@@ -20,6 +20,7 @@ import {
   pluralize,
 } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
+import { HINTS } from "../hints.js";
 import {
   button,
   buttonLink,
@@ -262,8 +263,7 @@ class MonitorRow {
         line(
           "Last report",
           h("pre", { class: "output" }, lines.slice(-OUTPUT_LINES).join("\n")),
-          lines.length > OUTPUT_LINES &&
-            hint(`The last ${OUTPUT_LINES} lines. The alert shows all of them.`),
+          lines.length > OUTPUT_LINES && hint(HINTS.monitor.output(OUTPUT_LINES)),
         ),
     ];
   }
@@ -273,15 +273,15 @@ class MonitorRow {
     if (!this.pingUrl) return [];
     const report = `curl -fsS --retry 3 -o /dev/null --data-binary @job.log ${this.pingUrl}/$?`;
     const command = `YOUR_COMMAND >job.log 2>&1; ${report}`;
-    const zone = cron ? ` Its machine must use the time zone ${tz}.` : "";
+    const zone = cron && ` ${HINTS.monitor.zone(tz ?? "UTC")}`;
     return [
-      line("Ping URL", copyable(this.pingUrl), hint("Keep it secret.")),
+      line("Ping URL", copyable(this.pingUrl), hint(HINTS.monitor.pingUrl)),
       kind === "ping" &&
         line(
           cron ? "Crontab" : "Command",
           // In a crontab, a percent sign ends the command.
           copyable(cron ? `${cron} ${command.replaceAll("%", "\\%")}` : command),
-          hint(`Reports the exit status and the output. Replace YOUR_COMMAND with the job.${zone}`),
+          hint(HINTS.monitor.command, zone),
         ),
     ];
   }
@@ -429,7 +429,6 @@ export function monitorsPage(context, redraw) {
       return count ? `${formatNumber(count)} ${name}` : [];
     });
     const total = `${isTruncated ? "More than " : ""}${pluralize(items.length, "monitor")}`;
-    const purpose = "Opens an alert when a job fails or something falls silent.";
     const empty =
       "No monitors yet. A monitor opens an alert when a job, such as a backup, does not report in time.";
     const note = listingNote(monitors) || (isEmpty && soft(empty));
@@ -445,7 +444,7 @@ export function monitorsPage(context, redraw) {
             h(
               "div",
               { class: "opened" },
-              section({ title: "New monitor", note: purpose }, form.render(close)),
+              section({ title: "New monitor", note: HINTS.monitor.purpose }, form.render(close)),
             ),
           items.length > 0 && renderList(items),
         ),

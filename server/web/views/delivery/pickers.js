@@ -9,6 +9,7 @@ import { displayName, foldName } from "../../core/people.js";
 import { el, icon } from "../../lib/dom.js";
 import { searchForm } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
+import { HINTS } from "../hints.js";
 import { Listbox } from "../listbox.js";
 import { hint, iconButton, input, line, segments, status } from "./controls.js";
 import { canBePaged, describeChannels } from "./descriptions.js";
@@ -224,13 +225,13 @@ const PHONE = {
   field: "Number",
   type: "tel",
   pattern: /^\+\d{7,15}$/,
-  advice: "Start with the country code, such as +1 202 555 0187.",
+  advice: HINTS.address.phone,
 };
 const WEB_ADDRESS = {
   field: "URL",
   type: "text",
   pattern: /^https?:\/\/\S+$/,
-  advice: "Paste the whole URL, which starts with https://.",
+  advice: HINTS.address.url,
 };
 /**
  * How the address of each kind of target is entered. One without a `field` has none.
@@ -243,7 +244,7 @@ const TARGETS = {
     prefix: "mailto:",
     field: "Address",
     pattern: /^[^\s@]+@[^\s@]+$/,
-    advice: "Enter an address such as ann@example.org.",
+    advice: HINTS.address.mail,
   },
   sms: { name: "SMS", prefix: "sms:", ...PHONE },
   call: { name: "Call", prefix: "call:", ...PHONE },
@@ -252,14 +253,14 @@ const TARGETS = {
     prefix: "pushover:",
     field: "User key",
     pattern: /^[a-z\d]{30}$/i,
-    advice: "Copy the 30 letters and digits from the settings of the Pushover app.",
+    advice: HINTS.address.pushover,
   },
   telegram: {
     name: "Telegram",
     prefix: "telegram:",
     field: "Chat ID",
     pattern: /^(-?\d+|@\w+)(:\d+)?$/,
-    advice: "Start a chat with the bot, and enter the chat's number, such as 123456789.",
+    advice: HINTS.address.telegram,
   },
   slack: { name: "Slack", prefix: "slack:", ...WEB_ADDRESS },
   discord: { name: "Discord", prefix: "discord:", ...WEB_ADDRESS },
@@ -328,7 +329,7 @@ export class TargetFields {
         line(
           "Bot token",
           input(this, "botToken", "Bot token", secret),
-          hint("Leave it empty to use the hub's own bot."),
+          hint(HINTS.address.telegramBot),
         ),
     ];
   }

@@ -13,6 +13,7 @@ import { groupChannels, hoursArguments, parseHours, toLocalInput } from "../../c
 import { icon } from "../../lib/dom.js";
 import { capitalize, formatInterval, formatList, formatTime, pluralize } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
+import { HINTS } from "../hints.js";
 import {
   button,
   buttonLink,
@@ -284,18 +285,18 @@ class PolicyEditor {
     const hasPattern = draft.channels.some((value) => /[*>]/.test(value));
     const listed = matches.length > 5 ? [...matches.slice(0, 5), "others"] : matches;
     const fields = this.#isDefault
-      ? [line(null, hint("Those that no other policy covers.")), priorityLine(draft, ["1", "4"])]
+      ? [line(null, hint(HINTS.policy.defaultChannels)), priorityLine(draft, ["1", "4"])]
       : [
           !this.#saved && nameLine(draft, this.#nameError),
           line(
             "Channels",
             channels,
             this.#task.render("channels"),
-            hasPattern && listed.length > 0 && hint(`Matches ${formatList(listed)}.`),
+            hasPattern && listed.length > 0 && hint(HINTS.policy.matches(formatList(listed))),
           ),
           priorityLine(draft),
           hoursLine(draft.hours, {
-            outside: "At other times, the next most specific policy applies.",
+            outside: HINTS.policy.hours,
           }),
         ];
     return section({ title: "Which alerts" }, h("div", { class: "form" }, ...fields));
@@ -312,7 +313,7 @@ class PolicyEditor {
       this.#steps.push(this.#createStep(seconds, []));
     };
     return section(
-      { title: "Who is paged", note: "A step that reaches nobody escalates at once." },
+      { title: "Who is paged", note: HINTS.policy.steps },
       h(
         "div",
         { class: "form" },
@@ -326,12 +327,7 @@ class PolicyEditor {
           "li",
           { class: "line", key: "add" },
           h("span", { class: "sign rung again" }, icon("repeat")),
-          h(
-            "div",
-            { class: "val" },
-            button("Add a step", add),
-            hint("Once a step has started, it keeps paging until somebody acknowledges."),
-          ),
+          h("div", { class: "val" }, button("Add a step", add), hint(HINTS.policy.repeat)),
         ),
       ),
     );

@@ -9,6 +9,7 @@ import { displayName } from "../../core/people.js";
 import { DAYS, hoursArguments, localZone, parseHours } from "../../core/schedules.js";
 import { capitalize, formatMoment, formatPeriod } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
+import { HINTS } from "../hints.js";
 import {
   button,
   durations,
@@ -127,7 +128,7 @@ export function rotationPage({ state, actions }, redraw) {
           "div",
           { class: "form" },
           !name && nameLine(draft, nameError()),
-          line("People", people, task.render("people"), hint("They are on call in this order.")),
+          line("People", people, task.render("people"), hint(HINTS.rotation.people)),
         ),
       ),
       section(
@@ -145,7 +146,7 @@ export function rotationPage({ state, actions }, redraw) {
               zoneSelect(draft),
             ),
           ),
-          hoursLine(draft.hours, { outside: "At other times, nobody is on call.", hasZone: false }),
+          hoursLine(draft.hours, { outside: HINTS.rotation.hours, hasZone: false }),
           name && line("Applies", applies),
         ),
       ),

@@ -19,6 +19,7 @@ import {
 import { classNames, icon } from "../../lib/dom.js";
 import { formatDays, formatMoment, formatPeriod } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
+import { HINTS } from "../hints.js";
 import {
   button,
   buttonLink,
@@ -168,7 +169,7 @@ export class ShiftForm {
 
     const heading = {
       title: "Take a shift",
-      note: "Adds an override. The order of the rotation stays as it is.",
+      note: HINTS.rotation.override,
     };
     const fields = form(
       { submit },
@@ -449,7 +450,7 @@ export class ShiftTimeline {
       "Calendar",
       inline(filter, button("Revoke the URL", revoke, "bare")),
       copyable(calendar.url + calendar.filter),
-      hint("Add this URL to your calendar as a subscription. Whoever has it can see the shifts."),
+      hint(HINTS.rotation.calendar),
     );
   }
 }

@@ -1,0 +1,128 @@
+// Every hint in a form, grouped by form, so that they can be read and edited as a set.
+
+/** @satisfies {Record<string, Record<string, string | ((value: string | number) => string)>>} */
+export const HINTS = {
+  signup: {
+    codeFilledIn: "Filled in from the link that the server printed.",
+    code: "Open or paste the link that the server printed. “hubbubd status” shows it again.",
+    displayName: "How others see you, such as Zoë Müller. Optional.",
+    name: "For logging in and mentions, such as zoe.",
+    nameRule: "Use letters from A to Z, digits, dots, dashes or underscores, such as zoe.m.",
+    password: "At least 8 characters.",
+  },
+  settings: {
+    notifications: "Mentions, alerts and urgent messages, while Hubbub is open",
+    password: "At least 8 characters",
+    enteredToken: "The token that you entered keeps working after you log out.",
+    offlineLogout: "If you log out while offline, the hub cannot end this login.",
+    commandLine:
+      "Run this command, and paste a token. The token is shown only once, and keeps working after you log out here.",
+  },
+  device: {
+    off: "Get pages, urgent messages, mentions and direct messages, even while Hubbub is closed. You stay logged in on this device.",
+    on: "This device gets pages, urgent messages, mentions and direct messages until you log out. For everything in a channel, choose “All messages” below its member list.",
+    noAccount: "Log in with an account to get notifications on this device.",
+    loginExpires: (when) =>
+      `Your login expires ${when}. Notifications continue after that, but opening one asks you to log in.`,
+  },
+  deviceObstacle: {
+    insecure: "Browsers allow notifications only over HTTPS. Open the hub at an https:// address.",
+    homeScreen:
+      "On an iPhone or iPad, tap Share, then Add to Home Screen, and open Hubbub from there. This needs iOS 16.4 or later.",
+    unsupported: "This browser cannot get notifications. A private window never can.",
+    denied:
+      "The browser blocks notifications from this site. Allow them in the site's settings, beside the address bar.",
+  },
+  newChannel: {
+    nameRule: "Use letters, digits, dashes or dots in the name, such as release-4 or ops.eu.",
+    public: "Everybody on this hub can find and read it.",
+    private: "Only its members and the admins can read it.",
+    privateNeedsAccount: "Log in with an account to create one.",
+    history: (period) => `Its messages are kept ${period}.`,
+  },
+  channelSettings: {
+    history: "The oldest messages are deleted when a limit is reached.",
+    defaultHistory: (period) =>
+      `For now, messages are kept ${period}. Once you change this, each is saved before it is delivered.`,
+    privateMembers: "Only they and the admins can read this channel, with all earlier messages.",
+    publicMembers: "This channel is public. People join and leave it themselves.",
+  },
+  contactMethod: {
+    order: "Tried in this order until somebody acknowledges. Muting a channel never stops pages.",
+    privacy: "Only admins can see other people's addresses.",
+    unavailable: (method) => `This hub is not set up for ${method}.`,
+    askAdmin: "Ask an admin to set it up, or choose another method.",
+    delay: "The delay is only for pages. It is skipped if no earlier method works.",
+    hours: "At other times, only the highest priority gets through.",
+  },
+  address: {
+    mail: "Enter an address such as ann@example.org.",
+    phone: "Start with the country code, such as +1 202 555 0187.",
+    url: "Paste the whole URL, which starts with https://.",
+    pushover: "Copy the 30 letters and digits from the settings of the Pushover app.",
+    telegram: "Start a chat with the Telegram bot, and enter the chat's number, such as 123456789.",
+    telegramBot: "Leave it empty to use the hub's own Telegram bot.",
+  },
+  monitor: {
+    purpose: "Opens an alert when a job fails or something falls silent.",
+    channel: "The monitor is named after this channel, and its alerts appear there.",
+    ping: "Your job calls a URL each time it ends.",
+    activity: "A program or device sends messages regularly. What people type does not count.",
+    pingUrl: "Keep it secret. Whoever has it can report for the job.",
+    command: "Replace YOUR_COMMAND with the job. This reports its exit status and its output.",
+    zone: (zone) => `The job's machine must use the time zone ${zone}.`,
+    output: (count) => `The last ${count} lines. The alert shows them all.`,
+  },
+  editor: {
+    nameRule: "Use up to 32 letters, digits, dots, dashes or underscores, such as ops.",
+  },
+  policy: {
+    defaultChannels: "All alerts that no other policy covers.",
+    matches: (list) => `Matches ${list}.`,
+    hours: "At other times, the next most specific policy applies.",
+    steps: "If a step reaches nobody, the next one starts at once.",
+    repeat: "Once a step has started, it keeps paging until somebody acknowledges.",
+  },
+  rotation: {
+    people: "They are on call in this order.",
+    hours: "At other times, nobody is on call.",
+    override: "Changes who is on call for this period only. The order of the rotation stays.",
+    calendar: "Subscribe to this URL in your calendar. Whoever has it can see the shifts.",
+  },
+  invitation: {
+    purpose: "One link for the whole team. Whoever has it can sign up.",
+    channels: "Leave it empty, and people start in the default channels.",
+    localAddress:
+      "This link works only on the hub's own machine. To invite others, start the hub with --domain or --base-url.",
+  },
+  person: {
+    nameRule: "Use letters, digits, dots, dashes or underscores, such as zoe.m.",
+    password: "At least 8 characters. People whom you invite choose their own.",
+  },
+  access: {
+    programs: "A script or device gets an account without a password, and logs in with a token.",
+    tokens: "Each browser that is logged in has one too.",
+    rules: "A rule can give a user access, or take it away from a member.",
+  },
+  route: {
+    purpose: "A route forwards a channel to a webhook, an e-mail address or a chat service.",
+    hours: "At other times, only the highest priority gets through.",
+  },
+  provider: {
+    mail: "Lets everybody add their own address and be paged by e-mail.",
+    mailServer: "Enter a name such as smtp.example.org, or smtp.example.org:2525 for another port.",
+    mailSender: "Enter an address such as hub@example.org.",
+    twilio: "Sent through Twilio. For calls, the hub must be reachable from the internet.",
+    twilioAccount: "Copy the Account SID, which starts with AC, from Twilio's console.",
+    twilioToken: "Copy the Auth Token from Twilio's console.",
+    pushover: "Can wake a silenced phone.",
+    pushoverToken: "Register an application at pushover.net, and copy its token.",
+    telegram: "The hub's Telegram bot writes to whoever has started a chat with it.",
+    telegramToken: "Copy the token from BotFather, such as 123456:ABC-DEF.",
+  },
+  checklist: {
+    ownAddress: "To be paged by e-mail yourself, add your address under",
+    command: (channel) =>
+      `Run this in any terminal. Its token can only write to ${channel}, and expires in 24 hours.`,
+  },
+};
