@@ -22,7 +22,7 @@ import {
   nameOf,
 } from "./names.js";
 import { discardStored, find, insert, remove, setRange, trim } from "./timeline.js";
-import { countMessage, mentions, notePriority, recount } from "./unread.js";
+import { countMessage, mentions, notePriority, recount, uncountReplaced } from "./unread.js";
 
 /**
  * @typedef {object} Message
@@ -81,6 +81,8 @@ import { countMessage, mentions, notePriority, recount } from "./unread.js";
  * @property {boolean} isMuted Derived from `notify`.
  * @property {Map<string, string>} latestIdBySequence The ID of the newest message in each
  *   notification sequence (a series of messages that replace each other).
+ * @property {Map<string, Pick<Message, "isMention">>} replaced By ID, the unread messages that a
+ *   later one about the same alert has replaced. The hub counts them, but they are not displayed.
  * @property {number} offlineSeconds How long the client was offline. Nonzero only while the hub
  *   replays the missed messages.
  * @property {Gap} [gap] The counters of the latest notice about missed messages.
@@ -146,6 +148,7 @@ export const createConversation = (key) => ({
     return this.notify === "muted";
   },
   latestIdBySequence: new Map(),
+  replaced: new Map(),
   offlineSeconds: 0,
 });
 
@@ -690,7 +693,8 @@ export class Conversations {
    * @param {Conversation} conversation
    * @param {Message} message
    */
-  #supersede(conversation, { id, from, channel, headers }) {
+  #supersede(conversation, message) {
+    const { id, from, channel, headers } = message;
     const { latestIdBySequence } = conversation;
     // All anonymous senders count as one sender, because each HTTP request gets a new name.
     const scope = isAnonymous(from) ? "" : from.toLowerCase();
@@ -698,6 +702,11 @@ export class Conversations {
       ? `${channel}\n${headers.alert.id}`
       : `${channel} ${scope} ${headers.sequence}`;
     const previousId = latestIdBySequence.get(sequenceKey) ?? "";
+    const replaced = previousId > id ? message : find(conversation, previousId);
+    if (headers.alert?.id && previousId !== id && replaced?.type === "message") {
+      if (conversation.replaced.size > MAX_TABLE_ENTRIES) conversation.replaced.clear();
+      uncountReplaced(conversation, replaced);
+    }
     if (previousId > id) return false;
     if (latestIdBySequence.size > MAX_TABLE_ENTRIES) latestIdBySequence.clear();
     latestIdBySequence.set(sequenceKey, id);

@@ -2,6 +2,7 @@
 
 /** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { Message } from "./conversations.js" */
+/** @import { AlertInfo } from "./protocol.js" */
 
 /**
  * Whether a message must not ring: a heartbeat ping, or any alert message that opens nothing.
@@ -19,4 +20,18 @@ export function isSilent({ headers: { alert, isHeartbeat } }) {
 export function pushTag({ id, channel, headers: { alert, sequence } }) {
   if (alert?.id) return `alert-${alert.id}`;
   return sequence ? `${channel}/${sequence}` : id;
+}
+
+/**
+ * Whether an alert has paged an account. One without a usable contact method is skipped, but is still
+ * paged in its open clients.
+ * @param {AlertInfo} alert
+ * @param {string} account
+ */
+export function hasPaged({ deliveries = [], skipped = [] }, account) {
+  const unpaged = ["deleted", "banned", "cannot-read", "silenced"];
+  return (
+    deliveries.some(({ policy, person }) => policy && person === account) ||
+    skipped.some(({ recipient, obstacle }) => recipient === account && !unpaged.includes(obstacle))
+  );
 }

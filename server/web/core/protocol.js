@@ -414,7 +414,8 @@
  * } account
  * @property {Command<
  *   | AlertArgs & { for?: string }
- *   | { action: "open", channel: string, key: string, text: string, priority: string }
+ *   | { action: "open", channel: string, key: string, text: string, priority: string },
+ *   { alert: AlertInfo, duplicate?: boolean }
  * >} alert
  * @property {Command<
  *   { state?: "resolved", alert_id?: number, match?: string, key?: string },

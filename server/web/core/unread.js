@@ -7,6 +7,7 @@
 /** @import { Conversation, Message } from "./conversations.js" */
 /** @import { ConversationInfo } from "./protocol.js" */
 
+import { alertOf } from "./alerts.js";
 import { maxId } from "./ids.js";
 import { kindOf } from "./names.js";
 import { isSilent } from "./notifications.js";
@@ -54,7 +55,7 @@ const isCountable = ({ key }, { isOwn, isPending, headers }) =>
 
 /**
  * @param {Conversation} conversation
- * @param {Message} message
+ * @param {Pick<Message, "isMention">} message
  * @param {number} change
  */
 function adjust(conversation, message, change) {
@@ -65,12 +66,13 @@ function adjust(conversation, message, change) {
 }
 
 /**
- * Raises the priority that the sidebar displays, if the message is unread.
+ * Raises the priority that the sidebar displays, if the message is unread. An alert stands out for as
+ * long as it is open instead.
  * @param {Conversation} conversation
  * @param {Message} message
  */
 export function notePriority(conversation, message) {
-  if (message.id <= conversation.lastReadId || isSilent(message)) return;
+  if (message.id <= conversation.lastReadId || isSilent(message) || alertOf(message)) return;
   if (!isCountable(conversation, message)) return;
   const { maxUnreadPriority } = conversation;
   conversation.maxUnreadPriority = Math.max(maxUnreadPriority, message.headers.priority);
@@ -87,6 +89,18 @@ export function countMessage(conversation, message) {
     adjust(conversation, message, 1);
   }
   notePriority(conversation, message);
+}
+
+/**
+ * Stops counting a message that a later one about the same alert has replaced.
+ * @param {Conversation} conversation
+ * @param {Message} message
+ */
+export function uncountReplaced(conversation, message) {
+  const { replaced, lastReadId } = conversation;
+  if (message.id <= lastReadId || replaced.has(message.id)) return;
+  replaced.set(message.id, { isMention: message.isMention });
+  if (isCountable(conversation, message)) adjust(conversation, message, -1);
 }
 
 /**
@@ -108,6 +122,10 @@ export function recount(conversation, counts) {
     conversation.newestId = maxId(conversation.newestId, last);
   }
 
+  for (const [id, message] of conversation.replaced) {
+    if (hasCounted && id > read && id <= last) adjust(conversation, message, -1);
+    else if (id <= marker) conversation.replaced.delete(id);
+  }
   for (const message of messagesOf(conversation, hasCounted ? read : marker)) {
     if (!isCountable(conversation, message)) continue;
     const { id, isStored } = message;

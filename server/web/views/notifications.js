@@ -13,6 +13,8 @@ import { parseTags } from "../lib/emoji.js";
 import { singleLine } from "../lib/text.js";
 import { canBePaged } from "./delivery/descriptions.js";
 
+/** @typedef {{ key: string, id: string, alertId?: number }} Source What a notification is about. */
+
 const MAX_BODY_LENGTH = 300;
 /** Messages that arrive within this time are announced together. */
 const ANNOUNCE_DELAY_MS = 1000;
@@ -102,9 +104,9 @@ function isRead({ conversations }, { tag, data }) {
 export function installNotifications({ state, actions, on }) {
   on("announce", announce);
 
-  /** @type {Map<Notification, { key: string, id: string }>} The page's own notifications. */
+  /** @type {Map<Notification, Source>} The page's own notifications. */
   const shown = new Map();
-  /** @param {(source: { key: string, id: string }) => boolean} predicate */
+  /** @param {(source: Source) => boolean} predicate */
   const closeShown = (predicate) => {
     for (const [notification, source] of shown) {
       if (!predicate(source)) continue;
@@ -168,7 +170,7 @@ export function installNotifications({ state, actions, on }) {
   /**
    * @param {string} title
    * @param {NotificationOptions & { renotify?: boolean }} options
-   * @param {{ key: string, id: string }} source
+   * @param {Source} source
    * @param {() => void} open
    */
   const show = (title, options, source, open) => {
@@ -202,6 +204,9 @@ export function installNotifications({ state, actions, on }) {
   on("change", () => {
     const tags = state.delivery.pages.map(({ alert_id }) => `alert-${alert_id}`);
     closeShown(({ key, id }) => !key && !tags.includes(id));
+    for (const { id, state: alertState } of shown.size ? state.delivery.alerts.values() : []) {
+      if (alertState !== "open") closeShown(({ alertId }) => alertId === id);
+    }
   });
 
   on("alert", (key, message) => {
@@ -227,6 +232,8 @@ export function installNotifications({ state, actions, on }) {
     // If a push arrives after all, the shared tag merges the two. Without push, a conversation has
     // one notification at a time.
     const tag = state.device.contactId || headers.alert ? pushTag(message) : key;
-    show(title, { body, tag }, { key, id: message.id }, () => actions.navigation.open(key));
+    const options = { body, tag, requireInteraction: Boolean(headers.alert) };
+    const source = { key, id: message.id, alertId: headers.alert?.id };
+    show(title, options, source, () => actions.navigation.open(key));
   }
 }

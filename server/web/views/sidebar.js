@@ -3,6 +3,7 @@
 /** @import { ReadonlyState, ViewContext } from "../core/app.js" */
 /** @import { Shell } from "./shell.js" */
 
+import { alertCard } from "../core/alerts.js";
 import { createConversation, sortConversations } from "../core/conversations.js";
 import { kindOf, nameOf, PAGE_TITLES, showsConversation, urlOf } from "../core/names.js";
 import { colleagues, displayName, foldName, fullName } from "../core/people.js";
@@ -46,19 +47,23 @@ function renderCount(count, kind) {
   );
 }
 
+/** @param {ReadonlyState} state */
+const openAlerts = ({ delivery }) =>
+  [...delivery.alerts.values()].filter(({ state }) => state === "open");
+
 /**
  * Renders the number of unacknowledged alerts, if there are any.
  * @param {ReadonlyState} state
  */
-function renderOpenAlerts({ delivery }) {
-  const { items, isTruncated } = delivery.unresolved;
-  const count = items.filter(({ state }) => state === "open").length;
+function renderOpenAlerts(state) {
+  const { isTruncated } = state.delivery.unresolved;
+  const count = openAlerts(state).length;
   if (!count) return null;
   return el(
     "span",
     { class: "count" },
     `${formatNumber(count)}${isTruncated ? "+" : ""}`,
-    el("span", { class: "visually-hidden" }, " unacknowledged"),
+    el("span", { class: "visually-hidden" }, ` open alert${count === 1 ? "" : "s"}`),
   );
 }
 
@@ -147,7 +152,7 @@ export class Sidebar {
       icon("back"),
       el("span", { class: "visually-hidden" }, "Conversations "),
       unread > 0 && renderCount(mentions || unread, mentions ? "direct" : "unread"),
-      alerts && el("span", { class: "trouble" }, icon("max", "Alerts", "max"), alerts),
+      alerts && el("span", { class: "trouble" }, icon("max", "", "max"), alerts),
     ];
   }
 
@@ -196,9 +201,10 @@ export class Sidebar {
     );
     const findButton = linkButton("Find a person", () => this.#views.switcher.toggle("@"));
 
+    const alertedChannels = new Set(openAlerts(this.#state).map(({ channel }) => channel));
     /** @param {typeof sorted} conversations */
     const list = (conversations) =>
-      el("ul", {}, ...conversations.map((entry) => this.#renderEntry(entry)));
+      el("ul", {}, ...conversations.map((entry) => this.#renderEntry(entry, alertedChannels)));
     return [
       el("h2", {}, "Channels", newButton),
       list(channels),
@@ -207,13 +213,19 @@ export class Sidebar {
     ];
   }
 
-  /** @param {ReadonlyState["current"]} conversation */
-  #renderEntry(conversation) {
+  /**
+   * @param {ReadonlyState["current"]} conversation
+   * @param {Set<string | undefined>} alertedChannels The channels that have an open alert.
+   */
+  #renderEntry(conversation, alertedChannels) {
     const { key, unreadCount, mentionCount, maxUnreadPriority } = conversation;
     const isMuted = conversation.isMuted || kindOf(key) === "pattern";
     const isUnread = !isMuted && unreadCount > 0;
     const isMentioned = !isMuted && mentionCount > 0;
-    const priority = isUnread && PRIORITY_ICONS.get(maxUnreadPriority);
+    const hasOpenAlert = !isMuted && alertedChannels.has(conversation.channel);
+    const priority = hasOpenAlert
+      ? OPEN_ALERT_ICON
+      : isUnread && PRIORITY_ICONS.get(maxUnreadPriority);
     const isDirect = kindOf(key) === "direct";
     const name = conversationName(this.#state, key);
     const [prefix, lastToken] = isDirect ? ["", name] : splitLastToken(name);
@@ -249,7 +261,10 @@ export class Sidebar {
       this.#previews.get(message) ??
       singleLine(message.headers.title || message.data, MAX_PREVIEW_LENGTH);
     this.#previews.set(message, preview);
-    const sender = kindOf(key) === "direct" ? "" : `${displayName(this.#state, message.from)}: `;
+    // The message that acknowledges or resolves an alert names its sender itself.
+    const card = alertCard(this.#state.delivery.alerts, message);
+    const hasSender = kindOf(key) !== "direct" && (!card || card.state === "open");
+    const sender = hasSender ? `${displayName(this.#state, message.from)}: ` : "";
     return el("small", {}, sender + preview);
   }
 }

@@ -1,15 +1,20 @@
 // Polls the hub for the state of alerts and on-call duty, and runs the commands for alerts, silences,
 // monitors and routes.
 
+/** @import { KnownAlert } from "../alerts.js" */
 /** @import { Connection } from "../connection.js" */
-/** @import { AlertInfo, ContactInfo, CoverageProblem, HubEvent } from "../protocol.js" */
+/** @import { AlertArgs, AlertInfo, ContactInfo, CoverageProblem, HubEvent } from "../protocol.js" */
 /** @import { MonitorArgs, MonitorInfo, PageEvent, PolicyInfo, Request } from "../protocol.js" */
+/** @import { Commands } from "../protocol.js" */
 /** @import { RotationInfo, RouteArgs, RouteInfo, SilenceArgs, SilenceInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
 import { errorMessage } from "../../lib/format.js";
+import { sanitize } from "../../lib/sanitize.js";
+import { alertOf, rememberAlert } from "../alerts.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { adminTabOf, isDeliveryPage } from "../names.js";
+import { hasPaged } from "../notifications.js";
 
 /**
  * The last reply to a list command.
@@ -22,6 +27,7 @@ import { adminTabOf, isDeliveryPage } from "../names.js";
  */
 /**
  * @typedef {object} DeliveryData
+ * @property {Map<number, KnownAlert>} alerts By ID: the unresolved alerts, and those on display.
  * @property {Listing<AlertInfo>} unresolved
  * @property {Listing<AlertInfo>} resolved
  * @property {Listing<AlertInfo>} selected The alert in the URL, with its deliveries.
@@ -66,6 +72,7 @@ const emptyListing = () => ({ items: [], isLoaded: false, isTruncated: false });
 
 /** @returns {DeliveryData} */
 export const createDeliveryData = () => ({
+  alerts: new Map(),
   unresolved: emptyListing(),
   resolved: emptyListing(),
   selected: emptyListing(),
@@ -95,6 +102,11 @@ export class DeliveryController {
   #backgroundDueAt = 0;
   /** When the problems of coverage are due again, in Unix milliseconds. */
   #coverageDueAt = 0;
+  /** @type {Map<number, KnownAlert>} The alerts whose messages are on display, by ID. */
+  #watched = new Map();
+  /** @type {Set<number>} The watched alerts that have yet to be looked up. */
+  #stale = new Set();
+  #isLookingUp = false;
 
   /**
    * @param {Store} store
@@ -131,7 +143,47 @@ export class DeliveryController {
 
   /** @param {HubEvent} event */
   handleEvent(event) {
-    if (event.event === "message" && event.headers?.alert) this.#refreshSoon();
+    if (event.event !== "message" || !event.headers?.alert) return;
+    const alert = alertOf({ channel: event.channel, headers: sanitize(event).headers });
+    if (!alert) return;
+    rememberAlert(this.#store.state.delivery.alerts, alert);
+    this.#lookUp([alert.id]);
+    this.#refreshSoon();
+  }
+
+  /**
+   * Keeps the state of these alerts up to date, instead of those of the previous call.
+   * @param {KnownAlert[]} alerts
+   */
+  watchAlerts(alerts) {
+    const added = alerts.filter(({ id }) => !this.#watched.has(id));
+    this.#watched = new Map(alerts.map((alert) => [alert.id, alert]));
+    this.#lookUp(added.map(({ id }) => id));
+  }
+
+  /**
+   * Fetches the watched alerts among `ids`, one at a time and newest first.
+   * @param {number[]} ids
+   */
+  async #lookUp(ids) {
+    for (const id of ids) this.#stale.add(id);
+    if (this.#isLookingUp) return;
+    this.#isLookingUp = true;
+    try {
+      while (this.#stale.size) {
+        const id = Math.max(...this.#stale);
+        this.#stale.delete(id);
+        const { alerts } = this.#store.state.delivery;
+        const watched = this.#watched.get(id);
+        if (!watched || alerts.get(id)?.resolved_at) continue;
+        if (!(await this.fetchAlert(id))) rememberAlert(alerts, { ...watched, state: "resolved" });
+        this.#store.emit("change");
+      }
+    } catch {
+      // The next poll tries again.
+    } finally {
+      this.#isLookingUp = false;
+    }
   }
 
   dismissPages() {
@@ -153,7 +205,7 @@ export class DeliveryController {
     const { state } = this.#store;
     const { account } = state.user;
     if (!account) return;
-    const { alerts } = await this.#connection.request("alerts");
+    const { alerts } = await this.fetchAlerts();
     const candidates = alerts
       .filter((alert) => alert.state === "open")
       .sort((a, b) => b.priority - a.priority)
@@ -189,7 +241,10 @@ export class DeliveryController {
     await Promise.all(this.#fetchForPage());
     this.#store.emit("change");
 
-    const isWatched = isDeliveryPage(state.page) || state.delivery.pages.length > 0;
+    // No message announces the changes of an alert in a channel that the user has not joined.
+    const showsFoundAlerts = state.search && this.#watched.size > 0;
+    const isWatched =
+      isDeliveryPage(state.page) || state.delivery.pages.length > 0 || showsFoundAlerts;
     const interval = Math.max(
       isWatched ? PAGE_POLL_INTERVAL_MS : BACKGROUND_POLL_INTERVAL_MS,
       Math.min((performance.now() - start) * POLL_DURATION_MULTIPLIER, MAX_PAGE_POLL_INTERVAL_MS),
@@ -203,12 +258,21 @@ export class DeliveryController {
    * @param {string} [duration] The time after which the alert reopens, such as `2h`.
    */
   async acknowledge({ id, channel }, duration) {
-    await this.#execute("alert", { action: "ack", channel, alert_id: id, for: duration });
+    await this.changeAlert({ action: "ack", channel, alert_id: id, for: duration });
   }
 
   /** @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert */
   async resolve({ id, channel }) {
-    await this.#execute("alert", { action: "resolve", channel, alert_id: id });
+    await this.changeAlert({ action: "resolve", channel, alert_id: id });
+  }
+
+  /** @param {AlertArgs & { for?: string }} args */
+  async changeAlert(args) {
+    const { alerts } = this.#store.state.delivery;
+    const reply = await this.#execute("alert", args);
+    rememberAlert(alerts, reply.alert);
+    this.#store.emit("change");
+    return reply;
   }
 
   /**
@@ -216,7 +280,18 @@ export class DeliveryController {
    * @param {number} id
    */
   async fetchAlert(id) {
-    return (await this.#connection.request("alerts", { alert_id: id })).alerts[0];
+    return (await this.fetchAlerts({ alert_id: id })).alerts[0];
+  }
+
+  /**
+   * Lists alerts, by default the unresolved ones, and records their state.
+   * @param {Commands["alerts"]["args"]} [filter]
+   */
+  async fetchAlerts(filter) {
+    const { alerts } = this.#store.state.delivery;
+    const reply = await this.#connection.request("alerts", filter);
+    for (const alert of reply.alerts) rememberAlert(alerts, alert);
+    return reply;
   }
 
   /** @param {SilenceArgs} silence */
@@ -309,15 +384,12 @@ export class DeliveryController {
     const listsPeople = showsPeople(this.#store.state);
     const showsDuty = DUTY_PAGES.includes(page) || listsPeople;
 
-    const requests = [
-      this.#fetchAlerts(),
-      load(delivery.silences, "silences", request("silences")),
-    ];
+    const requests = [this.#pollAlerts(), load(delivery.silences, "silences", request("silences"))];
     if (page === "alerts" && alertsView.id) {
-      const reply = request("alerts", { alert_id: alertsView.id });
+      const reply = this.fetchAlerts({ alert_id: alertsView.id });
       requests.push(load(delivery.selected, "alerts", reply));
     } else if (page === "alerts" && alertsView.showsResolved) {
-      requests.push(load(delivery.resolved, "alerts", request("alerts", { state: "resolved" })));
+      requests.push(load(delivery.resolved, "alerts", this.fetchAlerts({ state: "resolved" })));
     } else if (query.admin === "routes" && isAdmin) {
       requests.push(load(delivery.routes, "routes", request("routes")));
     }
@@ -345,9 +417,8 @@ export class DeliveryController {
   }
 
   /** Fetches the unresolved alerts, and ends the pages that no longer need an acknowledgment. */
-  async #fetchAlerts() {
+  async #pollAlerts() {
     const { delivery } = this.#store.state;
-    const { request } = this.#connection;
     /** @param {PageEvent} page */
     const endPage = (page) => {
       delivery.pages = delivery.pages.filter((other) => other !== page);
@@ -356,14 +427,24 @@ export class DeliveryController {
     // The list may be truncated, so the alerts of the worst pages are looked up one by one.
     const unchecked = delivery.pages.slice(MAX_PAGE_CHECKS);
     const checks = delivery.pages.slice(0, MAX_PAGE_CHECKS).map(async (page) => {
-      const reply = await request("alerts", { alert_id: page.alert_id }).catch(() => null);
+      const reply = await this.fetchAlerts({ alert_id: page.alert_id }).catch(() => null);
       if (reply && reply.alerts[0]?.state !== "open") endPage(page);
     });
-    const pendingList = request("alerts");
+    const knownBefore = [...delivery.alerts.keys()];
+    const pendingList = this.fetchAlerts();
     await Promise.all([load(delivery.unresolved, "alerts", pendingList), ...checks]);
 
     const list = await pendingList.catch(() => null);
-    if (!list || list.truncated) return;
+    if (!list) return;
+    const listed = new Set(list.alerts.map(({ id }) => id));
+    for (const id of knownBefore) {
+      if (!listed.has(id) && !this.#watched.has(id)) delivery.alerts.delete(id);
+    }
+    /** @param {number} id */
+    const mayHaveChanged = (id) => !listed.has(id) && delivery.alerts.get(id)?.state !== "resolved";
+    this.#lookUp([...this.#watched.keys()].filter(mayHaveChanged));
+
+    if (list.truncated) return;
     const open = new Set(list.alerts.filter(({ state }) => state === "open").map(({ id }) => id));
     for (const page of unchecked) {
       if (!open.has(page.alert_id)) endPage(page);
@@ -382,20 +463,6 @@ export class DeliveryController {
     delivery.contactKinds = available;
     this.#store.emit("contactsLoaded", contacts);
   }
-}
-
-/**
- * Whether an alert has paged an account. One without a usable contact method is skipped, but is still
- * paged in its open clients.
- * @param {AlertInfo} alert
- * @param {string} account
- */
-function hasPaged({ deliveries = [], skipped = [] }, account) {
-  const unpaged = ["deleted", "banned", "cannot-read", "silenced"];
-  return (
-    deliveries.some(({ policy, person }) => policy && person === account) ||
-    skipped.some(({ recipient, obstacle }) => recipient === account && !unpaged.includes(obstacle))
-  );
 }
 
 /**

@@ -7,6 +7,7 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { phrasePatterns, singleLine } from "../../lib/text.js";
+import { latestPerAlert } from "../alerts.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { messagesOf } from "../timeline.js";
 
@@ -174,6 +175,7 @@ export class SearchController {
       else search.error = errorMessage(error);
     }
     search.items.sort((a, b) => (a.id < b.id ? -1 : 1));
+    search.items = latestPerAlert(search.items);
     search.isTruncated = search.items.length >= MAX_RESULTS;
     search.isLoading = false;
     this.#store.notify();

@@ -69,7 +69,10 @@ function groupWithPrevious(item, previous) {
     item.type === "message" &&
     previous?.type === "message" &&
     previous.from === item.from &&
-    previous.channel === item.channel;
+    previous.channel === item.channel &&
+    // An alert shows who has reported it, who need not be the sender of its latest message.
+    !item.headers.alert &&
+    !previous.headers.alert;
   if (!isSameSender) return { showsSender: true, hasSameColumns: false };
 
   const columns = item.headers.title ? null : columnsOf(item.data);

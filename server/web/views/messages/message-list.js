@@ -11,6 +11,7 @@
 /** @import { Composer } from "../composer/composer.js" */
 /** @import { ItemRow, Row } from "./layout.js" */
 
+import { alertCard, alertOf } from "../../core/alerts.js";
 import { kindOf, nameOf } from "../../core/names.js";
 import { displayName, isAutomated } from "../../core/people.js";
 import { isInRange, upperBound } from "../../core/timeline.js";
@@ -167,6 +168,8 @@ export class MessageList {
 
     const rows = layoutRows(items, start, end, this.#dividerId());
     if (start === 0 && !search) rows.unshift(...this.#startOfHistory());
+    const shown = items.slice(start, end).filter((item) => item.type === "message");
+    this.#actions.delivery.watchAlerts(shown.flatMap((message) => alertOf(message) ?? []));
     const elements = this.#renderRows(rows);
     const isEmpty = !search && current.isLoaded && (!rows.length || !current.key);
     if (isEmpty) elements.push(...this.#renderEmptyState());
@@ -299,22 +302,23 @@ export class MessageList {
     if (row.type === "divider") return row.text;
     const { item, showsTime, showsSender, hasSameColumns } = row;
     const { user, connection } = this.#state;
+    const card = this.#cardOf(item);
     const messageState = item.type === "message" && [
       this.#isExpanded(item),
       item.isPending ? connection.isOnline : null,
       isAutomated(this.#state, item.from),
       displayName(this.#state, item.from),
       user.name,
-      this.#alertStateOf(item),
+      card,
+      card && [card.author, card.handledBy ?? ""].map((name) => displayName(this.#state, name)),
       this.#menu.canDelete(item),
     ];
     return JSON.stringify([showsTime, showsSender, hasSameColumns, messageState]);
   }
 
   /** @param {ItemRow["item"]} item */
-  #alertStateOf(item) {
-    const alert = item.type === "message" ? item.headers.alert : null;
-    return alert?.id ? alert.state : null;
+  #cardOf(item) {
+    return item.type === "message" ? alertCard(this.#state.delivery.alerts, item) : null;
   }
 
   /** @param {ItemRow["item"]} item */
@@ -359,7 +363,7 @@ export class MessageList {
     try {
       return renderItem(row, this.#state, {
         isExpanded: this.#isExpanded(item),
-        alertState: this.#alertStateOf(item),
+        card: this.#cardOf(item),
         delivery: this.#actions.delivery,
         source: this.#sourceOf(item),
         menuButton:

@@ -1,13 +1,13 @@
 // Renders one row of the message list: the sender, a status icon, the content and the time.
 
+/** @import { AlertCard } from "../../core/alerts.js" */
 /** @import { Actions, ReadonlyState } from "../../core/app.js" */
 /** @import { Message } from "../../core/conversations.js" */
 /** @import { Child } from "../../lib/dom.js" */
-/** @import { AlertState } from "../../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { ItemRow } from "./layout.js" */
 
-import { isAnonymous, nameOf } from "../../core/names.js";
+import { isAnonymous } from "../../core/names.js";
 import { displayName, fullName, isAutomated } from "../../core/people.js";
 import { mentions } from "../../core/unread.js";
 import { classNames, el, icon, linkButton } from "../../lib/dom.js";
@@ -32,7 +32,7 @@ import { columnsOf } from "./layout.js";
 /**
  * @typedef {object} RowOptions
  * @property {boolean} isExpanded
- * @property {AlertState | null} alertState The current state of the message's alert, if any.
+ * @property {AlertCard | null} card Present if the message is about an alert.
  * @property {Actions["delivery"]} delivery
  * @property {string | undefined} source The label of the conversation or channel, where they mix.
  * @property {HTMLElement | false} menuButton
@@ -46,6 +46,9 @@ export const PRIORITY_ICONS = new Map([
   [Priority.HIGH, { name: "high", label: "High priority" }],
   [Priority.MAX, { name: "max", label: "Highest priority" }],
 ]);
+
+/** Whatever its priority, an open alert looks as urgent as the most urgent message. */
+export const OPEN_ALERT_ICON = Object.freeze({ name: "max", label: "Open alert" });
 
 /** Text with more lines is collapsed to {@link COLLAPSED_LINES}. */
 const MAX_LINES = 12;
@@ -112,10 +115,11 @@ function renderBody({ data, headers }, isExpanded, highlightPattern) {
  * @param {RowOptions} options
  * @returns {Child[]}
  */
-function renderContent(message, { current, search, user }, options) {
-  const { from, channel, delivery, headers } = message;
-  const { title, click, attachment, actions, priority, alert } = headers;
-  const { isExpanded, alertState } = options;
+function renderContent(message, state, options) {
+  const { search, user } = state;
+  const { from, delivery, headers } = message;
+  const { title, click, attachment, actions, priority } = headers;
+  const { isExpanded, card } = options;
   if (headers.deletedBy) {
     const text = headers.deletedBy === from ? "Deleted" : `Deleted by ${headers.deletedBy}`;
     return [el("p", { class: "deleted" }, text)];
@@ -132,7 +136,7 @@ function renderContent(message, { current, search, user }, options) {
     blocks[0] = renderPayloadImage(headers.image, String(message.data), options.preserveScroll);
   }
   // At the lowest priority, a message with a title collapses to that title.
-  const isCollapsible = priority === Priority.MIN && title !== "";
+  const isCollapsible = priority === Priority.MIN && title !== "" && !card;
   const showsBody = !isCollapsible || isExpanded;
 
   // Emoji go before the title. Without a title, they go before the first paragraph, or on their own
@@ -170,12 +174,7 @@ function renderContent(message, { current, search, user }, options) {
     showsBody && renderActionButtons(actions, from),
     (isExpandable || isCollapsible) &&
       linkButton(isExpanded ? "Show less" : "Show more", options.onToggleExpanded),
-    alert &&
-      alertState &&
-      renderAlertControls(
-        { ...alert, channel: channel ?? nameOf(current.key), state: alertState },
-        options.delivery,
-      ),
+    card && renderAlertControls(state, card, options.delivery),
   ];
 }
 
@@ -198,16 +197,26 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
     );
   }
 
-  const { from, isPending, headers } = item;
+  const { card } = options;
+  const message = card
+    ? {
+        ...item,
+        from: card.author,
+        data: card.data,
+        headers: { ...item.headers, title: card.title },
+      }
+    : item;
+  const { from, isPending, headers } = message;
   // An alert stands out only until somebody has acknowledged it.
-  const isHandled = options.alertState !== null && options.alertState !== "open";
-  const priority = isHandled ? undefined : PRIORITY_ICONS.get(headers.priority);
+  const alertIcon = card?.state === "open" ? OPEN_ALERT_ICON : undefined;
+  const priority = card ? alertIcon : PRIORITY_ICONS.get(headers.priority);
+  const isLow = card ? card.state === "resolved" : headers.priority < Priority.DEFAULT;
   const isBot = isAutomated(state, from) || isAnonymous(from);
   const isQueued = isPending && !state.connection.isOnline;
   const rowClass = classNames(
     "message",
     priority?.name,
-    headers.priority < Priority.DEFAULT && "low",
+    isLow && "low",
     isPending && "pending",
     !showsSender && "continuation",
     hasSameColumns && "same-columns",
@@ -220,7 +229,7 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
     priority
       ? icon(priority.name, priority.label, "status-icon")
       : isQueued && icon("clock", "Waiting for connection", "status-icon"),
-    el("div", { class: "content" }, ...renderContent(item, state, options)),
+    el("div", { class: "content" }, ...renderContent(message, state, options)),
     time,
     options.menuButton,
   );
