@@ -116,8 +116,8 @@ def program_gets_a_token_and_rules(page):
     click(rules, "Check")
     expect(rules.get_by_role("status")).to_contain_text("No (deploy")
 
-    click(page.get_by_role("row").filter(has=page.get_by_role("cell", name="CI, from ann")), "Revoke")
-    click(page.locator(".problem"), "Revoke")
+    click(page.get_by_role("row").filter(has=page.get_by_role("cell", name="CI, from ann")), "Delete")
+    click(page.locator(".problem"), "Delete")
     expect(page.get_by_role("cell", name="CI, from ann")).to_have_count(0)
     switch_to(page, "Servers")
     expect(page.get_by_role("region", name="Channels", exact=True)).to_contain_text("builds.main")

@@ -228,7 +228,7 @@ def member_subscribes_to_calendar(ann, bob):
     url = local_url(bob.locator(".copy code").inner_text(), ".+")
     assert "BEGIN:VEVENT" in bob.request.get(url).text()
     audit(bob, "oncall")
-    click(bob, "Revoke the URL")
+    click(bob, "Delete the URL")
     expect(bob.get_by_text("The URL no longer works.")).to_be_visible()
     assert not bob.request.get(url).ok
 

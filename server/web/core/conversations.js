@@ -17,8 +17,11 @@ import {
   directPeer,
   isAnonymous,
   isDirectChannel,
+  isHub,
+  isHubConversation,
   kindOf,
   matchesPattern,
+  NOTICES_KEY,
   nameOf,
 } from "./names.js";
 import { discardStored, find, insert, remove, setRange, trim } from "./timeline.js";
@@ -153,8 +156,8 @@ export const createConversation = (key) => ({
 });
 
 /**
- * Returns conversations in sidebar order: channels and patterns, then direct ones, each by name.
- * Previews are omitted.
+ * Returns conversations in sidebar order: channels and patterns, then direct ones, then the hub's
+ * own, each by name. Previews are omitted.
  * @template {DeepReadonly<Conversation>} T
  * @param {ReadonlyMap<string, T>} conversations
  */
@@ -162,6 +165,7 @@ export function sortConversations(conversations) {
   const listed = [...conversations.values()].filter(({ isPreview }) => !isPreview);
   return listed.sort(
     (a, b) =>
+      Number(isHubConversation(a.key)) - Number(isHubConversation(b.key)) ||
       Number(kindOf(a.key) === "direct") - Number(kindOf(b.key) === "direct") ||
       nameOf(a.key).localeCompare(nameOf(b.key)),
   );
@@ -574,6 +578,7 @@ export class Conversations {
    * @param {DirectMessageEvent} event
    */
   #senderConversation({ from, origin, id }) {
+    if (isHub(from)) return this.getOrCreate(NOTICES_KEY);
     // Users without an account on other servers are addressed as NAME@SERVER. `origin` is the
     // server's name followed by a dash and a suffix.
     const server = origin.replace(/-[^-]*$/, "");

@@ -6,8 +6,8 @@
 import { hasOnlyNameCharacters, matchRank, Rank, searchForm } from "../lib/text.js";
 import { partitionChannels } from "./channels.js";
 import { hasJoined, sortConversations } from "./conversations.js";
-import { channelKey, kindOf, nameOf } from "./names.js";
-import { displayName, findPerson, foldName } from "./people.js";
+import { channelKey, isHubConversation, kindOf, nameOf } from "./names.js";
+import { conversationName, findPerson, foldName } from "./people.js";
 
 /** @typedef {ChannelState & Pick<ReadonlyState, "knownNames" | "user">} DestinationState */
 /** @typedef {{ type: "page", label: string, hint: string, open: () => void }} PageDestination */
@@ -29,9 +29,9 @@ const MAX_MACHINE_RESULTS = 3;
  * @returns {Candidate}
  */
 function toCandidate(state, key, isPrivate) {
-  const name = nameOf(key);
-  const isPerson = kindOf(key) === "direct";
-  const names = isPerson ? [name, displayName(state, name)] : [name];
+  const isPerson = kindOf(key) === "direct" && !isHubConversation(key);
+  const shown = conversationName(state, key);
+  const names = isPerson ? [nameOf(key), shown] : [shown];
   return { destination: { type: "conversation", key, isPrivate }, names, isPerson };
 }
 

@@ -10,6 +10,13 @@ import { singleLine } from "../lib/text.js";
 /** The program name that the web client sends in `hello`. */
 export const CLIENT_NAME = "hubbub web";
 
+/** The name under which the hub appears, whichever of its parts has acted. */
+export const HUB_NAME = "Hubbub";
+/** The channel of the alerts that the hub opens about itself. */
+export const HEALTH_CHANNEL = "$sys.alerts";
+/** The conversation in which the hub's notices to the user appear. */
+export const NOTICES_KEY = "@$hub";
+
 /** Longer than any valid name. */
 const MAX_KEY_LENGTH = 2100;
 /** Top-level paths that the server does not treat as channels. */
@@ -33,6 +40,24 @@ export const nameOf = (key) => key.replace(/^[#@]/, "") || "Channels";
  * @param {string} channel
  */
 export const channelKey = (channel) => (channel.startsWith("@") ? `#${channel}` : channel);
+
+/**
+ * Returns the name under which people know a channel.
+ * @param {string} channel
+ */
+export const channelTitle = (channel) => (channel === HEALTH_CHANNEL ? "Hub health" : channel);
+
+/**
+ * Whether a sender or an actor is a part of the hub. No client or account can have such a name.
+ * @param {string} name
+ */
+export const isHub = (name) => name.startsWith("$");
+
+/**
+ * Whether only the hub writes to a conversation.
+ * @param {string} key
+ */
+export const isHubConversation = (key) => key === HEALTH_CHANNEL || key === NOTICES_KEY;
 
 /**
  * Whether a channel holds the direct messages between two accounts.

@@ -3,6 +3,7 @@
 /** @import { PersonInfo } from "./protocol.js" */
 
 import { singleLine } from "../lib/text.js";
+import { channelTitle, HUB_NAME, isHub, kindOf, nameOf } from "./names.js";
 
 /** @typedef {ReadonlyMap<string, Readonly<PersonInfo>>} People By folded name. */
 /** @typedef {{ readonly people: People }} HasPeople */
@@ -57,20 +58,25 @@ const skeleton = (name) =>
     .replace(/[^\p{L}\p{N}]/gu, "");
 
 /**
- * Returns the display name of an account, or else `name` itself. The hub keeps the names of accounts
- * distinct, but a connection may have used a name before it became somebody's display name. Such a
- * sender is marked.
+ * Returns the display name of an account or of the hub, or else `name` itself. The hub keeps the names
+ * of accounts distinct, but a connection may have used a name before it became somebody's display
+ * name. Such a sender is marked.
  * @param {HasPeople} state
  * @param {string} name
  */
 export function displayName({ people }, name) {
   const person = findPerson({ people }, name);
-  if (person) return singleLine(person.display_name ?? "").trim() || name;
-  if (name.startsWith("$")) return name;
+  if (person) {
+    const shown = singleLine(person.display_name ?? "").trim() || name;
+    return skeleton(shown) === skeleton(HUB_NAME) ? fullName({ people }, name) : shown;
+  }
+  if (isHub(name)) return HUB_NAME;
 
   const reserved =
     reservedNames.get(people) ??
-    new Set([...people.values()].map((other) => skeleton(other.display_name ?? other.name)));
+    new Set(
+      [HUB_NAME, ...[...people.values()].map((it) => it.display_name ?? it.name)].map(skeleton),
+    );
   reservedNames.set(people, reserved);
   return reserved.has(skeleton(name)) ? `unverified: ${name}` : name;
 }
@@ -81,9 +87,18 @@ export function displayName({ people }, name) {
  * @param {string} name
  */
 export function fullName(state, name) {
+  if (isHub(name)) return HUB_NAME;
   const shown = singleLine(findPerson(state, name)?.display_name ?? "").trim();
   return shown && shown !== name ? `${shown} (${name})` : name;
 }
+
+/**
+ * Returns the name of a channel or pattern, or the display name of a person.
+ * @param {HasPeople} state
+ * @param {string} key
+ */
+export const conversationName = (state, key) =>
+  kindOf(key) === "direct" ? displayName(state, nameOf(key)) : channelTitle(nameOf(key));
 
 /**
  * Returns whether the user has logged in with a password or by single sign-on. Logging out revokes

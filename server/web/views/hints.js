@@ -33,6 +33,11 @@ export const HINTS = {
     denied:
       "The browser blocks notifications from this site. Allow them in the site's settings, beside the address bar.",
   },
+  composer: {
+    pattern: (pattern) => `${pattern} shows several channels. Open one of them to write.`,
+    hub: "Only the hub writes here.",
+    deletedAccount: "This account has been deleted.",
+  },
   newChannel: {
     nameRule: "Use letters, digits, dashes or dots in the name, such as release-4 or ops.eu.",
     public: "Everybody on this hub can find and read it.",

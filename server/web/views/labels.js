@@ -2,8 +2,8 @@
 
 /** @import { ReadonlyState } from "../core/app.js" */
 
-import { kindOf, nameOf } from "../core/names.js";
-import { displayName, findPerson, foldName } from "../core/people.js";
+import { HEALTH_CHANNEL, isHubConversation, kindOf, nameOf } from "../core/names.js";
+import { conversationName, displayName, findPerson, foldName } from "../core/people.js";
 import { el, icon } from "../lib/dom.js";
 
 /**
@@ -38,17 +38,18 @@ function personIcon(state, address) {
  * @param {{ key: string, isPrivate?: boolean }} conversation
  */
 export function conversationIcon(state, { key, isPrivate }) {
+  if (isHubConversation(key)) return icon(key === HEALTH_CHANNEL ? "pulse" : "bell", "", "kind");
   if (kindOf(key) === "direct") return personIcon(state, nameOf(key));
   return kindOf(key) === "pattern" ? icon("asterisk", "Pattern", "kind") : channelIcon(isPrivate);
 }
 
 /**
- * Returns the name of a channel or pattern, or the display name of a person.
+ * Returns the name of a conversation where it has no icon: "ops", or "@ann" for a direct one.
  * @param {ReadonlyState} state
  * @param {string} key
  */
-export const conversationName = (state, key) =>
-  kindOf(key) === "direct" ? displayName(state, nameOf(key)) : nameOf(key);
+export const conversationLabel = (state, key) =>
+  isHubConversation(key) ? conversationName(state, key) : key;
 
 /**
  * Renders a person's presence and display name, followed by the account name if that differs.

@@ -1,9 +1,9 @@
-// The panel that lists the people and bots in the current conversation, including offline members.
+// The panel that lists the people and programs in the current conversation, including offline members.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { ChannelDialog } from "./channels/dialog.js" */
 
-import { channelSettingsUrl, isBot, kindOf, nameOf, urlOf } from "../core/names.js";
+import { channelSettingsUrl, channelTitle, isBot, kindOf, nameOf, urlOf } from "../core/names.js";
 import { displayName, findPerson, foldName, fullName } from "../core/people.js";
 import { $, el, morph } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
@@ -63,7 +63,7 @@ export class MemberList {
     $("#toggle-members").setAttribute("aria-pressed", String($(".members").checkVisibility()));
     $("#member-actions").hidden = !key || Boolean(current.isPreview);
     $("#leave").textContent =
-      kindOf(key) === "direct" ? "Close conversation" : `Leave ${nameOf(key)}`;
+      kindOf(key) === "direct" ? "Close conversation" : `Leave ${channelTitle(nameOf(key))}`;
 
     $("#channel-settings").hidden = !channels.membership;
     $("#channel-settings").setAttribute("href", channelSettingsUrl(nameOf(key)));
@@ -76,7 +76,7 @@ export class MemberList {
     const bots = all.filter((member) => member.isBot);
     morph($("#member-groups"), [
       ...this.#renderGroup(persons, pluralize(persons.length, "person", "people")),
-      ...this.#renderGroup(bots, pluralize(bots.length, "bot")),
+      ...this.#renderGroup(bots, pluralize(bots.length, "program")),
     ]);
   }
 

@@ -5,8 +5,16 @@
 /** @import { DeepReadonly } from "../lib/types.js" */
 
 import { toHubId } from "../core/ids.js";
-import { alertUrl, isDirectChannel, keyFromUrl, kindOf, nameOf } from "../core/names.js";
+import {
+  alertUrl,
+  channelTitle,
+  isDirectChannel,
+  keyFromUrl,
+  kindOf,
+  nameOf,
+} from "../core/names.js";
 import { pushTag } from "../core/notifications.js";
+import { displayName } from "../core/people.js";
 import { pushedNotifications } from "../core/push.js";
 import { $ } from "../lib/dom.js";
 import { parseTags } from "../lib/emoji.js";
@@ -150,7 +158,9 @@ export function installNotifications({ state, actions, on }) {
     batchSize++;
     if (batchSize === 1) setTimeout(flush, ANNOUNCE_DELAY_MS);
     if (batchSize > MAX_ANNOUNCED_MESSAGES) return;
-    texts.push(`${from}: ${headers.title} ${singleLine(data, MAX_BODY_LENGTH)}`);
+    texts.push(
+      `${displayName(state, from)}: ${headers.title} ${singleLine(data, MAX_BODY_LENGTH)}`,
+    );
   });
 
   /** @type {Map<string, number>} When each tag has last rung, oldest first. */
@@ -193,7 +203,7 @@ export function installNotifications({ state, actions, on }) {
     ringInOneTab(tag, () => {
       try {
         if (Notification.permission !== "granted") return beep();
-        show(`You are paged for ${channel}`, options, { key: "", id: tag }, open);
+        show(`You are paged for ${channelTitle(channel)}`, options, { key: "", id: tag }, open);
         return true;
       } catch {
         // Mobile browsers have no notifications outside a service worker.
@@ -225,7 +235,8 @@ export function installNotifications({ state, actions, on }) {
   function showMessage(key, message) {
     const { from, headers, data } = message;
     // The sender comes first, so that a title cannot impersonate another sender.
-    const sender = kindOf(key) === "direct" ? from : `${from} in ${nameOf(key)}`;
+    const place = kindOf(key) === "direct" ? "" : ` in ${channelTitle(nameOf(key))}`;
+    const sender = displayName(state, from) + place;
     const title =
       parseTags(headers.tags).emoji + [sender, headers.title].filter(Boolean).join(": ");
     const body = singleLine(data, MAX_BODY_LENGTH);

@@ -7,6 +7,7 @@ import { sortConversations } from "../core/conversations.js";
 import { showsConversation } from "../core/names.js";
 import { $, $$, el, onEscape, onSubmit, query } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
+import { conversationLabel } from "./labels.js";
 
 /** The pause in typing after which the hub is asked. */
 const TYPING_DELAY_MS = 200;
@@ -138,7 +139,13 @@ export class SearchBar {
     keys.delete("");
     this.#scope.replaceChildren(
       el("option", { value: "" }, "Everywhere"),
-      ...[...keys].map((key) => el("option", { value: key, selected: key === selected }, key)),
+      ...[...keys].map((key) =>
+        el(
+          "option",
+          { value: key, selected: key === selected },
+          conversationLabel(this.#state, key),
+        ),
+      ),
     );
 
     const names = new Set([...[...people.values()].map(({ name }) => name), ...knownNames.users]);

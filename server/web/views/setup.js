@@ -116,7 +116,7 @@ function renderTestPage(state, alert) {
     .filter(({ policy, state }) => policy && state !== "failed" && state !== "canceled")
     .map(({ person, kind }) => (person ? displayName(state, person) : kind));
   if (names.length === 0) {
-    const reason = describePaging(alert) ?? "The alert is not paging";
+    const reason = describePaging(state, alert) ?? "The alert is not paging";
     return status("warn", `Nobody has been paged yet. ${reason}. See `, alerts, ".");
   }
   const paged = formatList([...new Set(names)]);

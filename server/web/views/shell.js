@@ -2,7 +2,14 @@
 
 /** @import { ViewContext } from "../core/app.js" */
 
-import { kindOf, nameOf, PAGE_TITLES, showsConversation } from "../core/names.js";
+import {
+  HEALTH_CHANNEL,
+  kindOf,
+  NOTICES_KEY,
+  PAGE_TITLES,
+  showsConversation,
+} from "../core/names.js";
+import { conversationName } from "../core/people.js";
 import { totalCounts } from "../core/unread.js";
 import { $, el, morph, query, toNodes } from "../lib/dom.js";
 import { formatNumber, formatTime, localizeTimes } from "../lib/format.js";
@@ -13,7 +20,7 @@ import { RetainedValue } from "./channels/retained-value.js";
 import { Composer } from "./composer/composer.js";
 import { PagingBanners } from "./delivery/banners.js";
 import { DeliveryPane } from "./delivery/pane.js";
-import { conversationIcon, conversationName } from "./labels.js";
+import { conversationIcon } from "./labels.js";
 import { LoginForm } from "./login-form.js";
 import { MemberList } from "./member-list.js";
 import { MessageList } from "./messages/message-list.js";
@@ -152,10 +159,12 @@ export class Shell {
     // The heading's accessible name is the name alone. The sidebar has the same icon, with a label.
     if (kind) kind.ariaHidden = "true";
     morph(heading, toNodes([kind, el("bdi", {}, name)]));
-    heading.title = nameOf(key);
+    heading.title = name;
 
     let hint = key && isLoaded && !items.length ? "No messages yet" : "";
     if (kindOf(key) === "direct") hint = `Direct conversation with ${key}`;
+    if (key === NOTICES_KEY) hint = "Notices from the hub, only for you";
+    if (key === HEALTH_CHANNEL) hint = "Alerts about the hub itself";
     $("#topic").textContent = singleLine(topic ?? "") || hint;
 
     $(".preview-bar").hidden = !isPreview;
@@ -170,7 +179,9 @@ export class Shell {
     const { conversations, current, page } = this.#state;
     const { mentions, unread } = totalCounts(conversations.values());
     const badge = mentions || unread ? `(${formatNumber(mentions || unread)}) ` : "";
-    const name = showsConversation(page) ? nameOf(current.key) : PAGE_TITLES[page];
+    const name = showsConversation(page)
+      ? conversationName(this.#state, current.key)
+      : PAGE_TITLES[page];
     const [paged] = this.#state.delivery.pages;
     document.title = `${paged ? `Paged: ${singleLine(paged.summary)}` : badge + name} · Hubbub`;
   }

@@ -5,8 +5,15 @@
 
 import { alertCard } from "../core/alerts.js";
 import { createConversation, sortConversations } from "../core/conversations.js";
-import { kindOf, nameOf, PAGE_TITLES, showsConversation, urlOf } from "../core/names.js";
-import { colleagues, displayName, foldName, fullName } from "../core/people.js";
+import {
+  isHubConversation,
+  kindOf,
+  nameOf,
+  PAGE_TITLES,
+  showsConversation,
+  urlOf,
+} from "../core/names.js";
+import { colleagues, conversationName, displayName, foldName, fullName } from "../core/people.js";
 import { offersSetup, setupProgress } from "../core/setup.js";
 import { latestMessage } from "../core/timeline.js";
 import { totalCounts } from "../core/unread.js";
@@ -14,8 +21,8 @@ import { $, $$, classNames, el, icon, linkButton, morph, toNodes } from "../lib/
 import { formatNumber, formatRounded } from "../lib/format.js";
 import { singleLine, splitLastToken } from "../lib/text.js";
 import { canBePaged, groupProblems } from "./delivery/descriptions.js";
-import { conversationIcon, conversationName } from "./labels.js";
-import { PRIORITY_ICONS } from "./messages/message.js";
+import { conversationIcon } from "./labels.js";
+import { OPEN_ALERT_ICON, PRIORITY_ICONS } from "./messages/message.js";
 
 const MAX_PREVIEW_LENGTH = 200;
 /** In a larger team, only the people with whom the user has a conversation are listed. */
@@ -191,8 +198,10 @@ export class Sidebar {
     }
 
     const sorted = sortConversations(conversations);
-    const channels = sorted.filter(({ key }) => kindOf(key) !== "direct");
-    const direct = sorted.filter(({ key }) => kindOf(key) === "direct");
+    const fromHub = sorted.filter(({ key }) => isHubConversation(key));
+    const others = sorted.filter(({ key }) => !isHubConversation(key));
+    const channels = others.filter(({ key }) => kindOf(key) !== "direct");
+    const direct = others.filter(({ key }) => kindOf(key) === "direct");
     const onclick = () => this.#views.channelDialog.openNew();
     const newButton = el(
       "button",
@@ -210,6 +219,7 @@ export class Sidebar {
       list(channels),
       ...(direct.length || people.length ? [el("h2", {}, "People"), list(direct)] : []),
       ...(listsEverybody ? [] : [findButton]),
+      ...(fromHub.length ? [el("h2", {}, "From the hub"), list(fromHub)] : []),
     ];
   }
 

@@ -6,8 +6,8 @@
 /** @import { Shell } from "./shell.js" */
 
 import { findDestinations } from "../core/destinations.js";
-import { adminUrl, channelSettingsUrl, kindOf, nameOf } from "../core/names.js";
-import { findPerson } from "../core/people.js";
+import { adminUrl, channelSettingsUrl, isHubConversation, kindOf, nameOf } from "../core/names.js";
+import { conversationName, findPerson } from "../core/people.js";
 import { $, closeOnBackdropClick, el, icon, query } from "../lib/dom.js";
 import { formatNumber } from "../lib/format.js";
 import { adminTabs } from "./admin/page.js";
@@ -17,10 +17,10 @@ import { Listbox } from "./listbox.js";
 /** @typedef {{ label: Child, hint: string, open: () => void }} Option */
 
 const PAGES = [
-  { label: "All channels", hint: "browse, with retained values", url: "/?channels" },
+  { label: "All channels", hint: "browse and join", url: "/?channels" },
   { label: "Alerts", hint: "acknowledge, resolve, silence", url: "/?alerts" },
   { label: "On call", hint: "rotations, escalation policies", url: "/?oncall" },
-  { label: "Monitors", hint: "monitors of jobs", url: "/?monitors" },
+  { label: "Monitors", hint: "watch jobs and devices", url: "/?monitors" },
   { label: "How I am reached", hint: "devices, e-mail, phone", url: "/?contacts" },
   { label: "Set-up", hint: "first steps", url: "/?setup" },
 ];
@@ -131,9 +131,12 @@ export class Switcher {
         const { key } = destination;
         return {
           label:
-            kindOf(key) === "direct"
+            kindOf(key) === "direct" && !isHubConversation(key)
               ? personLabel(this.#state, nameOf(key))
-              : renderLabel(conversationIcon(this.#state, destination), nameOf(key)),
+              : renderLabel(
+                  conversationIcon(this.#state, destination),
+                  conversationName(this.#state, key),
+                ),
           hint: this.#hintFor(destination),
           open: () => this.#actions.navigation.open(key),
         };
@@ -145,8 +148,9 @@ export class Switcher {
   #hintFor({ key, isPrivate }) {
     const unreadCount = this.#state.conversations.get(key)?.unreadCount;
     if (unreadCount) return `${formatNumber(unreadCount)} unread`;
+    if (isHubConversation(key)) return "from the hub";
     if (kindOf(key) === "pattern") return "all matching channels";
     if (kindOf(key) === "channel") return isPrivate ? "private channel" : "channel";
-    return findPerson(this.#state, nameOf(key))?.bot ? "bot" : "direct message";
+    return findPerson(this.#state, nameOf(key))?.bot ? "program" : "direct message";
   }
 }

@@ -12,6 +12,7 @@ import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { createConversation, hasJoined, sortConversations } from "../conversations.js";
 import {
+  isHubConversation,
   keyFromUrl,
   kindOf,
   PREVIEW_QUERY,
@@ -65,7 +66,7 @@ export class NavigationController {
     this.#isScrolledToEnd = viewer.isScrolledToEnd;
     store.on("conversationRemoved", (conversation) => {
       if (conversation !== store.state.current) return;
-      const key = this.#sortedConversations()[0]?.key ?? "";
+      const key = this.#firstKey();
       if (isConversationUrl()) history.replaceState(null, "", urlOf(key));
       this.#switchTo(key);
       this.route();
@@ -255,7 +256,12 @@ export class NavigationController {
   #fallbackKey() {
     const { currentKey = "" } = this.#store.savedSession;
     if (hasJoined(this.#store.state.conversations, currentKey)) return currentKey;
-    return this.#sortedConversations()[0]?.key ?? "";
+    return this.#firstKey();
+  }
+
+  /** Returns the key of the first conversation in which the user can talk, or of the start page. */
+  #firstKey() {
+    return this.#sortedConversations().find(({ key }) => !isHubConversation(key))?.key ?? "";
   }
 
   /**

@@ -102,9 +102,9 @@ export class Invitations {
     const revoke = () =>
       row.task.ask(
         {
-          question: "Revoke this link?",
+          question: "Delete this link?",
           consequence: "Those who have already signed up keep their accounts.",
-          answer: "Revoke link",
+          answer: "Delete link",
         },
         async () => {
           await this.#actions.deleteInvitation(id);
@@ -133,7 +133,7 @@ export class Invitations {
           "div",
           { class: "inline push" },
           button(row.qrRows ? "Hide QR code" : "Show QR code", toggleQrCode),
-          button("Revoke", revoke, "bare"),
+          button("Delete", revoke, "bare"),
         ),
       ),
       /^https?:\/\/(localhost|127\.|\[::1\])/.test(url) &&

@@ -6,7 +6,7 @@
 /** @import { Prompt } from "../delivery/requests.js" */
 /** @import { Section } from "./page.js" */
 
-import { adminUrl, contactsUrl } from "../../core/names.js";
+import { adminUrl, channelTitle, contactsUrl } from "../../core/names.js";
 import { displayName, findPerson, foldName, fullName, isOwnAccount } from "../../core/people.js";
 import {
   capitalize,
@@ -236,7 +236,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
       const isPrivate = state.availableChannels?.some((it) => it.private && it.name === channel);
       const add = () => table.open(name).run(() => oncall.addMember(name, channel));
       const fix = isPrivate && textButton(`Add to ${channel}`, add);
-      return inline(status("warn", `${methods}, but not for ${channel}`), fix);
+      return inline(status("warn", `${methods}, but not for ${channelTitle(channel)}`), fix);
     }
     const broken = own.length - working.length;
     const isProven = working.some((contact) => contact.state === "ok");
@@ -392,7 +392,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
       "span",
       {},
       unreachable.length > 0 && `${unreachable.length} cannot be paged. `,
-      "Programs and devices are under ",
+      "Programs are under ",
       h("a", { href: adminUrl("tokens") }, "Tokens"),
       ".",
     );

@@ -1,11 +1,13 @@
 // The routes that forward channels to other services.
 
-/** @import { Actions } from "../../core/app.js" */
+/** @import { ViewContext } from "../../core/app.js" */
 /** @import { RouteInfo } from "../../core/protocol.js" */
 /** @import { Badge } from "../delivery/descriptions.js" */
 /** @import { Section } from "./page.js" */
 /** @import { RecordData } from "../delivery/record-list.js" */
 
+import { channelTitle } from "../../core/names.js";
+import { displayName } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
 import { el } from "../../lib/dom.js";
 import { formatNumber } from "../../lib/format.js";
@@ -41,11 +43,11 @@ const BADGES = {
 };
 
 /**
+ * @param {ViewContext} context
  * @param {Readonly<RouteInfo>} route
- * @param {Actions["delivery"]} delivery
  * @returns {RecordData}
  */
-function routeRecord(route, delivery) {
+function routeRecord({ state, actions: { delivery } }, route) {
   const { id, source, target, added_by, waiting, last_success_at, last_error, last_error_at } =
     route;
   const errorText = `: ${singleLine(last_error ?? "", MAX_TEXT_LENGTH)}`;
@@ -57,16 +59,15 @@ function routeRecord(route, delivery) {
       el(
         "p",
         { class: "title" },
-        el("bdi", {}, source),
+        el("bdi", {}, channelTitle(source)),
         el("span", { class: "arrow", role: "img", "aria-label": "to" }, " → "),
         el("bdi", {}, singleLine(target, MAX_TEXT_LENGTH)),
       ),
       el("p", { class: "text" }, describeConditions(route)),
       renderFacts(
-        `Route ${id}`,
         waiting > 0 && el("b", {}, `${formatNumber(waiting)} waiting`),
         last_success_at ? timedFact("Last success", last_success_at) : "No success yet",
-        added_by && `Added by ${added_by}`,
+        added_by && `Added by ${displayName(state, added_by)}`,
       ),
       last_error_at &&
         el(
@@ -91,7 +92,9 @@ const createDraft = () => ({
 });
 
 /** @type {Section} */
-export function routesSection({ state, actions: { delivery } }, redraw) {
+export function routesSection(context, redraw) {
+  const { state } = context;
+  const { delivery } = context.actions;
   const list = new RecordList();
   const picker = new Picker(redraw);
   const task = new Task();
@@ -135,7 +138,7 @@ export function routesSection({ state, actions: { delivery } }, redraw) {
   }
 
   return () => {
-    list.update(state.delivery.routes, (route) => routeRecord(route, delivery), ["No routes yet."]);
+    list.update(state.delivery.routes, (route) => routeRecord(context, route), ["No routes yet."]);
     return section(
       {
         title: "Routes",

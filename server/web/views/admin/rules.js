@@ -218,7 +218,11 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
     return {
       key,
       name: who === "everyone" ? "Everyone" : h("bdi", {}, displayName(state, who)),
-      cells: [describeAccess(access, subject), describeSubject(subject), soft(by ?? "–")],
+      cells: [
+        describeAccess(access, subject),
+        describeSubject(subject),
+        soft(by ? displayName(state, by) : "–"),
+      ],
       actions: state.isAdmin
         ? [textButton("Edit", () => open("edit", rule)), table.askingButton(key, prompt, remove)]
         : [],
@@ -251,7 +255,11 @@ export function bansSection({ state, actions: { admin } }) {
   const describe = ({ target, reason, until, by }) => ({
     key: target,
     name: target,
-    cells: [reason || "–", until ? formatMoment(until) : "Further notice", soft(by ?? "–")],
+    cells: [
+      reason || "–",
+      until ? formatMoment(until) : "Further notice",
+      soft(by ? displayName(state, by) : "–"),
+    ],
     actions: [textButton("Lift", () => table.open(target).run(() => admin.unban(target)))],
   });
   return () => {

@@ -4,7 +4,14 @@
 /** @import { ServerInfo } from "../../core/protocol.js" */
 /** @import { Section } from "./page.js" */
 
-import { CLIENT_NAME, channelKey, isAnonymous, isBot, urlOf } from "../../core/names.js";
+import {
+  CLIENT_NAME,
+  channelKey,
+  channelTitle,
+  isAnonymous,
+  isBot,
+  urlOf,
+} from "../../core/names.js";
 import {
   formatDuration,
   formatNumber,
@@ -144,7 +151,7 @@ export function serversSection({ state, actions: { admin } }) {
   /** @param {Load["channels"][number]} channel */
   const describeChannel = ({ name, rate, rateHistory, subscribers, topic }) => ({
     key: name,
-    name: h("a", { href: urlOf(channelKey(name)) }, name),
+    name: h("a", { href: urlOf(channelKey(name)) }, channelTitle(name)),
     cells: [
       renderSparkline(rateHistory),
       formatRounded(rate),

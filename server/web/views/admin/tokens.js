@@ -174,21 +174,26 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
       return describePermission(access, subject.join("="));
     });
     const prompt = {
-      question: `Revoke ${label || id}?`,
+      question: `Delete ${label || "this token"}?`,
       consequence: "Whatever uses it is disconnected.",
-      answer: "Revoke",
+      answer: "Delete",
     };
     // The row disappears, so the outcome is shown above the table.
     const revoke = () =>
       tokenTask.run(async () => {
         const warning = await admin.revokeToken(id);
-        return warning && status("warn", rephrase(`the token is revoked, but ${warning}`));
+        return warning && status("warn", rephrase(`the token is deleted, but ${warning}`));
       });
     return {
       key: id,
       name: h("bdi", {}, displayName(state, account)),
       cells: [
-        h("span", {}, label || id, by && by !== account && soft(`, from ${by}`)),
+        h(
+          "span",
+          {},
+          label || soft("No label"),
+          by && by !== account && soft(`, from ${displayName(state, by)}`),
+        ),
         permissions ? renderLines(permissions) : soft("Same as the account"),
         soft(used_at ? capitalize(formatRelative(used_at)) : "Never"),
         soft(describeExpiry(expires_at)),
@@ -205,7 +210,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     const accounts = state.admin.access.accounts.filter(isProgram);
     return section(
       {
-        title: "Programs and devices",
+        title: "Programs",
         note: HINTS.access.programs,
         controls: [!program && button("Add a program", open)],
       },

@@ -9,7 +9,7 @@
 
 import { partitionChannels, treeLevel } from "../../core/channels.js";
 import { hasJoined } from "../../core/conversations.js";
-import { channelKey, previewUrl } from "../../core/names.js";
+import { channelKey, channelTitle, previewUrl } from "../../core/names.js";
 import { $, el, icon, morph, query, toNodes } from "../../lib/dom.js";
 import { formatNumber, pluralize } from "../../lib/format.js";
 import { searchForm, singleLine } from "../../lib/text.js";
@@ -35,7 +35,12 @@ const renderChannel = (channel, label, detail, status) =>
     el(
       "a",
       { class: "tree-row", href: previewUrl(channelKey(channel.name)), title: channel.name },
-      el("span", { class: "label" }, channelIcon(channel.private), el("bdi", {}, label)),
+      el(
+        "span",
+        { class: "label" },
+        channelIcon(channel.private),
+        el("bdi", {}, channelTitle(label)),
+      ),
       detail,
       status && el("small", {}, status),
     ),
@@ -127,7 +132,7 @@ export class ChannelBrowser {
       this.#results,
       toNodes([
         team.length > 0 && renderSection("Team", null, teamList),
-        nodes.length > 0 && renderSection("Devices and scripts", null, this.#renderTree("", nodes)),
+        nodes.length > 0 && renderSection("Programs", null, this.#renderTree("", nodes)),
       ]),
     );
   }

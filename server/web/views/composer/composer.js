@@ -4,11 +4,12 @@
 /** @import { Suggestion } from "./completion.js" */
 
 import { containsSecret, escapeCommand } from "../../core/command-parser.js";
-import { isAnonymous, isDeletedPeer, kindOf, nameOf } from "../../core/names.js";
+import { isAnonymous, isDeletedPeer, isHubConversation, kindOf, nameOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { $, $$, el, onEscape, onSubmit, query } from "../../lib/dom.js";
 import { formatDateTime } from "../../lib/format.js";
 import { containsMarkdown } from "../../lib/markdown.js";
+import { HINTS } from "../hints.js";
 import { Listbox } from "../listbox.js";
 import { announce } from "../notifications.js";
 import { lastWord, MAX_SUGGESTIONS, suggest } from "./completion.js";
@@ -19,8 +20,15 @@ const COMMAND = /^\/(?!\/|me )/;
 /** The input grows to at most eight lines of text. */
 const MAX_HEIGHT_PX = 176;
 
-/** @param {string} key */
-const isReadOnly = (key) => kindOf(key) === "pattern" || isDeletedPeer(key);
+/**
+ * Says why nothing can be sent to a conversation. Returns "" if something can.
+ * @param {string} key
+ */
+function readOnlyReason(key) {
+  if (kindOf(key) === "pattern") return HINTS.composer.pattern(nameOf(key));
+  if (isHubConversation(key)) return HINTS.composer.hub;
+  return isDeletedPeer(key) ? HINTS.composer.deletedAccount : "";
+}
 
 export class Composer {
   #state;
@@ -117,15 +125,13 @@ export class Composer {
 
   #showConversation() {
     const { key, draft } = this.#state.current;
-    const isPattern = kindOf(key) === "pattern";
+    const reason = readOnlyReason(key);
     this.#form.hidden = !key;
     // The stylesheet hides the options in direct conversations, which support only plain text.
     this.#form.dataset.kind = kindOf(key);
-    $(".input-box").hidden = isReadOnly(key);
-    $(".read-only-hint").hidden = !isReadOnly(key);
-    $(".read-only-hint").textContent = isPattern
-      ? `${nameOf(key)} is a pattern and is read-only.`
-      : "This account has been deleted.";
+    $(".input-box").hidden = Boolean(reason);
+    $(".read-only-hint").hidden = !reason;
+    $(".read-only-hint").textContent = reason;
     this.#input.setAttribute("aria-label", `Message to ${nameOf(key)}`);
     this.#setText(draft);
     this.#files.show(key);
@@ -299,7 +305,7 @@ export class Composer {
   /** @param {File[]} files */
   #attach(files) {
     const { key } = this.#state.current;
-    if (!key || isReadOnly(key) || !files.length) return;
+    if (!key || readOnlyReason(key) || !files.length) return;
     this.#files.add(files);
     this.focus();
   }

@@ -1,6 +1,6 @@
 // The list of alerts and silences, and the page of one alert with its timeline.
 
-/** @import { Actions } from "../../core/app.js" */
+/** @import { Actions, ReadonlyState, ViewContext } from "../../core/app.js" */
 /** @import { AlertInfo, SilenceInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Step } from "./descriptions.js" */
@@ -8,6 +8,7 @@
 /** @import { RecordAction, RecordData } from "./record-list.js" */
 
 import { alertUrl } from "../../core/names.js";
+import { displayName } from "../../core/people.js";
 import { el, icon, morph } from "../../lib/dom.js";
 import { formatDate, formatDateTime, formatExactTime, pluralize } from "../../lib/format.js";
 import { MAX_PAYLOAD_LENGTH } from "../../lib/sanitize.js";
@@ -58,29 +59,32 @@ function actionsFor(alert, delivery) {
  */
 const preview = (text) => singleLine(text.trim().replace(/\n\s*/g, " · "), MAX_PREVIEW_LENGTH);
 
-/** @param {Alert} alert */
-function factsOf(alert) {
-  const { state, count, acked_until, resolved_at } = alert;
+/**
+ * @param {ReadonlyState} state
+ * @param {Alert} alert
+ */
+function factsOf(state, alert) {
+  const { count, acked_by = "", acked_until, resolved_by = "", resolved_at } = alert;
   const until = acked_until ? ` until ${formatDateTime(acked_until)}` : "";
-  const paging = describePaging(alert);
+  const paging = describePaging(state, alert);
   return [
     channelLink(alert.channel),
     timedFact("Opened", alert.opened_at),
     count > 1 && `Reported ${pluralize(count, "time")}`,
-    state === "acked" && `Acknowledged by ${alert.acked_by}${until}`,
-    resolved_at && timedFact("Resolved", resolved_at, ` by ${alert.resolved_by}`),
+    alert.state === "acked" && `Acknowledged by ${displayName(state, acked_by)}${until}`,
+    resolved_at && timedFact("Resolved", resolved_at, ` by ${displayName(state, resolved_by)}`),
     alert.policy && `Policy ${alert.policy}`,
     paging && (alert.paging === "nobody" ? el("strong", { class: "error" }, paging) : paging),
   ];
 }
 
 /**
+ * @param {ViewContext} context
  * @param {Alert} alert
- * @param {Actions["delivery"]} delivery
  * @param {{ isExpanded: boolean }} options
  * @returns {RecordData}
  */
-function alertRecord(alert, delivery, { isExpanded }) {
+function alertRecord(context, alert, { isExpanded }) {
   const { id, key, state, title, text } = alert;
   const priority = state !== "resolved" && PRIORITY_ICONS.get(alert.priority);
   const heading = preview(title || text || key);
@@ -93,22 +97,22 @@ function alertRecord(alert, delivery, { isExpanded }) {
       priority && icon(priority.name, priority.label, priority.name),
     ),
     body && body !== heading && el("p", { class: "text" }, body),
-    renderFacts(...factsOf(alert), isExpanded && `Key ${key}`),
+    renderFacts(...factsOf(context.state, alert)),
   ];
   return {
     key: String(id),
     badge: ALERT_BADGES[state],
     content,
-    actions: actionsFor(alert, delivery),
+    actions: actionsFor(alert, context.actions.delivery),
   };
 }
 
 /**
+ * @param {ViewContext} context
  * @param {Readonly<SilenceInfo>} silence
- * @param {Actions["delivery"]} delivery
  * @returns {RecordData}
  */
-function silenceRecord({ channel, by, reason, since, until }, delivery) {
+function silenceRecord({ state, actions: { delivery } }, { channel, by, reason, since, until }) {
   const from = Date.parse(since) > Date.now() ? since : undefined;
   const period = `${formatDateTime(since)} to ${formatDateTime(until)}`;
   return {
@@ -117,7 +121,7 @@ function silenceRecord({ channel, by, reason, since, until }, delivery) {
     content: [
       el("p", { class: "title" }, channelLink(channel)),
       reason && el("p", { class: "text" }, singleLine(reason, MAX_PREVIEW_LENGTH)),
-      renderFacts(period, `Set by ${by}`),
+      renderFacts(period, `Set by ${displayName(state, by)}`),
     ],
     actions: [{ label: from ? "Cancel" : "Lift", run: () => delivery.liftSilence(channel, from) }],
   };
@@ -125,8 +129,7 @@ function silenceRecord({ channel, by, reason, since, until }, delivery) {
 
 /** @type {Page} */
 export function alertListPage(context, redraw) {
-  const { state, actions } = context;
-  const { delivery } = actions;
+  const { state } = context;
   const filter = el("nav", { class: "tabs", "aria-label": "Filter" });
   const alerts = new RecordList();
   const silences = new RecordList();
@@ -152,10 +155,10 @@ export function alertListPage(context, redraw) {
         );
     alerts.update(
       { ...listing, items },
-      (alert) => alertRecord(alert, delivery, { isExpanded: false }),
+      (alert) => alertRecord(context, alert, { isExpanded: false }),
       emptyContent,
     );
-    silences.update(state.delivery.silences, (silence) => silenceRecord(silence, delivery), [
+    silences.update(state.delivery.silences, (silence) => silenceRecord(context, silence), [
       "None. A silence pauses the pages and routes of a channel, for example during maintenance.",
     ]);
     const add = textButton("New", () => silenceForm.open());
@@ -189,7 +192,8 @@ function renderStep({ at, text, badge, detail, error }, previous) {
 }
 
 /** @type {Page} */
-export function alertPage({ state, actions: { delivery } }) {
+export function alertPage(context) {
+  const { state } = context;
   const summary = new RecordList();
   const steps = el("ol", { class: "timeline" });
   const back = h("nav", { class: "tabs" }, h("a", { href: "/?alerts" }, "All alerts"));
@@ -197,7 +201,7 @@ export function alertPage({ state, actions: { delivery } }) {
 
   return () => {
     const { selected } = state.delivery;
-    summary.update(selected, (alert) => alertRecord(alert, delivery, { isExpanded: true }), [
+    summary.update(selected, (alert) => alertRecord(context, alert, { isExpanded: true }), [
       "There is no such alert. It may have been deleted, or you may not have access to it.",
     ]);
 

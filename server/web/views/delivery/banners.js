@@ -3,7 +3,7 @@
 
 /** @import { ViewContext } from "../../core/app.js" */
 
-import { alertUrl, kindOf, matchesPattern, nameOf } from "../../core/names.js";
+import { alertUrl, channelTitle, kindOf, matchesPattern, nameOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { $, icon } from "../../lib/dom.js";
 import { formatMoment, pluralize } from "../../lib/format.js";
@@ -56,7 +56,7 @@ export class PagingBanners {
       h(
         "p",
         { role: "alert" },
-        h("b", {}, `You are paged for ${channel}: `),
+        h("b", {}, `You are paged for ${channelTitle(channel)}: `),
         h("a", { href: alertUrl(id) }, singleLine(summary)),
         more > 0 && h("a", { href: "/?alerts" }, `and ${pluralize(more, "more alert")}`),
       ),
@@ -81,7 +81,7 @@ export class PagingBanners {
       .map(({ channel, by, reason, since, until }) => {
         const from = Date.parse(since) > Date.now() ? ` from ${formatMoment(since)}` : "";
         const why = reason && `: ${singleLine(reason, MAX_REASON_LENGTH)}`;
-        const text = `${displayName(this.#state, by)} silenced ${channel}${from} until ${formatMoment(until)}`;
+        const text = `${displayName(this.#state, by)} silenced ${channelTitle(channel)}${from} until ${formatMoment(until)}`;
         return h(
           "p",
           { class: "divider" },

@@ -5,6 +5,7 @@
 /** @import { DeliveryInfo, MonitorInfo, Obstacle, PolicyInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
+import { channelTitle, HEALTH_CHANNEL } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { groupChannels, localZone, parseSimpleCron } from "../../core/schedules.js";
 import {
@@ -119,10 +120,14 @@ function deliveryStep(state, delivery) {
 
 /**
  * Says whether an alert pages somebody: "Next page at 14:05".
+ * @param {HasPeople} state
  * @param {DeepReadonly<AlertInfo>} alert
  */
-export function describePaging({ paging, next_page_at = "", silenced_until, silenced_by }) {
-  if (silenced_until) return `Silenced by ${silenced_by} until ${formatDateTime(silenced_until)}`;
+export function describePaging(state, alert) {
+  const { paging, next_page_at = "", silenced_until, silenced_by = "" } = alert;
+  if (silenced_until) {
+    return `Silenced by ${displayName(state, silenced_by)} until ${formatDateTime(silenced_until)}`;
+  }
   if (paging === "nobody") return "Pages nobody";
   if (paging === "below-priority") return "Its priority is too low to page";
   if (paging === "quiet-hours") return `Held by quiet hours until ${formatDateTime(next_page_at)}`;
@@ -136,16 +141,17 @@ export function describePaging({ paging, next_page_at = "", silenced_until, sile
  */
 export function timelineOf(state, alert) {
   const { opened_at, acked_at, acked_until, resolved_at, deliveries = [], skipped = [] } = alert;
+  const by = (name = "") => `by ${displayName(state, name)}`;
   /** @type {Step[]} */
-  const steps = [{ at: opened_at, text: `Opened by ${alert.opened_by}` }];
+  const steps = [{ at: opened_at, text: `Opened ${by(alert.opened_by)}` }];
   if (acked_at) {
     const detail = acked_until && `Reopens at ${formatDateTime(acked_until)}`;
-    steps.push({ at: acked_at, text: `Acknowledged by ${alert.acked_by}`, detail });
+    steps.push({ at: acked_at, text: `Acknowledged ${by(alert.acked_by)}`, detail });
   }
-  if (resolved_at) steps.push({ at: resolved_at, text: `Resolved by ${alert.resolved_by}` });
+  if (resolved_at) steps.push({ at: resolved_at, text: `Resolved ${by(alert.resolved_by)}` });
   for (const { recipient, obstacle, at } of skipped) {
     if (obstacle === "silenced") {
-      steps.push({ at, text: `Silenced by ${displayName(state, recipient)}` });
+      steps.push({ at, text: `Silenced ${by(recipient)}` });
       continue;
     }
     const person = recipient.includes(":") || recipient === "admins" ? undefined : recipient;
@@ -194,7 +200,7 @@ export function describeChannels(value) {
   const [first = "", below] = value.split(",");
   if (below) return `${first} and the channels below it`;
   if (value === ">") return "All channels";
-  return value.endsWith(".>") ? `The channels below ${value.slice(0, -2)}` : value;
+  return value.endsWith(".>") ? `The channels below ${value.slice(0, -2)}` : channelTitle(value);
 }
 
 /** @param {readonly string[]} kinds */
@@ -253,7 +259,7 @@ export function describeRecipient(state, { recipient, target = recipient }) {
  * @param {Cause} cause
  */
 export const obstaclePredicate = ({ obstacle = "failing", channel = "the channel" }) =>
-  OBSTACLES[obstacle] + (obstacle === "cannot-read" ? ` ${channel}` : "");
+  OBSTACLES[obstacle] + (obstacle === "cannot-read" ? ` ${channelTitle(channel)}` : "");
 
 /**
  * Says who cannot be paged and why: "Dave has no contact method".
@@ -335,8 +341,9 @@ export function describeEdits(state, before, after) {
  */
 export const rephrase = (text) =>
   localizeTimes(text)
+    .replaceAll(HEALTH_CHANNEL, channelTitle)
     .replace(/^.+/gm, capitalize)
     .replace(/ with contact verify \d+/, " with “Send it again”")
     .replace(/hubbub monitor regenerate [^)]+/g, "“Replace ping URL” under Monitors")
-    .replace(/hubbub token create [^)]+/g, "“New token”, then “Revoke” under Tokens")
+    .replace(/hubbub token create [^)]+/g, "“New token”, then “Delete” under Tokens")
     .replace(/ \(hubbub [^)]+\)/g, "");

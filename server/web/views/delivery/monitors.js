@@ -245,7 +245,7 @@ class MonitorRow {
     );
     const progress = acked_by
       ? `${displayName(state, acked_by)} acknowledged ${formatMoment(acked_at)}`
-      : describePaging(listed);
+      : describePaging(state, listed);
     const summary = h(
       "p",
       {},

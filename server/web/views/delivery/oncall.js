@@ -5,7 +5,7 @@
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Page } from "./pane.js" */
 
-import { contactsUrl, policyUrl, rotationUrl } from "../../core/names.js";
+import { channelTitle, contactsUrl, policyUrl, rotationUrl } from "../../core/names.js";
 import { displayName, isOwnAccount } from "../../core/people.js";
 import { groupChannels, localZone } from "../../core/schedules.js";
 import { icon } from "../../lib/dom.js";
@@ -72,7 +72,7 @@ function renderSilences(state) {
     .slice(0, MAX_SILENCES)
     .map(({ channel, by, until }) =>
       problem(
-        `${channel} is silenced by ${displayName(state, by)}`,
+        `${channelTitle(channel)} is silenced by ${displayName(state, by)}`,
         `Its alerts page nobody until ${formatMoment(until)}.`,
         link,
       ),

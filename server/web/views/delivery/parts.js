@@ -3,7 +3,7 @@
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { Badge } from "./descriptions.js" */
 
-import { channelKey, urlOf } from "../../core/names.js";
+import { channelKey, channelTitle, urlOf } from "../../core/names.js";
 import { el } from "../../lib/dom.js";
 import { formatDateTime, formatRelative } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
@@ -12,7 +12,8 @@ import { h } from "../../lib/tree.js";
 export const renderBadge = ({ label, tone }) => el("span", { class: `badge ${tone}` }, label);
 
 /** @param {string} channel A channel or pattern. */
-export const channelLink = (channel) => el("a", { href: urlOf(channelKey(channel)) }, channel);
+export const channelLink = (channel) =>
+  el("a", { href: urlOf(channelKey(channel)) }, channelTitle(channel));
 
 /**
  * Renders a fact such as "Opened 3 min ago", with the exact time as its tooltip.

@@ -448,7 +448,7 @@ export class ShiftTimeline {
       });
     return line(
       "Calendar",
-      inline(filter, button("Revoke the URL", revoke, "bare")),
+      inline(filter, button("Delete the URL", revoke, "bare")),
       copyable(calendar.url + calendar.filter),
       hint(HINTS.rotation.calendar),
     );

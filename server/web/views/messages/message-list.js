@@ -12,12 +12,13 @@
 /** @import { ItemRow, Row } from "./layout.js" */
 
 import { alertCard, alertOf } from "../../core/alerts.js";
-import { kindOf, nameOf } from "../../core/names.js";
-import { displayName, isAutomated } from "../../core/people.js";
+import { channelTitle, kindOf } from "../../core/names.js";
+import { conversationName, displayName, isAutomated } from "../../core/people.js";
 import { isInRange, upperBound } from "../../core/timeline.js";
 import { skipsUnread } from "../../core/unread.js";
 import { $, $$, el, setChildren } from "../../lib/dom.js";
 import { formatNumber } from "../../lib/format.js";
+import { conversationLabel } from "../labels.js";
 import { renderEmptyState } from "./empty-state.js";
 import { layoutRows } from "./layout.js";
 import { renderItem } from "./message.js";
@@ -89,7 +90,10 @@ export class MessageList {
       else context.actions.history.showLatest();
     };
     context.on("conversationSwitched", () => {
-      this.#container.setAttribute("aria-label", `Messages in ${nameOf(this.#state.current.key)}`);
+      this.#container.setAttribute(
+        "aria-label",
+        `Messages in ${conversationName(this.#state, this.#state.current.key)}`,
+      );
       this.#target = undefined;
       this.#renderWindow();
     });
@@ -350,8 +354,9 @@ export class MessageList {
    */
   #sourceOf(item) {
     const { current, search } = this.#state;
-    if (search) return this.#resultOf(item)?.key;
-    return item.type === "message" && kindOf(current.key) === "pattern" ? item.channel : undefined;
+    if (search) return conversationLabel(this.#state, this.#resultOf(item)?.key ?? "");
+    const isMixed = item.type === "message" && kindOf(current.key) === "pattern";
+    return isMixed ? channelTitle(item.channel ?? "") : undefined;
   }
 
   /**
@@ -379,7 +384,11 @@ export class MessageList {
       return el(
         "li",
         { class: "message", tabindex: -1 },
-        el("b", { class: "sender" }, item.type === "message" ? item.from : item.command),
+        el(
+          "b",
+          { class: "sender" },
+          item.type === "message" ? displayName(this.#state, item.from) : item.command,
+        ),
         el("div", { class: "content error" }, "This message cannot be displayed."),
       );
     }

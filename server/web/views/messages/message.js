@@ -121,7 +121,10 @@ function renderContent(message, state, options) {
   const { title, click, attachment, actions, priority } = headers;
   const { isExpanded, card } = options;
   if (headers.deletedBy) {
-    const text = headers.deletedBy === from ? "Deleted" : `Deleted by ${headers.deletedBy}`;
+    const text =
+      headers.deletedBy === from
+        ? "Deleted"
+        : `Deleted by ${displayName(state, headers.deletedBy)}`;
     return [el("p", { class: "deleted" }, text)];
   }
 
@@ -171,7 +174,7 @@ function renderContent(message, state, options) {
       !title &&
       el("p", {}, link(click, {}, click.host + truncate(click.pathname, MAX_PATH_LENGTH))),
     showsBody && attachment && renderAttachment(attachment, options.preserveScroll),
-    showsBody && renderActionButtons(actions, from),
+    showsBody && renderActionButtons(actions, fullName(state, from)),
     (isExpandable || isCollapsible) &&
       linkButton(isExpanded ? "Show less" : "Show more", options.onToggleExpanded),
     card && renderAlertControls(state, card, options.delivery),
