@@ -8,21 +8,6 @@
 /** @typedef {DeepReadonly<CommandSpec>} Spec */
 /** @typedef {Record<string, string | number | boolean | string[] | undefined>} Arguments */
 
-/**
- * The commands that the client implements. They shadow hub commands of the same name.
- * @type {readonly Spec[]}
- */
-export const LOCAL_COMMANDS = [
-  { name: "me", usage: "TEXT…", description: "send an action, such as /me waves" },
-  { name: "query", usage: "NAME", description: "open a direct conversation", aliases: ["dm"] },
-  { name: "go", usage: "CHANNEL", description: "open a channel" },
-  { name: "mute", usage: "", description: "mute or unmute this conversation" },
-  { name: "away", usage: "[TEXT…]", description: "set or clear your away message" },
-  { name: "search", usage: "TEXT…", description: "search all channels and your direct messages" },
-  { name: "password", usage: "", description: "change your password" },
-  { name: "keys", usage: "", description: "show keyboard shortcuts" },
-].map((command) => ({ aliases: [], arguments: [], ...command }));
-
 /** Arguments that are written as NAME=VALUE. */
 const OPTIONS = [
   "limit",
@@ -216,7 +201,7 @@ function parseArguments(text, spec) {
 export function parseCommand(line, specs, currentChannel) {
   const { verb, text } = splitCommandName(line, specs);
   const spec = findSpec(specs, verb.toLowerCase());
-  if (!spec) throw new Error(`Unknown command /${verb}. Type / to list all commands.`);
+  if (!spec) throw new Error(`Unknown command /${verb}. Type / to see the commands.`);
 
   const op = spec.name;
   const hasChannel = /^"?#/.test(text) || (["who", "members"].includes(op) && text !== "");

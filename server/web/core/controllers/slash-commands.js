@@ -10,9 +10,12 @@
 /** @import { SessionController } from "./session.js" */
 
 import { errorMessage } from "../../lib/format.js";
-import { describeMissingArgument, parseCommand, unquote } from "../command-parser.js";
+import { CHAT_COMMANDS, chooseAlert, describeAlert } from "../chat-commands.js";
+import { describeMissingArgument, findSpec, parseCommand, unquote } from "../command-parser.js";
 import { hasCode } from "../connection.js";
 import { channelArgument, channelKey, invitationUrl, kindOf } from "../names.js";
+import { displayName } from "../people.js";
+import { messagesOf } from "../timeline.js";
 
 /**
  * @typedef {Loaders & {
@@ -30,6 +33,14 @@ const PAGE_BY_COMMAND = new Map([
 /** The commands that change who can be paged. */
 const COVERAGE_COMMANDS = ["contact", "policy", "provider", "rotation"];
 
+const HELP = {
+  commands: CHAT_COMMANDS.map(({ name, usage, description }) => ({
+    command: `/${name} ${usage.toLowerCase()}`,
+    description,
+  })),
+  remark: "/help all lists the commands for scripts and administration.",
+};
+
 /**
  * Converts user input to a conversation key. A leading `#` is optional, except before `@`.
  * @param {string} text
@@ -40,7 +51,8 @@ const toKey = (text) => text.replace(/^#(?!@)/, "");
 const withoutChannel = ({ channel: _, ...rest }) => rest;
 
 /**
- * Removes the internal names of channels from a reply, and turns an invitation into its link.
+ * Removes the internal names of channels from a reply, and turns an invitation into its link and a
+ * topic into a sentence.
  * @param {string} op
  * @param {CommandOutput["result"]} result
  */
@@ -48,6 +60,12 @@ function forDisplay(op, result) {
   switch (op) {
     case "msg":
       return withoutChannel(/** @type {Commands["msg"]["result"]} */ (result));
+    case "topic": {
+      const { topic } = /** @type {Commands["topic"]["result"]} */ (result);
+      return topic
+        ? `The topic is: ${topic}`
+        : "There is no topic. To set one, type it after /topic.";
+    }
     case "people":
     case "profile": {
       const reply = /** @type {Commands["people"]["result"]} */ (result);
@@ -93,9 +111,8 @@ export class SlashCommandController {
   async run(line) {
     const [verb = "", ...words] = line.split(" ");
     const text = words.join(" ").trim();
-    if (this.#runLocal(verb, text)) return;
     try {
-      await this.#runOnHub(line, verb, text);
+      if (!(await this.#runLocal(verb.toLowerCase(), text))) await this.#runOnHub(line, verb, text);
     } catch (error) {
       this.#addOutput({ command: verb, error: errorMessage(error) });
       this.#controllers.messages.restoreDraft(this.#store.state.current, `/${line}`);
@@ -107,13 +124,21 @@ export class SlashCommandController {
    * @param {string} verb
    * @param {string} text The arguments.
    */
-  #runLocal(verb, text) {
+  async #runLocal(verb, text) {
     const store = this.#store;
     const { navigation, session, sync } = this.#controllers;
-    if ((verb === "query" || verb === "dm") && text) navigation.open(`@${text.replace(/^@/, "")}`);
+    const { usage = "" } = findSpec(CHAT_COMMANDS, verb) ?? {};
+    if (!text && /^\w/.test(usage)) {
+      throw new Error(`Something is missing. Type /${verb} ${usage.toLowerCase()}`);
+    }
+
+    if (verb === "ack" && !this.#isJob(text)) await this.#acknowledge(text);
+    else if (verb === "help" && !text) this.#addOutput({ command: verb, result: HELP });
+    else if (verb === "help" && text === "all") await this.#runOnHub(verb, verb, "");
+    else if (verb === "query" || verb === "dm") navigation.open(`@${text.replace(/^@/, "")}`);
     else if (verb === "go" && text) navigation.open(toKey(unquote(text)));
     else if (verb === "mute") sync.toggleMute();
-    else if (verb === "away") this.run(`welcome ${text}`);
+    else if (verb === "away") await this.#setAway(text);
     else if (verb === "search") store.emit("showSearch", text);
     else if (verb === "keys") store.emit("showSettings", "shortcuts");
     else if (verb === "password" && store.state.user.account)
@@ -121,6 +146,46 @@ export class SlashCommandController {
     else if (verb === "password") session.promptLogin();
     else return false;
     return true;
+  }
+
+  /**
+   * Whether the argument of `/ack` names a job from a work queue, and not an alert.
+   * @param {string} name
+   */
+  #isJob(name) {
+    const messages = [...this.#store.state.conversations.values()].flatMap((it) => messagesOf(it));
+    return messages.some(({ delivery }) => delivery === name);
+  }
+
+  /** @param {string} name See {@link chooseAlert}. */
+  async #acknowledge(name) {
+    const { delivery } = this.#controllers;
+    const { state } = this.#store;
+    const { channel } = state.current;
+    const { alerts, truncated } = await delivery.fetchAlerts();
+    if (truncated) throw new Error("Too many alerts are open. Choose one on the page Alerts.");
+    const pagedIds = state.delivery.pages.map(({ alert_id }) => alert_id);
+    const chosen = chooseAlert(alerts, name, { channel, pagedIds });
+
+    const { alert, duplicate } = await delivery.changeAlert({
+      action: "ack",
+      channel: chosen.channel,
+      alert_id: chosen.id,
+    });
+    const other = displayName(state, alert.resolved_by ?? alert.acked_by ?? "");
+    const change = alert.state === "resolved" ? "resolved" : "acknowledged";
+    const result = duplicate
+      ? `${other} has already ${change} ${describeAlert(chosen)}.`
+      : `You acknowledged ${describeAlert(chosen)}.`;
+    this.#addOutput({ command: "ack", result });
+  }
+
+  /** @param {string} text Empty if the user is back. */
+  async #setAway(text) {
+    await this.#connection.requestUntyped("welcome", { text });
+    const result = text ? `You are away: ${text}\nType /away when you are back.` : "You are back.";
+    this.#addOutput({ command: "away", result });
+    this.#controllers.subscriptions.refreshDetails();
   }
 
   /**
@@ -182,5 +247,6 @@ export class SlashCommandController {
   #addOutput(output) {
     this.#store.conversations.addOutput(this.#store.state.current, output, Date.now());
     this.#controllers.history.showLatest();
+    this.#store.notify();
   }
 }

@@ -4,7 +4,8 @@
 /** @import { Child } from "../../lib/dom.js" */
 
 import { partitionChannels } from "../../core/channels.js";
-import { findSpec, LOCAL_COMMANDS, placeholders, quote } from "../../core/command-parser.js";
+import { CHAT_COMMANDS } from "../../core/chat-commands.js";
+import { findSpec, placeholders, quote } from "../../core/command-parser.js";
 import { displayName, findPerson } from "../../core/people.js";
 import { el } from "../../lib/dom.js";
 import { matchRank, Rank } from "../../lib/text.js";
@@ -35,24 +36,18 @@ export function suggest(state, input, isExplicit) {
   const isMention = /^@./.test(word);
   if (!isExplicit && !isMention && !(isCommand && word)) return [];
 
-  const specs = [
-    ...LOCAL_COMMANDS,
-    ...state.commands.filter(({ name }) => !findSpec(LOCAL_COMMANDS, name)),
-  ];
   if (/^\/\w*$/.test(input)) {
-    return specs
-      .filter(({ name, aliases }) =>
-        [name, ...aliases].some((verb) => `/${verb}`.startsWith(prefix)),
-      )
-      .map(({ name, usage, description }) => ({
+    return CHAT_COMMANDS.filter(({ name }) => `/${name}`.startsWith(prefix)).map(
+      ({ name, usage, description }) => ({
         text: `/${name} `,
-        label: ["span", {}, ["b", {}, name], ` ${usage}`],
+        label: ["span", {}, ["b", {}, `/${name}`], ` ${usage.toLowerCase()}`],
         hint: description,
-      }));
+      }),
+    );
   }
 
   const [verb = "", ...args] = isCommand ? input.slice(1).split(" ") : [];
-  const spec = findSpec(specs, verb);
+  const spec = findSpec([...CHAT_COMMANDS, ...state.commands], verb);
   const placeholder = (spec && placeholders(spec.usage)[args.length - 1]) ?? "";
   if (/CHANNEL|SUBJECT/.test(placeholder)) return suggestChannels(state, word);
   if (/NAME|WHO|ACCOUNT/.test(placeholder)) return suggestPeople(state, word, "");

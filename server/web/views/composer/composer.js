@@ -166,7 +166,7 @@ export class Composer {
   #showSuggestions({ isExplicit }) {
     const text = this.#textBeforeCursor;
     const suggestions = suggest(this.#state, text, isExplicit);
-    // A lone slash lists every command.
+    // A lone slash lists every command on offer.
     this.#suggestions.show(text === "/" ? suggestions : suggestions.slice(0, MAX_SUGGESTIONS));
     return suggestions;
   }

@@ -16,7 +16,7 @@ const MAX_CELL_LENGTH = 500;
 const HIDDEN_COLUMNS = ["port", "duration_s"];
 /** The columns of lists whose records have too many fields for one table. */
 const COLUMNS_BY_LIST = new Map([
-  ["commands", ["name", "usage", "description"]],
+  ["commands", ["command", "name", "usage", "description"]],
   ["alerts", ["id", "state", "channel", "key", "title", "text", "count", "opened_at", "acked_by"]],
   [
     "monitors",
@@ -140,6 +140,7 @@ function renderList(key, records) {
 /** @param {Readonly<CommandOutput>} output */
 export function renderCommandOutput({ result, error }) {
   if (error) return el("p", { class: "error" }, truncate(error, MAX_PAYLOAD_LENGTH));
+  if (typeof result === "string") return el("p", {}, truncate(result, MAX_PAYLOAD_LENGTH));
 
   const tables = [];
   /** @type {[string, string][]} */
@@ -155,6 +156,10 @@ export function renderCommandOutput({ result, error }) {
     }
     if (key === "unchanged") {
       if (value) tables.push(el("p", { class: "remark" }, "Nothing changed"));
+      continue;
+    }
+    if (key === "remark") {
+      tables.push(el("p", { class: "remark" }, formatValue(value)));
       continue;
     }
     if (key === "link") {
