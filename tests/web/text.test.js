@@ -6,7 +6,9 @@ import { parseTags } from "../../server/web/lib/emoji.js";
 import { formatBytes, formatDuration, pluralize } from "../../server/web/lib/format.js";
 import {
   containsMarkdown,
+  hashNames,
   highlight,
+  linkChannels,
   linkify,
   mentionPattern,
   parseMarkdown,
@@ -231,4 +233,22 @@ test("names match in encoded and decoded form", () => {
     [name, "alerts.>", "a-b_c", "датчик №2, сп", "a?", ""].map(hasOnlyNameCharacters),
     [true, true, true, false, false, false],
   );
+});
+
+test("#name links to a known channel, except in code and URLs", () => {
+  const urls = new Map([["ops", "/ops"]]);
+  const ops = ["a", { href: "/ops" }, "#ops"];
+  const parse = (text) => linkChannels(parseMarkdown(text), urls);
+  assert.deepEqual(parse("see #ops."), [["p", {}, "see ", ops, "."]]);
+  assert.deepEqual(parse("**#ops**"), [["p", {}, ["b", {}, ops]]]);
+  for (const text of [
+    "`#ops`",
+    "```\n#ops\n```",
+    "https://a.example/#ops",
+    "a#ops",
+    "#ops.eu #1",
+  ]) {
+    assert.doesNotMatch(JSON.stringify(parse(text)), /"\/ops"/, text);
+  }
+  assert.deepEqual(hashNames("(#ops.eu), #büro-2! # x"), ["ops.eu", "büro-2"]);
 });

@@ -45,7 +45,7 @@ import { Store } from "./store.js";
  *   "setDraft" | "send" | "schedule" | "cancelScheduled" | "sendFiles" | "requireOnline"
  *   | "edit" | "delete">} messages
  * @property {Pick<SlashCommandController, "run">} commands
- * @property {Omit<ChannelController, "start" | "handleReady">} channels
+ * @property {Omit<ChannelController, "start" | `handle${string}`>} channels
  * @property {Pick<PeopleController, "refresh" | "setDisplayName">} people
  * @property {Pick<SignupController, "check" | "accept">} signup
  * @property {Omit<SetupController, "start">} setup
@@ -92,6 +92,7 @@ export function createApp(isScrolledToEnd) {
       if (!sync.handleEvent(event)) messages.handleEvent(event, size);
       session.handleEvent(event);
       delivery.handleEvent(event);
+      channels.handleEvent(event);
       store.notify();
     },
     onWarning: (text) => store.emit("warning", text),

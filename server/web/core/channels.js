@@ -5,6 +5,7 @@
 /** @import { ChannelInfo } from "./protocol.js" */
 
 import { pluralize } from "../lib/format.js";
+import { hashNames } from "../lib/markdown.js";
 import { hasJoined } from "./conversations.js";
 import { channelKey } from "./names.js";
 
@@ -36,6 +37,21 @@ export function partitionChannels({ availableChannels, conversations, people }) 
     groups[isTeam ? "team" : "machine"].push(channel);
   }
   return groups;
+}
+
+/**
+ * Sorts the names that a message has after a `#` into those of known channels, and others such as
+ * `#1` and `#fff`.
+ * @param {ChannelState} state
+ * @param {unknown} data
+ */
+export function mentionedChannels({ availableChannels, conversations }, data) {
+  const names = typeof data === "string" && data.includes("#") ? hashNames(data) : [];
+  /** @param {string} name */
+  const exists = (name) =>
+    hasJoined(conversations, name) || availableChannels?.some((row) => row.name === name);
+  const known = names.filter(exists);
+  return { known, hasUnknown: known.length < names.length };
 }
 
 /**

@@ -35,6 +35,9 @@ const INLINE_SPAN = new RegExp(
   ].join("|"),
   "g",
 );
+/** A name ends before the punctuation of its sentence. */
+const CHANNEL_MENTION =
+  /(?<=^|[\s([])#([\p{L}\p{N}_](?:[\p{L}\p{M}\p{N}_.-]{0,200}[\p{L}\p{M}\p{N}_])?)/gu;
 const LIST_MARKER = /^\s{0,8}(?:[-*+]|(?<number>\d{1,9})[.)]) (?=\s*\S)/;
 const OPENING_FENCE = /^```[\w+#-]{0,20}\s*$/;
 
@@ -176,6 +179,33 @@ export function linkify(text, highlightPattern) {
     ? parseAnsi(text).map((run) => ["samp", { class: run.className }, ...parseRun(run.text)])
     : parseRun(text);
   return countElements(nodes) > MAX_ELEMENTS ? [escapeControls(stripAnsi(text))] : nodes;
+}
+
+/**
+ * Returns the first {@link MAX_HIGHLIGHTS} names that follow a `#`. They may be those of channels.
+ * @param {string} text
+ */
+export const hashNames = (text) =>
+  Array.from(text.matchAll(CHANNEL_MENTION), ([, name = ""]) => name).slice(0, MAX_HIGHLIGHTS);
+
+/**
+ * Turns each `#name` into a link, except in code and in other links.
+ * @param {Child[]} nodes
+ * @param {ReadonlyMap<string, string>} urls By name. Other names stay text.
+ * @returns {Child[]}
+ */
+export function linkChannels(nodes, urls) {
+  if (!urls.size) return nodes;
+  return nodes.flatMap((node) => {
+    if (typeof node === "string") {
+      return replaceSpans(node, CHANNEL_MENTION, undefined, ([text, name = ""]) => {
+        const href = urls.get(name);
+        return [href ? ["a", { href }, text] : text];
+      });
+    }
+    if (!Array.isArray(node) || ["a", "code", "pre"].includes(node[0])) return [node];
+    return [[node[0], node[1], ...linkChannels(childrenOf(node), urls)]];
+  });
 }
 
 /**

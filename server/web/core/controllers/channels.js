@@ -4,13 +4,14 @@
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
 /** @import { MembersReply } from "../protocol.js" */
+/** @import { HubEvent } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
 
 import { errorMessage, formatBytes } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
-import { TEAM_RETENTION } from "../channels.js";
+import { mentionedChannels, TEAM_RETENTION } from "../channels.js";
 import { hasCode } from "../connection.js";
 import { channelArgument, channelKey, kindOf, nameOf, showsConversation } from "../names.js";
 import { foldName } from "../people.js";
@@ -29,6 +30,8 @@ import { foldName } from "../people.js";
 const MEMBERS_POLL_INTERVAL_MS = 15_000;
 /** How long after a message the retained value is reloaded. The hub stores it asynchronously. */
 const RETAINED_DELAY_MS = 2000;
+/** The least time between two searches for channels that messages mention. */
+const MENTION_REFRESH_INTERVAL_MS = 10_000;
 const MAX_VALUE_LENGTH = 200;
 
 /** @returns {ChannelData} */
@@ -46,6 +49,10 @@ export class ChannelController {
   #navigation;
   /** @type {number | undefined} */
   #retainedTimer;
+  /** @type {number | undefined} */
+  #mentionTimer;
+  /** When the channels were last listed because of a mention, in Unix milliseconds. */
+  #mentionRefreshAt = 0;
   /** @type {Conversation | undefined} The open private channel, if the user is a member. */
   #openAsMember;
 
@@ -85,6 +92,24 @@ export class ChannelController {
     setInterval(() => {
       if (!document.hidden && showsConversation(state.page)) this.#loadMembership();
     }, MEMBERS_POLL_INTERVAL_MS);
+  }
+
+  /**
+   * Lists the channels again if a message may mention one that was created since the last time.
+   * @param {HubEvent} event
+   */
+  handleEvent(event) {
+    if (event.event !== "message" && event.event !== "direct") return;
+    if (this.#mentionTimer || !mentionedChannels(this.#store.state, event.data).hasUnknown) return;
+    const delay = this.#mentionRefreshAt + MENTION_REFRESH_INTERVAL_MS - Date.now();
+    this.#mentionTimer = setTimeout(
+      () => {
+        this.#mentionTimer = undefined;
+        this.#mentionRefreshAt = Date.now();
+        this.refresh();
+      },
+      Math.max(0, delay),
+    );
   }
 
   handleReady() {

@@ -39,10 +39,7 @@ export function renderAlertControls(state, card, delivery) {
    * @param {() => Promise<void>} run
    */
   const button = (label, run) => {
-    /** @param {Event} event */
-    const onclick = (event) => {
-      // A click on a search result would open its conversation.
-      event.stopPropagation();
+    const onclick = () => {
       status.replaceChildren();
       run().catch((error) => status.replaceChildren(...toNodes([errorMessage(error)])));
     };

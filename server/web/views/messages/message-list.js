@@ -21,7 +21,7 @@ import { formatNumber } from "../../lib/format.js";
 import { conversationLabel } from "../labels.js";
 import { renderEmptyState } from "./empty-state.js";
 import { layoutRows } from "./layout.js";
-import { renderItem } from "./message.js";
+import { channelUrls, renderItem } from "./message.js";
 import { MessageMenu } from "./message-menu.js";
 import { ScheduledRows } from "./scheduled.js";
 
@@ -313,6 +313,7 @@ export class MessageList {
       isAutomated(this.#state, item.from),
       displayName(this.#state, item.from),
       user.name,
+      [...channelUrls(this.#state, item.data).values()],
       card,
       card && [card.author, card.handledBy ?? ""].map((name) => displayName(this.#state, name)),
       this.#menu.canDelete(item),
@@ -339,7 +340,10 @@ export class MessageList {
     const element = this.#renderItemOrPlaceholder(row);
     element.dataset.id = row.id;
     const result = this.#resultOf(row.item);
-    if (result) element.onclick = () => this.#onSelectResult(result.key, result.id);
+    element.onclick = ({ target }) => {
+      const isControl = target instanceof Element && target.closest("a, button");
+      if (result && !isControl) this.#onSelectResult(result.key, result.id);
+    };
     return element;
   }
 

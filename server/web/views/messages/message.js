@@ -3,19 +3,22 @@
 /** @import { AlertCard } from "../../core/alerts.js" */
 /** @import { Actions, ReadonlyState } from "../../core/app.js" */
 /** @import { Message } from "../../core/conversations.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child, Tree } from "../../lib/dom.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { ItemRow } from "./layout.js" */
 
-import { isAnonymous } from "../../core/names.js";
+import { mentionedChannels } from "../../core/channels.js";
+import { hasJoined } from "../../core/conversations.js";
+import { isAnonymous, previewUrl, urlOf } from "../../core/names.js";
 import { displayName, fullName, isAutomated } from "../../core/people.js";
 import { mentions } from "../../core/unread.js";
-import { classNames, el, icon, linkButton } from "../../lib/dom.js";
+import { classNames, el, icon, linkButton, toNodes } from "../../lib/dom.js";
 import { parseTags } from "../../lib/emoji.js";
 import { formatDateTime, formatTime } from "../../lib/format.js";
 import {
   highlight,
   link,
+  linkChannels,
   linkify,
   mentionPattern,
   parseMarkdown,
@@ -81,12 +84,26 @@ function renderJson(data, isExpanded) {
 }
 
 /**
+ * Returns the URLs of the channels that a payload mentions, by name. Following one joins nothing.
+ * @param {ReadonlyState} state
+ * @param {unknown} data
+ */
+export const channelUrls = (state, data) =>
+  new Map(
+    mentionedChannels(state, data).known.map((name) => [
+      name,
+      hasJoined(state.conversations, name) ? urlOf(name) : previewUrl(name),
+    ]),
+  );
+
+/**
+ * @param {ReadonlyState} state
  * @param {DeepReadonly<Message>} message
  * @param {boolean} isExpanded
  * @param {RegExp | undefined} highlightPattern
  * @returns {Body}
  */
-function renderBody({ data, headers }, isExpanded, highlightPattern) {
+function renderBody(state, { data, headers }, isExpanded, highlightPattern) {
   if (typeof data !== "string") return renderJson(data, isExpanded);
 
   const full = applyCarriageReturns(data);
@@ -96,16 +113,19 @@ function renderBody({ data, headers }, isExpanded, highlightPattern) {
     isExpandable && !isExpanded
       ? `${full.slice(0, collapsedLength()).split("\n", COLLAPSED_LINES).join("\n")}…`
       : full;
+  const urls = channelUrls(state, text);
   if (text.startsWith("/me ")) {
     const action = linkify(text.slice("/me ".length), highlightPattern);
-    return { blocks: [el("p", { class: "remark" }, ...action)], isExpandable };
+    return { blocks: [el("p", { class: "remark" }, ...linkChannels(action, urls))], isExpandable };
   }
   // The attachment already displays its name.
   if (!text || data === headers.attachment?.name) return { blocks: [], isExpandable: false };
 
-  const blocks = headers.isMarkdown
-    ? parseMarkdown(text, highlightPattern).map((tree) => el(...tree))
-    : [el("p", {}, ...linkify(text, highlightPattern))];
+  /** @type {Tree[]} */
+  const trees = headers.isMarkdown
+    ? parseMarkdown(text, highlightPattern)
+    : [["p", {}, ...linkify(text, highlightPattern)]];
+  const blocks = /** @type {HTMLElement[]} */ (toNodes(linkChannels(trees, urls)));
   return { blocks, isExpandable };
 }
 
@@ -134,7 +154,7 @@ function renderContent(message, state, options) {
     !search && message.isMention && mentions(message.data, account)
       ? mentionPattern(account, String(message.data))
       : searchPattern;
-  const { blocks, isExpandable } = renderBody(message, isExpanded, highlightPattern);
+  const { blocks, isExpandable } = renderBody(state, message, isExpanded, highlightPattern);
   if (headers.image) {
     blocks[0] = renderPayloadImage(headers.image, String(message.data), options.preserveScroll);
   }
