@@ -135,7 +135,7 @@ export class SlashCommandController {
     if (verb === "ack" && !this.#isJob(text)) await this.#acknowledge(text);
     else if (verb === "help" && !text) this.#addOutput({ command: verb, result: HELP });
     else if (verb === "help" && text === "all") await this.#runOnHub(verb, verb, "");
-    else if (verb === "query" || verb === "dm") navigation.open(`@${text.replace(/^@/, "")}`);
+    else if (verb === "query" || verb === "dm") this.#openDirect(text);
     else if (verb === "go" && text) navigation.open(toKey(unquote(text)));
     else if (verb === "mute") sync.toggleMute();
     else if (verb === "away") await this.#setAway(text);
@@ -178,6 +178,13 @@ export class SlashCommandController {
       ? `${other} has already ${change} ${describeAlert(chosen)}.`
       : `You acknowledged ${describeAlert(chosen)}.`;
     this.#addOutput({ command: "ack", result });
+  }
+
+  /** @param {string} text A name. Whatever follows it becomes the draft. */
+  #openDirect(text) {
+    const [name = "", ...words] = text.split(" ");
+    this.#controllers.navigation.open(`@${name.replace(/^@/, "")}`);
+    this.#controllers.messages.restoreDraft(this.#store.state.current, words.join(" "));
   }
 
   /** @param {string} text Empty if the user is back. */
