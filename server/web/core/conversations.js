@@ -179,6 +179,17 @@ export function sortConversations(conversations) {
 export const hasJoined = (conversations, key) =>
   conversations.has(key) && !conversations.get(key)?.isPreview;
 
+/** @param {number} alertId */
+const alertSequence = (alertId) => `\n${alertId}`;
+
+/**
+ * Returns the ID of the newest message about an alert that a conversation has received, or "".
+ * @param {Conversation} conversation
+ * @param {number} alertId
+ */
+export const latestIdOfAlert = ({ latestIdBySequence }, alertId) =>
+  latestIdBySequence.get(alertSequence(alertId)) ?? "";
+
 /** @param {Conversation} conversation */
 const maxSizeOf = ({ channel }) => (channel ? MAX_CHANNEL_SIZE : MAX_UNSTORED_SIZE);
 
@@ -704,7 +715,7 @@ export class Conversations {
     // All anonymous senders count as one sender, because each HTTP request gets a new name.
     const scope = isAnonymous(from) ? "" : from.toLowerCase();
     const sequenceKey = headers.alert?.id
-      ? `${channel}\n${headers.alert.id}`
+      ? alertSequence(headers.alert.id)
       : `${channel} ${scope} ${headers.sequence}`;
     const previousId = latestIdBySequence.get(sequenceKey) ?? "";
     const replaced = previousId > id ? message : find(conversation, previousId);

@@ -59,9 +59,9 @@ export class Shell {
 
     this.composer = new Composer(context);
     this.search = new SearchBar(context, this.composer);
-    this.messageList = new MessageList(context, this.composer, (key, id) => {
+    this.messageList = new MessageList(context, this.composer, (key, id, alertId) => {
       this.search.hide();
-      actions.navigation.openMessage(key, id);
+      actions.navigation.openMessage(key, id, alertId);
     });
     this.settings = new SettingsDialog(context, this.composer);
     this.channelDialog = new ChannelDialog(context);

@@ -8,13 +8,14 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
+import { latestIdOfAlert } from "../conversations.js";
 import { FIRST_ID, toHubId } from "../ids.js";
 import { isInRange } from "../timeline.js";
 import { isPageable } from "../unread.js";
 
 /**
  * Where the message list scrolls to: its end, the "New" divider after `id`, or the message `id`.
- * @typedef {{ to: "end" } | { to: "unread" | "message", id: string }} ScrollTarget
+ * @typedef {{ to: "end" } | { to: "unread" | "message", id: string, alertId?: number }} ScrollTarget
  */
 
 const PAGE_SIZE = 100;
@@ -108,6 +109,14 @@ export class HistoryController {
       conversation.isLoaded ||= Boolean(key);
     }
     if (count !== this.#openCount) return;
+
+    // An alert appears only at its latest message.
+    const alertId = "alertId" in target && target.alertId;
+    const latestId = alertId ? latestIdOfAlert(conversation, alertId) : "";
+    if (target.to === "message" && latestId > target.id) {
+      await this.open({ to: "message", id: latestId });
+      return;
+    }
 
     this.#requested = undefined;
     state.isPositioning = false;

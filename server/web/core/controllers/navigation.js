@@ -123,13 +123,14 @@ export class NavigationController {
    * preview.
    * @param {string} key
    * @param {string} id
+   * @param {number} [alertId] The alert that the message is about.
    */
-  openMessage(key, id) {
+  openMessage(key, id, alertId) {
     const { state } = this.#store;
     const isPreview = kindOf(key) === "channel" && !hasJoined(state.conversations, key);
     state.search = null;
     if (key !== state.current.key) this.navigate(isPreview ? previewUrl(key) : urlOf(key));
-    this.#history.open({ to: "message", id });
+    this.#history.open({ to: "message", id, alertId });
   }
 
   /** @param {number} index A zero-based position in the sidebar. */

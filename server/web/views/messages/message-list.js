@@ -72,7 +72,8 @@ export class MessageList {
   /**
    * @param {ViewContext} context
    * @param {Composer} composer
-   * @param {(key: string, id: string) => void} onSelectResult Called for a chosen search result.
+   * @param {(key: string, id: string, alertId?: number) => void} onSelectResult Called for a chosen
+   *   search result.
    */
   constructor(context, composer, onSelectResult) {
     this.#state = context.state;
@@ -342,7 +343,7 @@ export class MessageList {
     const result = this.#resultOf(row.item);
     element.onclick = ({ target }) => {
       const isControl = target instanceof Element && target.closest("a, button");
-      if (result && !isControl) this.#onSelectResult(result.key, result.id);
+      if (result && !isControl) this.#onSelectResult(result.key, result.id, alertOf(result)?.id);
     };
     return element;
   }
