@@ -91,6 +91,10 @@ def monitor_is_added_pinged_and_deleted(page):
     page.request.post(f"{url}/1", data="no space left")
     expect(row.locator(".output")).to_contain_text("no space left")
     audit(page, "monitor")
+    row.get_by_role("link", name="View alert").click()
+    expect(page.locator(".timeline")).to_contain_text("Opened by Hubbub")
+    page.go_back()
+    row.locator("summary").click()
     page.request.get(url)
     click(row, "Edit")
     row.get_by_label("Schedule").select_option("Every")
@@ -124,6 +128,80 @@ def paged_reader_acknowledges_in_banner(page):
     assert tab.evaluate("rung") == ["You are paged for plant"]
     assert command("alerts", match="plant")["alerts"][0]["acked_by"] == "eve"
     tab.context.close()
+
+
+def card_shows_current_state_and_reporter(page):
+    command("account", action="add", name="nagios", role="member")
+    token = command("token", action="create", of="nagios")["token"]
+    page.goto(f"{HUB}/kitchen")
+    expect(page.get_by_role("heading", name="No messages yet")).to_be_visible()
+    command("publish", token, channel="kitchen", data="oven is hot", headers={"priority": "5"})
+    command("alert", token, action="open", channel="kitchen", key="kettle", text="kettle leaking", priority="2")
+    card = page.locator(".log .message", has=page.locator(".alert-controls"))
+    entry = page.locator(".navigation a", has_text="kitchen")
+    expect(card).to_have_class(re.compile("max"))
+    expect(entry.get_by_role("img", name="Open alert")).to_be_visible()
+    audit(page, "open-card")
+    click(card, "Acknowledge")
+    expect(card).to_contain_text(re.compile("^nagioskettle leakingAcknowledged by ann"))
+    expect(entry.get_by_role("img")).to_have_count(0)
+
+    # Only the first message has the word "dripping", and the resolution is pages away from it.
+    command("alert", token, action="open", channel="kitchen", key="tap", text="tap dripping")
+    for number in range(250):
+        command("publish", channel="kitchen", data=f"filler {number}")
+    command("publish", token, channel="kitchen", data="fixed", headers={"alert": "resolved", "sequence": "tap", "title": "dry"})
+    expect(page.locator(".log")).to_contain_text("Resolved by nagios: fixed")
+    while not command("search", text="fixed")["messages"]:
+        page.wait_for_timeout(50)
+    page.goto(f"{HUB}/ops")
+    page.locator("#toggle-search").click()
+    page.locator("#search-text").fill("kettle")
+    expect(card.locator(".sender")).to_have_text(["nagios"])
+    audit(page, "found-card")
+    command("alert", action="resolve", channel="kitchen", key="kettle")
+    expect(card.locator(".badge")).to_have_text(["Resolved"])
+    page.locator("#search-text").fill("dripping")
+    expect(card).to_contain_text(re.compile("tap drippingResolved by nagios"))
+    card.get_by_text("dripping").click()
+    expect(page.locator(".log .highlighted")).to_contain_text(re.compile("^nagiostap drippingResolved by nagios"))
+    expect(card.get_by_role("button", name=re.compile("Acknowledge|Resolve"))).to_have_count(0)
+
+
+def chat_acknowledges_alerts_and_links_channels(page):
+    def send(text):
+        page.locator(".composer textarea").fill(text)
+        page.locator(".composer textarea").press("Enter")
+
+    page.goto(f"{HUB}/ops")
+    expect(page.locator(".session .online")).to_be_attached()
+    last = page.locator(".log .message").last
+    send("/ack")
+    expect(last).to_contain_text("No alert needs an acknowledgment.")
+    first, _ = (command("alert", action="open", channel="ops", key=key, text=f"{key} is slow")["alert"]["id"] for key in ("web1", "web2"))
+    send("/ack")
+    expect(last).to_contain_text(f"/ack {first} for “web1 is slow” in ops")
+    audit(page, "ack-choice")
+    send(f"/ack {first}")
+    expect(last).to_contain_text("You acknowledged “web1 is slow” in ops.")
+    send("/ack")
+    expect(last).to_contain_text("You acknowledged “web2 is slow” in ops.")
+
+    send("/subscribe jobs group=workers ack=on")
+    expect(page.locator("#conversation h1")).to_have_text("jobs")
+    command("publish", channel="jobs", data="resize")
+    send(page.locator(".log .source", has_text="/ack").inner_text())
+    expect(last.locator(".sender")).to_have_text("ack")
+    expect(last.locator(".error")).to_have_count(0)
+
+    page.locator(".navigation a", has_text="ops").click()
+    command("publish", channel="garden", data="roses")
+    send("#1 is in #garden, not in `#kitchen`")
+    expect(last.locator(".content a")).to_have_text(["#garden"])
+    page.evaluate("window.isSamePage = true")
+    last.get_by_role("link").click()
+    expect(page.locator(".log")).to_contain_text("roses")
+    assert page.evaluate("window.isSamePage")
 
 
 def device_stays_registered_until_it_is_deleted(page):
@@ -214,6 +292,8 @@ with sync_playwright() as playwright:
         alert_is_resolved_and_shows_timeline,
         monitor_is_added_pinged_and_deleted,
         paged_reader_acknowledges_in_banner,
+        card_shows_current_state_and_reporter,
+        chat_acknowledges_alerts_and_links_channels,
         device_stays_registered_until_it_is_deleted,
         worker_shows_push_until_it_is_read,
     ):

@@ -10,6 +10,7 @@ import {
   sortConversations,
 } from "../../server/web/core/conversations.js";
 import { channelKey, kindOf } from "../../server/web/core/names.js";
+import { conversationName, displayName } from "../../server/web/core/people.js";
 import {
   restoreConversations,
   serializeConversations,
@@ -507,4 +508,18 @@ test("prototype property names are treated as ordinary names", () => {
     );
     assert.deepEqual([contents(conversation), conversation.maxUnreadPriority], [["text 1"], 3]);
   }
+});
+
+test("the hub has one name, and its conversations come last", () => {
+  const { model, receive } = setUp("$sys.alerts", "ops", "@ann");
+  receive({ ...message(1), event: "direct", id: undefined, from: "$hub", origin: "beta-1" });
+  const state = { people: new Map([["eve", { name: "eve", display_name: "Hubbub" }]]) };
+  assert.deepEqual(
+    sortConversations(model.byKey).map(({ key }) => conversationName(state, key)),
+    ["ops", "ann", "Hub health", "Hubbub"],
+  );
+  assert.deepEqual(
+    ["$hub", "$relay", "eve", "hubbub"].map((name) => displayName(state, name)),
+    ["Hubbub", "Hubbub", "Hubbub (eve)", "unverified: hubbub"],
+  );
 });

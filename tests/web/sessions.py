@@ -237,7 +237,7 @@ def news_waits_for_a_person(page, _):
     command("publish", channel="ops", data="@ann the shop is down")
     expect(phone).to_have_title(re.compile(r"^\(1\) "))
     command("alert", action="open", channel="db", text="disk full")
-    expect(back).to_contain_text("1 unread1 unacknowledged")
+    expect(back).to_contain_text("1 unread1 open alert")
     expect(back.get_by_role("img", name="Alerts")).to_be_visible()
     assert unread() == 1
 
