@@ -11,7 +11,7 @@ export const HINTS = {
     password: "At least 8 characters.",
   },
   settings: {
-    notifications: "Mentions, alerts and urgent messages, while Hubbub is open",
+    notifications: "While Hubbub is open",
     password: "At least 8 characters",
     enteredToken: "The token that you entered keeps working after you log out.",
     offlineLogout: "If you log out while offline, the hub cannot end this login.",

@@ -190,7 +190,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
       cells: [
         h(
           "span",
-          {},
+          { title: id },
           label || soft("No label"),
           by && by !== account && soft(`, from ${displayName(state, by)}`),
         ),

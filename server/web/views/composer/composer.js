@@ -106,7 +106,7 @@ export class Composer {
     const label = $(".composer > .sender");
     label.textContent = displayName(this.#state, name);
     label.title = name;
-    label.hidden = !hasName;
+    label.hidden = !hasName || Boolean(readOnlyReason(this.#state.current.key));
     $("#rename").hidden = hasName;
     $("#rename").title = `Your current name is ${name}`;
     if (this.#input.value && !this.#input.style.height) this.#resize();

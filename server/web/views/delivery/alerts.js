@@ -86,7 +86,7 @@ function factsOf(state, alert) {
  */
 function alertRecord(context, alert, { isExpanded }) {
   const { id, key, state, title, text } = alert;
-  const priority = state !== "resolved" && PRIORITY_ICONS.get(alert.priority);
+  const priority = state === "open" && PRIORITY_ICONS.get(alert.priority);
   const heading = preview(title || text || key);
   const body = isExpanded ? truncate(text, MAX_PAYLOAD_LENGTH) : preview(text);
   const content = [
