@@ -16,7 +16,7 @@ import { singleLine, truncate } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
 import { textButton } from "./controls.js";
-import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
+import { ALERT_BADGES, describePaging, timelineOf, withLocalTimes } from "./descriptions.js";
 import {
   channelLink,
   renderBadge,
@@ -85,7 +85,8 @@ function factsOf(state, alert) {
  * @returns {RecordData}
  */
 function alertRecord(context, alert, { isExpanded }) {
-  const { id, key, state, title, text } = alert;
+  const { id, key, state, title } = alert;
+  const text = withLocalTimes(alert.opened_by, alert.text);
   const priority = state === "open" && PRIORITY_ICONS.get(alert.priority);
   const heading = preview(title || text || key);
   const body = isExpanded ? truncate(text, MAX_PAYLOAD_LENGTH) : preview(text);
