@@ -238,7 +238,8 @@ def news_waits_for_a_person(page, _):
     expect(phone).to_have_title(re.compile(r"^\(1\) "))
     command("alert", action="open", channel="db", text="disk full")
     expect(back).to_contain_text("1 unread1 open alert")
-    expect(back.get_by_role("img", name="Alerts")).to_be_visible()
+    expect(back.locator(".trouble")).to_be_visible()
+    expect(back.locator("> .count")).to_have_css("font-size", "0px")  # not "1 ops"
     assert unread() == 1
 
     phone.mouse.move(100, 200)
