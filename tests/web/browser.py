@@ -86,9 +86,9 @@ class User:
 
 
 @step
-def empty_channel_shows_examples(ann, bob):
-    expect(ann.page.get_by_role("heading", name="Send your first message")).to_be_visible()
-    expect(ann.page.locator(".example").first).to_contain_text(f"/{CHANNEL}")
+def empty_channel_offers_to_connect_a_script(ann, bob):
+    expect(ann.page.get_by_role("heading", name="No messages yet")).to_be_visible()
+    expect(ann.page.locator(".log").get_by_role("button", name="Connect a script")).to_be_visible()
     ann.screenshot("empty")
 
 

@@ -1,4 +1,5 @@
-"""Follows a new hub from its set-up link to a page that an invited member acknowledges on a phone.
+"""Follows a new hub from its set-up link to a page that an invited member acknowledges on a phone, and to the
+notifications that people get from their own scripts.
 
 Usage: python3 first_visit.py SETUP_LINK HUB_ROOT_CERTIFICATE PUSH_ADDRESS PUSH_CERTIFICATE PUSH_KEY PATH_OF_AXE_MIN_JS
                               [SCREENSHOT_DIRECTORY]
@@ -17,7 +18,9 @@ import re
 import shutil
 import socket
 import ssl
+import subprocess
 import sys
+import tempfile
 import threading
 import time
 import urllib.parse
@@ -35,8 +38,11 @@ from support import (
     MailRelay,
     auditor,
     click,
+    connect_script,
     fake_push_subscription,
     go_to,
+    log_in,
+    log_out,
     mails,
     pick,
     serve,
@@ -46,7 +52,8 @@ SETUP_LINK, HUB_ROOT, PUSH_ADDRESS, PUSH_CERTIFICATE, PUSH_KEY = sys.argv[1:6]
 HUB = SETUP_LINK.partition("/?")[0]
 ADDRESS = urllib.parse.urlsplit(HUB)
 audit = auditor(*sys.argv[6:])
-pushes = {"/ann": queue.Queue(), "/bob": queue.Queue()}
+pushes = {path: queue.Queue() for path in ("/ann", "/ann-phone", "/bob")}
+commands = {}
 
 
 def decode(text):
@@ -103,6 +110,33 @@ def notify_this_device(page, path):
     click(page, "Notify this device")
     expect_done(page, "Notify this device")
     assert json.loads(pushes[path].get(timeout=30))["notification"]["title"]
+
+
+def open_browser(path, viewport):
+    context = browser.new_context(viewport=viewport, permissions=["notifications", "clipboard-read", "clipboard-write"])
+    context.on("weberror", lambda error: errors.append(error.error))
+    fake_push_subscription(context, push_service + path)
+    return context.new_page()
+
+
+def copy_command(dialog):
+    click(dialog, "Copy")
+    expect(dialog.get_by_role("button", name="Copied")).to_be_visible()
+    return dialog.page.evaluate("navigator.clipboard.readText()")
+
+
+def run_in_shell(command):
+    """Runs a command as it is. curl's own configuration file lets it find and trust the hub."""
+    with tempfile.TemporaryDirectory() as home:
+        with open(os.path.join(home, ".curlrc"), "w") as curlrc:
+            curlrc.write(f'fail\nnoproxy = "*"\ncacert = "{HUB_ROOT}"\nconnect-to = "::127.0.0.1:"\n')
+        subprocess.run(command, shell=True, check=True, capture_output=True, env=os.environ | {"CURL_HOME": home})
+
+
+def expect_push(path, text):
+    """Skips the earlier notifications of a device."""
+    while text not in pushes[path].get(timeout=30):
+        pass
 
 
 def stranger_is_told_how_to_begin(ann, bob):
@@ -162,12 +196,16 @@ def monitor_and_message_count_once_they_arrive(ann, bob):
     ann.evaluate("(url) => fetch(url)", ping_url)
     expect_done(ann, "Add a first monitor")
 
-    click(ann, "Show a command")
-    command = step(ann, "Send a first message").locator("code").inner_text()
     expect_done(ann, "Send a first message", False)
-    audit(ann, "checklist-waiting")
-    request = re.fullmatch(r'curl -H "Authorization: (.+)" -d "(.+)" (\S+)', command).groups()
-    ann.evaluate("([authorization, body, url]) => fetch(url, { method: 'POST', body, headers: { authorization } })", request)
+    click(ann, "Connect a script")
+    dialog = connect_script(ann, "backup")
+    commands["ann"] = copy_command(dialog)
+    run_in_shell(commands["ann"])
+    expect(dialog).to_contain_text("The first message has arrived")
+    expect(dialog).to_contain_text("Notifications go to Chrome on Linux")
+    expect_push("/ann", "Hello")
+    audit(ann, "script-connected")
+    click(dialog, "Done")
     expect(ann.locator("#delivery .topic")).to_have_text("5 of 5 done")
     expect(ann.locator(".page-links")).not_to_contain_text("Set-up")
 
@@ -211,6 +249,29 @@ def member_acknowledges_page_in_notification(ann, bob):
     expect(ann.locator("#delivery")).to_contain_text(re.compile("Acknowledged.* by (bob|Bob Okafor)"))
 
 
+def admins_script_notifies_her_phone_after_she_logs_out(ann, bob):
+    phone = open_browser("/ann-phone", PHONE)
+    log_in(phone, f"{HUB}/?setup", "ann")
+    notify_this_device(phone, "/ann-phone")
+    phone.goto("about:blank")
+
+    log_out(ann)
+    run_in_shell(commands["ann"])
+    expect_push("/ann-phone", "Hello")
+
+
+def members_script_notifies_his_phone_after_he_logs_out(laptop, phone):
+    log_in(laptop, f"{HUB}/builds", "bob")
+    click(laptop.locator("#conversation header"), "Connect a script")
+    dialog = connect_script(laptop, "My builds")
+    command = copy_command(dialog)
+    click(dialog, "Done")
+
+    log_out(laptop)
+    run_in_shell(command)
+    expect_push("/bob", "Hello")
+
+
 push_service = start_push_service()
 expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:
@@ -223,12 +284,8 @@ with sync_playwright() as playwright:
             f"--ignore-certificate-errors-spki-list={verified_key_digest()}",
         ],
     )
-    errors, pages = [], []
-    for path, viewport in (("/ann", DESKTOP), ("/bob", PHONE)):
-        context = browser.new_context(viewport=viewport, permissions=["notifications"])
-        context.on("weberror", lambda error: errors.append(error.error))
-        fake_push_subscription(context, push_service + path)
-        pages.append(context.new_page())
+    errors = []
+    pages = open_browser("/ann", DESKTOP), open_browser("/bob", PHONE)
     for run in (
         stranger_is_told_how_to_begin,
         link_creates_admin_once,
@@ -236,6 +293,8 @@ with sync_playwright() as playwright:
         invited_member_turns_on_notifications,
         monitor_and_message_count_once_they_arrive,
         member_acknowledges_page_in_notification,
+        admins_script_notifies_her_phone_after_she_logs_out,
+        members_script_notifies_his_phone_after_he_logs_out,
     ):
         run(*pages)
         assert not errors, errors

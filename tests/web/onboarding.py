@@ -95,7 +95,6 @@ def colleague_signs_up(page):
     expect(composer).to_be_visible()
     assert composer.evaluate("input => input.scrollHeight <= input.clientHeight"), "the placeholder is cut off"
     expect(page.get_by_role("heading", name="No messages yet")).to_be_visible()
-    expect(page.get_by_text("Hello from curl")).to_be_hidden()
 
 
 def switcher_opens_offline_person(page):

@@ -107,7 +107,7 @@ def auditor(axe_path, screenshot_directory=None):
             original = page.viewport_size
             for suffix, size in (("phone", PHONE), ("desktop", DESKTOP)):
                 page.set_viewport_size(size)
-                page.screenshot(path=os.path.join(screenshot_directory, f"{name}-{suffix}.png"))
+                page.screenshot(path=os.path.join(screenshot_directory, f"{name}-{suffix}.png"), animations="disabled")
             page.set_viewport_size(original)
 
     return audit
@@ -125,6 +125,20 @@ def pick(page, label, text, option=None):
     """Types into a picker, and chooses the first option that contains `option`."""
     page.get_by_role("combobox", name=label, exact=True).fill(text)
     page.locator(".picker").get_by_role("option", name=option or text).first.click()
+
+
+def connect_script(page, name):
+    """Fills in the open dialog that connects a script, and returns it."""
+    dialog = page.get_by_role("dialog", name="Connect a script")
+    dialog.get_by_role("textbox", name="Name").fill(name)
+    click(dialog, "Connect")
+    return dialog
+
+
+def log_out(page):
+    page.get_by_role("button", name="Settings").click()
+    with page.expect_navigation():
+        click(page, "Log out")
 
 
 def log_in(page, url, name):

@@ -15,6 +15,7 @@ import { MessageController } from "./controllers/messages.js";
 import { NavigationController } from "./controllers/navigation.js";
 import { OncallController } from "./controllers/oncall.js";
 import { PeopleController } from "./controllers/people.js";
+import { ScriptController } from "./controllers/scripts.js";
 import { SearchController } from "./controllers/search.js";
 import { SessionController } from "./controllers/session.js";
 import { SetupController } from "./controllers/setup.js";
@@ -46,6 +47,7 @@ import { Store } from "./store.js";
  *   | "edit" | "delete">} messages
  * @property {Pick<SlashCommandController, "run">} commands
  * @property {Omit<ChannelController, "start" | `handle${string}`>} channels
+ * @property {Omit<ScriptController, "handleEvent">} scripts
  * @property {Pick<PeopleController, "refresh" | "setDisplayName">} people
  * @property {Pick<SignupController, "check" | "accept">} signup
  * @property {Omit<SetupController, "start">} setup
@@ -93,6 +95,7 @@ export function createApp(isScrolledToEnd) {
       session.handleEvent(event);
       delivery.handleEvent(event);
       channels.handleEvent(event);
+      scripts.handleEvent(event);
       store.notify();
     },
     onWarning: (text) => store.emit("warning", text),
@@ -121,6 +124,7 @@ export function createApp(isScrolledToEnd) {
   const sso = new SsoController(store, session);
   const people = new PeopleController(store, connection);
   const channels = new ChannelController(store, connection, navigation);
+  const scripts = new ScriptController(store, connection, sync);
   const signup = new SignupController(store, session, navigation);
   const setup = new SetupController(store, connection, people);
   const delivery = new DeliveryController(store, connection);
@@ -176,6 +180,7 @@ export function createApp(isScrolledToEnd) {
     messages,
     commands,
     channels,
+    scripts,
     people,
     signup,
     setup,

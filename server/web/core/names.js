@@ -44,6 +44,12 @@ export const nameOf = (key) => key.replace(/^[#@]/, "") || "Channels";
 export const channelKey = (channel) => (channel.startsWith("@") ? `#${channel}` : channel);
 
 /**
+ * Whether a conversation is a channel that scripts can publish to, and not one of the hub's own.
+ * @param {string} key
+ */
+export const acceptsScripts = (key) => /^[^$]/.test(key) && kindOf(key) === "channel";
+
+/**
  * Returns the name under which people know a channel.
  * @param {string} channel
  */

@@ -89,6 +89,7 @@ import { clearStorage, loadLogin, saveSnapshot } from "./storage.js";
  * @property {[text: string]} announce Text for screen readers.
  * @property {[error: string]} showLogin
  * @property {[]} hideLogin
+ * @property {[channel: string]} showScriptDialog
  * @property {[query: string]} showSearch
  * @property {[panel: SettingsPanel]} showSettings
  */

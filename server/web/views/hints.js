@@ -52,6 +52,19 @@ export const HINTS = {
     privateMembers: "Only they and the admins can read this channel, with all earlier messages.",
     publicMembers: "This channel is public. People join and leave it themselves.",
   },
+  script: {
+    purpose: "Get a command that posts here, for a script or a program such as Grafana.",
+    name: "Its messages appear under this name.",
+    personalName: "This names its token. Its messages appear under your own name.",
+    needsLogin: "Log in first, so that the script can get a token.",
+    readOnly: (channel) => `You cannot post to ${channel}. Ask an admin to connect the script.`,
+    phone: (host) =>
+      `To add a phone, open ${host} on it, and tap “Notify this device” in the settings.`,
+    token: (channel) =>
+      `The token is shown only now. It can only post to ${channel}, and works until you revoke it under`,
+    noToken: "This hub has no accounts. Once it has, connect the script again to get a token.",
+    localAddress: (host) => `The address ${host} works only on this machine.`,
+  },
   contactMethod: {
     order: "Tried in this order until somebody acknowledges. Muting a channel never stops pages.",
     privacy: "Only admins can see other people's addresses.",
@@ -127,7 +140,5 @@ export const HINTS = {
   },
   checklist: {
     ownAddress: "To be paged by e-mail yourself, add your address under",
-    command: (channel) =>
-      `Run this in any terminal. Its token can only write to ${channel}, and expires in 24 hours.`,
   },
 };

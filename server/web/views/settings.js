@@ -22,7 +22,7 @@ const THEMES = [
 ];
 
 /** Phones and tablets show notifications only through push. */
-const canNotifyFromPage = () =>
+export const canNotifyFromPage = () =>
   "Notification" in window && !matchMedia("(pointer: coarse)").matches;
 
 export class SettingsDialog {

@@ -14,7 +14,7 @@ import { singleLine } from "../lib/text.js";
 import { h } from "../lib/tree.js";
 import { Invitations, TEAM_INVITATION } from "./admin/invitation.js";
 import { ProviderForm } from "./admin/providers.js";
-import { button, buttonLink, copyable, hint, inline, line, status } from "./delivery/controls.js";
+import { button, buttonLink, hint, inline, line, status } from "./delivery/controls.js";
 import { describePaging } from "./delivery/descriptions.js";
 import { Task } from "./delivery/requests.js";
 import { HINTS } from "./hints.js";
@@ -130,7 +130,6 @@ class Checklist {
   #invitations;
   #invitationTask = new Task();
   #messageTask = new Task();
-  #command = "";
 
   /**
    * @param {ViewContext} context
@@ -234,29 +233,19 @@ class Checklist {
     const { state, actions } = this.#context;
     const { message } = findEvidence(state);
     const channel = firstChannel(state);
-    const showCommand = () =>
-      this.#messageTask.run(async () => {
-        const header = `Authorization: Bearer ${await actions.setup.createFirstToken()}`;
-        this.#command = `curl -H "${header}" -d "Hello" ${location.origin}/${channel}`;
-      });
     const page = () =>
       this.#messageTask.run(async () => renderTestPage(state, await actions.setup.sendTestPage()));
     return {
       title: "Send a first message",
       text: message
         ? `${channel} received “${singleLine(message.data, MAX_QUOTE_LENGTH)}”.`
-        : `Publish to ${channel} from a terminal. You can also test whom an alert there pages.`,
+        : `Let a script post to ${channel}. You can also test whom an alert there pages.`,
       outcome: message && "Done",
       control: inline(
-        !this.#command && button("Show a command", showCommand),
+        button("Connect a script", () => actions.scripts.prompt(channel)),
         button("Send a test page", page),
       ),
-      details: [
-        this.#command &&
-          h("div", {}, copyable(this.#command), hint(HINTS.checklist.command(channel))),
-        this.#command && !message && waiting("Waiting for the message. It will appear here."),
-        this.#messageTask.render(),
-      ],
+      details: [this.#messageTask.render()],
     };
   }
 }

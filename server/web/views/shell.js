@@ -3,9 +3,11 @@
 /** @import { ViewContext } from "../core/app.js" */
 
 import {
+  acceptsScripts,
   HEALTH_CHANNEL,
   kindOf,
   NOTICES_KEY,
+  nameOf,
   PAGE_TITLES,
   showsConversation,
 } from "../core/names.js";
@@ -17,6 +19,7 @@ import { singleLine } from "../lib/text.js";
 import { ChannelBrowser } from "./channels/browser.js";
 import { ChannelDialog } from "./channels/dialog.js";
 import { RetainedValue } from "./channels/retained-value.js";
+import { ScriptDialog } from "./channels/script-dialog.js";
 import { Composer } from "./composer/composer.js";
 import { PagingBanners } from "./delivery/banners.js";
 import { DeliveryPane } from "./delivery/pane.js";
@@ -48,6 +51,7 @@ export class Shell {
   #deliveryPane;
   #pagingBanners;
   #retainedValue;
+  #scriptDialog;
   #notificationLevel;
   #isRenderScheduled = false;
   #wasOffline = false;
@@ -67,6 +71,7 @@ export class Shell {
     this.channelDialog = new ChannelDialog(context);
     this.channelBrowser = new ChannelBrowser(context, () => this.channelDialog.openNew());
     this.#retainedValue = new RetainedValue(context);
+    this.#scriptDialog = new ScriptDialog(context);
     this.signupForm = new SignupForm(context);
     this.switcher = new Switcher(context, this);
     this.loginForm = new LoginForm(context, this.composer);
@@ -83,6 +88,7 @@ export class Shell {
     on("warning", (text) => this.#showWarning(text));
     on("accountChanged", () => this.#showWarning(""));
     $("#warning button").onclick = () => this.#showWarning("");
+    $("#connect-script").onclick = () => actions.scripts.prompt(nameOf(state.current.key));
     $("#mute").onclick = () => actions.sync.toggleMute();
     $("#join").onclick = () => actions.navigation.open(state.current.key);
     $("#rename").onclick = () => this.settings.open();
@@ -143,6 +149,7 @@ export class Shell {
     this.channelBrowser.render();
     this.channelDialog.render();
     this.#retainedValue.render();
+    this.#scriptDialog.render();
     this.signupForm.render();
     this.#renderHeader();
     this.#renderTitle();
@@ -168,6 +175,7 @@ export class Shell {
     $("#topic").textContent = singleLine(topic ?? "") || hint;
 
     $(".preview-bar").hidden = !isPreview;
+    $("#connect-script").hidden = !acceptsScripts(key);
     $("#mute").hidden = isPreview;
     $("#mute").setAttribute("aria-pressed", String(isMuted));
     $("#mute").title = `${isMuted ? "Unmute" : "Mute"} (Alt M)`;

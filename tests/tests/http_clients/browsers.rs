@@ -231,7 +231,7 @@ fn new_public_hub_pages_an_invited_member_without_a_shell() {
         .arg(push_address)
         .args([certificate, key])
         .arg(program(AXE).get_program());
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 6);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 8);
 }
 
 #[test]

@@ -61,18 +61,6 @@ export class SetupController {
     this.#store.emit("change");
   }
 
-  /** Returns a token that can only publish to the first channel, for a day. */
-  async createFirstToken() {
-    const { token } = await this.#connection.request("token", {
-      action: "create",
-      of: this.#store.state.user.account,
-      label: "first message",
-      expires: "1d",
-      can: `write=${firstChannel(this.#store.state)}`,
-    });
-    return token;
-  }
-
   /** Opens an alert in the first channel, which pages like any other, and returns it. */
   async sendTestPage() {
     const { request } = this.#connection;

@@ -220,11 +220,10 @@ export class SyncController {
   }
 
   /**
-   * Sets the notification level of the current conversation.
+   * Sets the notification level of a conversation, by default of the current one.
    * @param {NotifyLevel} notify
    */
-  async setNotify(notify) {
-    const conversation = this.#store.state.current;
+  async setNotify(notify, conversation = this.#store.state.current) {
     const { channel, notify: previous } = conversation;
     conversation.notify = notify;
     this.endPreview(conversation);

@@ -403,7 +403,7 @@ export class MessageList {
   #renderEmptyState() {
     const channels = this.#state.availableChannels;
     if (!this.#emptyStateCache?.rows.length || this.#emptyStateCache.channels !== channels) {
-      this.#emptyStateCache = { channels, rows: renderEmptyState(this.#state) };
+      this.#emptyStateCache = { channels, rows: renderEmptyState(this.#state, this.#actions) };
     }
     return this.#emptyStateCache.rows;
   }
