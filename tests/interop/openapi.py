@@ -240,6 +240,7 @@ def people():
     invitation = command("invite", action="create", label="Bob")
     assert query("invites")["invites"]
     assert command("qr", text=invitation["token"])["rows"]
+    command("signup", token=invitation["token"])
     command("signup", token=invitation["token"], name="bob", password="correct-horse")
     command("profile", account="bob", display_name="Bob Öz")
     assert query("people")["people"]

@@ -78,6 +78,7 @@ def admin_creates_invitation(page):
 def colleague_signs_up(page):
     page.goto(links[0])
     form = page.locator(".signup")
+    expect(form.locator(".intro")).to_have_text("ann invites you to 127.0.0.1, a hub for team chat and alerts. You start in #general.")
     form.get_by_label("Display name").fill("Zoë Müller")
     expect(page).to_have_url(f"{HUB}/?invite")
     expect(form.get_by_label("User name")).to_have_value("zoe")

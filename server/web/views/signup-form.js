@@ -4,8 +4,8 @@
 /** @import { Child, Props } from "../lib/dom.js" */
 
 import { $, el, onSubmit, svg, toNodes } from "../lib/dom.js";
-import { errorMessage } from "../lib/format.js";
-import { searchForm } from "../lib/text.js";
+import { errorMessage, formatList } from "../lib/format.js";
+import { searchForm, singleLine } from "../lib/text.js";
 import { HINTS } from "./hints.js";
 
 /** The hub's rule for names. Patterns are compiled with the `v` flag, which needs these escapes. */
@@ -139,6 +139,15 @@ export class SignupForm {
     }
   }
 
+  #describeInvitation() {
+    const { invitedBy, channels = [] } = this.#state.invitation ?? {};
+    const opening = invitedBy ? `${singleLine(invitedBy)} invites you` : "You are invited";
+    const start = channels.length
+      ? ` You start in ${formatList(channels.map((it) => `#${it}`))}.`
+      : "";
+    return `${opening} to ${location.hostname}, a hub for team chat and alerts.${start}`;
+  }
+
   #renderForm() {
     const { invitation, connection } = this.#state;
     const setupCode = invitation?.setupCode;
@@ -153,7 +162,7 @@ export class SignupForm {
     const codeHint = setupCode ? HINTS.signup.codeFilledIn : HINTS.signup.code;
     const intro = isSetup
       ? `${location.hostname} has no accounts yet.`
-      : `Create your account on ${location.hostname}.`;
+      : this.#describeInvitation();
     const submit = el(
       "button",
       { class: "button primary" },

@@ -454,7 +454,7 @@ commands! {
     Signup "signup" [] "TOKEN [NAME PASSWORD]"
         "create an account with the token of an invitation; with the token alone, check it"
         [req("token", Word), opt("name", Word), opt("password", RestOfLine),
-         opt("display_name", JsonOnly)] Public + Scripts -> Done;
+         opt("display_name", JsonOnly)] Public + Scripts -> Done | Invited;
     Qr "qr" [] "TEXT…" "encode a short text, such as an invitation link, as a QR code"
         [req("text", RestOfLine)] Admin -> Qr;
     Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public

@@ -71,6 +71,17 @@ pub struct InvitesReply {
     pub invites: Vec<InviteInfo>,
 }
 
+/// The reply to `signup` with only the token of an invitation.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct InvitedReply {
+    /// The display name, or else the name, of the admin who invites. Absent if the operator does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invited_by: Option<String>,
+    /// The channels that the new account starts with.
+    pub channels: Vec<String>,
+}
+
 /// The reply to `qr`: a QR code without its quiet zone.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

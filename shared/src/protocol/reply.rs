@@ -18,7 +18,9 @@ use crate::protocol::oncall::{
     CalendarReply, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyReply,
     RotationReply, RotationsReply,
 };
-use crate::protocol::people::{InviteInfo, InvitesReply, MembersReply, PeopleReply, QrReply};
+use crate::protocol::people::{
+    InviteInfo, InvitedReply, InvitesReply, MembersReply, PeopleReply, QrReply,
+};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -77,6 +79,7 @@ replies! {
     People(PeopleReply),
     Invite(Box<InviteInfo>),
     Invites(InvitesReply),
+    Invited(InvitedReply),
     Qr(QrReply),
     Members(MembersReply),
     Create(CreateReply),

@@ -31,8 +31,10 @@ fn invitation_creates_one_member(storage: &Storage) {
     assert_eq!(created["url"], format!("http://localhost/?invite#{token}"));
     assert_eq!(team.run("invites")["invites"], json!([created]));
 
-    // Failed attempts do not use the invitation up.
+    // Checks and failed attempts do not use the invitation up.
     let mut guests = [0, 1].map(|n| team.servers[n].client(Encoding::Json));
+    let checked = guests[0].call(&format!("signup {token}"));
+    assert_eq!(checked.json()["channels"], json!(["general", "ops"]));
     for (attempt, code) in [
         ("r00t long password", "name-taken"),
         ("everyone long password", "bad-name"),

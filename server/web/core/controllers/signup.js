@@ -13,6 +13,8 @@ import { HttpError, signUp } from "../http.js";
  * @property {"checking" | "valid" | "invalid" | "unchecked" | "accepted"} status An invitation is
  *   "unchecked" if the hub could not be asked, and "accepted" until the login completes.
  * @property {string} [error] Why it is unchecked.
+ * @property {string} [invitedBy] The name to show for the admin who invites.
+ * @property {string[]} [channels] Those that the account starts with.
  * @property {string} [setupCode] Present if the account is the first admin. Empty without a link.
  */
 
@@ -76,7 +78,12 @@ export class SignupController {
     this.#setInvitation({ status: "checking" });
     /** @type {Invitation} */
     const result = await signUp({ token }).then(
-      () => ({ status: "valid", setupCode }),
+      ({ invited_by, channels }) => ({
+        status: "valid",
+        invitedBy: invited_by,
+        channels,
+        setupCode,
+      }),
       (error) => ({
         status: isRejection(error) ? "invalid" : "unchecked",
         error: errorMessage(error),

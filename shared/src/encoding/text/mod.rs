@@ -566,6 +566,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::People(list) => people::people(list, &mut rows),
         Reply::Invite(reply) => people::invite(reply, &mut rows),
         Reply::Invites(list) => people::invites(list, &mut rows),
+        Reply::Invited(_) => "the invitation is valid".to_owned(),
         Reply::Qr(code) => people::qr(code, &mut rows),
         Reply::Members(list) => people::members(list, &mut rows),
         Reply::Retry(retry) => format!("retried {}", pluralize(retry.retried, "dead letter")),

@@ -21,7 +21,7 @@ use hubbub_shared::protocol::limits::{
     DEFAULT_INVITATION_TTL, MAX_INVITATION_CHANNELS, MAX_INVITATION_USES, MAX_INVITATIONS,
     MAX_QR_BYTES,
 };
-use hubbub_shared::protocol::people::{InviteInfo, InvitesReply, QrReply};
+use hubbub_shared::protocol::people::{InviteInfo, InvitedReply, InvitesReply, QrReply};
 use hubbub_shared::protocol::reply::Reply;
 use qrcode::{Color, QrCode};
 use std::sync::Arc;
@@ -163,7 +163,7 @@ pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let (name, password) = match (command.text("name")?, command.text("password")?) {
         (Some(name), Some(password)) => (parse_account_name(&name)?, password),
-        (None, None) => return Ok(text_reply("the invitation is valid")),
+        (None, None) => return Ok(introduce(server, find(server, &token, now_ms)?)),
         _ => {
             let message = "signup requires both a name and a password: signup TOKEN NAME PASSWORD";
             return Err(ProtocolError::bad_argument(message));
@@ -290,6 +290,20 @@ fn find(server: &Server, token: &str, now_ms: i64) -> Result<Grant> {
         None => "this invitation is unknown, is used up or has expired; ask an admin for a new one",
     };
     Err(ProtocolError::denied(DenialReason::InvalidToken, message))
+}
+
+/// Tells the holder of a token who invites them, and to which channels.
+fn introduce(server: &Server, grant: Grant) -> Reply {
+    let Grant::Member(_, invitation) = grant else {
+        return text_reply("the invitation is valid");
+    };
+    let cache = server.access.cache();
+    let issuer = invitation.issued_by.account();
+    let account = issuer.and_then(|issuer| cache.account(&issuer.name));
+    Reply::Invited(InvitedReply {
+        invited_by: account.map(|it| it.display_name.as_ref().unwrap_or(&it.name).clone()),
+        channels: invitation.channels,
+    })
 }
 
 /// Checks that the hub has an admin account, because the first account must be one.
