@@ -14,7 +14,7 @@ import sys
 import urllib.parse
 
 from playwright.sync_api import expect, sync_playwright
-from support import DESKTOP, PHONE, auditor, click, commander, log_in, pick
+from support import DESKTOP, PHONE, auditor, click, commander, log_in, log_out, pick
 
 HUB, OPERATOR_TOKEN, AXE = sys.argv[1:4]
 SCREENSHOT_DIRECTORY = sys.argv[4] if len(sys.argv) > 4 else None
@@ -70,9 +70,10 @@ def admin_creates_invitation(page):
     page.goto(links[0])
     expect(page.get_by_role("heading", name="You are already logged in")).to_be_visible()
     page.get_by_role("link", name="Continue as ann").click()
-    page.get_by_role("button", name="Settings").click()
-    with page.expect_navigation():
-        page.get_by_role("button", name="Log out").click()
+    log_out(page)
+    page.get_by_text("Forgot your password?").click()
+    expect(page.get_by_text("Ask an admin to set a new one")).to_be_visible()
+    audit(page, "login")
 
 
 def colleague_signs_up(page):

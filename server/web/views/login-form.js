@@ -96,6 +96,7 @@ export class LoginForm {
       field.required = isActive;
       $(`label[for="${field.id}"]`).hidden = !isActive;
     }
+    $("#forgotten-password").hidden = usesToken;
     $("#login-method").textContent = usesToken ? "Use a password" : "Use a token";
 
     if (usesToken) this.#token.focus();
