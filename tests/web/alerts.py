@@ -80,13 +80,17 @@ def alert_is_resolved_and_shows_timeline(page):
 
 def monitor_is_added_pinged_and_deleted(page):
     go_to(page, "Monitors")
+    page.get_by_role("textbox", name="Channel").fill("https://example.org/health")
+    click(page, "Add monitor")
+    expect(page.locator("#delivery").get_by_role("alert")).to_contain_text("A monitor does not check web sites")
+    audit(page, "monitor-of-web-site")
     page.get_by_role("textbox", name="Channel").fill("backups")
     page.get_by_label("Time of day").fill("02:30")
     expect(page.locator("#delivery")).to_contain_text("Follows the policy default, which would now page nobody.")
     audit(page, "new-monitor")
     click(page, "Add monitor")
     row = page.locator(".monitor")
-    expect(row.locator(".copy code")).to_contain_text(["/v1/ping/", "30 2 * * * YOUR_COMMAND"])
+    expect(row.locator(".copy code")).to_contain_text(["/v1/ping/", "30 2 * * * YOUR_COMMAND >backups.log"])
     url = f"{HUB}/v1/" + row.locator(".copy code").first.inner_text().partition("/v1/")[2]
     page.request.post(f"{url}/1", data="no space left")
     expect(row.locator(".output")).to_contain_text("no space left")
@@ -107,6 +111,9 @@ def monitor_is_added_pinged_and_deleted(page):
 
     command("monitor", action="add", channel="home.cellar.temp", kind="activity", every="1h")
     page.get_by_role("radio", name="Activity").check()
+    page.get_by_role("textbox", name="Channel or MQTT topic").fill("https://example.org/health")
+    click(page, "Add monitor")
+    expect(page.locator("#delivery").get_by_role("alert")).to_contain_text("A monitor does not check web sites")
     page.get_by_role("textbox", name="Channel or MQTT topic").fill("home/cellar/temp")
     click(page, "Add monitor")
     expect(page.locator("#delivery").get_by_role("alert")).to_have_text("The channel home.cellar.temp already has a monitor.")

@@ -84,6 +84,8 @@ export const HINTS = {
   monitor: {
     purpose: "Opens an alert when a job fails or something falls silent.",
     channel: "The monitor is named after this channel, and its alerts appear there.",
+    webAddress:
+      "A monitor does not check web sites. It waits to hear from a job or a device, and opens an alert if that falls silent. Enter a name such as backups.db.",
     ping: "Your job calls a URL each time it ends.",
     activity: "A program or device sends messages regularly. What people type does not count.",
     pingUrl: "Keep it secret. Whoever has it can report for the job.",

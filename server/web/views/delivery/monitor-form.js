@@ -30,6 +30,9 @@ import { FieldError, freshness, Query, Task } from "./requests.js";
 const INTERVAL_MINUTES = [1, 5, 15, 30, 60, 360, 720, 1440, 7 * 1440];
 const GRACE_MINUTES = [1, 5, 15, 30, 60, 360, 1440];
 
+/** @param {string} text */
+const isWebAddress = (text) => /^https?:\/\//i.test(text);
+
 /**
  * Returns the arguments that add a monitor again as it is.
  * @param {DeepReadonly<MonitorInfo>} monitor
@@ -123,7 +126,9 @@ export class MonitorForm {
       freshness(this.#state),
     ];
     this.#coverage.follow(inputs, async () =>
-      channel && !isTopic ? this.#actions.oncall.fetchCoverage(channel, priority) : null,
+      channel && !isTopic && !isWebAddress(channel)
+        ? this.#actions.oncall.fetchCoverage(channel, priority)
+        : null,
     );
 
     const name = draft.kind === "ping" ? "Channel" : "Channel or MQTT topic";
@@ -193,6 +198,7 @@ export class MonitorForm {
     const { kind, mode, every, time, day, cron, tz, grace, priority } = this.#draft;
     const channel = this.#draft.channel.trim();
     if (this.#isNew) {
+      if (isWebAddress(channel)) throw new FieldError("channel", HINTS.monitor.webAddress);
       // The hub translates an MQTT topic to its channel.
       const isTopic = kind === "activity" && channel.includes("/");
       const matches = isTopic

@@ -269,10 +269,11 @@ class MonitorRow {
   }
 
   /** @param {Monitor} monitor */
-  #renderPingUrl({ kind, cron, tz }) {
+  #renderPingUrl({ channel, kind, cron, tz }) {
     if (!this.pingUrl) return [];
-    const report = `curl -fsS --retry 3 -o /dev/null --data-binary @job.log ${this.pingUrl}/$?`;
-    const command = `YOUR_COMMAND >job.log 2>&1; ${report}`;
+    const log = `${channel.replace(/^-|[^\p{L}\p{N}._-]/gu, "_")}.log`;
+    const report = `curl -fsS --retry 3 -o /dev/null --data-binary @${log} ${this.pingUrl}/$?`;
+    const command = `YOUR_COMMAND >${log} 2>&1; ${report}`;
     const zone = cron && ` ${HINTS.monitor.zone(tz ?? "UTC")}`;
     return [
       line("Ping URL", copyable(this.pingUrl), hint(HINTS.monitor.pingUrl)),
