@@ -6,6 +6,7 @@
 /** @import { Page, PageView } from "./delivery/pane.js" */
 
 import { adminUrl, contactsUrl } from "../core/names.js";
+import { hasPaged } from "../core/notifications.js";
 import { displayName } from "../core/people.js";
 import { findEvidence, firstChannel, setupProgress } from "../core/setup.js";
 import { icon } from "../lib/dom.js";
@@ -103,9 +104,15 @@ function deviceStep({ state, actions }) {
 function renderTestPage(state, alert) {
   const alerts = h("a", { href: "/?alerts" }, "Alerts");
   if (alert.paging === "nobody") {
+    const inTabs = [...state.people.values()]
+      .filter(({ name }) => hasPaged(alert, name))
+      .map(({ name }) => displayName(state, name));
     return status(
       "warn",
-      "The test paged nobody. Whoever is on call needs a method under ",
+      inTabs.length
+        ? `The test reaches ${formatList(inTabs)} only while Hubbub is open. `
+        : "The test paged nobody. ",
+      "Whoever is on call needs a method under ",
       h("a", { href: contactsUrl() }, "How I am reached"),
       ". See who that is under ",
       h("a", { href: "/?oncall" }, "On call"),
