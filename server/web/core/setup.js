@@ -47,6 +47,20 @@ export function setupProgress(state) {
 }
 
 /**
+ * Whether nobody has set up anything yet. That nobody can be paged is then no cause for a warning.
+ * @param {ReadonlyState} state
+ */
+export function isNewHub(state) {
+  const { contacts, monitors, policies, rotations, unresolved } = state.delivery;
+  return (
+    (state.needsSetup || state.isAdmin) &&
+    setupProgress(state).done === 0 &&
+    [contacts, monitors, rotations, unresolved].every(({ items }) => !items.length) &&
+    policies.items.every(({ name }) => name === "default")
+  );
+}
+
+/**
  * Whether the sidebar offers the first admin's form, or an admin's unfinished checklist.
  * @param {ReadonlyState} state
  */

@@ -78,7 +78,7 @@ function deviceStep({ state, actions }) {
   };
   const label = contactId ? "Send a test" : "Notify this device";
   const name = singleLine(device?.label ?? "your device");
-  const failure = obstacle ? HINTS.deviceObstacle[obstacle] : outcome?.isError && outcome.text;
+  const failure = !obstacle && outcome?.isError && outcome.text;
   return {
     title: "Notify this device",
     text: device?.last_success_at
@@ -87,6 +87,7 @@ function deviceStep({ state, actions }) {
     outcome: device && "Done",
     control: !obstacle && button(label, test, device ? "" : "primary"),
     details: [
+      obstacle && h("p", {}, HINTS.deviceObstacle[obstacle]),
       h(
         "div",
         { class: "task", role: "status" },

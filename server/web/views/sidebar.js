@@ -14,7 +14,7 @@ import {
   urlOf,
 } from "../core/names.js";
 import { colleagues, conversationName, displayName, foldName, fullName } from "../core/people.js";
-import { offersSetup, setupProgress } from "../core/setup.js";
+import { isNewHub, offersSetup, setupProgress } from "../core/setup.js";
 import { latestMessage } from "../core/timeline.js";
 import { totalCounts } from "../core/unread.js";
 import { $, $$, classNames, el, icon, linkButton, morph, toNodes } from "../lib/dom.js";
@@ -182,7 +182,7 @@ export class Sidebar {
         page === "setup" &&
           this.#state.setup &&
           el("span", { class: "progress" }, `${done} of ${total}`),
-        renderTrouble(this.#state, page),
+        !isNewHub(this.#state) && renderTrouble(this.#state, page),
       );
       return el("li", {}, link);
     });

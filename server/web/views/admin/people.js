@@ -8,6 +8,7 @@
 
 import { adminUrl, channelTitle, contactsUrl } from "../../core/names.js";
 import { displayName, findPerson, foldName, fullName, isOwnAccount } from "../../core/people.js";
+import { isNewHub } from "../../core/setup.js";
 import {
   capitalize,
   formatList,
@@ -224,6 +225,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     const link = (text) => h("a", { class: "link-button", href }, text);
     if (!working.length) {
       const fix = link(own.length ? "Check the methods" : "Add a method");
+      if (isNewHub(state)) return inline(soft("No method yet"), fix);
       return inline(status("warn", "Cannot be paged"), fix);
     }
 
@@ -391,7 +393,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     const note = h(
       "span",
       {},
-      unreachable.length > 0 && `${unreachable.length} cannot be paged. `,
+      unreachable.length > 0 && !isNewHub(state) && `${unreachable.length} cannot be paged. `,
       "Programs are under ",
       h("a", { href: adminUrl("tokens") }, "Tokens"),
       ".",

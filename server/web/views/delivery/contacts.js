@@ -9,6 +9,7 @@
 import { adminUrl, contactsUrl } from "../../core/names.js";
 import { displayName, foldName, isOwnAccount } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
+import { isNewHub } from "../../core/setup.js";
 import { icon } from "../../lib/dom.js";
 import { capitalize, formatMoment, formatNumber } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
@@ -330,6 +331,9 @@ export function contactsPage(context, redraw) {
     } else if (usable.length) {
       lead = `${subject} would be paged by ${methods}`;
       detail = "Send a test page to see whether it arrives.";
+      sign = icon("ring", "", "sign lead-sign soft");
+    } else if (isOwn && isNewHub(state)) {
+      lead = "Choose how an alert reaches you";
       sign = icon("ring", "", "sign lead-sign soft");
     }
     /** @type {Child[]} */

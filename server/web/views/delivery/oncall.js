@@ -8,6 +8,7 @@
 import { channelTitle, contactsUrl, policyUrl, rotationUrl } from "../../core/names.js";
 import { displayName, isOwnAccount } from "../../core/people.js";
 import { groupChannels, localZone } from "../../core/schedules.js";
+import { isNewHub } from "../../core/setup.js";
 import { icon } from "../../lib/dom.js";
 import {
   capitalize,
@@ -123,6 +124,7 @@ function renderStep(state, { after_s, recipients }, index) {
   const outcomes = recipients.map((entry) => {
     const name = entry.person && displayName(state, entry.person);
     const cause = entry.last_error ? ` (${entry.last_error})` : "";
+    if (entry.obstacle && isNewHub(state)) return null;
     if (entry.obstacle) return status("warn", `${describeObstacle(state, entry)}${cause}: skipped`);
     return name && !entry.recipient.startsWith("person:") && soft(`Now ${name}`);
   });
@@ -221,7 +223,7 @@ export function oncallPage(context, redraw) {
   function renderCoverage() {
     const { items, error, isLoaded, isTruncated } = state.delivery.problems;
     const isKnown = isLoaded && !error && state.connection.isOnline;
-    const groups = isKnown ? groupProblems(items) : [];
+    const groups = isKnown && !isNewHub(state) ? groupProblems(items) : [];
     const rows = groups.map(({ worst, all }) => {
       const more = all.length - MAX_IMPACTS;
       const impacts = all.slice(0, MAX_IMPACTS).map(describeImpact);
@@ -234,6 +236,11 @@ export function oncallPage(context, redraw) {
     else if (!isKnown)
       summary = status("warn", `Coverage is unknown: ${error ?? "you are offline"}`);
     else if (isTruncated) summary = status("warn", "The hub has more than it can list here.");
+    else if (items.length && isNewHub(state)) {
+      const link = h("a", { href: "/?setup" }, "Set-up");
+      const step = state.needsSetup ? "create the first admin" : "turn on notifications";
+      summary = soft(`To be paged for alerts, ${step} under `, link, ".");
+    }
     return h(
       "section",
       { class: "line coverage", "aria-label": "Coverage" },
