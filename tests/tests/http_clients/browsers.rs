@@ -3,7 +3,7 @@
 
 use super::{PYTHON_ARGS, program, script, url};
 use hubbub_tests::pebble::Pebble;
-use hubbub_tests::{Encoding, Hub, Network, Program, hub, wait};
+use hubbub_tests::{Encoding, Hub, Network, Program, hub, port, wait};
 use std::path::Path;
 use std::process::Command;
 
@@ -194,6 +194,19 @@ fn invited_colleague_signs_up_and_every_view_is_accessible() {
         .args([url(&hub, ""), hub.token()])
         .arg(axe.get_program());
     assert_eq!(collect_lines(Program::start(chromium)).len(), 8);
+}
+
+#[test]
+#[ignore = "system test"]
+fn script_is_connected_in_one_step() {
+    wait::allow_long_operations();
+    let smtp = port::reserve().to_string();
+    let hub = Hub::with(["--smtp", &smtp]);
+    let mut chromium = script_in("chromium", &script("../web/scripts.py"));
+    chromium
+        .args([url(&hub, ""), hub.token(), smtp])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
 }
 
 #[test]
