@@ -194,6 +194,8 @@ def chat_acknowledges_alerts_and_links_channels(page):
     send("/ack")
     expect(last).to_contain_text("You acknowledged “web2 is slow” in ops.")
 
+    send("/help all")
+    expect(last).to_contain_text("acknowledge a job")
     send("/subscribe jobs group=workers ack=on")
     expect(page.locator("#conversation h1")).to_have_text("jobs")
     command("publish", channel="jobs", data="resize")

@@ -144,8 +144,6 @@ def commands_are_completed_and_run(ann, bob):
     ann.composer.press("Enter")
     ann.composer.press("Enter")
     expect(ann.messages.last.locator("tbody tr")).to_have_count(12)
-    ann.send("/help all")
-    expect(ann.messages.last).to_contain_text("subscribe")
     ann.composer.press_sequentially("/who")
     expect(options).to_have_count(0)
     ann.composer.press("Enter")
