@@ -6,7 +6,6 @@
 /** @import { Options } from "../delivery/controls.js" */
 
 import { adminUrl } from "../../core/names.js";
-import { describeSenders } from "../../core/senders.js";
 import { $$, icon, query } from "../../lib/dom.js";
 import { formatList } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
@@ -28,6 +27,7 @@ import { Query, Task } from "../delivery/requests.js";
 import { DeviceControl } from "../device-control.js";
 import { HINTS } from "../hints.js";
 import { canNotifyFromPage } from "../settings.js";
+import { describeSenders } from "./senders.js";
 
 const MAX_QUOTE_LENGTH = 80;
 
