@@ -2,6 +2,10 @@
 
 /** @satisfies {Record<string, Record<string, string | ((value: string | number) => string)>>} */
 export const HINTS = {
+  login: {
+    askAdmin: "Ask an admin to set a new one for you.",
+    ownHub: "If you run this hub, enter this on its machine:",
+  },
   signup: {
     codeFilledIn: "Filled in from the link that the server printed.",
     code: "Open or paste the link that the server printed. “hubbubd status” shows it again.",
@@ -61,9 +65,38 @@ export const HINTS = {
     phone: (host) =>
       `To add a phone, open ${host} on it, and tap “Notify this device” in the settings.`,
     token: (channel) =>
-      `The token is shown only now. It can only post to ${channel}, and works until you revoke it under`,
+      `The token is shown only now. It can only post to ${channel}, and works until you delete it under`,
     noToken: "This hub has no accounts. Once it has, connect the script again to get a token.",
     localAddress: (host) => `The address ${host} works only on this machine.`,
+  },
+  sender: {
+    curl: "Run this in a terminal, or add it to your script.",
+    curlNote: 'Add -H "Title: Backup" for a title, or -H "Priority: high" if it is urgent.',
+    cron: "Add this line with crontab -e, and replace YOUR_COMMAND with the job.",
+    cronNote: "It reports when the job fails. To notice a job that does not run, add a monitor.",
+    systemd: "Save the unit. Then add the two lines to a service, with systemctl edit NAME.",
+    alertmanager: "Add this receiver to alertmanager.yml, and route alerts to it.",
+    alertmanagerNote: "Each group becomes an alert, which pages whoever is on call.",
+    apprise: "Run this, or enter its URL in a program that uses Apprise.",
+    gitea: "In the repository's settings, add a webhook of the type Slack.",
+    giteaNote: "If the hub has a private address, add it to ALLOWED_HOST_LIST in app.ini.",
+    grafana: "Add a contact point of the type Webhook.",
+    grafanaNote: "Each group becomes an alert, which pages whoever is on call.",
+    homeAssistant:
+      "Add this to configuration.yaml, and restart. Automations can then use notify.hubbub.",
+    netdata: "Add this to health_alarm_notify.conf.",
+    nodeRed: "Add an “mqtt out” node.",
+    shoutrrr: "Use this as the notification URL, for example in Watchtower.",
+    uptimeKuma: "Add a notification of the type Gotify.",
+    ntfy: "For any program that can notify ntfy.",
+    gotify: "For any program that can notify Gotify.",
+    slack: "For any program that can notify Slack or Mattermost.",
+    pagerDuty: "For any program that can send events to PagerDuty.",
+    pagerDutyNote: "Each event opens or resolves an alert, which pages whoever is on call.",
+    mqtt: "For any device or program that can publish to an MQTT broker.",
+    mqttNote: (url) => `If the hub is behind a reverse proxy, use ${url} instead.`,
+    mail: "For a device that can only send mail, such as a NAS.",
+    mailNote: "The hub receives mail only if it runs with --smtp, which also sets the port.",
   },
   contactMethod: {
     order: "Tried in this order until somebody acknowledges. Muting a channel never stops pages.",
@@ -85,7 +118,7 @@ export const HINTS = {
     purpose: "Opens an alert when a job fails or something falls silent.",
     channel: "The monitor is named after this channel, and its alerts appear there.",
     webAddress:
-      "A monitor does not check web sites. It waits to hear from a job or a device, and opens an alert if that falls silent. Enter a name such as backups.db.",
+      "A monitor does not check websites. It waits to hear from a job or a device, and opens an alert if that falls silent. Enter a name such as backups.db.",
     ping: "Your job calls a URL each time it ends.",
     activity: "A program or device sends messages regularly. What people type does not count.",
     pingUrl: "Keep it secret. Whoever has it can report for the job.",

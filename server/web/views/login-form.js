@@ -3,8 +3,9 @@
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Composer } from "./composer/composer.js" */
 
-import { $, onSubmit, query } from "../lib/dom.js";
+import { $, el, onSubmit, query } from "../lib/dom.js";
 import { errorMessage } from "../lib/format.js";
+import { HINTS } from "./hints.js";
 
 export class LoginForm {
   #state;
@@ -26,6 +27,15 @@ export class LoginForm {
     this.#sso = actions.sso;
     this.#composer = composer;
     $(".login h1").textContent = location.hostname;
+    $("#forgotten-password").append(
+      el("p", {}, HINTS.login.askAdmin),
+      el(
+        "p",
+        {},
+        `${HINTS.login.ownHub} `,
+        el("code", {}, "hubbub account change NAME --password"),
+      ),
+    );
     $("#login-method").onclick = () => this.#setMethod(!this.#usesToken);
     $("#login-cancel").onclick = () => this.#close();
     on("showLogin", (error) => this.#open(error));

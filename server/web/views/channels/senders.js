@@ -2,6 +2,8 @@
 //
 // docs/guides/integrations.md describes the same programs.
 
+import { HINTS } from "../hints.js";
+
 /**
  * @typedef {object} Endpoint
  * @property {string} origin The hub's address, such as `https://hub.example.org`.
@@ -64,21 +66,21 @@ export function describeSenders({ origin, channel, name, token }) {
   /** @type {Record<string, Instructions>} */
   const senders = {
     curl: {
-      text: "Run this in a terminal, or add it to your script.",
+      text: HINTS.sender.curl,
       values: snippet(`${curl} -d "Hello" ${url}`),
-      note: 'Add -H "Title: Backup" for a title, or -H "Priority: high" if it is urgent.',
+      note: HINTS.sender.curlNote,
     },
     cron: {
-      text: "Add this line with crontab -e, and replace YOUR_COMMAND with the job.",
+      text: HINTS.sender.cron,
       values: snippet(
         `0 3 * * * out=$(YOUR_COMMAND 2>&1) || echo "$out (exit code $?)" | tail -n 20 | ` +
           // In a crontab, a percent sign ends the command.
           `${reportFailure("A cron job failed")} ${url.replaceAll("%", "\\%")}`,
       ),
-      note: "It reports when the job fails. To notice a job that does not run, add a monitor.",
+      note: HINTS.sender.cronNote,
     },
     systemd: {
-      text: "Save the unit. Then add the two lines to a service, with systemctl edit NAME.",
+      text: HINTS.sender.systemd,
       values: [
         [
           "/etc/systemd/system/hubbub-failed@.service",
@@ -89,7 +91,7 @@ export function describeSenders({ origin, channel, name, token }) {
       ],
     },
     Alertmanager: {
-      text: "Add this receiver to alertmanager.yml, and route alerts to it.",
+      text: HINTS.sender.alertmanager,
       values: snippet(
         "receivers:",
         "  - name: hubbub",
@@ -97,27 +99,27 @@ export function describeSenders({ origin, channel, name, token }) {
         `      - url: ${origin}/v1/alertmanager/${path}`,
         token && `        http_config:\n          authorization: {credentials: ${token}}`,
       ),
-      note: "Each group becomes an alert, which pages whoever is on call.",
+      note: HINTS.sender.alertmanagerNote,
     },
     Apprise: {
-      text: "Run this, or enter its URL in a program that uses Apprise.",
+      text: HINTS.sender.apprise,
       values: snippet(`apprise -b "Hello" gotify${s}://${host}/v1/gotify/${path}/${key}`),
     },
     Gitea: {
-      text: "In the repository's settings, add a webhook of the type Slack.",
+      text: HINTS.sender.gitea,
       values: [["Target URL", slackUrl]],
-      note: "If the hub has a private address, add it to ALLOWED_HOST_LIST in app.ini.",
+      note: HINTS.sender.giteaNote,
     },
     Grafana: {
-      text: "Add a contact point of the type Webhook.",
+      text: HINTS.sender.grafana,
       values: [
         ["URL", `${origin}/v1/grafana/${path}`],
         ...tokenAs("Credentials of the authorization header"),
       ],
-      note: "Each group becomes an alert, which pages whoever is on call.",
+      note: HINTS.sender.grafanaNote,
     },
     "Home Assistant": {
-      text: "Add this to configuration.yaml, and restart. Automations can then use notify.hubbub.",
+      text: HINTS.sender.homeAssistant,
       values: snippet(
         "notify:",
         "  - name: hubbub",
@@ -129,15 +131,15 @@ export function describeSenders({ origin, channel, name, token }) {
       ),
     },
     Netdata: {
-      text: "Add this to health_alarm_notify.conf.",
+      text: HINTS.sender.netdata,
       values: snippet(`SLACK_WEBHOOK_URL="${slackUrl}"`, 'DEFAULT_RECIPIENT_SLACK="#"'),
     },
     "Node-RED": {
-      text: "Add an “mqtt out” node.",
+      text: HINTS.sender.nodeRed,
       values: [["Server", webSocketUrl], ["Topic", topic], ...mqttLogin],
     },
     shoutrrr: {
-      text: "Use this as the notification URL, for example in Watchtower.",
+      text: HINTS.sender.shoutrrr,
       values: snippet(
         // shoutrrr insists on a token of Gotify's shape, so a dummy follows the real one.
         `gotify://${host}/v1/gotify/${path}/${key}/A00000000000000` +
@@ -145,51 +147,51 @@ export function describeSenders({ origin, channel, name, token }) {
       ),
     },
     "Uptime Kuma": {
-      text: "Add a notification of the type Gotify.",
+      text: HINTS.sender.uptimeKuma,
       values: [
         ["Application token", key],
         ["Server URL", gotifyUrl],
       ],
     },
     ntfy: {
-      text: "For any program that can notify ntfy.",
+      text: HINTS.sender.ntfy,
       values: [["Server", origin], ["Topic", channel], ...tokenAs("Access token")],
     },
     Gotify: {
-      text: "For any program that can notify Gotify.",
+      text: HINTS.sender.gotify,
       values: [
         ["Server", gotifyUrl],
         ["Application token", key],
       ],
     },
     Slack: {
-      text: "For any program that can notify Slack or Mattermost.",
+      text: HINTS.sender.slack,
       values: [["Webhook URL", slackUrl]],
     },
     PagerDuty: {
-      text: "For any program that can send events to PagerDuty.",
+      text: HINTS.sender.pagerDuty,
       values: [
         ["URL", `${origin}/v1/pagerduty/${path}`],
         ["Routing key", key],
       ],
-      note: "Each event opens or resolves an alert, which pages whoever is on call.",
+      note: HINTS.sender.pagerDutyNote,
     },
     MQTT: {
-      text: "For any device or program that can publish to an MQTT broker.",
+      text: HINTS.sender.mqtt,
       values: [
         ["Broker", `mqtt${s}://${hostname}:${port || (isSecure ? 443 : 80)}`],
         ["Topic", topic],
         ...mqttLogin,
       ],
-      note: `If the hub is behind a reverse proxy, use ${webSocketUrl} instead.`,
+      note: HINTS.sender.mqttNote(webSocketUrl),
     },
     Mail: {
-      text: "For a device that can only send mail, such as a NAS.",
+      text: HINTS.sender.mail,
       values: [
         ["SMTP server", hostname],
         ["Recipient", `${channel}${token ? `+${token}` : ""}@${token ? hostname : "localhost"}`],
       ],
-      note: "The hub receives mail only if it runs with --smtp, which also sets the port.",
+      note: HINTS.sender.mailNote,
     },
   };
   return new Map(Object.entries(senders));
