@@ -36,6 +36,12 @@ const UNREAD_CONTEXT_PX = 72;
 /** "Expand all" skips messages with more characters than this. */
 const MAX_EXPAND_ALL_SIZE = 8192;
 
+/** @param {HTMLElement} row */
+function highlightUntilBlur(row) {
+  row.classList.add("highlighted");
+  row.onblur = () => row.classList.remove("highlighted");
+}
+
 export class MessageList {
   #state;
   #actions;
@@ -239,8 +245,7 @@ export class MessageList {
       if (!row) return;
       row.scrollIntoView({ block: "center" });
       row.focus({ preventScroll: true });
-      row.classList.add("highlighted");
-      row.onblur = () => row.classList.remove("highlighted");
+      highlightUntilBlur(row);
     }
   }
 
@@ -294,6 +299,7 @@ export class MessageList {
       const item = row.type === "item" ? row.item : undefined;
       const isCurrent = cached?.signature === signature && cached.item === item;
       const element = isCurrent ? cached.element : this.#renderRow(row);
+      if (cached?.element.matches(".highlighted")) highlightUntilBlur(element);
       this.#rowCache.set(row.id, { element, signature, item });
       return element;
     });
