@@ -216,7 +216,7 @@ def alert_skips_unreachable_person_and_key_press_acknowledges(ann, bob):
     while not cancellations.empty():
         cancellations.get()
     urllib.request.urlopen(local_url(calls.get(timeout=30)["Twiml"], '/v1/ack/[^"]+'), b"Digits=1").close()
-    expect(bob.locator(".timeline")).to_contain_text("Acknowledged by bob")
+    expect(bob.locator(".timeline")).to_contain_text("Acknowledged by Bob Okafor")
     expect(bob.locator("#paged")).to_be_empty()
 
 
