@@ -149,13 +149,37 @@ fn allowed_origins_are_accepted() {
 }
 
 #[test]
+fn only_files_of_the_current_version_are_immutable() {
+    let hub = Hub::start();
+    let page = hub.http("GET /", &["Accept: text/html"], "");
+    assert!(page.head.contains("Cache-Control: no-cache"), "{page:?}");
+    let (_, rest) = page.body.split_once("/static/").unwrap();
+    let (version, _) = rest.split_once('/').unwrap();
+    let preload = format!(r#"<link rel="modulepreload" href="/static/{version}/lib/dom.js">"#);
+    assert!(page.body.contains(&preload), "{page:?}");
+
+    for (path, cache_control) in [
+        (format!("{version}/lib/dom.js"), "immutable"),
+        ("v0123/lib/dom.js".to_owned(), "no-cache"),
+        ("service-worker.js".to_owned(), "no-cache"),
+    ] {
+        let file = hub.http(&format!("GET /static/{path}"), &[], "");
+        assert!(
+            file.status == 200 && file.head.contains(cache_control),
+            "{path}: {}",
+            file.head
+        );
+    }
+}
+
+#[test]
 fn browser_gets_web_client_on_any_channel_path() {
     let hub = Hub::start();
     let browser = "Accept: text/html,application/xhtml+xml";
     for path in ["/", "/ops"] {
         let page = hub.http(&format!("GET {path}"), &[browser], "");
         assert!(
-            page.status == 200 && page.body.contains("/static/main.js"),
+            page.status == 200 && page.body.contains("/main.js"),
             "{page:?}"
         );
         assert!(page.head.contains("default-src 'none'"), "{page:?}");
