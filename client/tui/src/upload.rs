@@ -1,6 +1,7 @@
 //! Sends a local file as the attachment of a message.
 
 use crate::parser::Addressee;
+use hubbub_client::notification::TYPED;
 use hubbub_client::{Client, Headers};
 use hubbub_console::exit::Failure;
 use hubbub_console::units::format_bytes;
@@ -74,11 +75,13 @@ impl LocalFile {
     }
 
     /// Uploads the file and sends it to `target` with `text`, or with its name if `text` is empty.
+    /// `is_typed` says whether a person has asked for that, and not a script.
     pub(crate) async fn send(
         &self,
         client: &Client,
         target: &Addressee,
         text: &str,
+        is_typed: bool,
     ) -> Result<(), Failure> {
         let subject = match target {
             Addressee::Channel(channel) => channel.clone(),
@@ -94,7 +97,10 @@ impl LocalFile {
         let text = if text.is_empty() { &self.name } else { text };
         match target {
             Addressee::Channel(channel) => {
-                let message = client.publish_with(channel, text);
+                let mut message = client.publish_with(channel, text);
+                if is_typed {
+                    message = message.header(TYPED, "true");
+                }
                 message.header("attachment", &attachment).send().await?;
             }
             Addressee::User(name) => {

@@ -9,7 +9,7 @@
 
 import { alertOf } from "./alerts.js";
 import { maxId } from "./ids.js";
-import { kindOf } from "./names.js";
+import { kindOf, nameOf } from "./names.js";
 import { isSilent } from "./notifications.js";
 import { isInRange, messagesOf } from "./timeline.js";
 
@@ -45,13 +45,29 @@ export function mentions(data, name) {
 }
 
 /**
- * Whether a message counts while it is after the marker. In a channel, the user's own messages do,
- * because a script may share the account.
+ * Whether the user has sent a direct message to somebody else.
  * @param {Conversation} conversation
  * @param {Message} message
  */
-const isCountable = ({ key }, { isOwn, isPending, headers }) =>
-  !isPending && !headers.deletedBy && !(isOwn && kindOf(key) === "direct");
+const isSentToOther = ({ key }, { isOwn, from }) =>
+  isOwn && kindOf(key) === "direct" && nameOf(key).toLowerCase() !== from.toLowerCase();
+
+/**
+ * Whether a message is news to the user. One that a script has sent with their account is.
+ * @param {Conversation} conversation
+ * @param {Message} message
+ */
+export const isNews = (conversation, message) =>
+  !(message.isOwn && message.headers.isTyped) && !isSentToOther(conversation, message);
+
+/**
+ * Whether a message counts while it is after the marker. What the user types in a channel does, but
+ * sending it moves the marker.
+ * @param {Conversation} conversation
+ * @param {Message} message
+ */
+const isCountable = (conversation, message) =>
+  !message.isPending && !message.headers.deletedBy && !isSentToOther(conversation, message);
 
 /**
  * @param {Conversation} conversation

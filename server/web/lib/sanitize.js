@@ -22,6 +22,7 @@ import { singleLine, truncate } from "./text.js";
  * @property {boolean} isEdited
  * @property {string} deletedBy Who deleted the message, if only its tombstone remains.
  * @property {AlertHeader | null} alert
+ * @property {boolean} isTyped Whether a person has typed the message in a chat client.
  * @property {boolean} isHeartbeat Whether the message is a ping to a monitor.
  */
 /** @typedef {"open" | "acked" | "resolved"} AlertState */
@@ -283,6 +284,7 @@ export function sanitize({ data, headers }) {
       isEdited: Boolean(header("edited")),
       deletedBy,
       alert,
+      isTyped: Boolean(header("typed")),
       isHeartbeat: Boolean(header("heartbeat")),
     },
   };

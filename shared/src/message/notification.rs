@@ -14,6 +14,13 @@ pub const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "max"];
 /// The priority of a message without a `priority` header.
 pub const DEFAULT_PRIORITY: u8 = 3;
 
+/// The lowest priority at which a message notifies those who follow its channel at the default level.
+pub const URGENT_PRIORITY: u8 = 4;
+
+/// The header that a chat client sets to `true` on what its user has typed. Only such a message
+/// does not notify its sender.
+pub const TYPED: &str = "typed";
+
 /// The size in bytes to which the hub shortens a title from another format. The value is ntfy's.
 pub const MAX_TITLE_BYTES: usize = 1024;
 

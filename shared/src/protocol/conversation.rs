@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 pub enum NotifyLevel {
     /// Every message.
     All,
-    /// Mentions and direct messages. An open client also notifies of alerts and high-priority
-    /// messages.
+    /// Mentions, direct messages, and messages of priority 4 and 5. An open client also notifies of
+    /// alerts.
     #[default]
     Mentions,
     /// None. Escalation policies still page the account.

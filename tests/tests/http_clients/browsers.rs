@@ -115,6 +115,16 @@ fn hostile_message_cannot_break_or_control_web_client() {
 
 #[test]
 #[ignore = "system test"]
+fn web_client_opens_from_its_cache_and_notifies_of_own_scripts() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&script("../web/notified.py"));
+    chromium.args([url(&hub, ""), hub.token()]);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 2);
+}
+
+#[test]
+#[ignore = "system test"]
 fn web_client_handles_login_and_revocation() {
     wait::allow_long_operations();
     let hub = Hub::start();

@@ -20,6 +20,7 @@ use crate::upload::LocalFile;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use hubbub_client::direct::is_direct_channel;
+use hubbub_client::notification::TYPED;
 use hubbub_client::people::InviteInfo;
 use hubbub_client::reply::MsgReply;
 use hubbub_client::{
@@ -321,9 +322,12 @@ impl ChatSession {
                 let client = self.client.clone();
                 let format = self.format;
                 let full_screen = self.full_screen;
+                let is_typed = self.mode == InputMode::Interactive;
                 let sent = async move {
                     let file = LocalFile::read(&path)?;
-                    file.send(&client, &target, &text).await.map(|()| file)
+                    file.send(&client, &target, &text, is_typed)
+                        .await
+                        .map(|()| file)
                 };
                 sent.map(move |sent| match sent {
                     Ok(_) if full_screen => ChatOutcome::default(),
@@ -354,8 +358,13 @@ impl ChatSession {
         let client = self.client.clone();
         let confirm = self.confirms_publishes();
         let format = self.format;
+        let is_typed = self.mode == InputMode::Interactive;
         catch_errors(async move {
-            let reply = client.publish(&channel, text).await?;
+            let mut message = client.publish_with(&channel, text);
+            if is_typed {
+                message = message.header(TYPED, "true");
+            }
+            let reply = message.send().await?;
             let mut lines = Vec::new();
             match format {
                 _ if !confirm => {}
@@ -616,11 +625,13 @@ impl ChatSession {
                         push_incoming(&incoming, self.format, self.style, &mut out);
                     }
                 }
-                // Do not print the user's own messages. The hub must still send them, because the
+                // Do not print what the user has typed. The hub must still send them, because the
                 // library needs every sequence number to detect gaps. `origin` identifies the
                 // server that a message was published on.
                 (InboxItem::Message(m), Some(identity))
-                    if m.from == identity.name && m.origin == identity.origin => {}
+                    if m.from == identity.name
+                        && m.origin == identity.origin
+                        && m.headers.get(TYPED).is_some() => {}
                 _ => push_incoming(&incoming, self.format, self.style, &mut out),
             }
         }

@@ -15,7 +15,7 @@ import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { isSilent } from "../notifications.js";
 import { findPerson } from "../people.js";
 import { messagesOf } from "../timeline.js";
-import { recount, skipsUnread } from "../unread.js";
+import { isNews, recount, skipsUnread } from "../unread.js";
 
 /** How many characters of a service request's payload are displayed. */
 const MAX_REQUEST_LENGTH = 4000;
@@ -207,10 +207,11 @@ export class MessageController {
 
   /**
    * @param {Conversation} conversation
-   * @param {Content} content
+   * @param {Content} draft
    * @param {UnsentMessage} [retry]
    */
-  async #send(conversation, content, retry) {
+  async #send(conversation, draft, retry) {
+    const content = { ...draft, headers: { ...draft.headers, typed: "true" } };
     const { conversations } = this.#store;
     const wasRead = !conversation.unreadCount;
     const echo = conversations.addPending(conversation, content, Date.now());
@@ -223,7 +224,7 @@ export class MessageController {
         this.#sync.markRead(conversation);
       } else if (id && wasRead) {
         const unread = messagesOf(conversation, conversation.lastReadId);
-        const skipsOthers = unread.some((other) => !other.isOwn && other.id < id);
+        const skipsOthers = unread.some((other) => isNews(conversation, other) && other.id < id);
         if (!skipsOthers) this.#sync.markRead(conversation, id);
       }
     } catch (error) {
@@ -283,7 +284,7 @@ export class MessageController {
       conversation.unreadDividerId = lastReadId;
     // The first message of a direct conversation adds it to the account's list.
     if (channel && !isListed && kindOf(key) === "direct") this.#sync.refresh(channel);
-    if (message.isOwn || message.headers.deletedBy) return;
+    if (!isNews(conversation, message) || message.headers.deletedBy) return;
 
     if (conversation === store.state.current) store.emit("message", message);
     if (isCopy || isViewing || conversation.isPreview || notify === "muted") return;

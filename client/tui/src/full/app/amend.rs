@@ -113,7 +113,9 @@ impl App {
     /// edited.
     fn own_message(&mut self, id: Option<MessageId>) -> Option<(String, MessageId, String)> {
         let reason = match self.find_amendable(id) {
-            Some((channel, id, m)) if m.own => return Some((channel, id, m.text().into_owned())),
+            Some((channel, id, m)) if self.is_own_name(&m.from) => {
+                return Some((channel, id, m.text().into_owned()));
+            }
             Some(_) => "you can edit only your own messages",
             None => "no message of yours is loaded here",
         };

@@ -10,6 +10,7 @@ use crate::inbox::{InboxItem, ServiceRequest};
 use crate::session::SentDirect;
 use hubbub_client::conversation::{NotifyLevel, PageEvent};
 use hubbub_client::direct::is_direct_channel;
+use hubbub_client::notification::TYPED;
 use hubbub_client::{Event, Gap, Message};
 use hubbub_console::render;
 use hubbub_console::style::Style;
@@ -114,8 +115,8 @@ impl App {
         }
     }
 
-    /// Adds a live message to the conversation at `index`. Returns its urgency, unless it was sent
-    /// under the user's name.
+    /// Adds a live message to the conversation at `index`. Returns its urgency, unless the user
+    /// has typed it.
     fn push_live(&mut self, index: usize, message: Message) -> Option<Urgency> {
         let timestamp = parse_timestamp(&message.at);
         let message = self.prepare_message(index, message);
@@ -146,7 +147,9 @@ impl App {
         let is_direct = conversation.kind.user().is_some();
         let is_wildcard = !is_direct && conversation.name() != message.channel;
         let channel = is_wildcard.then(|| message.channel.as_str().into());
-        let own = self.is_own_name(&message.from);
+        // In a channel, the user's scripts are senders like any other.
+        let own =
+            self.is_own_name(&message.from) && (is_direct || message.headers.get(TYPED).is_some());
 
         let message = ChatMessage::from_message(message);
         let mention = if is_direct {
@@ -185,7 +188,7 @@ impl App {
             .any(|mentioned| mentioned.eq_ignore_ascii_case(name))
     }
 
-    fn is_own_name(&self, name: &str) -> bool {
+    pub(super) fn is_own_name(&self, name: &str) -> bool {
         let mut own_names = self.identity.account.iter().chain([&self.identity.name]);
         own_names.any(|own| own.eq_ignore_ascii_case(name))
     }

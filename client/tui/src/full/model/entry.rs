@@ -71,7 +71,7 @@ pub(crate) struct ChatMessage {
     pub origin_seq: Option<(Box<str>, Seq)>,
     /// The number of messages that are missing directly before this one.
     pub missing_before: u64,
-    /// Whether it was sent under the user's name, from any device.
+    /// Whether the user has typed it, on any device.
     pub own: bool,
     /// Whether it is included in the conversation's unread count.
     pub unread: bool,

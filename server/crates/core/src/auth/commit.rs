@@ -62,7 +62,7 @@ impl OwnedCall {
 
         let commit = server.acl.commit(validate, write, on_commit);
         let consequences = self.commit(commit).await?;
-        if !consequences.audit_entries.is_empty() {
+        if consequences.adds_followers || !consequences.audit_entries.is_empty() {
             server.delivery.propagate().await;
         }
         server.delivery.wake(consequences.wakeups);

@@ -35,6 +35,8 @@ pub(super) struct Consequences {
     pub audit_entries: Vec<(String, String)>,
     /// The warning for the author of the change. Non-admins learn only about their own account.
     pub warning: Option<String>,
+    /// Whether somebody now follows another channel, which may notify their contact methods.
+    pub adds_followers: bool,
     /// The silences to announce as lifted.
     pub lifted: Vec<Silence>,
     pub wakeups: Wakeups,
@@ -76,6 +78,7 @@ pub(super) fn write(
     }
     let version = acl::write(sql, &cache, changes)?;
     acl::write_authors(sql, &cache, changes, author)?;
+    consequences.adds_followers = !changes.followed.is_empty();
 
     let wakeups = &mut consequences.wakeups;
     for (person, text) in report.notices {

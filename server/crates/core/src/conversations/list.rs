@@ -5,7 +5,9 @@ use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use hubbub_auth::{account_key, changes_channel};
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::direct::{DIRECT_PREFIX, is_direct_channel, other_participant};
+use hubbub_shared::names::direct::{
+    DIRECT_PREFIX, is_direct_channel, other_participant, participants,
+};
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Value;
@@ -200,8 +202,11 @@ impl UnreadCounter {
                 revision: unread.revision,
             };
             if row.unread > 0 && is_direct_channel(channel) {
-                let own = unread::count_from(sql, channel, *read, &self.name)?;
-                row.unread = row.unread.saturating_sub(own);
+                // In a conversation with oneself, the sender may be a script.
+                if participants(channel).is_some_and(|[a, b]| a != b) {
+                    let own = unread::count_from(sql, channel, *read, &self.name)?;
+                    row.unread = row.unread.saturating_sub(own);
+                }
                 row.mentions = row.unread;
             } else if row.unread > 0 {
                 markers.extend(channels.iter().map(|name| (name.as_str(), *read)));

@@ -18,7 +18,7 @@ use hubbub_shared::protocol::conversation::{ConversationChange, NotifyLevel};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::conversations;
+use hubbub_store::repository::{conversations, destinations};
 use std::sync::Arc;
 
 /// How far a read marker may be ahead of this server's clock, in milliseconds. A marker further
@@ -59,13 +59,16 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
     // If this fails, the conversation merely starts with its newest messages unread.
     let _ = sync.flush_channels(vec![name.clone()]).await;
     let transaction = call.transact(move |sql, _| {
+        let version = destinations::version(sql)?;
         let is_added = if may_create {
             conversations::add(sql, &key, &name, read)?
         } else {
             conversations::reopen(sql, &key, &name)?
         };
-        let set_level = |level| conversations::set_notify(sql, &key, &name, level);
-        Ok((is_added, notify.map_or(Ok(false), set_level)?))
+        if let Some(level) = notify {
+            conversations::set_notify(sql, &key, &name, level)?;
+        }
+        Ok((is_added, destinations::version(sql)? != version))
     });
     let (is_added, affects_contacts) = transaction.await?;
     if affects_contacts {

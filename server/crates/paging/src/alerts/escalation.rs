@@ -486,6 +486,9 @@ impl<'a> Pager<'a> {
             .table
             .subscribers(&alert.channel, self.access, self.now_ms)
         {
+            if !destination.forwards_everything(&alert.channel) {
+                continue;
+            }
             let filter = &destination.filter;
             let fingerprint = &destination.definition.fingerprint;
             // A page to the same address may have withheld the text of a private channel.

@@ -4,8 +4,10 @@ use crate::time::Filter;
 use hubbub_auth::AccessControl;
 use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_notify::{Network, Target};
+use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::repository::destinations::{Definition, DestinationId, StoredDestination};
@@ -33,8 +35,10 @@ pub enum Purpose {
         person: Box<str>,
         /// Whether the person has added it. Otherwise, somebody else may be reading along.
         is_own: bool,
-        /// The conversations whose notification level is `all`.
+        /// The conversations that are not muted.
         followed: Vec<Pattern>,
+        /// Those of them whose notification level is `all`.
+        followed_fully: Vec<Pattern>,
     },
     /// A recipient in the steps of escalation policies.
     PolicyTarget,
@@ -55,11 +59,10 @@ impl Destination {
                     is_own: author
                         .account()
                         .is_some_and(|id| id.name.eq_ignore_ascii_case(person)),
-                    followed: stored
-                        .followed
-                        .iter()
-                        .flat_map(|text| Pattern::parse(text))
-                        .collect(),
+                    followed: parse_patterns(stored.followed.iter()),
+                    followed_fully: parse_patterns(
+                        (stored.followed.iter()).filter(|(_, level)| *level == NotifyLevel::All),
+                    ),
                 }
             }
             (None, None) => Purpose::PolicyTarget,
@@ -103,12 +106,33 @@ impl Destination {
         self.definition.is_verified && !self.definition.is_ended
     }
 
-    /// Returns the patterns of the channels whose messages and alerts the destination forwards.
+    /// Returns the patterns of the channels from which the destination forwards anything.
     pub(crate) fn subscriptions(&self) -> &[Pattern] {
         match &self.purpose {
             Purpose::Route(pattern) => std::slice::from_ref(pattern),
             Purpose::ContactMethod { followed, .. } if self.takes_chat() => followed,
             _ => &[],
+        }
+    }
+
+    /// Returns `true` if the destination forwards the alerts and all messages of a channel that it
+    /// subscribes to. Otherwise it forwards only urgent messages.
+    pub(crate) fn forwards_everything(&self, channel: &str) -> bool {
+        match &self.purpose {
+            Purpose::ContactMethod { followed_fully, .. } => {
+                followed_fully.iter().any(|it| it.matches(channel))
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns the lowest priority of the messages that the destination forwards from a channel that
+    /// it subscribes to.
+    pub(crate) fn min_priority(&self, channel: &str) -> u8 {
+        if self.forwards_everything(channel) {
+            self.filter.min_priority()
+        } else {
+            self.filter.min_priority().max(URGENT_PRIORITY)
         }
     }
 
@@ -203,6 +227,12 @@ impl fmt::Display for Destination {
         }
         write!(f, " ({})", self.target.kind())
     }
+}
+
+fn parse_patterns<'a>(followed: impl Iterator<Item = &'a (String, NotifyLevel)>) -> Vec<Pattern> {
+    followed
+        .flat_map(|(text, _)| Pattern::parse(text))
+        .collect()
 }
 
 /// Returns `true` if `channel` is private, and `pattern` matches it only with wildcards.

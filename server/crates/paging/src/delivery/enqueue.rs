@@ -11,7 +11,7 @@ use hubbub_engine::{Envelope, Hint};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Item};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
-use hubbub_shared::message::notification::{DEFAULT_PRIORITY, shorten};
+use hubbub_shared::message::notification::{DEFAULT_PRIORITY, TYPED, shorten};
 use hubbub_shared::message::{Headers, ItemBuf, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
@@ -100,6 +100,7 @@ pub fn enqueue_messages(
     let subscribed = table.subscribers(channel, access, now_ms);
     let (routes, followers) =
         subscribed.split_at(subscribed.partition_point(|it| it.person().is_none()));
+    let followers = Vec::from_iter(followers.iter().map(|it| (*it, it.min_priority(channel))));
     // Mentions are collapsed separately from the other messages.
     let mut batches = BTreeMap::<(DestinationId, bool), Vec<PendingDelivery<'_>>>::new();
     for (envelope, item) in messages {
@@ -113,10 +114,14 @@ pub fn enqueue_messages(
         } else {
             mentioned_contacts(&table, access, channel, &names, now_ms)
         };
-        let is_sender = |person: &str| person.eq_ignore_ascii_case(&envelope.from);
+        let is_typed = Headers::trusted(item.headers).get(TYPED).is_some();
+        let author = is_typed.then(|| fold_case(&envelope.from));
         let followers = followers
             .iter()
-            .filter(|it| !it.person().is_some_and(is_sender));
+            .filter(|(it, min_priority)| {
+                priority >= *min_priority && it.person() != author.as_deref()
+            })
+            .map(|(it, _)| it);
         let recipients = (routes.iter().map(|it| (it, JobSubject::Message)))
             .chain(mentioned.iter().map(|it| (it, JobSubject::Mention)))
             .chain(followers.map(|it| (it, JobSubject::Message)));

@@ -263,7 +263,7 @@ impl DeliveryService {
         // without a new version, so only permanent ones count here.
         let table = self.table();
         let subscribers = table.subscribers(&channel.name, &self.access, i64::MAX);
-        let priorities = subscribers.iter().map(|it| it.filter.min_priority());
+        let priorities = subscribers.iter().map(|it| it.min_priority(&channel.name));
 
         let summary = RouteSummary {
             version,

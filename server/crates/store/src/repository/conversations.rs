@@ -94,7 +94,11 @@ pub fn add(
         SELECT key, $2, $3, $4, $5, true FROM account WHERE key = $1";
     let notify = NotifyLevel::default().as_str();
     let server = read.server;
-    Ok(sql.execute(insert, &[&account, &channel, &read.hlc, &server, &notify])? > 0)
+    let is_added = sql.execute(insert, &[&account, &channel, &read.hlc, &server, &notify])? > 0;
+    if is_added {
+        invalidate_contacts(sql, account, channel)?;
+    }
+    Ok(is_added)
 }
 
 /// Adds a direct conversation to the lists of both participants, unless it is in them already.
@@ -119,36 +123,38 @@ pub fn remove(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<(), Err
         "DELETE FROM conversation WHERE account = $1 AND channel = $2"
     };
     lock_hub(sql)?;
-    if !is_direct_channel(channel) {
-        set_notify(sql, account, channel, NotifyLevel::default())?;
+    if sql.execute(statement, &[&account, &channel])? > 0 {
+        invalidate_contacts(sql, account, channel)?;
     }
-    sql.execute(statement, &[&account, &channel]).map(drop)
+    Ok(())
 }
 
 /// Sets the notification level of an existing conversation. Requires the hub lock.
-///
-/// Returns `true` if that changes [`destinations::StoredDestination::followed`].
 pub fn set_notify(
     sql: &mut dyn Sql,
     account: &str,
     channel: &str,
     level: NotifyLevel,
-) -> Result<bool, Error> {
-    let old = sql.query_opt(select!("AND channel = $2"), &[&account, &channel])?;
-    let Some(old) = old.as_ref().map(decode).transpose()? else {
-        return Ok(false);
-    };
-    let update = "UPDATE conversation SET notify = $3 WHERE account = $1 AND channel = $2";
-    sql.execute(update, &[&account, &channel, &level.as_str()])?;
+) -> Result<(), Error> {
+    let update =
+        "UPDATE conversation SET notify = $3 WHERE account = $1 AND channel = $2 AND notify <> $3";
+    if sql.execute(update, &[&account, &channel, &level.as_str()])? > 0 {
+        invalidate_contacts(sql, account, channel)?;
+    }
+    Ok(())
+}
 
-    if (old.notify == NotifyLevel::All) == (level == NotifyLevel::All) {
-        return Ok(false);
+/// Records that [`destinations::StoredDestination::followed`] has changed, unless `channel` is a
+/// direct conversation.
+fn invalidate_contacts(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<(), Error> {
+    if is_direct_channel(channel) {
+        return Ok(());
     }
     let contacts = destinations::contacts_of(sql, account)?;
-    if !contacts.is_empty() {
-        destinations::bump_version(sql, &contacts)?;
+    if contacts.is_empty() {
+        return Ok(());
     }
-    Ok(!contacts.is_empty())
+    destinations::bump_version(sql, &contacts)
 }
 
 /// Advances a read marker to `id`. Returns `false` if it is there or beyond already, or if the

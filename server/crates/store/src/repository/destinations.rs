@@ -11,6 +11,7 @@
 use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Param, Row, Sql};
+use hubbub_shared::protocol::conversation::NotifyLevel;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -80,8 +81,8 @@ pub struct StoredDestination {
     pub status: DestinationStatus,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
-    /// The channels and patterns whose notification level is `all` for a contact method's person.
-    pub followed: Vec<String>,
+    /// The channels and patterns that a contact method's person follows, and has not muted.
+    pub followed: Vec<(String, NotifyLevel)>,
 }
 
 macro_rules! select {
@@ -89,9 +90,9 @@ macro_rules! select {
         concat!(
             "SELECT queue, author, source, target, fingerprint, person, conditions, secret,
                 is_device, token, is_ended, is_failing, success_ms, error, error_ms, created_ms,
-                after_s, label, is_trusted, is_verified, (SELECT string_agg(channel, ' ')
-                    FROM conversation
-                    WHERE account = person AND notify = 'all' AND channel NOT LIKE '$dm.%')
+                after_s, label, is_trusted, is_verified,
+                (SELECT string_agg(notify || ' ' || channel, '\n') FROM conversation
+                    WHERE account = person AND notify <> 'muted' AND channel NOT LIKE '$dm.%')
             FROM destination ",
             $condition
         )
@@ -623,9 +624,12 @@ fn ids(rows: &[Row]) -> Result<Vec<i64>, Error> {
 
 fn decode(row: &Row) -> Result<StoredDestination, Error> {
     let followed: Option<&str> = row.get(20)?;
-    let followed = followed.unwrap_or_default().split_whitespace();
+    let followed = followed.unwrap_or_default().lines().filter_map(|line| {
+        let (level, channel) = line.split_once(' ')?;
+        Some((channel.to_owned(), NotifyLevel::parse(level)?))
+    });
     Ok(StoredDestination {
-        followed: followed.map(str::to_owned).collect(),
+        followed: followed.collect(),
         id: row.get(0)?,
         definition: Definition {
             author: row.get(1)?,

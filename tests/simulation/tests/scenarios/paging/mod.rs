@@ -7,6 +7,7 @@ mod contacts;
 mod coverage;
 mod crashes;
 mod hand_overs;
+mod levels;
 mod monitors;
 mod news;
 mod people;

@@ -11,6 +11,7 @@ use crate::delivery::{DeliveryService, Destination, authorize_ack, hand_over, wa
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_SENDER, overlap};
 use hubbub_shared::protocol::conversation::NotifyLevel;
@@ -164,10 +165,12 @@ fn check_jobs(
             continue;
         }
 
-        let decision = match check_conversation(recorder, service, destination, job, &delivery)? {
-            Decision::Send => decide(recorder, destination, job, &delivery, &message)?,
-            decision => decision,
-        };
+        let priority = job::priority(&message.headers);
+        let decision =
+            match check_conversation(recorder, service, destination, job, &delivery, priority)? {
+                Decision::Send => decide(recorder, destination, job, &delivery, &message)?,
+                decision => decision,
+            };
         if matches!(decision, Decision::Send) && attempt.is_page() && destination.can_bundle() {
             let Some(bundled) = bundle::admit(
                 recorder.sql,
@@ -224,6 +227,7 @@ fn check_conversation(
     destination: &Destination,
     job: &Job,
     delivery: &DeliveryJob,
+    priority: u8,
 ) -> Result<Decision, Error> {
     // A collapsed notification also stands for messages of other conversations.
     let is_chat = delivery
@@ -248,6 +252,9 @@ fn check_conversation(
     let is_wanted = match delivery.subject {
         JobSubject::Mention | JobSubject::Direct => {
             deciding.is_empty() || levels.any(|level| level != NotifyLevel::Muted)
+        }
+        JobSubject::Message if priority >= URGENT_PRIORITY => {
+            levels.any(|level| level != NotifyLevel::Muted)
         }
         _ => levels.any(|level| level == NotifyLevel::All),
     };
