@@ -8,7 +8,7 @@ use super::OPERATOR_NAME;
 use super::records::Account;
 use super::visibility::HIDDEN_NAME;
 use hubbub_hub::{ANONYMOUS_PREFIX, Principal};
-use hubbub_shared::names::fold_case;
+use hubbub_shared::names::{HUB_DISPLAY_NAME, fold_case};
 use std::collections::{BTreeSet, HashMap};
 use unicode_normalization::UnicodeNormalization;
 
@@ -95,6 +95,7 @@ pub fn resembles_label(name: &str) -> bool {
         &Principal::Operator.to_string(),
         &Principal::Anonymous.to_string(),
         HIDDEN_NAME,
+        HUB_DISPLAY_NAME,
     ];
     labels.map(skeleton).contains(&skeleton(name))
 }
