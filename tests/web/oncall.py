@@ -129,7 +129,7 @@ def admin_sets_up_mail(ann, bob):
     password.fill(MAIL_PASSWORD)
     click(mail, "Save and send a test")
     expect(mail).to_contain_text("Working")
-    assert "ann sent this message" in mails.get(timeout=30)
+    assert "This test is from ann" in mails.get(timeout=30)
 
     # The stored password serves for another sender, but not for another server.
     click(mail, "Close")

@@ -315,25 +315,34 @@ pub enum Impact {
     NobodyPaged,
 }
 
-impl fmt::Display for CoverageProblem {
-    /// Writes one sentence, such as `policy ops pages nobody: ann has no contact method`.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl CoverageProblem {
+    /// Returns one sentence, such as `policy ops pages nobody: ann has no contact method`.
+    /// `format_time` is given each RFC 3339 time, and `recipient` stands for the step's recipient.
+    pub fn describe(&self, recipient: &str, format_time: impl Fn(&str) -> String) -> String {
         let CoverageProblem { policy, step, .. } = self;
-        match self.impact {
-            Impact::RecipientSkipped => write!(f, "step {step} of policy {policy} skips somebody")?,
-            Impact::StepSkipped => write!(f, "step {step} of policy {policy} reaches nobody")?,
-            Impact::NobodyPaged => write!(f, "policy {policy} pages nobody")?,
-        }
+        let mut text = match self.impact {
+            Impact::RecipientSkipped => format!("step {step} of policy {policy} skips somebody"),
+            Impact::StepSkipped => format!("step {step} of policy {policy} reaches nobody"),
+            Impact::NobodyPaged => format!("policy {policy} pages nobody"),
+        };
         for (word, at) in [("from", &self.from), ("until", &self.until)] {
             if let Some(at) = at {
-                write!(f, " {word} {}Z", at.get(..16).unwrap_or(at))?;
+                text += &format!(" {word} {}", format_time(at));
             }
         }
-        let who = self.person.as_ref().unwrap_or(&self.recipient);
+        let who = self.person.as_deref().unwrap_or(recipient);
         match self.obstacle {
-            Obstacle::CannotRead => write!(f, ": {who} may not read {}", self.channel),
-            obstacle => write!(f, ": {who} {}", obstacle.predicate(who)),
+            Obstacle::CannotRead => format!("{text}: {who} may not read {}", self.channel),
+            obstacle => format!("{text}: {who} {}", obstacle.predicate(who)),
         }
+    }
+}
+
+impl fmt::Display for CoverageProblem {
+    /// Writes the result of [`CoverageProblem::describe`], with times in UTC.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let to_minute = |at: &str| format!("{}Z", at.get(..16).unwrap_or(at));
+        f.write_str(&self.describe(&self.recipient, to_minute))
     }
 }
 

@@ -145,11 +145,11 @@ impl Token {
         matches!(&self.restrictions, Some(rules) if !rules.iter().any(reads))
     }
 
-    /// Names the token for people, as in `token "nightly" (3f9c01d2ab45) of ci`.
+    /// Names the token for people, as in `token "nightly"`, or by its `id` if it has no label.
     pub fn describe(&self, id: &str) -> String {
         match &*self.label {
-            "" => format!("token {id} of {}", self.account),
-            label => format!("token {} ({id}) of {}", quote(label), self.account),
+            "" => format!("token {id}"),
+            label => format!("token {}", quote(label)),
         }
     }
 

@@ -2,10 +2,11 @@
 
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::terminal::strip_sequences;
-use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
+use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY, parse_priority, shorten};
 use hubbub_shared::message::{BASE64, Headers, ItemBuf};
-use hubbub_shared::names::HUB_SENDER;
+use hubbub_shared::names::{HUB_DISPLAY_NAME, HUB_SENDER, display_name};
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::borrow::Cow;
@@ -145,15 +146,16 @@ impl OutboundMessage {
 
     /// Returns a single line that is never empty, such as `Alert: disk full (ops)`.
     pub(crate) fn title(&self) -> String {
-        let from = &self.from;
+        let from = display_name(&self.from);
+        let channel = self.channel.as_deref();
         let channel = truncate(
-            self.channel.as_deref().unwrap_or("Hubbub"),
+            channel.map_or(HUB_DISPLAY_NAME, display_name),
             MAX_HEADLINE_BYTES,
         );
         let headline = self.header("title").map(|title| first_line(&title));
 
         let title = match (&self.kind, headline) {
-            (OutboundKind::Message, Some(headline)) => format!("{headline} ({channel})"),
+            (OutboundKind::Message, Some(headline)) => with_channel(&headline, &channel),
             (OutboundKind::Message, None) => format!("{from} in {channel}"),
             (OutboundKind::Mention, Some(headline)) => {
                 format!("{from} mentioned you in {channel}: {headline}")
@@ -171,15 +173,16 @@ impl OutboundMessage {
                 let headline = headline
                     .or_else(|| Some(first_line(&self.text())).filter(|line| !line.is_empty()))
                     .unwrap_or_else(|| first_line(&alert.key));
-                format!("{}: {headline} ({channel})", alert.prefix())
+                format!("{}: {}", alert.prefix(), with_channel(&headline, &channel))
             }
         };
-        let bundle = match self.alert().map(|_| self.more) {
-            None | Some(0) => String::new(),
-            Some(1) => " and 1 more alert".to_owned(),
-            Some(more) => format!(" and {more} more alerts"),
-        };
-        single_line(&title) + &bundle
+        match self.alert() {
+            Some(_) if self.more > 0 => {
+                let more = pluralize(self.more, "more alert");
+                format!("{} and {more}", single_line(&title))
+            }
+            _ => single_line(&title),
+        }
     }
 
     pub(crate) fn body(&self) -> BodyText {
@@ -194,10 +197,10 @@ impl OutboundMessage {
             footer += &format!("\nReported {} times", alert.count);
         }
         if self.alert().is_some_and(|alert| alert.is_early) {
-            footer += "\nEscalated early, because the previous step reaches nobody";
+            footer += "\nEscalated early, because those before you cannot be reached";
         }
         if self.more > 0 && self.alert().is_none() {
-            footer += &format!("\nand {} more", self.more);
+            footer += &format!("\nand {}", pluralize(self.more, "more message"));
         }
 
         let mut text = self.text();
@@ -300,10 +303,9 @@ impl AlertDetails {
             DeliveryReason::Resolved => "Resolved",
         };
         match self.by.as_deref() {
-            Some(HUB_SENDER) if self.key == HEARTBEAT_KEY => format!("{state} by a heartbeat"),
-            Some(HUB_SENDER) => format!("{state} by the hub"),
-            Some(by) => format!("{state} by {by}"),
-            None => state.to_owned(),
+            // The hub resolves an alert when its cause has ended, which is nobody's doing.
+            None | Some(HUB_SENDER) => state.to_owned(),
+            Some(by) => format!("{state} by {}", display_name(by)),
         }
     }
 }
@@ -316,6 +318,15 @@ impl BodyText {
         let mut body = format!("{text}{}", self.footer);
         body.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
         truncate(body.trim_start(), max_bytes).into_owned()
+    }
+}
+
+/// Appends the channel to a headline, unless that begins with it, as in `backup is down`.
+fn with_channel(headline: &str, channel: &str) -> String {
+    if headline.starts_with(&format!("{channel} ")) {
+        headline.to_owned()
+    } else {
+        format!("{headline} ({channel})")
     }
 }
 
@@ -397,7 +408,10 @@ mod tests {
         for max_bytes in 0..60 {
             let body = notification.body().fit(max_bytes);
             assert!(body.len() <= max_bytes);
-            assert!(max_bytes < 11 || body.ends_with("and 40 more"), "{body}");
+            assert!(
+                max_bytes < 20 || body.ends_with("and 40 more messages"),
+                "{body}"
+            );
         }
     }
 

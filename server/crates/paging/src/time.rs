@@ -56,6 +56,13 @@ impl Zone {
         &self.name
     }
 
+    /// Formats a Unix time for people, as in `Tue 2 Jan at 09:00 CET`.
+    pub fn readable(&self, unix_ms: i64) -> String {
+        let at = Timestamp::from_millisecond(unix_ms).unwrap_or_default();
+        let local = at.to_zoned_datetime(self.rules.clone());
+        local.strftime("%a %-d %b at %H:%M %Z").to_string()
+    }
+
     /// Returns what the zone's clocks show at a Unix time.
     pub fn to_local(&self, unix_ms: i64) -> LocalTime {
         let offset =
@@ -68,6 +75,16 @@ impl Zone {
     pub fn to_unix_ms(&self, local: LocalTime) -> i64 {
         let at = self.rules.to_timestamp(local.to_datetime());
         at.map_or(local.0, Timestamp::as_millisecond)
+    }
+}
+
+impl Default for Zone {
+    /// Returns UTC.
+    fn default() -> Zone {
+        Zone {
+            name: "UTC".to_owned(),
+            rules: TimeZone::UTC,
+        }
     }
 }
 
@@ -291,6 +308,11 @@ impl Filter {
     /// Returns the lowest priority that passes, from 1 to 5.
     pub fn min_priority(&self) -> u8 {
         self.priority.unwrap_or(1)
+    }
+
+    /// Returns the time zone of the filter's weekly hours, if it has any.
+    pub fn zone(&self) -> Option<&Zone> {
+        self.hours.as_ref().map(|(_, zone)| zone)
     }
 
     /// Returns `true` if the filter has weekly hours.

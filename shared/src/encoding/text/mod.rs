@@ -10,7 +10,7 @@ pub mod oncall;
 mod people;
 mod rows;
 
-pub use self::rows::{pluralize, quoted};
+pub use self::rows::{approximate_duration, pluralize, quoted};
 
 use self::rows::{RowWriter, field, list_summary, remark, with_omission_notes};
 use super::escape::{is_printable_ascii, push_escaped};

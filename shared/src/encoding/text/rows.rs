@@ -3,6 +3,7 @@
 use crate::encoding::escape::push_escaped;
 use std::borrow::Cow;
 use std::fmt::Display;
+use std::time::Duration;
 
 /// Wraps `name` in double quotes if it contains a space, for use as a command argument.
 #[inline]
@@ -32,6 +33,16 @@ impl RowWriter<'_> {
                 self.row(line);
             }
         }
+    }
+}
+
+/// Formats a duration in one unit, rounded down: `90 seconds`, `25 hours`, `3 days`.
+pub fn approximate_duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ ..120 => pluralize(seconds, "second"),
+        seconds @ ..7200 => pluralize(seconds / 60, "minute"),
+        seconds @ ..172_800 => pluralize(seconds / 3600, "hour"),
+        seconds => pluralize(seconds / 86_400, "day"),
     }
 }
 

@@ -316,7 +316,7 @@ fn new_password_ends_what_can_read_and_says_so(world: &World) {
             panic!("expected one message");
         };
         for told in [message, &text(&reply["warning"])] {
-            let (ended, remaining) = told.split_once("these remain").unwrap();
+            let (ended, remaining) = told.split_once("these keep working").unwrap();
             assert_contains(
                 ended,
                 &["Pocket", "dashboard", "laptop", "1 login", "1 invitation"],

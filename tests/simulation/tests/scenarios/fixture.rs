@@ -1,11 +1,13 @@
 //! A hub with an operator's connection and a webhook receiver.
 
+use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_shared::names::HUB_ALERTS;
 use hubbub_simulation::{Builder, Hub, Receiver, wait};
 use hubbub_tests::client::is_security_notice;
 use hubbub_tests::environment::receiver::{Request, Response};
 use hubbub_tests::{Client, Encoding};
 use serde_json::{Value, json};
+use std::path::Path;
 
 /// The expected value of [`Fixture::sent`] for a target that has received nothing.
 pub(crate) const NOTHING: [&str; 0] = [];
@@ -280,4 +282,19 @@ pub(crate) fn history_texts(client: &mut Client, channel: &str) -> Vec<String> {
         .iter()
         .map(|m| m["data"].as_str().unwrap().to_owned());
     texts.collect()
+}
+
+/// Writes a certificate that expires on the simulation's twentieth day.
+pub(crate) fn certificate(dir: &Path) -> TlsFiles {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.not_after = rcgen::date_time_ymd(2035, 1, 20);
+    let files = TlsFiles {
+        certificate: dir.join("cert.pem"),
+        key: dir.join("key.pem"),
+        client_ca: None,
+    };
+    std::fs::write(&files.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
+    std::fs::write(&files.key, key.serialize_pem()).unwrap();
+    files
 }

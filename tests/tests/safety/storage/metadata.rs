@@ -139,7 +139,7 @@ fn admins_are_notified_of_orphaned_channels(storage: &Storage) {
         assert_eq!(event.get("from"), "$hub");
         assert_eq!(
             event.get("data"),
-            "bob is deleted\nthe admins now own the channels:\n- builds\n- ops"
+            "The account bob is deleted.\nThe admins now own the channels:\n- builds\n- ops"
         );
     }
 }

@@ -116,7 +116,7 @@ impl Server {
                         && cache.account(&token.account)?.oidc_id.is_some();
                 (!is_login).then(|| SecretName {
                     owner: token.account.clone(),
-                    text: token.describe(id),
+                    text: format!("{} of {}", token.describe(id), token.account),
                 })
             }),
         }

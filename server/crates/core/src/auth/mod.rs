@@ -14,6 +14,8 @@ mod report;
 pub(crate) mod revocation;
 mod rule_warning;
 
+pub(crate) use report::by_other;
+
 use self::commit::done;
 use super::context::task::BlockingTask;
 use super::context::{OwnedCall, Result, Server, parse_time, until_closed, validate_short_text};

@@ -92,8 +92,8 @@ impl Report {
         let has_new_password = changes.has_new_password(cache, key);
         if has_new_password {
             let clauses = describe_new_password(change, key);
-            let mut text = format!("Your password was changed by {}.", change.author);
-            text.extend(clauses.iter().map(|clause| format!("\n{clause}")));
+            let by = by_other(change.author, &account.id());
+            let text = to_message(Some(format!("Your password was changed{by}.")), &clauses);
             self.notices.push((account.id(), text));
             self.warnings.extend(clauses);
         }
@@ -125,7 +125,7 @@ impl Report {
                 named,
             ));
         }
-        self.headline = Some(format!("{name} is {event}"));
+        self.headline = Some(format!("The account {name} is {event}."));
         self.for_admins.extend(clauses);
         if matches!(event, "deleted" | "banned") {
             self.warnings
@@ -135,16 +135,41 @@ impl Report {
     }
 }
 
+/// Returns the words that name the `author` of a change to `account`, such as ` by ann`, unless it
+/// was made with the account's own credentials.
+pub(crate) fn by_other(author: &Principal, account: &AccountId) -> String {
+    if author.account() == Some(account) {
+        String::new()
+    } else {
+        format!(" by {author}")
+    }
+}
+
+/// Joins the `clauses` of a reply into a message to a person, which suggests no commands.
+pub(super) fn to_message(headline: Option<String>, clauses: &[String]) -> String {
+    let mut lines = Vec::from_iter(headline);
+    for line in clauses.iter().flat_map(|clause| clause.lines()) {
+        let text = match line.rsplit_once(" (") {
+            Some((text, hint)) if hint.contains("hubbub ") && hint.ends_with(')') => text,
+            _ => line,
+        };
+        let mut chars = text.chars();
+        let initial = chars.next().map(|it| it.to_ascii_uppercase());
+        lines.push(initial.into_iter().chain(chars).collect());
+    }
+    lines.join("\n")
+}
+
 /// Returns the message that tells a person of a new token, unless that is a session, or the only way
 /// to reach the account.
 fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(AccountId, String)> {
     let cache = change.before.cache();
     let account = cache.account(&token.account)?;
     let text = format!(
-        "The {} was created by {}. If you did not expect that, delete it with `hubbub token delete \
-         {id}`, and change your password.",
+        "The {} was created for your account{}. If you did not expect that, revoke it under \
+         \"Tokens and access\", and change your password.",
         token.describe(id),
-        change.author
+        by_other(change.author, &account.id())
     );
     let key = &*fold_case(&account.name);
     let is_reachable = account.can_log_in()
@@ -169,7 +194,11 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
                 "the {device}, which is not paged until you log in there again"
             ));
         } else {
-            remaining.push(describe_destination(contact));
+            let id = contact.id;
+            remaining.push(format!(
+                "the {} (hubbub contact delete {id})",
+                contact.describe()
+            ));
         }
     }
     let mut sessions = 0;
@@ -196,7 +225,7 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
     Vec::from_iter(
         ended
             .into_iter()
-            .chain(clause("these remain", abbreviate(remaining))),
+            .chain(clause("these keep working", abbreviate(remaining))),
     )
 }
 
@@ -223,9 +252,10 @@ fn added_by(
         let by = it.issued_by.without_credential().to_json();
         if is_listed(&by, it.issued_by.token(), Some(&it.account)) {
             tokens.push(format!(
-                "the {} (to replace it: hubbub token create {}, then hubbub token delete {id})",
+                "the {} of {account} (to replace it: hubbub token create {account}, then hubbub token \
+                 delete {id})",
                 it.describe(id),
-                it.account
+                account = it.account
             ));
         }
     }
@@ -278,8 +308,8 @@ fn describe_destination(destination: &Destination) -> String {
                 destination.describe()
             )
         }
-        (_, Some(_)) => format!("{destination} (hubbub route delete {id})"),
-        _ => destination.to_string(),
+        (_, Some(_)) => format!("the {} (hubbub route delete {id})", destination.describe()),
+        _ => format!("the {} in an escalation policy", destination.describe()),
     }
 }
 

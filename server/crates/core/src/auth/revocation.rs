@@ -4,7 +4,7 @@
 //! devices, overrides, silences and acknowledgments. What belongs to the hub keeps working, and is
 //! only [reported](super::report).
 
-use super::report::{Report, abbreviate};
+use super::report::{Report, abbreviate, to_message};
 use crate::paging::change::to_json;
 use crate::paging::oncall::reduction_warning;
 use hubbub_auth::records::{Account, AclChanges, Role};
@@ -88,8 +88,7 @@ pub(super) fn write(
         let cache = comparison.after().cache();
         let admins = cache.accounts().filter(|it| it.role == Role::Admin);
         let admins = Vec::from_iter(admins.map(Account::id));
-        let lines = report.headline.into_iter().chain(report.for_admins);
-        let text = Vec::from_iter(lines).join("\n");
+        let text = to_message(report.headline, &report.for_admins);
         enqueue_report(sql, &table, &admins, &text, None, wakeups)?;
     }
 

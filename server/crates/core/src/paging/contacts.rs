@@ -2,6 +2,7 @@
 
 use super::change::{ChangeResult, Draft, change, to_json};
 use super::{arguments, lists, targets};
+use crate::auth::by_other;
 use crate::context::{OwnedCall, Result, SqlResult, Stage, validate_short_text};
 use hubbub_auth::{digest, random_secret};
 use hubbub_hub::Principal;
@@ -283,10 +284,10 @@ fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> ChangeRes
     let account = arguments::account(draft.call, person)?;
     let contact = draft.table.get(id).ok_or_else(no_such_contact)?;
     let text = format!(
-        "The {} was added to your account by {}, and can receive your messages. If you did not expect \
-         that, delete it under \"How I am reached\", or with `hubbub contact delete {id}`.",
+        "The {} was added to your account{}, and can receive your messages. If you did not expect \
+         that, delete it under \"How I am reached\", and change your password.",
         contact.describe(),
-        draft.call.caller.principal()
+        by_other(draft.call.caller.principal(), &account)
     );
     let Draft {
         sql,
@@ -382,7 +383,8 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     let person = contact.person().unwrap_or_default();
     let text = |_: &Destination| {
         format!(
-            "Enter the code {code} to be paged here as {person}. If that is not you, ignore this message."
+            "Enter the code {code} in Hubbub to get the notifications of the account {person} here. \
+             If that is not you, ignore this message."
         )
     };
     let kind = OutboundKind::Verification {

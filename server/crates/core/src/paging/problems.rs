@@ -10,21 +10,23 @@ use crate::context::{Result, Server, SqlResult};
 use crate::publish::PublishFuture;
 use crate::schedules::scheduler::Rejection;
 use hubbub_auth::digest;
+use hubbub_auth::records::Role;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, Principal, Timestamp, TurnContext};
+use hubbub_hub::{Now, Principal, TurnContext};
 use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
-use hubbub_paging::delivery::{DeliveryTable, watchdog};
+use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, watchdog};
 use hubbub_paging::oncall::policy::Policy;
+use hubbub_paging::time::Zone;
 use hubbub_persistence::acl::{self, SecretName};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{ClientName, HUB_ALERTS, quote};
+use hubbub_shared::names::{ClientName, HUB_ALERTS, HUB_DISPLAY_NAME, display_name, quote};
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
-use hubbub_shared::protocol::oncall::{Impact, Obstacle};
+use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::{certificates, destinations, liveness, peers, usage};
 use hubbub_store::{DiskSpace, Sql};
@@ -125,26 +127,70 @@ impl Inspection<'_> {
     }
 
     fn failing_targets(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
-        let member = |(id, priority)| Some((self.table.get(id)?.to_string(), priority));
-        let providers = providers::with_failed_test(sql, self.table)?
-            .into_iter()
-            .map(|kind| {
-                (
-                    format!("provider {kind} (failed test)"),
-                    DEFAULT_ALERT_PRIORITY,
-                )
-            });
-        Ok(Problem::group(
+        let mut lines = Vec::new();
+        let mut members = Vec::new();
+        for (id, priority) in destinations::with_failed_pages(sql)? {
+            if let Some(destination) = self.table.get(id) {
+                lines.push((self.describe(destination), priority));
+                members.push(member_id(&destination.to_string()));
+            }
+        }
+        for kind in providers::with_failed_test(sql, self.table)? {
+            let provider = providers::display_name(&kind);
+            let line = format!("everything sent by {provider}, whose test has failed");
+            lines.push((line, DEFAULT_ALERT_PRIORITY));
+            members.push(member_id(&format!("provider {kind} (failed test)")));
+        }
+        let problem = Problem::group(
             "failing-targets",
             "Pages do not arrive",
-            "`hubbub contact list`, `hubbub route list` and `hubbub provider list` show the errors. \
-             Once a target is repaired, `contact test`, `route test`, `policy test` or `provider \
-             test` ends this alert.",
-            destinations::with_failed_pages(sql)?
-                .into_iter()
-                .filter_map(member)
-                .chain(providers),
-        ))
+            "Sending fails for:",
+            "The errors are under \"How I am reached\", \"Routes\", \"On call\" or \"Mail and phone\". \
+             After a repair, send a test there, which ends this alert.",
+            lines,
+        );
+        Ok(problem.map(|problem| Problem { members, ..problem }))
+    }
+
+    /// Names a destination without its address, because the hub's alerts may be routed to outsiders.
+    fn describe(&self, destination: &Destination) -> String {
+        let noun = destination.target.noun();
+        match &destination.purpose {
+            Purpose::ContactMethod { person, .. } => format!("{person}'s {noun}"),
+            Purpose::Route(source) => {
+                let source = display_name(self.server.public_name(source.as_str()));
+                format!("the {noun} that the route from {source} leads to")
+            }
+            Purpose::PolicyTarget => {
+                let mut policies = self.table.policies.iter();
+                let policy = policies.find(|it| it.targets().any(|id| id == destination.id));
+                let name = policy.map_or("", |it| &it.name);
+                format!("the {noun} in the escalation policy {name}")
+            }
+        }
+    }
+
+    /// Formats a Unix time in the zone of an admin, or else of a rotation, or else in UTC.
+    fn readable_time(&self, unix_ms: i64) -> String {
+        let cache = self.server.access.cache();
+        let admins = cache.accounts().filter(|it| it.role == Role::Admin);
+        let of_admins = admins.filter_map(|admin| self.table.zone_of(&admin.name));
+        let of_rotations = (self.table.rotations.values()).map(|it| &it.schedule().0.zone);
+        let zone = of_admins.chain(of_rotations).next();
+        zone.unwrap_or(&Zone::default()).readable(unix_ms)
+    }
+
+    fn describe_gap(&self, gap: &CoverageProblem) -> String {
+        let recipient = match gap.recipient.split_once(':') {
+            Some(("rotation", name)) => format!("the rotation {}", name.trim_end_matches("+1")),
+            Some(("person", name)) => name.to_owned(),
+            Some(_) => "an outside service".to_owned(),
+            None => gap.recipient.clone(),
+        };
+        gap.describe(&recipient, |at| {
+            let at = chrono::DateTime::parse_from_rfc3339(at).unwrap_or_default();
+            self.readable_time(at.timestamp_millis())
+        })
     }
 
     /// Failing targets have their own alert. The admins cannot be told that the built-in default
@@ -178,7 +224,7 @@ impl Inspection<'_> {
                 } else {
                     3
                 };
-            lines.push((gap.to_string(), priority));
+            lines.push((self.describe_gap(&gap), priority));
             // A gap that recurs is not news each time.
             (gap.from, gap.until) = (None, None);
             members.push(member_id(&gap.to_string()));
@@ -186,7 +232,8 @@ impl Inspection<'_> {
         let problem = Problem::group(
             "coverage-gaps",
             "On call has a gap in the next two weeks",
-            "`hubbub oncall` and the page On call show the details.",
+            "An alert could go unnoticed, because:",
+            "The details are under \"On call\".",
             lines,
         );
         Ok(problem.map(|problem| Problem { members, ..problem }))
@@ -203,8 +250,9 @@ impl Inspection<'_> {
         let Some(mut problem) = Problem::group(
             "unpaged-alerts",
             "Alerts page nobody",
-            "These channels have open alerts whose escalation policy reaches nobody, or that have \
-             passed through too many hubs. Acknowledge them, and check the page On call.",
+            "Nobody is being paged for open alerts in:",
+            "Take care of them under \"Alerts\", which also says why. Then check under \"On call\" who \
+             is paged.",
             channels,
         ) else {
             return Ok(None);
@@ -217,13 +265,13 @@ impl Inspection<'_> {
 
     fn failing_watchdog(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let route = watchdog::failing_route(sql, self.table, self.now_ms)?;
-        Ok(route.map(|id| Problem {
+        Ok(route.map(|_| Problem {
             key: "watchdog".to_owned(),
             title: "Pings to the watchdog fail".to_owned(),
-            text: format!(
-                "If the hub fails, nobody may notice. `hubbub route list` shows the error of route \
-                 {id}. Check the URL in the setting `watchdog`."
-            ),
+            text: "The outside service that watches the hub does not hear from it, so nobody may \
+                   notice if the hub fails. The error is under \"Routes\". Check the address in \
+                   the server's setting \"watchdog\"."
+                .to_owned(),
             priority: DEFAULT_ALERT_PRIORITY,
             members: Vec::new(),
         }))
@@ -240,8 +288,8 @@ impl Inspection<'_> {
             key: DISK_KEY.to_owned(),
             title: "The hub is running out of disk space".to_owned(),
             text: format!(
-                "The disk of the database has {} of {} MiB left. When it is full, durable channels \
-                 reject messages, and alerts use a small reserve. Free some space.",
+                "Its disk has {} of {} MiB left. When it is full, the hub cannot save messages, and \
+                 soon after that no alerts. Free some space.",
                 available >> 20,
                 total >> 20
             ),
@@ -265,11 +313,12 @@ impl Inspection<'_> {
         let name = &self.server.hub.name;
         Some(Problem {
             key: format!("certificate@{name}"),
-            title: format!("The TLS certificate of {name} {state}"),
+            title: format!("The TLS certificate of the server {name} {state}"),
             text: format!(
-                "Clients reject the certificate from {}. With --domain, `hubbubd status` shows why \
-                 it is not renewed. Otherwise renew it; the server reloads its files.",
-                Timestamp::from_unix_ms(end_ms)
+                "Browsers, phones and scripts cannot connect from {}. Replace the certificate's files, \
+                 which needs no restart. If the hub gets its own certificate, run `hubbubd status` on \
+                 the server to see why that fails.",
+                self.readable_time(end_ms)
             ),
             priority,
             members: Vec::new(),
@@ -317,9 +366,8 @@ impl Server {
                 None => "A scheduled message was not published".to_owned(),
             },
             text: format!(
-                "A message to {channel} was deleted when it was due, because {reason}. The \
-                 servers' logs list any others. Tell whoever expects the message, and then \
-                 resolve this alert."
+                "A message to {channel} was dropped when it was due, because {reason}. Tell whoever \
+                 expects it, and then resolve this alert. The server's log lists any others."
             ),
             priority: DEFAULT_ALERT_PRIORITY,
             members: Vec::new(),
@@ -355,12 +403,10 @@ impl Server {
 fn rejected_secret(key: String, id: &str, name: &str) -> TimerMessage {
     let problem = Problem {
         key,
-        title: "A sender is being turned away".to_owned(),
-        text: format!(
-            "The {name} no longer works, but something still uses it, so its messages do not \
-             arrive. If that sender is yours, give it a new one. Then resolve this alert, which \
-             will not return."
-        ),
+        title: format!("The {name} no longer works, but is still used"),
+        text: "A script or a device is being turned away, so its messages do not arrive. If it is \
+               yours, connect it again. Then resolve this alert, which will not return."
+            .to_owned(),
         priority: DEFAULT_ALERT_PRIORITY,
         members: Vec::new(),
     };
@@ -375,7 +421,9 @@ fn failing_renewal(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
     Ok(certificates::current_error(sql)?.map(|error| Problem {
         key: "certificate-renewal".to_owned(),
         title: "The hub cannot get a new TLS certificate".to_owned(),
-        text: format!("The hub {error}.\n\n`hubbubd status` shows the latest error."),
+        text: format!(
+            "The hub {error}.\n\nRun `hubbubd status` on the server to see the latest error."
+        ),
         // If the old certificate runs out, a more urgent alert opens.
         priority: 3,
         members: Vec::new(),
@@ -394,7 +442,8 @@ fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
     Ok(Problem::group(
         "alert-quota",
         "New alerts are being rejected",
-        "These senders have too many unresolved alerts, and can open only more urgent ones.",
+        "These senders have too many unresolved alerts, and can open only more urgent ones:",
+        "Resolve what is over, under \"Alerts\".",
         senders
             .into_iter()
             .map(|sender| (sender, DEFAULT_ALERT_PRIORITY)),
@@ -407,18 +456,19 @@ impl Problem {
     fn group(
         key: &str,
         title: &str,
+        introduction: &str,
         advice: &str,
         members: impl IntoIterator<Item = (String, u8)>,
     ) -> Option<Problem> {
         let (lines, priorities): (Vec<_>, Vec<_>) = members.into_iter().unzip();
-        let mut text = lines[..lines.len().min(MAX_LISTED)].join("\n");
+        let mut text = lines[..lines.len().min(MAX_LISTED)].join("\n- ");
         if lines.len() > MAX_LISTED {
-            text += &format!("\nand {} more", lines.len() - MAX_LISTED);
+            text += &format!("\n- and {} more", lines.len() - MAX_LISTED);
         }
         Some(Problem {
             key: key.to_owned(),
             title: title.to_owned(),
-            text: format!("{text}\n\n{advice}"),
+            text: format!("{introduction}\n- {text}\n\n{advice}"),
             priority: priorities.into_iter().max()?,
             members: lines.iter().map(|line| member_id(line)).collect(),
         })
@@ -451,7 +501,10 @@ fn revision(alert: &Alert) -> Option<String> {
 
 fn resolution(alert: &Alert) -> ItemBuf<'static> {
     let prefix = transition::change_prefix(AlertState::Resolved);
-    let text = format!("{prefix}the hub: {}", transition::payload(alert).to_text());
+    let text = format!(
+        "{prefix}{HUB_DISPLAY_NAME}: {}",
+        transition::payload(alert).to_text()
+    );
     item(AlertState::Resolved, 2, &text)
 }
 

@@ -204,8 +204,9 @@ async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Stage> {
 
     Ok(Stage::Waiting(Box::pin(async move {
         let name = &call.caller.name;
+        let provider = display_name(kind);
         let text = |_: &Destination| {
-            format!("{name} sent this message to test the hub's {kind} settings.")
+            format!("It works: Hubbub can send by {provider}. This test is from {name}.")
         };
         let results =
             targets::send_now(&call, vec![destination.into()], OutboundKind::Test, text).await?;
@@ -225,4 +226,15 @@ fn no_such_provider(kind: &str) -> ProtocolError {
     ProtocolError::bad_argument(format!(
         "the provider {kind} is not set up; use provider set {kind} URL"
     ))
+}
+
+/// Returns what people call a kind of provider.
+pub(super) fn display_name(kind: &str) -> &str {
+    match kind {
+        "mail" => "e-mail",
+        "twilio" => "Twilio",
+        "pushover" => "Pushover",
+        "telegram" => "Telegram",
+        _ => kind,
+    }
 }

@@ -285,8 +285,8 @@ impl OutageDetector {
 
     fn notice(&self) -> ItemBuf<'static> {
         let (title, priority, state) = if self.is_down {
-            let state = "does not work. No alert can be opened, repeated or acknowledged there. \
-                         This notice is sent only once";
+            let state = "does not work, so new alerts are rejected and open ones page nobody. \
+                         You get this message only once";
             ("The hub cannot page", "5", state)
         } else {
             ("The hub can page again", "2", "works again")

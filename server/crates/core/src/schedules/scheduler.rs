@@ -44,7 +44,7 @@ pub(crate) struct Rejection {
     pub sender: Option<Principal>,
     pub channel: String,
     /// A clause that follows "because". It reveals neither the message nor its channel.
-    pub reason: String,
+    pub reason: &'static str,
 }
 
 /// Publishes messages when they are due, until the server drains.
@@ -103,7 +103,7 @@ fn decode(jobs: Vec<Job>) -> (Vec<(Lease, Schedule)>, Vec<Rejection>) {
                     lease,
                     sender: None,
                     channel,
-                    reason: "its database row was corrupt".to_owned(),
+                    reason: "it was damaged in the database",
                 });
             }
         }
@@ -149,7 +149,10 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
                     lease,
                     sender: Some(schedule.value.sender.principal()),
                     channel: schedule.channel().to_owned(),
-                    reason: format!("it was rejected with {code} (ID {})", schedule.value.id),
+                    reason: match code {
+                        Code::NotAllowed => "its sender may no longer write there",
+                        _ => "the channel did not accept it",
+                    },
                 }),
             }
         }

@@ -33,6 +33,7 @@ const MAX_TARGET_BYTES: usize = 2 << 10;
 static TARGET_TYPES: [TargetType; 11] = [
     TargetType {
         kind: "webhook",
+        noun: "webhook",
         schemes: &["https", "http"],
         parse: webhook::parse,
         form: "https://HOST/PATH",
@@ -40,6 +41,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "mail",
+        noun: "e-mail address",
         schemes: &["mailto"],
         parse: mail::parse,
         form: "mailto:ADDRESS",
@@ -47,6 +49,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "slack",
+        noun: "Slack channel",
         schemes: &["slack"],
         parse: slack::parse,
         form: "slack:URL",
@@ -54,6 +57,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "discord",
+        noun: "Discord channel",
         schemes: &["discord"],
         parse: discord::parse,
         form: "discord:URL",
@@ -61,6 +65,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "telegram",
+        noun: "Telegram chat",
         schemes: &["telegram"],
         parse: telegram::parse,
         form: "telegram:[BOT_TOKEN/]CHAT_ID[:TOPIC_ID]",
@@ -68,6 +73,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "pushover",
+        noun: "Pushover account",
         schemes: &["pushover"],
         parse: pushover::parse,
         form: "pushover:USER_KEY",
@@ -75,6 +81,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "sms",
+        noun: "number for text messages",
         schemes: &["sms"],
         parse: twilio::parse,
         form: "sms:NUMBER",
@@ -82,6 +89,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "call",
+        noun: "number for calls",
         schemes: &["call"],
         parse: twilio::parse,
         form: "call:NUMBER",
@@ -89,6 +97,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "apprise",
+        noun: "Apprise gateway",
         schemes: &["apprise"],
         parse: apprise::parse,
         form: "apprise:URL",
@@ -96,6 +105,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "ntfy-ios",
+        noun: "ntfy app for iOS",
         schemes: &["ntfy-ios"],
         parse: ntfy_ios::parse,
         form: "ntfy-ios[:URL]",
@@ -103,6 +113,7 @@ static TARGET_TYPES: [TargetType; 11] = [
     },
     TargetType {
         kind: "webpush",
+        noun: "device",
         schemes: &["webpush"],
         parse: web_push::parse,
         form: "webpush:SUBSCRIPTION",
@@ -125,6 +136,8 @@ const PHONES: [&str; 2] = ["sms", "call"];
 
 struct TargetType {
     kind: &'static str,
+    /// See [`Target::noun`].
+    noun: &'static str,
     /// What precedes the first colon in the target's text, in lowercase.
     schemes: &'static [&'static str],
     /// Parses a target, given its scheme and what follows the colon.
@@ -139,6 +152,7 @@ struct TargetType {
 #[derive(Clone)]
 pub struct Target {
     kind: &'static str,
+    noun: &'static str,
     notifier: Arc<dyn Notifier>,
 }
 
@@ -180,6 +194,7 @@ impl Target {
         match parsed {
             Ok(notifier) => Ok(Target {
                 kind: row.kind,
+                noun: row.noun,
                 notifier,
             }),
             Err(problem) => Err(Invalid(format!(
@@ -192,6 +207,21 @@ impl Target {
     /// Returns the name of the target's type, such as `webhook`.
     pub fn kind(&self) -> &'static str {
         self.kind
+    }
+
+    /// Returns what people call the target's type, such as `e-mail address`.
+    pub fn noun(&self) -> &'static str {
+        self.noun
+    }
+
+    /// Describes the target for people, without its secrets, as in `e-mail address ann@example.org`.
+    pub fn describe(&self) -> String {
+        let masked = self.masked();
+        match masked.split_once(':') {
+            Some(("http" | "https", _)) => format!("{} {masked}", self.noun),
+            Some((_, address)) => format!("{} {address}", self.noun),
+            None => self.noun.to_owned(),
+        }
     }
 
     /// Returns the target's text with its secret parts masked.

@@ -8,7 +8,8 @@
 use super::schedule::CronSchedule;
 use crate::delivery::Wakeups;
 use crate::time::time_zone;
-use hubbub_hub::{Item, Timestamp};
+use hubbub_hub::Item;
+use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};
 use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
@@ -19,6 +20,7 @@ use hubbub_store::repository::monitors::{self, Monitor, Run, TIMER_QUEUE};
 use hubbub_store::repository::{self, lock_hub};
 use hubbub_store::{Error, Sql};
 use std::ops::Range;
+use std::time::Duration;
 
 /// How far ahead the timer of a monitor is set if it has no deadline.
 const IDLE_MS: i64 = 86_400_000;
@@ -156,18 +158,24 @@ pub fn next_step(monitor: &Monitor, now_ms: i64) -> Step {
         return Step::Resolve;
     }
 
-    let time = |unix_ms| format!("{}Z", &Timestamp::from_unix_ms(unix_ms).as_str()[..19]);
     match deadline_ms(monitor) {
         None => Step::Wait(now_ms + IDLE_MS),
         Some(deadline_ms) if now_ms < deadline_ms => Step::Wait(deadline_ms),
-        Some(_) => Step::Open(match (started_ms(monitor), monitor.success_ms) {
-            (Some(at_ms), _) => format!("The job started at {} but has not finished", time(at_ms)),
-            (None, Some(at_ms)) => format!("No heartbeat since {}", time(at_ms)),
-            (None, None) => format!(
-                "No heartbeat since the monitor was created at {}",
-                time(monitor.created_ms)
-            ),
-        }),
+        Some(deadline_ms) => Step::Open(overdue_text(monitor, deadline_ms)),
+    }
+}
+
+/// Returns the text of the alert for a missed deadline. It has many readers, so it gives a duration,
+/// which is right in every time zone.
+fn overdue_text(monitor: &Monitor, deadline_ms: i64) -> String {
+    let since = |at_ms| approximate_duration(Duration::from_millis(deadline_ms.abs_diff(at_ms)));
+    match (started_ms(monitor), monitor.success_ms) {
+        (Some(at_ms), _) => format!("The job has not finished after {}", since(at_ms)),
+        (None, Some(at_ms)) => format!("No heartbeat for over {}", since(at_ms)),
+        (None, None) => format!(
+            "No heartbeat since the monitor was created, over {} ago",
+            since(monitor.created_ms)
+        ),
     }
 }
 

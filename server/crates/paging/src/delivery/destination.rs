@@ -5,7 +5,7 @@ use hubbub_auth::AccessControl;
 use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_notify::{Network, Target};
 use hubbub_shared::message::notification::URGENT_PRIORITY;
-use hubbub_shared::names::{Pattern, quote};
+use hubbub_shared::names::{Pattern, display_name, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -83,13 +83,16 @@ impl Destination {
         self.definition.person.as_deref()
     }
 
-    /// Names a contact method so that its person recognizes it, as in `device "Pocket"` or `contact
-    /// method mailto:ann@example.org`.
+    /// Names the destination so that its owner recognizes it, as in `device "Pocket"`, `e-mail address
+    /// ann@example.org` or `route from ops to the Telegram chat 42`.
     pub fn describe(&self) -> String {
-        match (&self.definition.label, self.definition.is_device) {
-            (Some(label), true) => format!("device {}", quote(label)),
-            (None, true) => format!("device at {}", self.target.masked()),
-            (_, false) => format!("contact method {}", self.target.masked()),
+        match (self.source(), &self.definition.label) {
+            (Some(source), _) => {
+                let source = display_name(source.as_str());
+                format!("route from {source} to the {}", self.target.describe())
+            }
+            (None, Some(label)) if self.definition.is_device => format!("device {}", quote(label)),
+            (None, _) => self.target.describe(),
         }
     }
 

@@ -143,7 +143,7 @@ impl Announcer<'_> {
             let mut end_ms = self.now_ms;
             for shift in rotation.shifts(self.now_ms..self.now_ms + HORIZON_MS) {
                 if shift.person != incoming {
-                    text += &format!(", until {}", rotation.local_text(end_ms));
+                    text += &format!(", until {}", self.time_for(person, rotation, end_ms));
                     break;
                 }
                 end_ms = shift.period.end;
@@ -157,6 +157,12 @@ impl Announcer<'_> {
     fn report(&mut self, person: &AccountId, text: &str) -> Result<(), Error> {
         let recipients = std::slice::from_ref(person);
         enqueue_report(self.sql, self.table, recipients, text, None, self.wakeups)
+    }
+
+    /// Formats a time in the zone of `reader`, or else in that of the rotation.
+    fn time_for(&self, reader: &AccountId, rotation: &Rotation, at_ms: i64) -> String {
+        let zone = self.table.zone_of(&reader.name);
+        zone.unwrap_or(&rotation.schedule().0.zone).readable(at_ms)
     }
 
     /// Returns the name of `other`, unless it is hidden from `reader`.
@@ -184,7 +190,7 @@ impl Announcer<'_> {
         let text = format!(
             "You are on call for {} from {}. This test shows that pages reach you here.",
             rotation.name,
-            rotation.local_text(start_ms)
+            self.time_for(person, rotation, start_ms)
         );
         // Quiet hours that end before the shift only delay the test.
         for contact in self.table.contacts_of(&fold_case(&person.name)) {

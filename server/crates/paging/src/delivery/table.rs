@@ -7,6 +7,7 @@
 use super::destination::{Destination, Purpose, is_hidden};
 use crate::oncall::policy::Policies;
 use crate::oncall::rotation::Rotation;
+use crate::time::Zone;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
 use hubbub_hub::{PatternTree, PrivateChannels};
@@ -254,6 +255,12 @@ impl DeliveryTable {
     /// Returns the enabled contact methods of the account with this case-folded name, by delay.
     pub fn contacts_of(&self, name: &str) -> &[Arc<Destination>] {
         self.by_person.get(name).map_or(&[], |contacts| contacts)
+    }
+
+    /// Returns the time zone of the person with this name, if their quiet hours reveal it.
+    pub fn zone_of(&self, name: &str) -> Option<&Zone> {
+        let mut contacts = self.contacts_of(&fold_case(name)).iter();
+        contacts.find_map(|contact| contact.filter.zone())
     }
 
     /// Returns `true` if an account is a program's: it has the role `user`, and no password, single

@@ -25,8 +25,7 @@ fn start(world: &World, options: &str) -> Fixture {
         "rotation set ops from=00:00 tz=UTC {options} ann bob"
     ));
     assert!(
-        describe(&Receiver.next("ann"))
-            .starts_with("direct You are now on call for ops, until 2035")
+        describe(&Receiver.next("ann")).starts_with("direct You are now on call for ops, until ")
     );
     f
 }
@@ -56,7 +55,7 @@ fn hand_over_is_announced_once_by_several_servers(world: &World) {
     world.fast_forward(22 * HOUR + 59 * MINUTE);
     assert_sent("bob", &[]);
     world.fast_forward(2 * MINUTE);
-    assert_sent("bob", &[&format!("{TEST} 2035-01-02T00:00 UTC")]);
+    assert_sent("bob", &[&format!("{TEST} Tue 2 Jan at 00:00 UTC")]);
 
     f.hub.kill();
     let mut f = Fixture::new(world.hub().start());
@@ -65,7 +64,7 @@ fn hand_over_is_announced_once_by_several_servers(world: &World) {
     assert_sent("ann", &[&format!("{OUTGOING} It is now the turn of bob.")]);
     assert_sent(
         "bob",
-        &[&format!("{INCOMING}, until 2035-01-03T00:00 UTC.")],
+        &[&format!("{INCOMING}, until Wed 3 Jan at 00:00 UTC.")],
     );
 
     f.run("rotation override ops for=3h ann");
@@ -109,7 +108,7 @@ fn weekly_hours_do_not_interrupt_a_turn(world: &World) {
     assert_sent("ann", &[]);
     assert_sent(
         "bob",
-        &[TEST, &format!("{INCOMING}, until 2035-01-12T08:00 UTC.")],
+        &[TEST, &format!("{INCOMING}, until Fri 12 Jan at 08:00 UTC.")],
     );
 }
 
@@ -167,5 +166,5 @@ fn admins_learn_before_the_shift_that_no_method_works(world: &World) {
     world.fast_forward(2 * DAY);
     let alert = f.alert("$sys.alerts", "failing-targets");
     assert_eq!(alert["state"], "open");
-    assert!(alert.to_string().contains("of ann (webhook)"), "{alert}");
+    assert!(alert.to_string().contains("ann's webhook"), "{alert}");
 }

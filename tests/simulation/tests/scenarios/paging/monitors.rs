@@ -95,7 +95,7 @@ fn monitor_follows_its_job(world: &World) {
     f.run("alert resolve backup heartbeat");
     expect(&mut f, &hook, "alert.resolved");
     world.fast_forward(61 * MINUTE);
-    expect(&mut f, &hook, "alert.opened No heartbeat since");
+    expect(&mut f, &hook, "alert.opened No heartbeat for over");
     ping(&f.hub, &path, "/0");
     expect(&mut f, &hook, "alert.resolved");
 

@@ -202,7 +202,7 @@ fn step_that_started_early_says_why_and_keeps_repeating(world: &World) {
     f.run("alert open ops key=a fire");
     let page = Receiver.next("second").json();
     assert!(
-        text(&page["text"]).contains("previous step reaches nobody"),
+        text(&page["text"]).contains("those before you cannot be reached"),
         "{page}"
     );
     let policies = f.run("oncall ops");

@@ -1,13 +1,11 @@
 //! The hub watches itself: its own alerts, the notice without a database, its health and the
 //! watchdog.
 
-use crate::fixture::{Fixture, NOTHING, device, is_notice, summary, text};
-use hubbub_net::tls::certificates::TlsFiles;
+use crate::fixture::{Fixture, NOTHING, certificate, device, is_notice, summary, text};
 use hubbub_simulation::{DAY, DatabaseFault, Hub, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Backend;
 use hubbub_tests::environment::receiver::Response;
 use serde_json::json;
-use std::path::Path;
 
 simulate!(
     own_alert_pages_the_admins_once_and_follows_the_problem,
@@ -129,21 +127,6 @@ fn own_alert_reopens_in_the_name_of_the_hub(world: &World) {
     assert_eq!(Receiver.next("root").json()["from"], "$hub");
 }
 
-/// Writes a certificate that expires on the simulation's twentieth day.
-fn certificate(dir: &Path) -> TlsFiles {
-    let key = rcgen::KeyPair::generate().unwrap();
-    let mut params = rcgen::CertificateParams::default();
-    params.not_after = rcgen::date_time_ymd(2035, 1, 20);
-    let files = TlsFiles {
-        certificate: dir.join("cert.pem"),
-        key: dir.join("key.pem"),
-        client_ca: None,
-    };
-    std::fs::write(&files.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
-    std::fs::write(&files.key, key.serialize_pem()).unwrap();
-    files
-}
-
 fn admins_hear_of_failing_targets_unpaged_alerts_and_quotas(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut bob = f.account("bob", "role=member");
@@ -184,7 +167,7 @@ fn admins_hear_of_failing_targets_unpaged_alerts_and_quotas(world: &World) {
 
     world.sql("UPDATE quota_usage SET used = 1000 WHERE resource = 'alerts'");
     expect(6, "alert.opened New alerts are being rejected");
-    assert!(text(&f.alert("$sys.alerts", "alert-quota")["text"]).starts_with("bob\n"));
+    assert!(text(&f.alert("$sys.alerts", "alert-quota")["text"]).contains("\n- bob\n"));
 }
 
 fn own_alerts_do_not_name_private_channels(world: &World) {
@@ -201,7 +184,7 @@ fn own_alerts_do_not_name_private_channels(world: &World) {
     world.advance(MINUTE);
 
     for (key, subject) in [
-        ("failing-targets", "of an escalation policy"),
+        ("failing-targets", "in the escalation policy pager"),
         ("unpaged-alerts", "a private channel"),
         ("coverage-gaps", "eve may not read a private channel"),
     ] {
@@ -240,7 +223,7 @@ fn admins_are_paged_for_each_account_with_rejected_schedules(world: &World) {
     f.contact("root", "root", "");
     eve.call("private create plans bob").ok();
     bob.call("name backup").ok();
-    let id = text(&bob.call("schedule plans 2m secret").json()["id"]);
+    bob.call("schedule plans 2m secret").ok();
     let long_name = "x".repeat(200);
     for delay in ["1m", "2m", "2m", "3m"] {
         eve.call(&format!("schedule {long_name} {delay} junk")).ok();
@@ -263,7 +246,7 @@ fn admins_are_paged_for_each_account_with_rejected_schedules(world: &World) {
     world.advance(2 * MINUTE);
     assert_eq!(titles("root"), [opened("bob")]);
     let alert = f.alert("$sys.alerts", "rejected-schedules:bob").to_string();
-    for part in [&*id, "to a private channel", "not-allowed"] {
+    for part in ["to a private channel", "may no longer write"] {
         assert!(alert.contains(part), "{alert}");
     }
     assert!(

@@ -4,13 +4,15 @@
 use crate::response::{self, Response, ResponseExt};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::LinkedAlert;
-use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::shorten;
+use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hyper::header;
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 const STYLE: &str = include_str!("page.css");
 /// The maximum length of the text on the page, in bytes. The web client shows all of it.
@@ -27,6 +29,7 @@ static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
 /// Renders an alert, with a button if it is open.
 pub(super) fn alert(link: &LinkedAlert, now_ms: i64) -> Response {
     let alert = &link.alert;
+    let channel = display_name(&alert.channel);
     let state = match alert.state {
         AlertState::Open => "Open",
         AlertState::Acked => "Acknowledged",
@@ -53,13 +56,13 @@ pub(super) fn alert(link: &LinkedAlert, now_ms: i64) -> Response {
          <h1>{heading}</h1>\n<p class=\"text\">{text}</p>\n<dl>{timeline}</dl>\n\
          <footer>{form}<a href=\"/?alerts={id}\">Open in Hubbub</a></footer>",
         class = alert.state,
-        channel = escape(&alert.channel),
+        channel = escape(channel),
         heading = escape(heading),
         text = escape(text.trim()),
         timeline = timeline(alert, now_ms),
         id = alert.id,
     );
-    page(&format!("{state}: {}", alert.channel), &content)
+    page(&format!("{state}: {channel}"), &content)
 }
 
 /// Renders an error.
@@ -113,7 +116,7 @@ fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
         let Some(at) = at else {
             continue;
         };
-        let by = name.map(|name| format!(" by <b>{}</b>", escape(name)));
+        let by = name.map(|name| format!(" by <b>{}</b>", escape(display_name(name))));
         html += &format!(
             "<dt>{label}</dt><dd><time datetime=\"{0}\" title=\"{0}\">{1}</time>{2}</dd>",
             escape(at),
@@ -128,18 +131,11 @@ fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
 fn relative_time(at: &str, now_ms: i64) -> String {
     let at = chrono::DateTime::parse_from_rfc3339(at).unwrap_or_default();
     let elapsed_ms = now_ms - at.timestamp_millis();
-    let minutes = (elapsed_ms.unsigned_abs() / 60_000) as usize;
-    let span = match minutes {
-        0 if elapsed_ms < -5000 => return "in under a minute".to_owned(),
-        0 => return "just now".to_owned(),
-        1..120 => pluralize(minutes, "minute"),
-        120..2880 => pluralize(minutes / 60, "hour"),
-        _ => pluralize(minutes / 1440, "day"),
-    };
-    if elapsed_ms < 0 {
-        format!("in {span}")
-    } else {
-        format!("{span} ago")
+    let span = approximate_duration(Duration::from_millis(elapsed_ms.unsigned_abs()));
+    match elapsed_ms {
+        ..-5000 => format!("in {span}"),
+        -5000..60_000 => "just now".to_owned(),
+        _ => format!("{span} ago"),
     }
 }
 

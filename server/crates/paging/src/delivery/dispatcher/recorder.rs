@@ -2,7 +2,7 @@
 //! destinations.
 
 use super::bundle;
-use crate::delivery::destination::Destination;
+use crate::delivery::destination::{Destination, Purpose};
 use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::enqueue::enqueue_report;
 use crate::delivery::hand_over;
@@ -224,10 +224,6 @@ impl<'a> Recorder<'a> {
             reason: reason.to_owned(),
             attempts: attempt.attempts,
         };
-        let mut text = format!(
-            "{destination} to {} has given up on a notification: {reason}",
-            destination.target.masked()
-        );
 
         let dead_letter = envelope::update(&metadata, |envelope: &mut Envelope| {
             envelope.failure = Some(failure.clone());
@@ -242,14 +238,13 @@ impl<'a> Recorder<'a> {
         {
             groups::dead_letter(self.sql, attempt.lease.job, &metadata)?;
             self.wakeups.add_queue(DEAD_LETTER_QUEUE);
-            text += &format!(" (see $dead.{})", failure.group);
         } else {
             queue::ack(self.sql, &[attempt.lease])?;
         }
 
         self.close(attempt, DeliveryState::Failed, Some(reason))?;
         if destinations::mark_failure_reported(self.sql, destination.id)? {
-            self.notify_owner(destination, &text)?;
+            self.report_failure(destination, reason)?;
         }
         Ok(())
     }
@@ -392,7 +387,7 @@ impl<'a> Recorder<'a> {
             return Ok(());
         };
         let consequence = if definition.is_device {
-            "the device was removed"
+            "the device was removed, so turn on its notifications again"
         } else {
             "it is disabled until you retry it"
         };
@@ -474,8 +469,18 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    /// Sends a direct message to a contact method's person, or else to the admins.
-    fn notify_owner(&mut self, destination: &Destination, text: &str) -> Result<(), Error> {
+    /// Tells a contact method's person, or else the admins, that a notification was lost.
+    fn report_failure(&mut self, destination: &Destination, reason: &str) -> Result<(), Error> {
+        let (owner, section) = match destination.purpose {
+            Purpose::ContactMethod { .. } => ("your", "How I am reached"),
+            Purpose::Route(_) => ("the", "Routes"),
+            Purpose::PolicyTarget => ("the", "On call"),
+        };
+        let text = format!(
+            "A notification could not be sent through {owner} {}.\nReason: {reason}\n\
+             You can check it under \"{section}\".",
+            destination.describe()
+        );
         let is_owner = |account: &&Account| match destination.person() {
             Some(person) => account.name.eq_ignore_ascii_case(person),
             None => account.role == Role::Admin,
@@ -488,7 +493,7 @@ impl<'a> Recorder<'a> {
             self.sql,
             self.table,
             &recipients,
-            text,
+            &text,
             Some(destination.id),
             &mut self.wakeups,
         )
