@@ -16,4 +16,5 @@ mod queues;
 mod random;
 mod schedules;
 mod sso;
+mod texts;
 mod upgrade;
