@@ -30,6 +30,7 @@ use hubbub_store::repository::usage::{self, StoredResource, StoredUsage};
 use hubbub_store::repository::{self, alerts, liveness, lock_hub};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::HashMap;
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -183,6 +184,13 @@ pub(crate) fn check_reuse(
 
 async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
+    if is_web_address(&call.command().required("channel")?) {
+        return Err(ProtocolError::bad_argument(
+            "a monitor does not check a web address; it waits for a job or a device to report, and \
+             opens an alert if that is late. Name a channel, such as backups, and let your job \
+             request the ping URL that you get",
+        ));
+    }
     let kind = call.command().choice("kind", &["ping", "activity"])?;
     let channel = match kind {
         Some("ping") => arguments::channel(&call.command())?,
@@ -221,6 +229,16 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
         server.channel_sync.propagate().await?;
     }
     Ok(Reply::Monitor(Box::new(reply)))
+}
+
+/// Returns `true` if `name` is plainly meant as a web address, although it could be a channel.
+fn is_web_address(name: &str) -> bool {
+    let (host, path) = name.split_once(['/', ':']).unwrap_or((name, ""));
+    match host.split('.').collect::<Vec<_>>()[..] {
+        ["www", _, _, ..] | [_, "com" | "org" | "net"] => true,
+        [_, .., "com" | "org" | "net" | "io"] => !path.is_empty(),
+        _ => path.starts_with("//") || host.parse::<Ipv4Addr>().is_ok(),
+    }
 }
 
 /// Returns a monitor with the schedule and priority of `monitor add`. A cron expression is not
