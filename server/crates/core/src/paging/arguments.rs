@@ -81,10 +81,18 @@ pub(super) fn dry_run(command: &Command<'_>, is_supported: bool) -> Result<bool>
     Ok(is_dry_run)
 }
 
-/// Returns an argument that is an id, as a number or as text.
+/// Returns an argument that is an id, as a number or as text. A phone number is not an id.
 pub(super) fn id(command: &Command<'_>, name: &str) -> Option<u64> {
     let number = command.number(name).ok().flatten();
-    number.or_else(|| command.text(name).ok()??.parse().ok())
+    let text = command.text(name).ok().flatten().unwrap_or_default();
+    number
+        .or(text.parse().ok())
+        .filter(|_| !is_phone_number(&text))
+}
+
+/// Returns `true` if `text` starts like a phone number.
+pub(super) fn is_phone_number(text: &str) -> bool {
+    text.starts_with(['+', '0'])
 }
 
 /// Parses a list whose items may also be separated by commas.

@@ -309,10 +309,15 @@ impl StepParser<'_, '_> {
             None if arguments::account(call, text).is_ok() => Err(ProtocolError::bad_argument(
                 format!("write an account as person:{text}"),
             )),
-            None if text != "ntfy-ios" => Err(ProtocolError::bad_argument(
-                "a recipient is person:NAME, rotation:NAME, rotation:NAME+1, admins or an outside target \
+            None if text != "ntfy-ios"
+                && !text.contains('@')
+                && !arguments::is_phone_number(text) =>
+            {
+                Err(ProtocolError::bad_argument(
+                    "a recipient is person:NAME, rotation:NAME, rotation:NAME+1, admins or an outside target \
                  such as https://example.org/hook, in which a comma must be written as %2C",
-            )),
+                ))
+            }
             _ => {
                 let definition = self
                     .draft

@@ -33,6 +33,12 @@ pub(super) fn parse(text: &str) -> Result<Target> {
         let message = "a mail address needs a prefix, as in mailto:ann@example.org";
         return Err(ProtocolError::bad_argument(message));
     }
+    if super::arguments::is_phone_number(text) {
+        return Err(ProtocolError::bad_argument(
+            "a phone number needs a prefix and its country code, as in sms:+12025550187 for a text \
+             message or call:+12025550187 for a call",
+        ));
+    }
     Target::parse(text).map_err(|error| ProtocolError::bad_argument(error.0))
 }
 
