@@ -309,7 +309,7 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
     };
 
     let find = call.query(move |sql, call| {
-        let alert = match find_to_change(sql, &channel, selector.as_ref())? {
+        let alert = match find_to_change(sql, &channel, selector.as_ref(), state)? {
             Ok(alert) => alert,
             Err(error) => return Ok(Err(error)),
         };
@@ -401,11 +401,13 @@ fn charge_snooze(call: &OwnedCall, alert: &Alert) -> Result<()> {
     Err(ProtocolError::new(Code::TooMany, message))
 }
 
-/// Returns the alert of `channel` that `selector` names, or else its only unresolved one.
+/// Returns the alert of `channel` that `selector` names, or else its only unresolved one. To be
+/// acknowledged, it suffices that it is the only open one.
 fn find_to_change(
     sql: &mut dyn Sql,
     channel: &str,
     selector: Option<&AlertRef>,
+    state: AlertState,
 ) -> SqlResult<Result<Alert>> {
     let mut found = match selector {
         Some(selector) => {
@@ -413,6 +415,9 @@ fn find_to_change(
         }
         None => alerts::unresolved_in(sql, channel, 2)?,
     };
+    if state == AlertState::Acked && found.first().is_some_and(|it| it.acked_ms.is_none()) {
+        found.retain(|alert| alert.acked_ms.is_none());
+    }
     let problem = match (found.len(), selector) {
         (1, _) => return Ok(Ok(found.swap_remove(0))),
         (0, Some(AlertRef::Key(_, key))) => format!("no alert with the key {}", quote(key)),

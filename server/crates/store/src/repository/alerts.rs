@@ -225,9 +225,10 @@ pub fn newest(
     rows.iter().map(|row| row.get(1)).collect()
 }
 
-/// Returns up to `limit` of a channel's unresolved alerts.
+/// Returns up to `limit` of a channel's unresolved alerts, the open ones first.
 pub fn unresolved_in(sql: &mut dyn Sql, channel: &str, limit: usize) -> Result<Vec<Alert>, Error> {
-    let select = select!("channel = $1 AND resolved_ms IS NULL LIMIT $2");
+    let select =
+        select!("channel = $1 AND resolved_ms IS NULL ORDER BY acked_ms IS NOT NULL LIMIT $2");
     let rows = sql.query(select, &[&channel, &limit])?;
     rows.iter().map(decode).collect()
 }
