@@ -434,3 +434,12 @@ fn open_event_has_current_time_and_replay_cursor() {
         "before"
     );
 }
+
+#[test]
+fn anonymous_script_is_told_how_to_send_a_token() {
+    let hub = Hub::start();
+    hub.operator().call("account add ann role=admin").ok();
+    let response = hub.http("POST /ops", &[], "hello");
+    let error = response.json()["error"].to_string();
+    assert!(error.contains("Authorization: Bearer TOKEN"), "{error}");
+}

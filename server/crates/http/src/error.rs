@@ -92,9 +92,14 @@ impl From<&ProtocolError> for HttpError {
             Code::Storage => 50701,
         };
         let retry_after_s = error.retry_ms.map(|ms| ms.div_ceil(1000));
+        // A script has no login, so tell it what to send instead.
+        let message = match error.message.strip_suffix("log in first") {
+            Some(denial) => format!("{denial}send the header 'Authorization: Bearer TOKEN'").into(),
+            None => error.message.clone(),
+        };
         HttpError {
             code,
-            message: error.message.clone(),
+            message,
             retry_after_s,
         }
     }
