@@ -4,7 +4,8 @@ use anyhow::Context;
 use cap::Cap;
 use clap::ArgMatches;
 use hubbub_hub::quota::memory;
-use hubbub_runtime::{files, logging};
+use hubbub_runtime::files;
+use hubbub_runtime::logging::{self, LogFormat};
 use hubbub_server::app::reload::Reloader;
 use hubbub_server::app::{self, systemd};
 use hubbub_server::config::{self, HostInfo, LoadedConfig, RESERVED_FDS};
@@ -98,7 +99,13 @@ fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
     let sockets = systemd::take_listeners().context("cannot use the sockets passed by systemd")?;
     preallocate_fd_table(config.limits.max_clients);
 
+    // At a terminal, a summary replaces the events of the startup, except for warnings.
+    let shows_summary = io::stdout().is_terminal()
+        && (config.log_level, config.log_format) == (LevelFilter::Info, LogFormat::Text);
     logging::start(config.log_level, config.log_format).context("cannot initialize logging")?;
+    if shows_summary {
+        log::set_max_level(LevelFilter::Warn);
+    }
     if cfg!(debug_assertions) {
         log::info!("this is a debug build; for an optimized one, use `cargo run --release`");
     }
@@ -108,7 +115,7 @@ fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
     if let Some(dir) = &temporary_dir {
         files::ensure_private_dir(dir)?;
     }
-    app::run(config, sockets, reloader)
+    app::run(config, sockets, reloader, shows_summary)
 }
 
 fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {

@@ -21,7 +21,7 @@ use hubbub_cluster::server_manager::{Discovery, ServerManager};
 use hubbub_core::Server;
 use hubbub_hub::Now;
 use hubbub_net::listener::Listener;
-use hubbub_runtime::{rt, supervisor};
+use hubbub_runtime::{logging, rt, supervisor};
 use hubbub_shared::clock;
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;
@@ -36,12 +36,18 @@ const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the server, blocking until it has shut down.
 ///
-/// `sockets` are the listeners passed by systemd socket activation, if any.
-pub fn run(config: Config, sockets: Vec<TcpListener>, reloader: Reloader) -> anyhow::Result<()> {
+/// `sockets` are the listeners passed by systemd socket activation, if any. With `shows_summary`,
+/// the server prints a summary for a person when it is ready, and then applies the log level.
+pub fn run(
+    config: Config,
+    sockets: Vec<TcpListener>,
+    reloader: Reloader,
+    shows_summary: bool,
+) -> anyhow::Result<()> {
     supervisor::install();
     let (resources, bound) = startup::start(&config, sockets)?;
     rt::init(config.threads);
-    rt::run(serve(config, resources, bound, reloader))
+    rt::run(serve(config, resources, bound, reloader, shows_summary))
 }
 
 /// Runs an [`Instance`] with its listeners, signal handlers and links to other servers.
@@ -50,6 +56,7 @@ async fn serve(
     resources: Resources,
     bound: BoundServer,
     reloader: Reloader,
+    shows_summary: bool,
 ) -> anyhow::Result<()> {
     // The first call to `yield_now` opens a socket pair. Make that call now, before clients can
     // exhaust the file descriptors.
@@ -117,25 +124,34 @@ async fn serve(
                 .await
                 .context("cannot start the database watcher")?;
         }
+        let info = &bound.ready_info;
+        let addr = info.client_addr;
+        if config.insecure && !addr.ip().is_loopback() && !server.access.has_accounts() {
+            log::warn!(
+                addr:% = addr;
+                "no accounts exist: anyone who can reach this address has full access"
+            );
+        }
+        if shows_summary {
+            print_summary(&config, info, &server, &bound.data_dir);
+        }
         if let (Some(acme), Some(tls)) = (config.acme(), &server.cluster.tls) {
             let store = server.store.clone();
             // Before the first certificate, the link would lead to a browser's warning.
-            let hub = server.clone();
-            let announce = move || {
-                if let Some(url) = hub.setup_url() {
-                    announce_setup(&url);
-                }
-            };
+            let (hub, url) = (server.clone(), web_url(&config, info));
+            let announce = move || announce_link(&hub, &url, shows_summary);
             hubbub_acme::start(acme.clone(), store, tls.clone(), &bound.data_dir, announce).await;
         }
-        announce_ready(
-            &config,
-            &bound.ready_info,
-            server.cluster.fingerprint(),
-            server.access.has_accounts(),
-            server.setup_url(),
-            &bound.data_dir,
-        )?;
+        if let Some(path) = &config.ready_file {
+            control::write_ready_file(path, info)
+                .with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        if !shows_summary {
+            log_ready(&config, info, server.cluster.fingerprint(), &bound.data_dir);
+        }
+        if config.acme().is_none() {
+            announce_link(&server, &web_url(&config, info), shows_summary);
+        }
         systemd::notify(&[NotifyState::Ready]);
         rt::spawn(systemd::report_status(server.hub.clone()));
         accept(&instance, bound.listener, bound.extra_listeners).await;
@@ -222,27 +238,35 @@ fn flush_deadline(deadline: Instant) -> Instant {
     deadline.max(clock::now() + MIN_FLUSH_TIMEOUT)
 }
 
-/// Writes the ready file and logs that the server is accepting clients.
-fn announce_ready(
-    config: &Config,
-    ready_info: &ReadyInfo,
-    tls: Option<Fingerprint>,
-    has_accounts: bool,
-    setup_url: Option<String>,
-    data_dir: &Path,
-) -> anyhow::Result<()> {
-    if let Some(path) = &config.ready_file {
-        control::write_ready_file(path, ready_info)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-    }
+/// Returns the address of the web client.
+fn web_url(config: &Config, info: &ReadyInfo) -> String {
+    let scheme = if info.tls.is_some() { "https" } else { "http" };
+    let local = format!("{scheme}://{}", on_loopback(info.client_addr));
+    config.web.base_url.clone().unwrap_or(local)
+}
 
+/// Tells the person at the terminal what has started, and applies the configured log level.
+fn print_summary(config: &Config, info: &ReadyInfo, server: &Server, data_dir: &Path) {
+    let (version, dir) = (env!("CARGO_PKG_VERSION"), data_dir.display());
+    let mut text = format!("Hubbub {version} is running. Ctrl-C stops it.\nData: {dir}\n");
+    if let (Some(fingerprint), None) = (server.cluster.fingerprint(), config.acme()) {
+        text += &format!("Certificate: {fingerprint}\n");
+    }
+    for (name, addr) in info.ports.iter().chain(&info.legacy) {
+        text += &format!("{}: {addr}\n", name.to_uppercase());
+    }
+    log::set_max_level(config.log_level);
+    logging::print_plain(&text);
+}
+
+/// Logs that the server is accepting clients.
+fn log_ready(config: &Config, ready_info: &ReadyInfo, tls: Option<Fingerprint>, data_dir: &Path) {
     let addr = ready_info.client_addr;
     let peer_addr = ready_info.peer_addr.map(|addr| addr.to_string());
-    let scheme = if tls.is_some() { "https" } else { "http" };
-    let state = match &config.web.base_url {
-        Some(url) if config.acme().is_some() => format!("ready to serve {url}"),
-        Some(url) => format!("ready; open {url} in a browser"),
-        None => format!("ready; open {scheme}://{} in a browser", on_loopback(addr)),
+    let url = web_url(config, ready_info);
+    let state = match config.acme() {
+        Some(_) => format!("ready to serve {url}"),
+        None => format!("ready; open {url} in a browser"),
     };
     log::info!(
         name = ready_info.name.as_str(),
@@ -272,26 +296,23 @@ fn announce_ready(
     for (name, addr) in &ready_info.legacy {
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for legacy {name} clients");
     }
-
-    let has_proxy = config.web.base_url.is_some() || !config.proxy_protocol.is_empty();
-    let is_exposed = !addr.ip().is_loopback() || (has_proxy && !config.insecure);
-    if is_exposed && config.insecure && !has_accounts {
-        log::warn!(
-            addr:% = addr;
-            "no accounts exist: anyone who can reach this address has full access"
-        );
-    }
-    match setup_url {
-        Some(_) if config.acme().is_some() => {}
-        Some(url) if is_exposed && !config.insecure => announce_setup(&url),
-        Some(url) => log::info!("to require logins, create the first admin at {url}"),
-        None => {}
-    }
-    Ok(())
 }
 
-fn announce_setup(url: &str) {
-    log::warn!("no accounts exist yet; create the first admin at {url}");
+/// Logs the link that creates the first admin, if there is none. A person at the terminal is told
+/// last which link to open: that one if the hub is of no use without it, and otherwise `url`.
+fn announce_link(server: &Server, url: &str, shows_summary: bool) {
+    let text = match (server.setup_url(), shows_summary) {
+        (Some(link), false) => {
+            return log::info!("no accounts yet; create the first admin at {link}");
+        }
+        (None, false) => return,
+        (Some(link), true) if server.access.is_open() => {
+            format!("\nTo require logins, create an admin at\n{link}\n\nOpen {url}")
+        }
+        (Some(link), true) => format!("\nTo create the first admin, open\n{link}"),
+        (None, true) => format!("\nOpen {url}"),
+    };
+    logging::print_plain(&text);
 }
 
 /// Removes a file when dropped.

@@ -78,7 +78,7 @@ pub async fn start(
 
     rt::spawn(async move {
         if !installer.has_certificate() {
-            log::warn!("wait for the certificate before opening the hub in a browser");
+            log::info!("wait for the certificate before opening the hub in a browser");
         }
         renewal::register(&config, &store).await;
         let mut on_certificate = Some(on_certificate);

@@ -1,7 +1,7 @@
 //! Log formats, log levels, and resistance to log injection.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Hub, hub, isolated_command, wait};
+use hubbub_tests::{Encoding, Hub, Terminal, hub, isolated_command, wait};
 use serde_json::{Value, json};
 
 /// A log injection payload: forged JSON and text lines, an ANSI color sequence, and a bidirectional
@@ -137,4 +137,33 @@ fn server_survives_broken_log_pipe() {
 fn ready_line_names_the_base_url() {
     let hub = Hub::with(["--base-url", "https://hub.example.org"]);
     hub.wait_for_log("ready; open https://hub.example.org in a browser");
+}
+
+#[test]
+fn terminal_shows_a_summary_with_the_link_last() {
+    let terminal = Terminal::builder()
+        .program(binaries::hubbubd())
+        .args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
+        .args(["--run-dir", "run", "--base-url", "https://hub.example.org"])
+        .size(24, 200)
+        .start();
+    terminal.wait_for_text("https://hub.example.org/");
+    let screen = terminal.screen();
+    let lines: Vec<&str> = screen.trim_end().lines().collect();
+    assert!(
+        lines[0].starts_with("Hubbub ") && lines.len() == 5,
+        "{screen}"
+    );
+    assert!(lines[4].starts_with("https://hub.example.org/"), "{screen}");
+}
+
+#[test]
+fn new_public_hub_logs_no_warning() {
+    let hub = Hub::with(["--base-url", "https://hub.example.org"]);
+    hub.wait_for_log("create the first admin at");
+    assert!(
+        !hub.stdout().contains(r#""level":"warn""#),
+        "{}",
+        hub.stdout()
+    );
 }

@@ -86,6 +86,13 @@ pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
     Ok(())
 }
 
+/// Adds `text` to a text log without a time or a level, for the person at the terminal.
+pub fn print_plain(text: &str) {
+    for line in text.lines() {
+        log::info!(plain = true; "{line}");
+    }
+}
+
 /// Flushes the log, waiting up to [`FLUSH_TIMEOUT`], and discards all later events. Does nothing if
 /// logging is not running.
 pub fn finish() {

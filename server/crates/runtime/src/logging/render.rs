@@ -139,6 +139,11 @@ impl LogEvent {
     }
 
     fn render_text(&self, color: bool) -> String {
+        // See `print_plain`.
+        if matches!(&self.fields[..], [(key, _)] if key == "plain") {
+            return escape_text(&self.message).to_string();
+        }
+
         let (name, ansi) = self.level.name_and_color();
         let level = format!("{:<5}", name.to_ascii_uppercase());
         let mut line = if color {
