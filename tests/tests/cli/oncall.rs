@@ -32,6 +32,15 @@ fn run(hub: &Hub, line: &str, input: &str) -> Finished {
 }
 
 #[test]
+fn new_hub_reports_no_problem() {
+    let oncall = run(&Hub::start(), "oncall", "");
+    assert!(
+        oncall.ok().starts_with("Nobody is on call yet"),
+        "{oncall:?}"
+    );
+}
+
+#[test]
 fn hub_without_accounts_says_that_no_admin_is_paged() {
     let oncall = run(&Hub::start(), "oncall ops", "");
     let text = oncall.ok();

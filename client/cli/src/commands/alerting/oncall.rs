@@ -5,7 +5,7 @@ use crate::commands::runner::{Runner, TokenUse};
 use chrono::{DateTime, NaiveDateTime};
 use clap::Args;
 use console::measure_text_width;
-use hubbub_client::oncall::{OncallReply, PolicyInfo, RotationInfo, ShiftInfo};
+use hubbub_client::oncall::{Impact, Obstacle, OncallReply, PolicyInfo, RotationInfo, ShiftInfo};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, print_warning};
@@ -39,6 +39,9 @@ pub(crate) struct OncallArgs {
 pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failure> {
     let hub = Runner::connect(globals, TokenUse::PreferAccount).await?;
     hub.print(Op::Oncall, &args, |reply: &OncallReply, out| {
+        if args.channel.is_none() && is_unconfigured(reply) {
+            return out.line("Nobody is on call yet. To be paged, start with hubbub contact add.");
+        }
         print_answer(&args, reply, out)?;
 
         if reply.problems.is_empty() {
@@ -57,6 +60,15 @@ pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failu
         print_policies(&reply.policies, reply.truncated, out)
     })
     .await
+}
+
+/// Returns `true` if nobody has begun to set up paging, which is not a problem.
+fn is_unconfigured(reply: &OncallReply) -> bool {
+    let ([_], [], [problem]) = (&*reply.policies, &*reply.rotations, &*reply.problems) else {
+        return false;
+    };
+    problem.recipient == "admins"
+        && (problem.obstacle, problem.impact) == (Obstacle::NoContactMethod, Impact::NobodyPaged)
 }
 
 fn print_answer(args: &OncallArgs, reply: &OncallReply, out: &mut Output) -> Result<(), Failure> {
