@@ -215,6 +215,71 @@ fn rerun_in_network_namespace() -> bool {
 
 #[test]
 #[ignore = "system test"]
+fn host_name_alone_reaches_a_hub_with_a_domain() {
+    if !rerun_in_network_namespace() {
+        return;
+    }
+    const HOST: &str = "192.0.2.7";
+    let mut ip = prerequisite::program("ip");
+    assert!(
+        ip.args(["addr", "add", HOST, "dev", "lo"])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let hub = hubbub_tests::hub::builder()
+        .listen("127.0.0.1:7411")
+        .args(["--domain", "hub.example.org"])
+        .args(["--acme-directory", "https://127.0.0.1:9/"])
+        .start();
+    hub.operator()
+        .call("account add ann role=admin correct horse")
+        .ok();
+
+    let home = tempfile::tempdir().unwrap();
+    let run = |line: &str| {
+        let mut command = program::hubbub_command();
+        command
+            .env("XDG_CONFIG_HOME", home.path())
+            .args(line.split(' '));
+        let mut program = Program::start(command);
+        program.feed("ann\ncorrect horse\n");
+        program.finish()
+    };
+    let untrusted = run(&format!("login tls://{HOST}")).stderr;
+    let fingerprint = untrusted
+        .split(' ')
+        .rfind(|word| word.starts_with("SHA256:"));
+    run(&format!(
+        "login {HOST} --fingerprint {}",
+        fingerprint.expect(&untrusted)
+    ))
+    .ok();
+    for server in [HOST, &format!("tls://{HOST}")] {
+        assert!(
+            run(&format!("--server {server} people"))
+                .ok()
+                .contains("ann")
+        );
+    }
+    run(&format!("logout {HOST}")).ok();
+
+    // A password is not sent to a hub without TLS, unless its port is named.
+    hub.kill();
+    let _hub = hubbub_tests::hub::builder()
+        .listen("0.0.0.0:7411")
+        .args(["--insecure"])
+        .start();
+    assert!(
+        run(&format!("login {HOST}"))
+            .stderr
+            .contains(&format!("hubbub login {HOST}:7411"))
+    );
+    run(&format!("--server {HOST} channels")).ok();
+}
+
+#[test]
+#[ignore = "system test"]
 fn second_server_gets_own_name_ports_and_directory() {
     if !rerun_in_network_namespace() {
         return;

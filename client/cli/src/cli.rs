@@ -446,7 +446,12 @@ fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
 /// Runs the parsed command. If permission is denied, adds advice to the error, such as how to log
 /// in.
 pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
-    let globals = cli.globals.clone();
+    let globals = match cli.command {
+        // These work offline, or find the server themselves.
+        Some(CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Login(_))
+        | Some(CliCommand::Legacy(_) | CliCommand::LegacyAlias(_)) => cli.globals.clone(),
+        _ => login::with_server(&cli.globals, &cli.globals.server),
+    };
     dispatch(&globals, cli)
         .await
         .map_err(|failure| globals.add_permission_hint(failure))

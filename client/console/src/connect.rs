@@ -7,7 +7,7 @@ use crate::exit::Failure;
 use crate::local_servers::{self, LiveServer};
 use crate::output::{OutputFormat, print_notice};
 use crate::units::parse_timeout;
-use crate::{credentials, known_servers};
+use crate::{credentials, known_servers, link};
 use clap::Args;
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
@@ -16,11 +16,14 @@ use hubbub_shared::run_file::TOKEN_FILE;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 7411;
+/// How long a port may take to accept a connection before it counts as blocked by a firewall. This
+/// allows for one lost SYN, which Linux repeats after a second.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 const OPERATOR_TOKEN_SOURCE: &str = "a data directory; check --data-dir and HUBBUB_DATA_DIR";
 
 /// Options shared by all subcommands.
@@ -29,8 +32,9 @@ const OPERATOR_TOKEN_SOURCE: &str = "a data directory; check --data-dir and HUBB
 pub struct Globals {
     /// Hub address, or a comma-separated list of addresses
     ///
-    /// The first reachable address is used. Use tls://HOST for TLS and https://HOST for a secure
-    /// WebSocket. After hubbub login SERVER, that server is the default
+    /// A host name, HOST:PORT, or the address of the web client. Use tls://HOST to insist on TLS.
+    /// Of several addresses, the first reachable one is used. After hubbub login SERVER, that
+    /// server is the default
     #[arg(
         long,
         short = 's',
@@ -395,6 +399,48 @@ async fn log_in_with_operator_token(
     reply.map_err(|error| Failure::from(error).with_token_source(OPERATOR_TOKEN_SOURCE))
 }
 
+/// Returns the host of `server` if that is one address of another machine, written as `HOST` or
+/// `tls://HOST`.
+pub fn host_without_port(server: &str) -> Option<&str> {
+    let host = server.strip_prefix("tls://").unwrap_or(server);
+    let addr = with_default_port(host, DEFAULT_PORT);
+    let is_local = link::is_loopback(&link::base_url(&addr));
+    (!host.contains([',', '/']) && addr != host && !is_local).then_some(host)
+}
+
+/// Returns the address at which the hub of a [host without a port](host_without_port) is found,
+/// and any other `server` unchanged. Blocks while it probes the ports.
+///
+/// A saved login decides. Without one, the address is `https://HOST` if only that port is open, as
+/// on a hub with `--domain` or behind a proxy. It is never less secure than `server`.
+pub fn locate(server: &str) -> String {
+    let Some(host) = host_without_port(server) else {
+        return server.to_owned();
+    };
+    let candidates = [
+        format!("tls://{host}"),
+        format!("https://{host}"),
+        server.to_owned(),
+    ];
+    let has_login =
+        |addr: &&String| matches!(credentials::find(&with_default_ports(addr)), Ok(Some(_)));
+    if let Some(addr) = candidates.iter().find(has_login) {
+        return addr.clone();
+    }
+
+    if !is_open(host, DEFAULT_PORT) && is_open(host, 443) {
+        return format!("https://{host}");
+    }
+    server.to_owned()
+}
+
+fn is_open(host: &str, port: u16) -> bool {
+    let mut addrs = with_default_port(host, port)
+        .to_socket_addrs()
+        .unwrap_or_default();
+    addrs.any(|addr| TcpStream::connect_timeout(&addr, PROBE_TIMEOUT).is_ok())
+}
+
 /// Adds the default port to each address that lacks one. `servers` is a comma-separated list.
 fn with_default_ports(servers: &str) -> String {
     let normalize = |addr: &str| {
@@ -505,6 +551,24 @@ mod tests {
             ("[::1]:7", "[::1]:7"),
         ] {
             assert_eq!(with_default_port(input, 9500), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_remote_host_without_a_port_is_located() {
+        for server in ["hub.example", "tls://hub.example"] {
+            assert_eq!(host_without_port(server), Some("hub.example"));
+        }
+        for server in [
+            "a:1",
+            "tls://a:1",
+            "https://a",
+            "a,b",
+            "7411",
+            "localhost",
+            "::1",
+        ] {
+            assert_eq!(host_without_port(server), None, "{server}");
         }
     }
 

@@ -31,7 +31,7 @@ pub fn loopback_warning(url: &str) -> Option<&'static str> {
 }
 
 /// Returns `true` if the host of `url` is the machine on which it is opened.
-fn is_loopback(url: &str) -> bool {
+pub(crate) fn is_loopback(url: &str) -> bool {
     let authority = url.split('/').nth(2).unwrap_or_default();
     let host = match authority.strip_prefix('[') {
         Some(ipv6) => ipv6.split(']').next(),

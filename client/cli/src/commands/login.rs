@@ -4,9 +4,9 @@
 use clap::Args;
 use hubbub_client::reply::TokenReply;
 use hubbub_client::{Client, DenialReason, Options};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::{Globals, OnDisconnect, host_without_port, locate};
 use hubbub_console::credentials::{self, SavedLogin};
-use hubbub_console::exit::Failure;
+use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::prompt;
 use hubbub_shared::encoding::escape::escape_text;
@@ -18,8 +18,8 @@ use serde_json::json;
 #[command(after_help = "\
 Examples:
   hubbub login
-  hubbub login https://hub.example.org
-  hubbub login tls://hub.example.org
+  hubbub login hub.example.org
+  hubbub login 192.0.2.7:7411      (a hub without TLS)
   hubbub login --with-token < token
 
 Prompts for your name and password, or reads them from standard input, one per line. The password is not stored: a \
@@ -36,9 +36,32 @@ pub(crate) struct LoginArgs {
 /// Runs `hubbub login`.
 pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     let has_server_arg = args.hub.is_some();
-    let mut globals = with_server(globals, args.hub);
+    let server = args.hub.as_ref().unwrap_or(&globals.server);
+    let Some(host) = host_without_port(server) else {
+        return log_in(
+            with_server(globals, server),
+            args.with_token,
+            has_server_arg,
+        )
+        .await;
+    };
+
+    // Credentials go to another machine unencrypted only if the user has named the port.
+    let globals = with_server(globals, &format!("tls://{host}"));
+    let result = log_in(globals, args.with_token, has_server_arg).await;
+    result.map_err(|mut failure| {
+        if failure.exit == Exit::NoConnection && !failure.message.contains("certificate") {
+            failure.message += &format!(
+                "\nif the hub has no TLS, log in unencrypted with: hubbub login {host}:7411"
+            );
+        }
+        failure
+    })
+}
+
+async fn log_in(mut globals: Globals, with_token: bool, make_default: bool) -> Result<(), Failure> {
     let mut given_token = None;
-    let client = if args.with_token {
+    let client = if with_token {
         given_token = Some(prompt::read_secret("Token")?.trim().to_owned());
         globals.token.clone_from(&given_token);
         let connected = globals.connect(OnDisconnect::Exit).await;
@@ -57,7 +80,7 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
             .connect_with(OnDisconnect::Exit, |options| options.login(name, password))
             .await?
     };
-    save_login(&globals, client, given_token, has_server_arg).await
+    save_login(&globals, client, given_token, make_default).await
 }
 
 /// Saves a token for the account that `client` is logged in to, and closes the client.
@@ -120,7 +143,7 @@ pub(crate) async fn save_login(
     if make_default {
         credentials::set_default_server(Some(&globals.server))?;
         print_notice(&match std::env::var("HUBBUB_SERVER") {
-            Ok(env_server) if env_server != globals.server => {
+            Ok(env_server) if locate(&env_server) != globals.server => {
                 format!("HUBBUB_SERVER is set, so commands still connect to {env_server}")
             }
             _ => format!(
@@ -151,11 +174,10 @@ pub(crate) async fn is_login_valid(globals: &Globals, login: &SavedLogin) -> Res
     }
 }
 
-/// Returns `globals` with the server replaced by `hub`, if given.
-fn with_server(globals: &Globals, hub: Option<String>) -> Globals {
-    let server = hub.unwrap_or_else(|| globals.server.clone());
+/// Returns `globals` with the address at which `server` is found.
+pub(crate) fn with_server(globals: &Globals, server: &str) -> Globals {
     Globals {
-        server,
+        server: locate(server),
         ..globals.clone()
     }
 }
@@ -215,7 +237,7 @@ pub(crate) struct LogoutArgs {
 
 /// Runs `hubbub logout`.
 pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> {
-    let globals = with_server(globals, args.hub);
+    let globals = with_server(globals, args.hub.as_ref().unwrap_or(&globals.server));
     let addresses = globals.addresses(None).join(",");
     let Some(login) = credentials::find(&addresses)? else {
         return Err(Failure::usage(format!(
