@@ -77,7 +77,7 @@ pub(crate) const LOCAL_COMMANDS: &[LocalCommand] = &[
     row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "switch to a conversation", &[ArgType::Channel], true),
     row(LocalOp::Mute, "mute", &["unmute"], "[NAME]", "mute or unmute a conversation", &[ArgType::Channel], true),
     row(LocalOp::Notify, "notify", &[], "[LEVEL]",
-        "show or set which messages of this conversation notify you: all, mentions or muted",
+        "choose what notifies you here: all (All messages), mentions (Urgent and mentions) or muted",
         &[ArgType::Choice(&NotifyLevel::NAMES)], true),
     row(LocalOp::Edit, "edit", &[], "[TEXT…]", "edit your last message here, or replace it with TEXT", &[ArgType::Text], true),
     row(LocalOp::Redact, "redact", &[], "", "delete your last message here", &[], true),
@@ -88,6 +88,24 @@ pub(crate) const LOCAL_COMMANDS: &[LocalCommand] = &[
     row(LocalOp::Clear, "clear", &[], "", "clear this conversation", &[], true),
     row(LocalOp::Find, "find", &[], "TEXT…", "find text in the loaded messages of this conversation", &[], true),
     row(LocalOp::Keys, "keys", &["bindings"], "", "show the key bindings", &[], true),
+];
+
+/// The commands that a person uses in a chat, each with its arguments and purpose. Completion offers
+/// only these.
+#[rustfmt::skip]
+pub(crate) const CHAT_COMMANDS: [(&str, &str); 12] = [
+    ("join", "CHANNEL · open a channel"),
+    ("leave", "close this conversation"),
+    ("msg", "NAME TEXT… · send a direct message"),
+    ("search", "WORDS… · find messages"),
+    ("upload", "PATH · send a file"),
+    ("topic", "[TEXT…] · show or set the topic of this channel"),
+    ("who", "list who is in this channel"),
+    ("notify", "all|mentions|muted · choose what notifies you here"),
+    ("ack", "[KEY] · acknowledge the open alert of this channel"),
+    ("alerts", "list the unresolved alerts"),
+    ("help", "list all commands"),
+    ("quit", "close Hubbub"),
 ];
 
 impl LocalCommand {

@@ -377,12 +377,14 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
     if context.mode != InputMode::Interactive {
         return None;
     }
-    let target = context.target?;
     let mut words = text::split_arguments(line);
     let command = words.next()?;
     let first = words.next();
     let op = command_op(command)?;
-    let current = match target {
+    if op == Op::Ack && !matches!(context.target, Some(Addressee::Channel(_))) {
+        return Some(format!("alert ack {}", text::split_command(line).2));
+    }
+    let current = match context.target? {
         Addressee::Channel(name) => name.clone(),
         Addressee::User(name) if matches!(op, Op::History | Op::MarkRead) => format!("@{name}"),
         Addressee::User(_) => return None,
@@ -700,6 +702,15 @@ mod tests {
         assert_eq!(parse("/quit until tomorrow"), ParsedLine::Quit);
         // Scripts must name the channel.
         assert!(parse_line("who", with_target(&ops_channel(), InputMode::Script)).is_err());
+    }
+
+    #[test]
+    fn ack_is_about_alerts_outside_a_channel_too() {
+        let parsed = parse_line("/ack ops db1", without_target(InputMode::Interactive));
+        assert!(matches!(
+            parsed,
+            Ok(ParsedLine::Forward(HubCommand { op: Op::Alert, .. }))
+        ));
     }
 
     #[test]

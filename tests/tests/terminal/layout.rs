@@ -115,11 +115,11 @@ fn overlays_match_snapshots() {
     }
 
     bob.press("ctrl-u");
-    bob.type_text("/s");
+    bob.type_text("/");
     bob.press("tab");
     assert_screen(&bob, "completion");
     bob.press("escape");
-    bob.wait_for_input("› /s");
+    bob.wait_for_input("› /");
     bob.press("ctrl-u");
     bob.paste("1\n2\n3\n4\n5\n6\n7\n8\n9");
     bob.press("enter");

@@ -36,11 +36,10 @@ pub(super) fn push_full_screen_help(
     let hub_commands = hub_commands
         .iter()
         .filter(|row| LocalCommand::find(&row.name).is_none())
-        .map(|row| {
-            (
-                format!("{} {}", row.name, row.usage),
-                row.description.as_str(),
-            )
+        .map(|row| match row.name.as_str() {
+            // In a chat, this command is not about jobs.
+            "ack" => ("ack [KEY]".to_owned(), "acknowledge an alert"),
+            name => (format!("{name} {}", row.usage), row.description.as_str()),
         });
     let commands: Vec<_> = hub_commands
         .chain(

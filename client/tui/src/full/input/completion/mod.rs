@@ -1,8 +1,9 @@
 //! Tab completion for commands, command arguments, and user and channel names in message text.
 
-use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
+use crate::local_commands::{CHAT_COMMANDS, LOCAL_COMMANDS, LocalCommand};
 use hubbub_shared::encoding::text;
 use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Encodings, Op};
+use std::collections::HashSet;
 
 /// Maximum number of candidates. In a longer list, typing another letter would be faster than
 /// scrolling.
@@ -33,12 +34,8 @@ pub(crate) enum ArgType {
 pub(crate) struct CommandInfo<'a> {
     /// The name, without the slash.
     pub name: &'a str,
-    /// Alternative names. An alias is offered only if it starts with the typed text.
+    /// Alternative names.
     pub aliases: &'a [&'static str],
-    /// The argument synopsis; empty if the command has no arguments.
-    pub usage: &'a str,
-    /// One line of help.
-    pub about: &'a str,
     /// The types of the positional arguments. A final [`ArgType::Text`] covers the rest of the
     /// line.
     pub arg_types: Vec<ArgType>,
@@ -53,8 +50,6 @@ impl CommandInfo<'static> {
         CommandInfo {
             name: spec.name,
             aliases: spec.aliases,
-            usage: spec.usage,
-            about: spec.about,
             arg_types: (0..positional_args(spec).count())
                 .map(|index| spec_arg_type(spec, index))
                 .collect(),
@@ -74,8 +69,6 @@ impl CommandInfo<'static> {
         CommandInfo {
             name: local.name,
             aliases: local.aliases,
-            usage: local.usage,
-            about: local.about,
             arg_types: local.arg_types.to_vec(),
             ..CommandInfo::default()
         }
@@ -274,11 +267,7 @@ pub(crate) fn complete(
         context,
     } = Word::at_cursor(line, cursor, sources.commands);
     let mut candidates = match context {
-        WordContext::CommandName => command_candidates(
-            prefix.strip_prefix('/').unwrap_or(prefix),
-            sources.commands,
-            "/",
-        ),
+        WordContext::CommandName => command_candidates(prefix.trim_start_matches('/')),
         WordContext::Argument(arg_type) => argument_candidates(arg_type, prefix, sources),
         WordContext::Text => text_candidates(prefix, line[..start].trim().is_empty(), sources),
     };
@@ -311,7 +300,10 @@ fn argument_candidates(
         _ => &['/'],
     });
     match arg_type {
-        ArgType::Command => command_candidates(name, sources.commands, ""),
+        ArgType::Command => {
+            let names: Vec<&str> = sources.commands.iter().map(|it| it.name).collect();
+            name_candidates(name, &names, "", "")
+        }
         ArgType::Channel => name_candidates(name, sources.channels, "", " "),
         ArgType::User => name_candidates(name, sources.users, "", " "),
         ArgType::Service => name_candidates(prefix, sources.services, "", " "),
@@ -341,8 +333,7 @@ fn name_candidates(
     sigil: &str,
     suffix: &str,
 ) -> Vec<Candidate> {
-    let mut best: Vec<&str> =
-        best_matches(list.iter().map(AsRef::as_ref), |name| rank(prefix, name));
+    let mut best = best_matches(prefix, list);
     // Sort an exact match first and generated names last.
     best.sort_by_key(|name| {
         (
@@ -358,67 +349,24 @@ fn name_candidates(
         .collect()
 }
 
-/// Returns the matching commands: first those whose name starts with `prefix`, then those with an
-/// alias that starts with it, then those whose name contains it elsewhere.
-fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -> Vec<Candidate> {
-    let matching_alias = |command: &CommandInfo<'_>| {
-        let matching = command
-            .aliases
-            .iter()
-            .copied()
-            .filter(|alias| rank(prefix, alias) == Some(0));
-        matching.min_by_key(|alias| alias.len())
-    };
-    let mut found = best_matches(commands.iter(), |command| {
-        match (rank(prefix, command.name), matching_alias(command)) {
-            (Some(0), _) => Some(0),
-            (_, Some(_)) => Some(1),
-            (Some(name_rank), None) => Some(name_rank + 1),
-            (None, None) => None,
-        }
-    });
-    found.sort_by_key(|command| !command.has_name(prefix));
-
-    let mut candidates = Vec::with_capacity(found.len());
-    for command in found {
-        let matched_alias = match rank(prefix, command.name) {
-            Some(0) => None,
-            _ => matching_alias(command),
-        };
-        let space = if command.usage.is_empty() { "" } else { " " };
-        let text = format!("{sigil}{}{space}", matched_alias.unwrap_or(command.name));
-        let usage = match matched_alias {
-            Some(_) => format!("= {}{space}{}", command.name, command.usage),
-            None => command.usage.to_string(),
-        };
-        let about = if usage.is_empty() {
-            command.about.to_string()
-        } else {
-            format!("{usage} · {}", command.about)
-        };
-        candidates.push(Candidate { text, about });
-    }
-    candidates
+/// Returns the [`CHAT_COMMANDS`] that start with `prefix`.
+fn command_candidates(prefix: &str) -> Vec<Candidate> {
+    CHAT_COMMANDS
+        .iter()
+        .filter(|(name, _)| rank(prefix, name) == Some(0))
+        .map(|(name, about)| Candidate {
+            text: format!("/{name} "),
+            about: (*about).to_owned(),
+        })
+        .collect()
 }
 
-/// The number of distinct ranks: the three that [`rank`] returns, plus one for command aliases.
-const RANK_COUNT: usize = 4;
-
-/// Returns up to [`MAX_CANDIDATES`] distinct matches, stably sorted by rank.
-fn best_matches<T: PartialEq + Copy>(
-    list: impl Iterator<Item = T>,
-    rank: impl Fn(T) -> Option<usize>,
-) -> Vec<T> {
-    let mut buckets: [Vec<T>; RANK_COUNT] = Default::default();
-    for item in list {
-        let Some(bucket) = rank(item).and_then(|item_rank| buckets.get_mut(item_rank)) else {
-            continue;
-        };
-        if bucket.len() < MAX_CANDIDATES && !bucket.contains(&item) {
-            bucket.push(item);
-        }
-    }
-    let mut best = buckets.concat();
+/// Returns up to [`MAX_CANDIDATES`] distinct names that match `prefix`, stably sorted by rank.
+fn best_matches<'a>(prefix: &str, list: &'a [impl AsRef<str>]) -> Vec<&'a str> {
+    let mut seen = HashSet::new();
+    let mut best: Vec<&str> = list.iter().map(AsRef::as_ref).collect();
+    best.retain(|name| rank(prefix, name).is_some() && seen.insert(*name));
+    best.sort_by_cached_key(|name| rank(prefix, name));
     best.truncate(MAX_CANDIDATES);
     best
 }

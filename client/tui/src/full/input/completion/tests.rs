@@ -45,45 +45,20 @@ fn after_tab(line: &str) -> String {
 }
 
 #[test]
-fn command_names_are_completed_after_slash() {
-    assert_eq!(candidates("/wh|"), ["/whoami", "/whois ", "/who "]);
-    assert_eq!(
-        candidates("/who|"),
-        ["/who ", "/whoami", "/whois "],
-        "an exact match comes first"
-    );
-    assert_eq!(candidates("/WHOI|"), ["/whois "]);
-    assert_eq!(after_tab("/subs|"), "/subscribe |");
-    assert_eq!(after_tab("/quie|"), "/quiet |");
-    assert_eq!(after_tab("/clos|"), "/close|");
-    assert!(candidates("/|").len() > 20);
-    assert!(
-        !candidates("/hel|").contains(&"/hello ".to_string()),
-        "JSON-only commands are not offered"
-    );
+fn only_chat_commands_are_offered_after_slash() {
+    assert_eq!(candidates("/|").len(), 12);
+    assert_eq!(candidates("/a|"), ["/ack ", "/alerts "]);
+    assert_eq!(after_tab("/JO|"), "/join |");
+    assert_eq!(candidates("/subs|"), [] as [&str; 0]);
     assert_eq!(candidates("//wh|"), [] as [&str; 0]);
 }
 
 #[test]
-fn aliases_are_offered_on_prefix_match() {
-    assert_eq!(candidates("/jo|"), ["/join "]);
-    let description = complete_at_marker("/jo|")
-        .map(|completion| completion.candidates[0].about.clone())
-        .unwrap_or_default();
-    assert!(
-        description.starts_with("= subscribe CHANNEL… [group=NAME"),
-        "{description}"
-    );
-    assert_eq!(candidates("/nick|"), ["/nick "]);
-    assert_eq!(candidates("/pub|"), ["/publish "]);
-    assert_eq!(
-        candidates("/bye|"),
-        ["/bye "],
-        "a complete word gets a trailing space"
-    );
-    // Name prefixes rank first, then aliases, then substrings.
-    assert_eq!(candidates("/lea|"), ["/leave ", "/clear"]);
-    assert_eq!(candidates("/scribe|"), ["/subscribe ", "/unsubscribe "]);
+fn chat_commands_exist() {
+    let commands = CommandInfo::all();
+    for (name, _) in CHAT_COMMANDS {
+        assert!(commands.iter().any(|it| it.has_name(name)), "{name}");
+    }
 }
 
 #[test]
@@ -156,7 +131,7 @@ fn completed_word_gets_exactly_one_space() {
 #[test]
 fn cursor_inside_word_replaces_whole_word() {
     assert_eq!(after_tab("/whois ev|ery"), "/whois eve |");
-    assert_eq!(after_tab("/su|xx ops"), "/subscribe |ops");
+    assert_eq!(after_tab("/jo|xx ops"), "/join |ops");
     let completion = complete_at_marker("/who db|").expect("expected a candidate");
     assert_eq!((completion.start, completion.end), (5, 7));
 }
