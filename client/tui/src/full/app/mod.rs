@@ -269,7 +269,7 @@ pub(super) struct App {
     draft_at_join: Option<String>,
     /// The most recent `/search` line.
     last_search: Option<String>,
-    /// The label of the conversation to activate at startup, if the hub has yet to list it.
+    /// The label of the conversation to activate at startup, as long as none has been opened.
     initial_label: Option<String>,
     effects: Vec<UiEffect>,
 }
@@ -480,22 +480,18 @@ impl App {
         let help_key = self.key_name(KeyAction::Help);
         let quit_key = self.key_name(KeyAction::Interrupt);
         let text = format!(
-            "{server} {version}; /help lists the commands, {help_key} shows the keys, {quit_key} \
-             twice quits"
+            "{server} {version}; /help lists the commands, /join CHANNEL opens a channel, \
+             {help_key} shows the keys, {quit_key} twice quits"
         );
         self.conversations[0].push_notice(self.now, text);
     }
 
-    /// Activates the first existing conversation among `labels`. Moves any text typed during
-    /// startup into that conversation, because messages cannot be sent from the hub conversation.
+    /// Activates the first existing conversation among `labels` other than the hub's. Moves any text
+    /// typed during startup into it, because messages cannot be sent from the hub conversation.
     pub(super) fn activate_initial(&mut self, labels: &[String]) {
         let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
-        let Some(index) = labels
-            .iter()
-            .find_map(index_of)
-            .filter(|index| *index != self.active_index)
-        else {
-            self.initial_label = labels.first().cloned();
+        let Some(index) = labels.iter().filter_map(index_of).find(|index| *index > 0) else {
+            self.initial_label = Some(labels.first().cloned().unwrap_or_default());
             return;
         };
         let draft = self.active_mut().draft.take();
@@ -503,13 +499,14 @@ impl App {
         self.active_mut().draft.set(&draft);
     }
 
-    /// Activates the conversation that was missing at startup, now that the hub has listed it.
+    /// Activates the conversation that was missing at startup, now that the hub has listed it, or
+    /// else the first channel.
     fn retry_initial_activation(&mut self) {
         if let Some(label) = self.initial_label.take()
             && matches!(self.mode, Mode::Typing)
         {
-            self.activate_initial(&[label]);
-            self.initial_label = None;
+            let channel = self.conversations.iter().find_map(Conversation::channel);
+            self.activate_initial(&[label, channel.unwrap_or_default()]);
         }
     }
 

@@ -378,6 +378,7 @@ impl App {
     /// Handles the end of subscribing to `patterns`, after the conversations have been added.
     pub(crate) fn handle_subscribed(&mut self, patterns: &[Pattern]) {
         self.sync.joining.retain(|p| !patterns.contains(p));
+        self.retry_initial_activation();
     }
 
     /// Removes `channel` from the account's conversations, after the user has closed it.
