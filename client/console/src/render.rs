@@ -5,13 +5,15 @@ use crate::output::{OutputFormat, push_json, push_payload};
 use crate::style::Style;
 use crate::table::{Table, format_seconds, or_dash};
 use crate::units;
-use hubbub_client::{Event, Gap, Message};
+use hubbub_client::conversation::NotifyLevel;
+use hubbub_client::{AlertFilter, Client, Event, Gap, Message};
 use hubbub_shared::encoding::escape::{escape_text, push_escaped};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::encoding::text::{pluralize, quoted_list};
-use hubbub_shared::message::notification::Attachment;
-use hubbub_shared::names::direct;
+use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY};
+use hubbub_shared::names::{direct, display_name};
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -69,7 +71,7 @@ pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: 
         OutputFormat::Human => {
             let channel = escape_text(&channel_label(&message.channel));
             let channel = style.channel(&format!("[{channel}]"));
-            let from = style.name(&format!("{}:", escape_text(&message.from)));
+            let from = style.name(&format!("{}:", escape_text(display_name(&message.from))));
             out.extend_from_slice(format!("{channel} {from} ").as_bytes());
             push_content(message, style, out);
         }
@@ -85,7 +87,8 @@ fn push_content(message: &Message, style: Style, out: &mut Vec<u8>) {
     }
 
     let notification = message.notification();
-    let (start, end) = style.priority(notification.priority);
+    let priority = notification.priority.unwrap_or(DEFAULT_PRIORITY);
+    let (start, end) = style.priority(Some(emphasis(alert_of(message), priority)));
     out.extend_from_slice(start.as_bytes());
     if let Some(label) = alert_label(&message.headers) {
         push_escaped(&label, out);
@@ -105,6 +108,47 @@ fn push_content(message: &Message, style: Style, out: &mut Vec<u8>) {
 
     if message.is_edited() {
         out.extend_from_slice(style.dim(" (edited)").as_bytes());
+    }
+}
+
+/// Returns the ID of the alert that `message` is about, and the state that it reports.
+pub fn alert_of(message: &Message) -> Option<(u64, AlertState)> {
+    let state = AlertState::from_headers(message.headers.as_json())?;
+    Some((message.headers.get(alert::ID)?.parse().ok()?, state))
+}
+
+/// Returns the priority in whose style a message is shown. An open [alert](alert_of) never looks
+/// less urgent than a plain message, and any other never more.
+pub fn emphasis(alert: Option<(u64, AlertState)>, priority: u8) -> u8 {
+    match alert {
+        Some((_, AlertState::Open)) => priority.max(DEFAULT_PRIORITY),
+        Some(_) => priority.min(DEFAULT_PRIORITY),
+        None => priority,
+    }
+}
+
+/// Makes stored `messages` report the current state of their alerts, if the hub can tell it.
+pub async fn update_alerts(client: &Client, messages: &mut [Message]) {
+    if messages.iter().any(|message| alert_of(message).is_some())
+        && let Ok(unresolved) = client.alerts(None, AlertFilter::Unresolved).await
+    {
+        for message in messages {
+            let id = alert_of(message).map(|(id, _)| id);
+            match unresolved.alerts.iter().find(|alert| Some(alert.id) == id) {
+                Some(alert) => message.headers.set(alert::STATE, alert.state.as_str()),
+                None if id.is_none() || unresolved.truncated => {}
+                None => message.headers.set(alert::STATE, "resolved"),
+            }
+        }
+    }
+}
+
+/// Returns the name under which people see a notification level.
+pub fn level_name(level: NotifyLevel) -> &'static str {
+    match level {
+        NotifyLevel::All => "All messages",
+        NotifyLevel::Mentions => "Urgent and mentions",
+        NotifyLevel::Muted => "Muted",
     }
 }
 
@@ -144,7 +188,7 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
             let payload = String::from_utf8_lossy(&payload);
             Some(format!(
                 "{} {payload}",
-                style.name(&format!("<{}>", escape_text(&direct.from)))
+                style.name(&format!("<{}>", escape_text(display_name(&direct.from))))
             ))
         }
         Event::Notice(notice) => status(&label_direct_channels(&notice.message)),
@@ -283,6 +327,16 @@ mod tests {
                 r#""at":"T","data":"x\u001b\ny","via":"*","headers":{"k":"v"}}"#,
                 "\n"
             )
+        );
+    }
+
+    #[test]
+    fn only_an_open_alert_looks_urgent() {
+        assert_eq!(emphasis(Some((1, AlertState::Open)), 2), DEFAULT_PRIORITY);
+        assert_eq!(emphasis(Some((1, AlertState::Open)), 5), 5);
+        assert_eq!(
+            emphasis(Some((1, AlertState::Resolved)), 5),
+            DEFAULT_PRIORITY
         );
     }
 

@@ -7,6 +7,7 @@ use hubbub_shared::duration;
 use hubbub_shared::encoding::text::{pluralize, quoted, split_arguments};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::command::Op;
 
 /// Returns whether an alert message or a monitor's ping should notify the user, regardless of its
@@ -21,7 +22,8 @@ pub(crate) fn notifies(headers: &Headers<'_>) -> Option<bool> {
 
 /// Returns the lines that announce a page and say how to acknowledge it. They are not escaped.
 pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
-    let mut summary = format!("PAGE in {}: {}", page.channel, plain_text(&page.summary));
+    let channel = display_name(&page.channel);
+    let mut summary = format!("PAGE in {channel}: {}", plain_text(&page.summary));
     if page.more > 0 {
         summary += &format!(" (and {}; see /alerts)", pluralize(page.more, "more alert"));
     }

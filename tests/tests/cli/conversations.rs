@@ -125,7 +125,7 @@ fn invited_person_signs_up_and_converses() {
     assert_eq!(zoe(&["members", "leads"]), "@ann (owner)\n@zoe\n");
     assert!(zoe(&["channels"]).contains("leads (private)"));
     run(0, &[], "/conversation add builds notify=muted\n").ok();
-    assert!(ann(&["unread", "--all"]).contains("muted"));
+    assert!(ann(&["unread", "--all"]).contains("Muted"));
     run(0, &[], "/conversation remove builds\n").ok();
     assert!(!ann(&["unread", "--all"]).contains("builds"));
     let ineffective = run(0, &["deny", "ann", "ops"], "");

@@ -132,7 +132,7 @@ fn previous_session_is_restored() {
     wait_for_sidebar_entry(&bob, 4, "noise");
     wait_for_sidebar_entry(&bob, 5, "@eve");
     bob.press("alt-4");
-    wait_for_conversation(&bob, "noise (muted)");
+    wait_for_conversation(&bob, "noise (Muted)");
     wait_for_subscribers(&hub, "web", 1);
 
     // A channel passed with `--join` is shown instead of the restored one.

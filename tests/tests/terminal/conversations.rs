@@ -63,6 +63,24 @@ fn quit(terminal: &Terminal) {
 }
 
 #[test]
+fn new_device_opens_in_a_channel_and_shows_the_current_state_of_alerts() {
+    let hub = Hub::start();
+    let (mut ann, token) = add_account(&hub, "ann", "admin");
+    ann.call("conversation add ops").ok();
+    ann.call("monitor add ops every=1s grace=1s").ok();
+    let terminal = terminal_of(&hub, &token).start();
+    wait_for_conversation(&terminal, "ops");
+    terminal.wait_for_text("Hubbub │ [alert heartbeat open]");
+    quit(&terminal);
+
+    ann.call("alert ack ops").ok();
+    let terminal = terminal_of(&hub, &token).start();
+    terminal.wait_for_text("Hubbub │ [alert heartbeat acked]");
+    let screen = terminal.screen();
+    assert!(!screen.contains("[alert heartbeat open]"), "{screen}");
+}
+
+#[test]
 fn device_keeps_exact_counts_and_pages_through_history() {
     let hub = Hub::start();
     let home = home_with_config("scrollback = 100");
@@ -127,7 +145,7 @@ fn account_shares_list_markers_and_levels_with_other_devices() {
     let home = home_with_config("");
     let anonymous = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
     anonymous.type_line("/notify all");
-    wait_for_status(&anonymous, "ops notifies you of all messages");
+    wait_for_status(&anonymous, "notifications for ops: All messages");
     quit(&anonymous);
 
     // The first session with an account imports the device's list.

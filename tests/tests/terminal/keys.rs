@@ -23,19 +23,19 @@ fn tab_completes_commands_channels_names_and_services() {
     eve.call("subscribe ops dev.web dev.db").ok();
     eve.call("name mallory").ok();
 
-    bob.type_text("/who");
+    bob.type_text("/a");
     bob.press("tab");
-    bob.wait_for_input("› /who");
-    bob.wait_for_text("list a channel's subscribers");
+    bob.wait_for_input("› /ack");
+    bob.wait_for_text("acknowledge the open alert");
     bob.press("tab");
-    bob.wait_for_input("› /whoami");
+    bob.wait_for_input("› /alerts");
     bob.press("down");
-    bob.wait_for_input("› /whois");
+    bob.wait_for_input("› /ack");
     bob.press("shift-tab");
-    bob.wait_for_input("› /whoami");
+    bob.wait_for_input("› /alerts");
     bob.press("escape");
-    bob.wait_for_input("› /who");
-    bob.wait_until_absent("list a channel's");
+    bob.wait_for_input("› /a");
+    bob.wait_until_absent("acknowledge the open alert");
     bob.press("ctrl-u");
 
     bob.type_text("/join dev.");
@@ -327,7 +327,7 @@ fn keys_toggle_sidebars_and_mute_conversation() {
 
     bob.press("alt-m");
     wait_for_status(&bob, "muted ops");
-    bob.wait_for_text(" ops (muted)");
+    bob.wait_for_text(" ops (Muted)");
     bob.press("alt-1");
     bob.wait_for_text("notices from the hub");
     let mut eve = text_client(&hub, "eve");

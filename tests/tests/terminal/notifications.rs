@@ -215,9 +215,10 @@ fn only_a_new_alert_rings_and_ack_applies_to_current_channel() {
     bob.press("alt-3");
     bob.wait_for_text("[alert db1 open] disk full");
     bob.type_line("/ack");
-    bob.wait_for_text("[alert db1 acked]");
+    bob.wait_for_text("[alert db1 acked] disk full");
+    bob.wait_until_absent("[alert db1 open]");
     bob.type_line("/alerts");
     bob.wait_for_text("acked_by=bob");
     bob.type_line("/alert resolve db1");
-    bob.wait_for_text("[alert db1 resolved]");
+    bob.wait_for_text("[alert db1 resolved] disk full");
 }

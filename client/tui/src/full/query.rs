@@ -11,11 +11,11 @@ use hubbub_client::conversation::ConversationsReply;
 use hubbub_client::people::MembersReply;
 use hubbub_client::reply::{
     ChannelsReply, ClientInfo, ClientsReply, HistoryReply, RetainedInfo, RetainedReply,
-    ServersReply, ServicesReply, TextReply, TopicReply,
+    SearchReply, ServersReply, ServicesReply, TextReply, TopicReply,
 };
 use hubbub_client::{Client, Code, Error, Message, Since};
 use hubbub_console::ansi::plain_text;
-use hubbub_console::render::label_direct_channels;
+use hubbub_console::render::{label_direct_channels, update_alerts};
 use hubbub_console::units::format_bytes;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::json as wire;
@@ -81,7 +81,8 @@ async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Err
             QueryResult::Retained(channel.clone(), reply.retained.first().map(retained_text))
         }
         HubQuery::History(request) => {
-            let (messages, bounds) = history_page(client, request).await?;
+            let (mut messages, bounds) = history_page(client, request).await?;
+            update_alerts(client, &mut messages).await;
             QueryResult::History(request.clone(), messages, bounds)
         }
         HubQuery::Counts(request) => {
@@ -108,7 +109,9 @@ async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Err
         HubQuery::Search(serial, args) => {
             let mut resolved = args.clone();
             resolve_channel_argument(client, &mut resolved).await?;
-            QueryResult::Search(*serial, client.command("search", resolved).await?)
+            let mut page: SearchReply = client.command("search", resolved).await?;
+            update_alerts(client, &mut page.messages).await;
+            QueryResult::Search(*serial, page)
         }
         HubQuery::Person(name) => {
             QueryResult::Person(name.clone(), find_person(client, name).await?)

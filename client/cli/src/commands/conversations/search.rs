@@ -9,6 +9,7 @@ use hubbub_client::Since;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_notice};
+use hubbub_console::render::update_alerts;
 use hubbub_console::units::parse_positive;
 use std::num::NonZeroUsize;
 
@@ -71,7 +72,10 @@ pub(crate) async fn run(globals: &Globals, args: SearchArgs) -> Result<(), Failu
     let mut is_incomplete = false;
     loop {
         search = search.limit(limit - count);
-        let page = search.fetch().await?;
+        let mut page = search.fetch().await?;
+        if !globals.json {
+            update_alerts(&client, &mut page.messages).await;
+        }
         for message in &page.messages {
             print_message(&mut out, message, format, /* show_id */ true)?;
         }

@@ -51,7 +51,7 @@ pub(crate) async fn unread(globals: &Globals, args: UnreadArgs) -> Result<(), Fa
         })
         .right("UNREAD", |conversation| conversation.unread)
         .right("MENTIONS", |conversation| conversation.mentions)
-        .left("NOTIFY", |conversation| conversation.notify.as_str());
+        .left("NOTIFY", |row| render::level_name(row.notify));
 
     print_result(globals.json, &list, |out| {
         print_list(out, &table, "no unread messages", false, &[])

@@ -14,6 +14,7 @@ use crate::session::SentDirect;
 use crate::upload::split_path;
 use hubbub_client::MessageId;
 use hubbub_client::conversation::NotifyLevel;
+use hubbub_console::render::level_name;
 use hubbub_shared::encoding::text::split_command;
 use hubbub_shared::protocol::command::Op;
 
@@ -408,12 +409,8 @@ impl App {
             None if level.is_empty() => {}
             None => return self.flash("usage: /notify all, /notify mentions or /notify muted"),
         }
-        let effect = match self.active().notify {
-            NotifyLevel::All => "notifies you of all messages",
-            NotifyLevel::Mentions => "notifies you of mentions",
-            NotifyLevel::Muted => "is muted",
-        };
-        self.flash(format!("{} {effect}", self.active().label()));
+        let (label, level) = (self.active().label(), level_name(self.active().notify));
+        self.flash(format!("notifications for {label}: {level}"));
     }
 
     pub(super) fn start_search(&mut self) {

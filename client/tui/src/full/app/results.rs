@@ -9,6 +9,7 @@ use hubbub_client::direct::{is_direct_channel, other_participant};
 use hubbub_client::reply::SearchReply;
 use hubbub_client::{Message, MessageId};
 use hubbub_console::render::channel_label;
+use hubbub_shared::names::display_name;
 use serde_json::{Map, Value};
 
 /// Maximum number of results of one search.
@@ -245,8 +246,9 @@ fn to_hit(message: Message, words: &str, account: Option<&str>) -> Option<Hit> {
         Some(name) => format!("@{name}"),
         None => channel_label(&channel).into_owned(),
     };
+    let from = display_name(&message.from);
     Some(Hit {
-        snippet: format!("{}: {ellipsis}{}", message.from, &text[start..end]),
+        snippet: format!("{from}: {ellipsis}{}", &text[start..end]),
         channel,
         id,
         timestamp,

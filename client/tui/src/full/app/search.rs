@@ -149,7 +149,7 @@ impl App {
             .chain(members)
             .chain(accounts)
             .chain(connected)
-            .filter(|name| *name != self.identity.name);
+            .filter(|name| *name != self.identity.name && !name.starts_with('$'));
         unique(names)
     }
 

@@ -10,7 +10,7 @@ use crate::parser::Addressee;
 use hubbub_client::MessageId;
 use hubbub_client::conversation::NotifyLevel;
 use hubbub_console::render::channel_label;
-use hubbub_shared::names::{Pattern, is_system_channel};
+use hubbub_shared::names::{Pattern, display_name, is_system_channel};
 
 /// The name of the conversation that displays the hub's notices. It cannot collide with a channel
 /// or user name.
@@ -176,10 +176,14 @@ impl Conversation {
         }
     }
 
-    /// Returns the label, preceded by a lock for a private channel.
+    /// Returns the label, preceded by a lock for a private channel. The hub's own conversations
+    /// have their display names instead.
     pub(crate) fn title(&self) -> String {
         let mark = if self.private { PRIVATE_MARK } else { "" };
-        format!("{mark}{}", self.label())
+        match display_name(self.name()) {
+            name if name != self.name() => name.to_owned(),
+            _ => format!("{mark}{}", self.label()),
+        }
     }
 
     pub(crate) fn is_muted(&self) -> bool {

@@ -6,8 +6,10 @@ use hubbub_client::{Message, MessageId};
 use hubbub_console::{ansi, render};
 use hubbub_shared::encoding::json as wire;
 use hubbub_shared::encoding::text::delivery::alert_label;
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
+use hubbub_shared::names::display_name;
 use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -83,6 +85,8 @@ pub(crate) struct ChatMessage {
     pub important: bool,
     /// For an alert's message or a monitor's ping, whether it should notify the user.
     pub notifies: Option<bool>,
+    /// The ID and the current state of the alert that the message is about.
+    pub alert: Option<(u64, AlertState)>,
     /// The notification priority, from 1 to 5.
     pub priority: u8,
     /// The alert's label and the title, displayed before the payload.
@@ -136,12 +140,12 @@ impl Entry {
     pub(crate) fn plain_text(&self) -> Cow<'_, str> {
         match &self.kind {
             EntryKind::Message(message) => {
-                let text = message.text();
+                let (from, text) = (display_name(&message.from), message.text());
                 match text.strip_prefix(ACTION_PREFIX) {
-                    Some(action) => Cow::Owned(format!("* {} {action}", message.from)),
+                    Some(action) => Cow::Owned(format!("* {from} {action}")),
                     None => Cow::Owned(format!(
-                        "{}: {}{text}{}",
-                        message.from, message.prefix, message.suffix
+                        "{from}: {}{text}{}",
+                        message.prefix, message.suffix
                     )),
                 }
             }
@@ -171,6 +175,7 @@ impl ChatMessage {
             mention: false,
             important: false,
             notifies: None,
+            alert: None,
             priority: DEFAULT_PRIORITY,
             prefix: "".into(),
             suffix: "".into(),
@@ -181,6 +186,7 @@ impl ChatMessage {
     /// Converts a channel message, extracting its title, tags and links.
     pub(crate) fn from_message(message: Message) -> ChatMessage {
         let notification = message.notification();
+        let alert = render::alert_of(&message);
         let label = alert_label(&message.headers).unwrap_or_default();
         let mut prefix = truncate_affix(&label).to_owned();
         if let Some(title) = &notification.title {
@@ -207,6 +213,7 @@ impl ChatMessage {
         ChatMessage {
             priority: notification.priority.unwrap_or(DEFAULT_PRIORITY),
             notifies: alerts::notifies(&message.headers),
+            alert,
             prefix: prefix.into(),
             suffix: suffix.into(),
             deleted: deleted_by.is_some(),

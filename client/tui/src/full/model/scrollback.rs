@@ -3,6 +3,7 @@
 
 use super::entry::{ChatMessage, Entry, EntryKind, id_after};
 use hubbub_client::MessageId;
+use hubbub_shared::message::alert::AlertState;
 use std::collections::{HashMap, HashSet, VecDeque};
 
 /// The label of the marker above the oldest message that the hub still has.
@@ -65,8 +66,23 @@ impl Scrollback {
         {
             return false;
         }
+        if let Some((id, state)) = message.alert {
+            self.set_alert_state(id, state);
+        }
         self.push(timestamp, EntryKind::Message(message));
         true
+    }
+
+    /// Makes the messages about the alert `id` show `state`.
+    fn set_alert_state(&mut self, id: u64, state: AlertState) {
+        for message in self.messages_mut() {
+            if let Some((_, old)) = message.alert.filter(|it| it.0 == id && it.1 != state) {
+                let [from, to] = [old, state].map(|state| format!(" {state}] "));
+                message.prefix = message.prefix.replacen(&from, &to, 1).into();
+                message.alert = Some((id, state));
+            }
+        }
+        self.bytes = self.entries.iter().map(Entry::size).sum();
     }
 
     fn new_entry(&mut self, timestamp: i64, kind: EntryKind) -> Entry {
@@ -116,6 +132,11 @@ impl Scrollback {
             let Some(id) = message.id.filter(|id| ids.insert(*id)) else {
                 continue;
             };
+            if let Some((alert, state)) = message.alert
+                && self.iter().rev().find_map(Entry::message_id) < Some(id)
+            {
+                self.set_alert_state(alert, state);
+            }
             self.max_fetched = self.max_fetched.max(Some(id));
 
             let is_earlier = |entry: &Entry| entry.message_id().is_some_and(|other| other < id);

@@ -9,8 +9,11 @@ use crate::full::text::mention::find_ignore_case;
 use crate::full::text::sanitize::{cells, sanitize, sanitize_line, truncate, width};
 use crate::full::text::wrap::wrap;
 use chrono::{DateTime, Local, NaiveDateTime};
+use hubbub_console::render::emphasis;
 use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use hubbub_shared::names::display_name;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
@@ -127,16 +130,17 @@ fn push_message(
     let name_style = if message.own {
         options.theme.own
     } else {
-        options.theme.name(&message.from)
+        options.theme.name(display_name(&message.from))
     };
-    let text_style = match message.priority {
-        ..=DEFAULT_PRIORITY if message.important => options.theme.mention,
+    let is_handled = message.alert.is_some_and(|it| it.1 != AlertState::Open);
+    let text_style = match emphasis(message.alert, message.priority) {
+        ..=DEFAULT_PRIORITY if message.important && !is_handled => options.theme.mention,
         priority => options.theme.priority(priority),
     };
 
     let mut body = message_body(message, entry.expanded, options.theme);
     let mut label = SenderLabel {
-        name: sanitize_line(&message.from).into_owned(),
+        name: sanitize_line(display_name(&message.from)).into_owned(),
         name_style,
     };
     if !json::is_structured(message.data.get()) && body.text.starts_with(ACTION_PREFIX) {

@@ -5,6 +5,7 @@ use crate::full::app::{App, Mode};
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::text::sanitize::{sanitize_line, width};
 use hubbub_client::conversation::NotifyLevel;
+use hubbub_console::render::level_name;
 use hubbub_shared::encoding::text::pluralize;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -50,9 +51,8 @@ pub(super) fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     };
 
     let level = match conversation.notify {
-        NotifyLevel::All => " (notify: all)",
-        NotifyLevel::Mentions => "",
-        NotifyLevel::Muted => " (muted)",
+        NotifyLevel::Mentions => String::new(),
+        level => format!(" ({})", level_name(level)),
     };
     let name = format!(" {}{level} ", sanitize_line(&conversation.title()));
     let rest = usize::from(area.width).saturating_sub(width(&name));

@@ -229,3 +229,10 @@ fn total_scrollback_size_is_bounded() {
     );
     assert_eq!(entry_texts(&app), ["eve: not evicted"]);
 }
+
+#[test]
+fn conversation_with_the_hub_has_its_display_name() {
+    let mut app = app_in_ops();
+    receive_direct(&mut app, "$hub", "alpha-1234ab", "welcome");
+    assert_eq!(app.conversations[3].title(), "Hubbub");
+}
