@@ -55,7 +55,10 @@ fn long_help() -> String {
 
 /// The subcommands, in the order in which `--help` lists them.
 #[derive(Debug, Subcommand)]
-#[command(mut_subcommands(hide_legacy_aliases))]
+#[command(
+    mut_subcommands(hide_legacy_aliases),
+    mut_subcommands(add_verb_synonyms)
+)]
 pub(crate) enum CliCommand {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
@@ -87,6 +90,8 @@ pub(crate) enum CliCommand {
     Delete(properties::DeleteArgs),
     /// Open an alert: a message that stays open until it is resolved
     Alert(Box<open::AlertArgs>),
+    /// Acknowledge an alert, which stops its repeats and escalation
+    Ack(alerts::AckArgs),
     /// List, show, acknowledge or resolve alerts
     Alerts(alerts::AlertsArgs),
     /// Show who is on call, whom an alert would page and how, and what is wrong with that
@@ -353,7 +358,10 @@ const COMBINED_ROWS: &[(&str, &str)] = &[
         "topic, create, delete",
         "Describe, create or delete a channel",
     ),
-    ("alert, alerts", "Open, list, acknowledge or resolve alerts"),
+    (
+        "alert, ack, alerts",
+        "Open, acknowledge, list or resolve alerts",
+    ),
     (
         "oncall, contact",
         "Show who is on call, or say how you are reached",
@@ -443,6 +451,22 @@ fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
     command.hide(is_hidden)
 }
 
+/// Lets each action of `noun` also be named by the verbs that other nouns or programs use for it,
+/// unless `noun` has an action of that name.
+fn add_verb_synonyms(noun: clap::Command) -> clap::Command {
+    let original = noun.clone();
+    noun.mut_subcommands(|action| {
+        let synonyms: &[&str] = match action.get_name() {
+            "add" | "create" => &["add", "create"],
+            "delete" | "remove" => &["delete", "remove", "rm"],
+            "list" => &["ls"],
+            _ => &[],
+        };
+        let is_free = |verb: &&str| original.find_subcommand(verb).is_none();
+        action.aliases(synonyms.iter().copied().filter(is_free))
+    })
+}
+
 /// Runs the parsed command. If permission is denied, adds advice to the error, such as how to log
 /// in.
 pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
@@ -475,6 +499,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Request(args) => direct::request(globals, args).await,
         CliCommand::Serve(args) => serve::run(globals, args).await,
         CliCommand::Alert(args) => open::run(globals, *args).await,
+        CliCommand::Ack(args) => alerts::run(globals, args.into()).await,
         CliCommand::Alerts(args) => alerts::run(globals, args).await,
         CliCommand::Oncall(args) => oncall::run(globals, args).await,
         CliCommand::Contact(args) => contacts::run(globals, *args).await,
@@ -865,8 +890,9 @@ mod tests {
                 let option = [format!("--{long}"), "1e19".to_owned()];
                 let args = path.split(' ').map(str::to_owned).chain(option);
                 let error = Cli::try_parse_from(args).expect_err("duration is out of range");
+                let error = error.to_string();
                 assert!(
-                    error.to_string().contains("at most ten years"),
+                    error.contains("at most ten years") || error.contains("with its unit"),
                     "{path} --{long}: {error}"
                 );
                 checked += 1;

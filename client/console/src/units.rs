@@ -40,13 +40,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Like [`parse_duration`], but also accepts words, such as `two hours`.
+/// Parses a duration that is usually far longer than seconds, such as `2h` or `two hours`. It needs
+/// a unit, because whoever writes `--every 24` does not mean seconds.
 pub fn parse_delay(text: &str) -> Result<Duration, String> {
-    parse_duration(text).or_else(|error| {
-        datetime::parse_delay(text)
-            .filter(|delay| *delay <= MAX_DURATION)
-            .ok_or(error)
-    })
+    datetime::parse_delay(text)
+        .filter(|delay| *delay <= MAX_DURATION)
+        .ok_or_else(|| "expected a duration with its unit, such as 90s, 15m, 24h, 1d or 1w".into())
 }
 
 /// Parses a positive integer. `T` must be a `NonZero` type.
@@ -145,18 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn delays_accept_words() {
-        for text in [
-            "two hours",
-            "In two hours",
-            "an hour and 60 minutes",
-            "2h",
-            "7200",
-        ] {
+    fn delays_accept_words_and_need_a_unit() {
+        for text in ["two hours", "In two hours", "an hour and 60 minutes", "2h"] {
             assert_eq!(parse_delay(text), Ok(Duration::from_secs(7200)), "{text}");
         }
         assert!(
-            ["soon", "in", "-1", "eleven years"]
+            ["soon", "in", "-1", "24", "1.5", "eleven years"]
                 .iter()
                 .all(|text| parse_delay(text).is_err())
         );

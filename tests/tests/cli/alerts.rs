@@ -1,7 +1,7 @@
 //! Alerts, routes, silences and monitors.
 
 use crate::cli::{EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
-use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub};
+use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub, wait};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::thread;
@@ -97,6 +97,122 @@ fn alert_is_opened_acknowledged_and_resolved() {
 }
 
 #[test]
+fn ack_needs_no_name_for_the_only_open_alert() {
+    let hub = Hub::start();
+    run(&hub, "ack").failed(EXIT_REJECTED);
+    for line in [
+        "ops full --key db1",
+        "ops slow --key db2",
+        "dev red --key ci",
+    ] {
+        run(&hub, &format!("alert {line}")).ok();
+    }
+    let several = run(&hub, "ack");
+    assert!(several.failed(EXIT_REJECTED).contains("ops db1: full"));
+    run(&hub, "ack ops").failed(EXIT_REJECTED);
+
+    for (line, alert) in [
+        ("ack ops db1", "db1 in ops"),
+        ("ack ops", "db2 in ops"),
+        ("ack", "ci in dev"),
+    ] {
+        let expected = format!("alert {alert} acknowledged by ann\n");
+        assert_eq!(run(&hub, &format!("-n ann {line}")).ok(), expected);
+    }
+    run(&hub, "ack").failed(EXIT_REJECTED);
+}
+
+#[test]
+fn search_shows_the_current_state_of_an_alert() {
+    let hub = Hub::start();
+    run(&hub, "alert ops leaking --key kettle").ok();
+    run(&hub, "alerts resolve ops").ok();
+    let found = wait::until("both messages to be indexed", || {
+        let found = run(&hub, "search leaking").stdout;
+        (found.lines().count() == 2).then_some(found)
+    });
+    assert_eq!(
+        found.matches("[alert kettle resolved]").count(),
+        2,
+        "{found}"
+    );
+}
+
+#[test]
+fn monitor_of_a_web_address_is_refused() {
+    let hub = Hub::start();
+    let add = |name| run(&hub, &format!("monitor add {name} --every daily"));
+    for address in [
+        "https://example.org/health",
+        "http://db1:8080",
+        "example.com",
+        "www.example.de",
+        "api.example.org/health",
+        "192.0.2.7:80",
+    ] {
+        let refused = add(address);
+        let error = refused.failed(EXIT_REJECTED);
+        assert!(error.contains("waits for a job"), "{address}: {error}");
+    }
+    for name in ["backups.db", "disk.io", "home/cellar", "db1.example.org"] {
+        assert!(add(name).ok().contains("every 1d"), "{name}");
+    }
+}
+
+#[test]
+fn long_durations_need_a_unit() {
+    let hub = Hub::start();
+    for line in [
+        "monitor add backups --every 24",
+        "monitor add backups --every 1d --grace 1",
+        "ack --for 2",
+        "pub ops hello --in 30",
+    ] {
+        assert!(run(&hub, line).failed(EXIT_USAGE).contains("with its unit"));
+    }
+}
+
+#[test]
+fn verbs_work_for_every_noun_and_add_does_not_overwrite() {
+    let hub = Hub::start();
+    hub.operator().call("account add ann role=admin").ok();
+    let run = |line: &str| start_as_owner(&hub, line).finish();
+    for (noun, name, rest) in [
+        ("rotation", "ops", "ann --every weekly"),
+        ("policy", "ops", "--channels ops --step admins"),
+        (
+            "provider",
+            "mail",
+            "smtp://127.0.0.1:1 --from a@example.org",
+        ),
+    ] {
+        run(&format!("{noun} add {name} {rest}")).ok();
+        let again = run(&format!("{noun} create {name} {rest}"));
+        assert!(again.failed(EXIT_REJECTED).contains("already exists"));
+        run(&format!("{noun} rm {name}")).ok();
+    }
+}
+
+#[test]
+fn target_without_prefix_is_told_the_right_spelling() {
+    let hub = Hub::start();
+    hub.operator().call("account add ann role=admin").ok();
+    for command in [
+        "contact --person ann add",
+        "route add ops",
+        "policy set ops --channels ops --step",
+    ] {
+        for (target, spelling) in [("+4915112345678", "sms:+"), ("a@example.org", "mailto:")] {
+            let refused = start_as_owner(&hub, &format!("{command} {target}")).finish();
+            assert!(
+                refused.failed(EXIT_REJECTED).contains(spelling),
+                "{refused:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn wait_survives_restart_and_prints_who_acknowledged() {
     let data = tempfile::tempdir().unwrap();
     let hub = hub::builder().data_dir(data.path()).start();
@@ -170,6 +286,7 @@ fn monitor_is_added_and_deleted() {
     assert!(run(&hub, "monitor list").ok().contains(" every 1d "));
     let [first, second] = [(); 2].map(|()| run(&hub, "monitor regenerate backups"));
     assert!(second.ok().contains("/v1/ping/hb_") && second.ok() != first.ok());
+    assert!(second.ok().contains("the old one no longer works"));
     run(&hub, "monitor add backups --every 1d --kind activity").ok();
     run(&hub, "publish backups done").ok();
     assert!(run(&hub, "monitors backups").ok().contains(" success "));

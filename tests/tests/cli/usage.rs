@@ -35,6 +35,7 @@ const SUBCOMMANDS: &[&str] = &[
     "schedules",
     "import",
     "alert",
+    "ack",
     "alerts",
     "oncall",
     "contact",

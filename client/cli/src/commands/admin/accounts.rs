@@ -41,6 +41,7 @@ Examples:
   hubbub account change bob --admin
   hubbub account change bob --password
   hubbub account change bob --can 'read=ops.>'")]
+    #[command(alias = "set")]
     Change(ChangeArgs),
     /// Delete an account with its tokens and rules
     #[command(after_help = "\

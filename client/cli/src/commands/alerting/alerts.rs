@@ -13,11 +13,11 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Table, key_values, or_dash};
-use hubbub_console::units::parse_timeout;
+use hubbub_console::units::parse_delay;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::names::{display_name, validate_channel_name};
 use std::time::Duration;
 
 /// List, show, acknowledge or resolve alerts
@@ -27,7 +27,6 @@ Examples:
   hubbub alerts
   hubbub alerts 'ops.>' --all
   hubbub alerts show ops db1-disk
-  hubbub alerts ack ops db1-disk --for 2h
   hubbub alerts resolve ops db1-disk")]
 pub(crate) struct AlertsArgs {
     #[command(flatten)]
@@ -62,17 +61,7 @@ A notification is accepted once the other service has taken it. Only an acknowle
 a person has seen it.")]
     Show(AlertKeyArgs),
     /// Acknowledge an alert, which stops its repeats and escalation
-    #[command(after_help = "\
-Examples:
-  hubbub --name ann alerts ack ops
-  hubbub alerts ack ops db1-disk --for 2h")]
-    Ack {
-        #[command(flatten)]
-        alert: AlertKeyArgs,
-        /// Reopen the alert after this time, unless it has been resolved
-        #[arg(long = "for", value_name = "DURATION", value_parser = parse_timeout)]
-        duration: Option<Duration>,
-    },
+    Ack(AckArgs),
     /// Resolve an alert
     #[command(after_help = "Example:\n  hubbub alerts resolve ops db1-disk")]
     Resolve(AlertKeyArgs),
@@ -85,6 +74,33 @@ struct AlertKeyArgs {
     /// Key of the alert [default: the channel's only unresolved alert]
     #[arg(value_name = "KEY")]
     alert_key: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub ack
+  hubbub ack ops db1-disk --for 2h
+
+hubbub ack and hubbub alerts ack are the same.")]
+pub(crate) struct AckArgs {
+    /// Channel name [default: that of the only open alert]
+    channel: Option<String>,
+    /// Key of the alert [default: the channel's only open alert]
+    #[arg(value_name = "KEY")]
+    alert_key: Option<String>,
+    /// Reopen the alert after this time, unless it has been resolved
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_delay)]
+    duration: Option<Duration>,
+}
+
+impl From<AckArgs> for AlertsArgs {
+    fn from(args: AckArgs) -> Self {
+        AlertsArgs {
+            list: ListArgs::default(),
+            action: Some(AlertsCommand::Ack(args)),
+        }
+    }
 }
 
 /// Runs `hubbub alerts`.
@@ -100,11 +116,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         None => list(globals, &client, &args.list).await?,
         Some(AlertsCommand::List(args)) => list(globals, &client, args).await?,
         Some(AlertsCommand::Show(alert)) => show(globals, &client, alert).await?,
-        Some(AlertsCommand::Ack { alert, duration }) => {
-            let key = alert.alert_key.as_deref();
-            let reply = client.ack_alert(&alert.channel, key, *duration).await?;
-            print_change(globals, &reply)?;
-        }
+        Some(AlertsCommand::Ack(args)) => ack(globals, &client, args).await?,
         Some(AlertsCommand::Resolve(alert)) => {
             let key = alert.alert_key.as_deref();
             print_change(globals, &client.resolve_alert(&alert.channel, key).await?)?;
@@ -112,6 +124,33 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
     }
     let _ = client.close().await;
     Ok(())
+}
+
+async fn ack(globals: &Globals, client: &Client, args: &AckArgs) -> Result<(), Failure> {
+    let (channel, key) = match &args.channel {
+        Some(channel) => (channel.clone(), args.alert_key.clone()),
+        None => only_open_alert(client)
+            .await
+            .map(|it| (it.channel, Some(it.key)))?,
+    };
+    let reply = client.ack_alert(&channel, key.as_deref(), args.duration);
+    print_change(globals, &reply.await?)
+}
+
+/// Returns the only open alert that the user may read. If there are several, the error lists them.
+async fn only_open_alert(client: &Client) -> Result<AlertInfo, Failure> {
+    let mut list = client.alerts(None, AlertFilter::Unresolved).await?;
+    list.alerts.retain(|alert| alert.state == AlertState::Open);
+    let mut message = match list.alerts.len() {
+        1 if !list.truncated => return Ok(list.alerts.remove(0)),
+        0 if !list.truncated => "no alert is waiting for an acknowledgment".to_owned(),
+        _ => "several alerts are open; name one with hubbub ack CHANNEL KEY".to_owned(),
+    };
+    for alert in &list.alerts {
+        let row = format!("{} {}: {}", alert.channel, alert.key, text_cell(alert));
+        message += &format!("\n  {}", escape_text(&row));
+    }
+    Err(Failure::new(Exit::Rejected, message))
 }
 
 async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(), Failure> {
@@ -131,7 +170,9 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
             Some(PagingStatus::Nobody) => format!("{},pages-nobody", alert.state),
             Some(status) => format!("{},{status}", alert.state),
         })
-        .left("BY", |alert| or_dash(last_change(alert).1))
+        .left("BY", |alert| {
+            or_dash(last_change(alert).1.map(|by| display_name(by)))
+        })
         .left("PRIORITY", |alert| priority_name(alert.priority))
         .right("COUNT", |alert| alert.count)
         .left("OPENED", |alert| format_timestamp(&alert.opened_at))
@@ -189,7 +230,11 @@ async fn only_unresolved_key(client: &Client, channel: &str) -> Result<String, F
 
 fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
     let event = |at: Option<&String>, by: Option<&String>| {
-        Some(format!("{} by {}", format_timestamp(at?), by?))
+        Some(format!(
+            "{} by {}",
+            format_timestamp(at?),
+            display_name(by?)
+        ))
     };
     let time = |at: &Option<String>| at.as_deref().map(format_timestamp);
     let details = [
@@ -287,7 +332,7 @@ fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     let already = if reply.duplicate { "was already " } else { "" };
     let mut line = format!("alert {} in {} {already}{state}", alert.key, alert.channel);
     if let Some(by) = by {
-        line += &format!(" by {by}");
+        line += &format!(" by {}", display_name(by));
     }
     if let (AlertState::Acked, Some(until)) = (alert.state, &alert.acked_until) {
         line += &format!("; it reopens {}", format_timestamp(until));

@@ -16,13 +16,14 @@ mod targets;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::Runner;
 use hubbub_client::reply::Done;
-use hubbub_console::exit::Failure;
+use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::table::or_dash;
 use hubbub_console::units::parse_delay;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::PRIORITIES;
 use serde::Serialize;
+use serde_json::Value;
 use std::time::Duration;
 
 /// Formats a duration as the argument of a command.
@@ -34,14 +35,30 @@ fn duration_argument(duration: Duration) -> String {
     }
 }
 
-/// Parses a duration into the argument of a command. It needs a unit, because whoever writes
-/// `--for 2` does not mean seconds.
+/// Parses a duration into the argument of a command.
 fn parse_duration_argument(text: &str) -> Result<String, String> {
-    let time = parse_delay(text)
-        .ok()
-        .filter(|time| time.is_zero() || text.parse::<f64>().is_err());
-    let time = time.ok_or("expected a duration with its unit, such as 90s, 15m, 2h or 1w")?;
-    Ok(duration_argument(time))
+    parse_delay(text).map(duration_argument)
+}
+
+/// Like [`parse_duration_argument`], for `--every`.
+fn parse_interval(text: &str) -> Result<String, String> {
+    parse_duration_argument(match text {
+        "hour" | "hourly" => "1h",
+        "day" | "daily" => "1d",
+        "week" | "weekly" => "1w",
+        _ => text,
+    })
+}
+
+/// Fails if the command `list` reports a `noun` with this `name`, which `add` would then overwrite.
+async fn require_new(hub: &Runner<'_>, list: Op, noun: &str, name: &str) -> Result<(), Failure> {
+    let reply: Value = hub.call(list, ()).await?;
+    let mut rows = reply[list.spec().name].as_array().into_iter().flatten();
+    if rows.any(|row| row["name"] == name || row["kind"] == name) {
+        let message = format!("{noun} {name} already exists; change it with hubbub {noun} set");
+        return Err(Failure::new(Exit::Rejected, message));
+    }
+    Ok(())
 }
 
 /// Runs a command that deletes `what`, or previews that.

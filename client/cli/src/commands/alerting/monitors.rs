@@ -1,7 +1,7 @@
 //! `hubbub monitor`: manages the monitors that open an alert when a job or a device does not report
 //! in time.
 
-use super::{duration_argument, time_cell};
+use super::{parse_duration_argument, parse_interval, time_cell};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
@@ -12,16 +12,15 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_error};
 use hubbub_console::table::{Table, key_values, or_dash};
-use hubbub_console::units::{parse_duration, parse_timeout};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::{format_millis, format_seconds};
 use serde_json::{Value, json};
-use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MonitorCommand {
     /// Add a monitor and print its ping URL, or replace the schedule of an existing one
+    #[command(alias = "set")]
     Add(AddMonitorArgs),
     /// List monitors
     List(MonitorsArgs),
@@ -58,8 +57,8 @@ pub(crate) struct AddMonitorArgs {
     #[arg(long, value_parser = ["ping", "activity"])]
     kind: Option<String>,
     /// Expect a message at this interval
-    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, group = "schedule")]
-    every: Option<Duration>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_interval, group = "schedule")]
+    every: Option<String>,
     /// Expect a message at the times of this cron expression
     #[arg(long, value_name = "EXPRESSION", group = "schedule")]
     cron: Option<String>,
@@ -67,8 +66,8 @@ pub(crate) struct AddMonitorArgs {
     #[arg(long, value_name = "ZONE", conflicts_with = "every")]
     tz: Option<String>,
     /// How late a message may be
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    grace: Option<Duration>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_argument)]
+    grace: Option<String>,
     /// Priority of the alert: min, low, default, high or max [default: high]
     #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
     priority: Option<String>,
@@ -140,10 +139,10 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
         "action": "add",
         "channel": args.channel,
         "kind": args.kind,
-        "every": args.every.map(duration_argument),
+        "every": args.every,
         "cron": args.cron,
         "tz": args.tz,
-        "grace": args.grace.map(duration_argument),
+        "grace": args.grace,
         "priority": args.priority,
     });
     put(globals, params).await
@@ -151,11 +150,16 @@ async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
 
 /// Runs the `monitor` command, and prints the monitor with its ping URL.
 async fn put(globals: &Globals, params: Value) -> Result<(), Failure> {
+    let is_regenerated = params["action"] == "regenerate";
     let hub = Runner::connect(globals, TokenUse::Author).await?;
     hub.print(Op::Monitor, params, |reply: &MonitorReply, out| {
         let monitor = &reply.monitor;
-        let verb = if reply.created { "added" } else { "updated" };
-        out.line(&format!("{verb} the monitor of {}", monitor.channel))?;
+        let channel = &monitor.channel;
+        out.line(&match (reply.created, is_regenerated) {
+            (true, _) => format!("added the monitor of {channel}"),
+            (_, true) => format!("replaced the ping URL of {channel}; the old one no longer works"),
+            _ => format!("updated the monitor of {channel}"),
+        })?;
 
         let kind = match monitor.kind {
             MonitorKind::Ping => "ping: messages on the channel do not count; see --kind",

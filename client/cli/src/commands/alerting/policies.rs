@@ -1,8 +1,8 @@
 //! `hubbub policy`: manages the escalation policies, which say who is paged for an alert.
 
-use super::confirm_deletion;
 use super::oncall::{print_policies, print_problems};
 use super::targets::{self, ConditionArgs, print_secret, read_target};
+use super::{confirm_deletion, require_new};
 use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
 use hubbub_client::oncall::{PoliciesReply, PolicyReply};
@@ -18,6 +18,10 @@ use serde::Serialize;
 pub(crate) enum PolicyCommand {
     /// Create an escalation policy, or change the given options of an existing one
     Set(Box<SetPolicyArgs>),
+    /// The same as set, for a new policy
+    #[command(hide = true)]
+    #[serde(rename = "set")]
+    Add(Box<SetPolicyArgs>),
     /// List the escalation policies, and whom each would page now
     #[command(after_help = "Example:\n  hubbub policy list")]
     List,
@@ -80,7 +84,7 @@ pub(crate) struct SetPolicyArgs {
 
 /// Runs `hubbub policy`.
 pub(crate) async fn run(globals: &Globals, mut command: PolicyCommand) -> Result<(), Failure> {
-    if let PolicyCommand::Set(args) = &mut command {
+    if let PolicyCommand::Set(args) | PolicyCommand::Add(args) = &mut command {
         for step in &mut args.steps {
             *step = read_targets(step)?;
         }
@@ -89,6 +93,10 @@ pub(crate) async fn run(globals: &Globals, mut command: PolicyCommand) -> Result
     let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     match &command {
         PolicyCommand::Set(_) => hub.print(Op::Policy, &command, print_change).await,
+        PolicyCommand::Add(args) => {
+            require_new(&hub, Op::Policies, "policy", &args.policy).await?;
+            hub.print(Op::Policy, &command, print_change).await
+        }
         PolicyCommand::List => {
             let print = |list: &PoliciesReply, out: &mut Output| {
                 print_policies(&list.policies, list.truncated, out)

@@ -1,7 +1,7 @@
 //! `hubbub rotation`: manages the schedules in which people take turns being on call.
 
 use super::oncall::{local_time, parse_local_time, print_problems, print_wrapped, reached_by};
-use super::{confirm_deletion, parse_duration_argument};
+use super::{confirm_deletion, parse_duration_argument, parse_interval, require_new};
 use crate::commands::lists::report_empty;
 use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
@@ -18,33 +18,11 @@ use serde::Serialize;
 #[serde(tag = "action", rename_all = "lowercase")]
 pub(crate) enum RotationCommand {
     /// Create a rotation, or change the given options from its next hand-over
-    #[command(after_help = "\
-Examples:
-  hubbub rotation set ops ann bob --from 'Mon 09:00' --tz Europe/Berlin
-  hubbub rotation set ops ann bob carol --dry-run")]
-    Set {
-        #[command(flatten)]
-        #[serde(flatten)]
-        change: ChangeArgs,
-        /// Account names, in the order of their shifts
-        #[arg(value_name = "PERSON")]
-        people: Vec<String>,
-        /// Length of a shift [default: 1w]
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration_argument)]
-        every: Option<String>,
-        /// Time of a hand-over, such as 09:00 or 2027-01-04T09:00 [default: Mon 09:00]
-        #[arg(long, value_name = "TIME")]
-        from: Option<String>,
-        /// Time zone of --from and --hours, such as Europe/Berlin [default: the server's]
-        #[arg(long, value_name = "ZONE")]
-        tz: Option<String>,
-        /// Put people on call only during these hours, such as 'Mon-Fri 8-20', or always with off
-        #[arg(long)]
-        hours: Option<String>,
-        /// Apply the change now, starting again with the first person
-        #[arg(long)]
-        immediately: bool,
-    },
+    Set(SetArgs),
+    /// The same as set, for a new rotation
+    #[command(hide = true)]
+    #[serde(rename = "set")]
+    Add(SetArgs),
     /// Put somebody on call for a time, whoever's turn it is
     #[command(after_help = "\
 Examples:
@@ -86,6 +64,35 @@ Examples:
 }
 
 #[derive(Debug, Args, Serialize)]
+#[command(after_help = "\
+Examples:
+  hubbub rotation set ops ann bob --from 'Mon 09:00' --tz Europe/Berlin
+  hubbub rotation set ops ann bob carol --dry-run")]
+pub(crate) struct SetArgs {
+    #[command(flatten)]
+    #[serde(flatten)]
+    change: ChangeArgs,
+    /// Account names, in the order of their shifts
+    #[arg(value_name = "PERSON")]
+    people: Vec<String>,
+    /// Length of a shift [default: 1w]
+    #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
+    every: Option<String>,
+    /// Time of a hand-over, such as 09:00 or 2027-01-04T09:00 [default: Mon 09:00]
+    #[arg(long, value_name = "TIME")]
+    from: Option<String>,
+    /// Time zone of --from and --hours, such as Europe/Berlin [default: the server's]
+    #[arg(long, value_name = "ZONE")]
+    tz: Option<String>,
+    /// Put people on call only during these hours, such as 'Mon-Fri 8-20', or always with off
+    #[arg(long)]
+    hours: Option<String>,
+    /// Apply the change now, starting again with the first person
+    #[arg(long)]
+    immediately: bool,
+}
+
+#[derive(Debug, Args, Serialize)]
 pub(crate) struct ChangeArgs {
     /// Name of the rotation
     #[serde(rename = "name")]
@@ -113,10 +120,15 @@ pub(crate) struct RotationsArgs {
 /// Runs `hubbub rotation`.
 pub(crate) async fn run(globals: &Globals, command: RotationCommand) -> Result<(), Failure> {
     let token_use = match command {
-        RotationCommand::Set { .. } | RotationCommand::Delete(_) => TokenUse::PreferOperator,
+        RotationCommand::Set(_) | RotationCommand::Add(_) | RotationCommand::Delete(_) => {
+            TokenUse::PreferOperator
+        }
         _ => TokenUse::PreferAccount,
     };
     let hub = Runner::connect(globals, token_use).await?;
+    if let RotationCommand::Add(args) = &command {
+        require_new(&hub, Op::Rotations, "rotation", &args.change.rotation).await?;
+    }
     match &command {
         RotationCommand::List(args) => hub.print(Op::Rotations, args, print_rotations).await,
         RotationCommand::Delete(args) => {
