@@ -26,7 +26,7 @@ from pathlib import Path
 
 import pyte
 from playwright.sync_api import expect, sync_playwright
-from support import click, commander, fake_push_subscription, go_to, log_in, pick
+from support import click, commander, connect_script, fake_push_subscription, go_to, log_in, pick
 
 BINARIES = Path(sys.argv[1]).resolve()
 IMAGES = Path(__file__).resolve().parents[2] / "docs/images"
@@ -204,6 +204,15 @@ def set_up_team(setup_link):
     click(bob.locator("#paged"), "Acknowledge")
     expect(bob.locator("#paged")).to_be_empty()
     click(bob, "Resolve")
+
+    ann.set_viewport_size({"width": 1040, "height": 600})
+    ann.goto(f"{HUB}/general")
+    click(ann.locator("#conversation header"), "Connect a script")
+    dialog = connect_script(ann, "nas")
+    options = "--cacert cert.pem --connect-to ::127.0.0.1: --noproxy '*' -fso /dev/null"
+    subprocess.run(f"{dialog.locator('code').inner_text()} {options}", shell=True, check=True)
+    expect(dialog).to_contain_text("The first message has arrived")
+    save("setup-script", window(capture(ann)))
     ann.context.close()
     bob.context.close()
 
@@ -213,7 +222,7 @@ def show_working_day():
     command("account", action="add", name="carol", role="member", password="correct-horse")
     command("profile", account="carol", display_name="Carol Díaz")
     for name in ("ci", "backup", "db1"):
-        command("account", action="add", name=name, role="member")
+        command("account", action="add", name=name, can="write=>")
     tokens = {name: command("token", action="create", of=name)["token"] for name in ("ann", "bob", "carol", "ci", "backup", "db1")}
 
     def publish(sender, text, channel="ops", **headers):
