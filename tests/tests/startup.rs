@@ -264,16 +264,18 @@ fn host_name_alone_reaches_a_hub_with_a_domain() {
     }
     run(&format!("logout {HOST}")).ok();
 
-    // A password is not sent to a hub without TLS, unless its port is named.
+    // A hub without TLS gets a password only after a warning, and never from `tls://`.
     hub.kill();
     let _hub = hubbub_tests::hub::builder()
         .listen("0.0.0.0:7411")
         .args(["--insecure"])
         .start();
+    let warning = "this login is unencrypted";
+    assert!(run(&format!("login {HOST}")).stderr.contains(warning));
+    let refused = run(&format!("login tls://{HOST}")).stderr;
     assert!(
-        run(&format!("login {HOST}"))
-            .stderr
-            .contains(&format!("hubbub login {HOST}:7411"))
+        refused.contains("TLS") && !refused.contains(warning),
+        "{refused}"
     );
     run(&format!("--server {HOST} channels")).ok();
 }

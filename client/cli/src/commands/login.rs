@@ -6,7 +6,7 @@ use hubbub_client::reply::TokenReply;
 use hubbub_client::{Client, DenialReason, Options};
 use hubbub_console::connect::{Globals, OnDisconnect, host_without_port, locate};
 use hubbub_console::credentials::{self, SavedLogin};
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::prompt;
 use hubbub_shared::encoding::escape::escape_text;
@@ -19,7 +19,7 @@ use serde_json::json;
 Examples:
   hubbub login
   hubbub login hub.example.org
-  hubbub login 192.0.2.7:7411      (a hub without TLS)
+  hubbub login tls://hub.example.org      (never unencrypted)
   hubbub login --with-token < token
 
 Prompts for your name and password, or reads them from standard input, one per line. The password is not stored: a \
@@ -37,31 +37,9 @@ pub(crate) struct LoginArgs {
 pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     let has_server_arg = args.hub.is_some();
     let server = args.hub.as_ref().unwrap_or(&globals.server);
-    let Some(host) = host_without_port(server) else {
-        return log_in(
-            with_server(globals, server),
-            args.with_token,
-            has_server_arg,
-        )
-        .await;
-    };
-
-    // Credentials go to another machine unencrypted only if the user has named the port.
-    let globals = with_server(globals, &format!("tls://{host}"));
-    let result = log_in(globals, args.with_token, has_server_arg).await;
-    result.map_err(|mut failure| {
-        if failure.exit == Exit::NoConnection && !failure.message.contains("certificate") {
-            failure.message += &format!(
-                "\nif the hub has no TLS, log in unencrypted with: hubbub login {host}:7411"
-            );
-        }
-        failure
-    })
-}
-
-async fn log_in(mut globals: Globals, with_token: bool, make_default: bool) -> Result<(), Failure> {
+    let mut globals = prefer_tls(globals, server).await?;
     let mut given_token = None;
-    let client = if with_token {
+    let client = if args.with_token {
         given_token = Some(prompt::read_secret("Token")?.trim().to_owned());
         globals.token.clone_from(&given_token);
         let connected = globals.connect(OnDisconnect::Exit).await;
@@ -80,7 +58,32 @@ async fn log_in(mut globals: Globals, with_token: bool, make_default: bool) -> R
             .connect_with(OnDisconnect::Exit, |options| options.login(name, password))
             .await?
     };
-    save_login(&globals, client, given_token, make_default).await
+    save_login(&globals, client, given_token, has_server_arg).await
+}
+
+/// Like [`with_server`], but a host name alone uses TLS if its hub has that, and warns if not.
+async fn prefer_tls(globals: &Globals, server: &str) -> Result<Globals, Failure> {
+    if host_without_port(server) != Some(server) {
+        return Ok(with_server(globals, server));
+    }
+    let secure = with_server(globals, &format!("tls://{server}"));
+    match secure
+        .connect_with(OnDisconnect::Exit, Options::no_login)
+        .await
+    {
+        Ok(client) => drop(client.close().await),
+        Err(failure) if failure.message.contains("certificate") => return Err(failure),
+        Err(_) => {
+            let plain = with_server(globals, server);
+            if plain.server == server {
+                print_notice(&format!(
+                    "warning: cannot reach {server} over TLS, so this login is unencrypted"
+                ));
+            }
+            return Ok(plain);
+        }
+    }
+    Ok(secure)
 }
 
 /// Saves a token for the account that `client` is logged in to, and closes the client.
