@@ -263,6 +263,8 @@ fn host_name_alone_reaches_a_hub_with_a_domain() {
         );
     }
     run(&format!("logout {HOST}")).ok();
+    let advice = run(&format!("--server {HOST} people")).stderr;
+    assert!(advice.contains(&format!("https://{HOST}")), "{advice}");
 
     // A hub without TLS gets a password only after a warning, and never from `tls://`.
     hub.kill();

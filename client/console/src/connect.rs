@@ -264,7 +264,9 @@ impl Globals {
             Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused
         );
         let mut failure = Failure::from(error);
-        if refused {
+        if let Some(host) = host_without_port(&self.server).filter(|_| refused) {
+            failure.message += &format!("; if the hub has a domain, use https://{host}");
+        } else if refused {
             let files = local_servers::run_files(&self.runtime_dir());
             let live_servers = files
                 .iter()
@@ -411,8 +413,9 @@ pub fn host_without_port(server: &str) -> Option<&str> {
 /// Returns the address at which the hub of a [host without a port](host_without_port) is found,
 /// and any other `server` unchanged. Blocks while it probes the ports.
 ///
-/// A saved login decides. Without one, the address is `https://HOST` if only that port is open, as
-/// on a hub with `--domain` or behind a proxy. It is never less secure than `server`.
+/// A saved login decides. Without one, `tls://HOST` is `https://HOST` if only that port is open, as on
+/// a hub with `--domain` or behind a proxy. `HOST` is not: whoever could open port 7411 would make
+/// a script that has always used HTTPS send its token unencrypted.
 pub fn locate(server: &str) -> String {
     let Some(host) = host_without_port(server) else {
         return server.to_owned();
@@ -428,7 +431,7 @@ pub fn locate(server: &str) -> String {
         return addr.clone();
     }
 
-    if !is_open(host, DEFAULT_PORT) && is_open(host, 443) {
+    if host != server && !is_open(host, DEFAULT_PORT) && is_open(host, 443) {
         return format!("https://{host}");
     }
     server.to_owned()

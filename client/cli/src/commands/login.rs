@@ -3,7 +3,7 @@
 
 use clap::Args;
 use hubbub_client::reply::TokenReply;
-use hubbub_client::{Client, DenialReason, Options};
+use hubbub_client::{Client, DenialReason, Error, Options};
 use hubbub_console::connect::{Globals, OnDisconnect, host_without_port, locate};
 use hubbub_console::credentials::{self, SavedLogin};
 use hubbub_console::exit::Failure;
@@ -63,27 +63,23 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
 
 /// Like [`with_server`], but a host name alone uses TLS if its hub has that, and warns if not.
 async fn prefer_tls(globals: &Globals, server: &str) -> Result<Globals, Failure> {
-    if host_without_port(server) != Some(server) {
-        return Ok(with_server(globals, server));
+    let plain = with_server(globals, server);
+    if host_without_port(&plain.server) != Some(server) {
+        return Ok(plain);
     }
     let secure = with_server(globals, &format!("tls://{server}"));
-    match secure
-        .connect_with(OnDisconnect::Exit, Options::no_login)
-        .await
-    {
-        Ok(client) => drop(client.close().await),
-        Err(failure) if failure.message.contains("certificate") => return Err(failure),
-        Err(_) => {
-            let plain = with_server(globals, server);
-            if plain.server == server {
-                print_notice(&format!(
-                    "warning: cannot reach {server} over TLS, so this login is unencrypted"
-                ));
-            }
-            return Ok(plain);
-        }
+    let probe = secure.options(OnDisconnect::Exit)?.no_login().connect();
+    let has_tls = matches!(probe.await, Ok(_) | Err(Error::UntrustedCertificate { .. }));
+    if has_tls || globals.fingerprint.is_some() || globals.cert.is_some() {
+        return Ok(secure);
     }
-    Ok(secure)
+    plain
+        .connect_with(OnDisconnect::Exit, Options::no_login)
+        .await?;
+    print_notice(&format!(
+        "warning: {server} has answered without TLS, so this login is unencrypted"
+    ));
+    Ok(plain)
 }
 
 /// Saves a token for the account that `client` is logged in to, and closes the client.
