@@ -520,6 +520,6 @@ test("the hub has one name, and its conversations come last", () => {
   );
   assert.deepEqual(
     ["$hub", "$relay", "eve", "hubbub"].map((name) => displayName(state, name)),
-    ["Hubbub", "Hubbub", "Hubbub (eve)", "unverified: hubbub"],
+    ["Hubbub", "a monitored job", "Hubbub (eve)", "unverified: hubbub"],
   );
 });

@@ -70,7 +70,7 @@ export function displayName({ people }, name) {
     const shown = singleLine(person.display_name ?? "").trim() || name;
     return skeleton(shown) === skeleton(HUB_NAME) ? fullName({ people }, name) : shown;
   }
-  if (isHub(name)) return HUB_NAME;
+  if (isHub(name)) return hubSenderName(name);
 
   const reserved =
     reservedNames.get(people) ??
@@ -82,12 +82,19 @@ export function displayName({ people }, name) {
 }
 
 /**
+ * Names one of the hub's senders. Whoever has a ping URL chooses what `$relay` says, and must not
+ * speak for the hub.
+ * @param {string} name
+ */
+const hubSenderName = (name) => (name === "$relay" ? "a monitored job" : HUB_NAME);
+
+/**
  * Returns the display name followed by the account name, as in "Zoë Müller (zoe)".
  * @param {HasPeople} state
  * @param {string} name
  */
 export function fullName(state, name) {
-  if (isHub(name)) return HUB_NAME;
+  if (isHub(name)) return hubSenderName(name);
   const shown = singleLine(findPerson(state, name)?.display_name ?? "").trim();
   return shown && shown !== name ? `${shown} (${name})` : name;
 }
