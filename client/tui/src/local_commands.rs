@@ -104,7 +104,7 @@ pub(crate) const CHAT_COMMANDS: [(&str, &str); 12] = [
     ("notify", "all|mentions|muted · choose what notifies you here"),
     ("ack", "[KEY] · acknowledge the open alert of this channel"),
     ("alerts", "list the unresolved alerts"),
-    ("help", "list all commands"),
+    ("help", "list the commands"),
     ("quit", "close Hubbub"),
 ];
 

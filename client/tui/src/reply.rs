@@ -130,7 +130,7 @@ fn confirmation(command: &HubCommand) -> String {
 
 /// Removes the commands that exist only in the JSON protocol from a command list, because users
 /// cannot type them.
-pub(crate) fn without_json_only(mut help: HelpReply) -> HelpReply {
+fn without_json_only(mut help: HelpReply) -> HelpReply {
     // A reply with one entry answers `help COMMAND`, and is left unchanged.
     if help.commands.len() > 1 {
         let json_only = |name: &str| {

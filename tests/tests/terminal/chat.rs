@@ -199,7 +199,9 @@ fn command_replies_appear_in_current_conversation() {
     }
 
     bob.type_line("/help");
-    bob.wait_for_text("keys: show the key bindings");
+    bob.wait_for_text("/ack [KEY] · acknowledge the open alert");
+    bob.type_line("/help keys");
+    bob.wait_for_text("/keys: show the key bindings");
     bob.type_line("/help join");
     bob.wait_for_text("subscribe");
 

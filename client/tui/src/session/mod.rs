@@ -6,7 +6,7 @@
 mod account;
 mod help;
 
-use self::help::{push_full_screen_help, push_help};
+use self::help::push_help;
 use crate::account::{AccountFeeds, resolve_channel_argument};
 use crate::format::push_incoming;
 use crate::inbox::{Inbox, InboxItem};
@@ -474,6 +474,13 @@ impl ChatSession {
     }
 
     fn forward(&self, mut command: HubCommand) -> LocalBoxFuture<'static, ChatOutcome> {
+        if command.op == Op::Help
+            && self.mode == InputMode::Interactive
+            && let Some(local) = LocalCommand::find(command.text("command"))
+        {
+            let line = self.ok_line(format!("/{}: {}", local.usage_line(), local.about));
+            return async { ChatOutcome::output(line) }.boxed_local();
+        }
         let client = self.client.clone();
         let globals = self.globals.clone();
         let format = self.format;
@@ -535,17 +542,11 @@ impl ChatSession {
                     push_json(reply.get(), &mut outcome.lines);
                     outcome.lines.push(b'\n');
                 }
-                _ if full_screen && command.op == Op::Help && command.args.is_empty() => {
-                    push_full_screen_help(&reply, &mut outcome.lines)
-                        .map_err(|e| Error::BadReply(e.to_string()))?;
+                _ if is_interactive && command.op == Op::Help && command.args.is_empty() => {
+                    push_help(full_screen, &mut outcome.lines);
                 }
-                _ => {
-                    let result = push_reply(&command, &reply, &mut outcome.lines);
-                    result.map_err(|e| Error::BadReply(e.to_string()))?;
-                    if is_interactive && command.op == Op::Help && command.args.is_empty() {
-                        push_help(&mut outcome.lines);
-                    }
-                }
+                _ => push_reply(&command, &reply, &mut outcome.lines)
+                    .map_err(|e| Error::BadReply(e.to_string()))?,
             }
 
             if matches!(command.op, Op::Drain | Op::Shutdown) {
