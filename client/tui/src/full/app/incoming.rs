@@ -147,9 +147,10 @@ impl App {
         let is_direct = conversation.kind.user().is_some();
         let is_wildcard = !is_direct && conversation.name() != message.channel;
         let channel = is_wildcard.then(|| message.channel.as_str().into());
-        // In a channel, the user's scripts are senders like any other.
-        let own =
-            self.is_own_name(&message.from) && (is_direct || message.headers.get(TYPED).is_some());
+        // The user's scripts are senders like any other, unless they write to somebody else.
+        let is_to_other = (conversation.kind.user()).is_some_and(|name| !self.is_own_name(name));
+        let is_typed = message.headers.get(TYPED).is_some();
+        let own = self.is_own_name(&message.from) && (is_typed || is_to_other);
 
         let message = ChatMessage::from_message(message);
         let mention = if is_direct {
