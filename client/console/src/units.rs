@@ -40,11 +40,21 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a duration that is usually far longer than seconds, such as `2h` or `two hours`. It needs
-/// a unit, because whoever writes `--every 24` does not mean seconds.
+/// Like [`parse_duration`], but also accepts words, such as `two hours`.
 pub fn parse_delay(text: &str) -> Result<Duration, String> {
-    datetime::parse_delay(text)
-        .filter(|delay| *delay <= MAX_DURATION)
+    parse_duration(text).or_else(|error| {
+        datetime::parse_delay(text)
+            .filter(|delay| *delay <= MAX_DURATION)
+            .ok_or(error)
+    })
+}
+
+/// Like [`parse_delay`], for what usually lasts far longer than seconds. A small number needs a unit,
+/// because whoever writes `--every 24` does not mean seconds.
+pub fn parse_period(text: &str) -> Result<Duration, String> {
+    let is_ambiguous = text.parse().is_ok_and(|it: f64| it > 0.0 && it < 120.0);
+    let period = parse_delay(text).ok().filter(|_| !is_ambiguous);
+    period
         .ok_or_else(|| "expected a duration with its unit, such as 90s, 15m, 24h, 1d or 1w".into())
 }
 
@@ -144,12 +154,18 @@ mod tests {
     }
 
     #[test]
-    fn delays_accept_words_and_need_a_unit() {
-        for text in ["two hours", "In two hours", "an hour and 60 minutes", "2h"] {
+    fn delays_accept_words() {
+        for text in [
+            "two hours",
+            "In two hours",
+            "an hour and 60 minutes",
+            "2h",
+            "7200",
+        ] {
             assert_eq!(parse_delay(text), Ok(Duration::from_secs(7200)), "{text}");
         }
         assert!(
-            ["soon", "in", "-1", "24", "1.5", "eleven years"]
+            ["soon", "in", "-1", "eleven years"]
                 .iter()
                 .all(|text| parse_delay(text).is_err())
         );

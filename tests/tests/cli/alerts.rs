@@ -149,12 +149,21 @@ fn monitor_of_a_web_address_is_refused() {
         "www.example.de",
         "api.example.org/health",
         "192.0.2.7:80",
+        "status.example.com",
+        "myshop.de/health",
+        "localhost:8080/health",
     ] {
         let refused = add(address);
         let error = refused.failed(EXIT_REJECTED);
         assert!(error.contains("waits for a job"), "{address}: {error}");
     }
-    for name in ["backups.db", "disk.io", "home/cellar", "db1.example.org"] {
+    for name in [
+        "backups.db",
+        "disk.io",
+        "home/cellar",
+        "router.net",
+        "a.org --kind ping",
+    ] {
         assert!(add(name).ok().contains("every 1d"), "{name}");
     }
 }
@@ -166,10 +175,12 @@ fn long_durations_need_a_unit() {
         "monitor add backups --every 24",
         "monitor add backups --every 1d --grace 1",
         "ack --for 2",
-        "pub ops hello --in 30",
     ] {
         assert!(run(&hub, line).failed(EXIT_USAGE).contains("with its unit"));
     }
+    let in_seconds = run(&hub, "monitor add backups --every 86400 --grace 300");
+    assert!(in_seconds.ok().contains("every 1d"));
+    run(&hub, "pub ops hello --in 30").ok();
 }
 
 #[test]
@@ -180,17 +191,13 @@ fn verbs_work_for_every_noun_and_add_does_not_overwrite() {
     for (noun, name, rest) in [
         ("rotation", "ops", "ann --every weekly"),
         ("policy", "ops", "--channels ops --step admins"),
-        (
-            "provider",
-            "mail",
-            "smtp://127.0.0.1:1 --from a@example.org",
-        ),
     ] {
         run(&format!("{noun} add {name} {rest}")).ok();
         let again = run(&format!("{noun} create {name} {rest}"));
         assert!(again.failed(EXIT_REJECTED).contains("already exists"));
         run(&format!("{noun} rm {name}")).ok();
     }
+    run("provider add mail smtp://127.0.0.1:1 --from a@example.org").ok();
 }
 
 #[test]

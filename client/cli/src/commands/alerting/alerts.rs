@@ -13,7 +13,7 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Table, key_values, or_dash};
-use hubbub_console::units::parse_delay;
+use hubbub_console::units::parse_period;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::message::alert::AlertState;
@@ -90,7 +90,7 @@ pub(crate) struct AckArgs {
     #[arg(value_name = "KEY")]
     alert_key: Option<String>,
     /// Reopen the alert after this time, unless it has been resolved
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_delay)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_period)]
     duration: Option<Duration>,
 }
 

@@ -55,7 +55,6 @@ Examples:
 The hub sends a code to your new address, and nothing else until you have entered it. Admins can \
 also add the targets of hubbub route add, and need no code for somebody else. To add a phone's or \
 a browser's notifications, use the web client.")]
-    #[command(alias = "set")]
     Add {
         /// The target, `-` to read it from standard input, or the ID of a contact method
         target: String,

@@ -18,7 +18,7 @@ use crate::commands::runner::Runner;
 use hubbub_client::reply::Done;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::table::or_dash;
-use hubbub_console::units::parse_delay;
+use hubbub_console::units::parse_period;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::PRIORITIES;
@@ -37,7 +37,7 @@ fn duration_argument(duration: Duration) -> String {
 
 /// Parses a duration into the argument of a command.
 fn parse_duration_argument(text: &str) -> Result<String, String> {
-    parse_delay(text).map(duration_argument)
+    parse_period(text).map(duration_argument)
 }
 
 /// Like [`parse_duration_argument`], for `--every`.
@@ -54,7 +54,7 @@ fn parse_interval(text: &str) -> Result<String, String> {
 async fn require_new(hub: &Runner<'_>, list: Op, noun: &str, name: &str) -> Result<(), Failure> {
     let reply: Value = hub.call(list, ()).await?;
     let mut rows = reply[list.spec().name].as_array().into_iter().flatten();
-    if rows.any(|row| row["name"] == name || row["kind"] == name) {
+    if rows.any(|row| row["name"] == name) {
         let message = format!("{noun} {name} already exists; change it with hubbub {noun} set");
         return Err(Failure::new(Exit::Rejected, message));
     }

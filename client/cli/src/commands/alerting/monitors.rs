@@ -20,7 +20,6 @@ use serde_json::{Value, json};
 #[derive(Debug, Subcommand)]
 pub(crate) enum MonitorCommand {
     /// Add a monitor and print its ping URL, or replace the schedule of an existing one
-    #[command(alias = "set")]
     Add(AddMonitorArgs),
     /// List monitors
     List(MonitorsArgs),
@@ -158,11 +157,13 @@ async fn put(globals: &Globals, params: Value) -> Result<(), Failure> {
         out.line(&match (reply.created, is_regenerated) {
             (true, _) => format!("added the monitor of {channel}"),
             (_, true) => format!("replaced the ping URL of {channel}; the old one no longer works"),
-            _ => format!("updated the monitor of {channel}"),
+            _ => format!(
+                "updated the monitor of {channel}; another job needs its own, such as {channel}.second"
+            ),
         })?;
 
         let kind = match monitor.kind {
-            MonitorKind::Ping => "ping: messages on the channel do not count; see --kind",
+            MonitorKind::Ping => "ping: your job reports, as in YOUR_COMMAND; curl PING_URL/$?",
             MonitorKind::Activity => "activity: messages from devices and programs count",
         };
         let mut details = vec![

@@ -1,10 +1,10 @@
 //! `hubbub provider`: manages the services that send mail and reach phones.
 
 use super::targets::{self, read_target};
-use super::{confirm_deletion, require_new, time_cell};
+use super::{confirm_deletion, time_cell};
 use crate::commands::lists::print_list;
 use crate::commands::runner::{Runner, TokenUse};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use hubbub_client::delivery::{PROVIDER_KINDS, ProvidersReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
@@ -17,11 +17,27 @@ use serde::Serialize;
 #[serde(tag = "action", rename_all = "lowercase")]
 pub(crate) enum ProviderCommand {
     /// Set a provider on all servers; what is left out keeps its value
-    Set(SetArgs),
-    /// The same as set, for a new provider
-    #[command(hide = true)]
-    #[serde(rename = "set")]
-    Add(SetArgs),
+    #[command(after_help = "\
+URLs, with special characters percent-encoded:
+  mail       smtp://USER:PASSWORD@HOST[:PORT], with STARTTLS
+             (smtps:// for TLS, ?tls=none for neither)
+  twilio     https://SID:TOKEN@api.twilio.com
+  pushover   https://APP_TOKEN@api.pushover.net
+  telegram   https://BOT_TOKEN@api.telegram.org
+
+Example:
+  hubbub provider set twilio - --from +12025550100 < twilio-url.txt")]
+    #[command(alias = "add")]
+    Set {
+        /// The provider
+        #[arg(value_parser = PROVIDER_KINDS.to_vec())]
+        kind: String,
+        /// The URL with the credentials, or `-` to read it from standard input
+        url: Option<String>,
+        /// The sender's address for mail, or the phone number for twilio
+        #[arg(long, value_name = "SENDER")]
+        from: Option<String>,
+    },
     /// List the providers, without their secrets
     #[command(after_help = "Example:\n  hubbub provider list")]
     List,
@@ -47,43 +63,17 @@ pub(crate) enum ProviderCommand {
     },
 }
 
-#[derive(Debug, Args, Serialize)]
-#[command(after_help = "\
-URLs, with special characters percent-encoded:
-  mail       smtp://USER:PASSWORD@HOST[:PORT], with STARTTLS
-             (smtps:// for TLS, ?tls=none for neither)
-  twilio     https://SID:TOKEN@api.twilio.com
-  pushover   https://APP_TOKEN@api.pushover.net
-  telegram   https://BOT_TOKEN@api.telegram.org
-
-Example:
-  hubbub provider set twilio - --from +12025550100 < twilio-url.txt")]
-pub(crate) struct SetArgs {
-    /// The provider
-    #[arg(value_parser = PROVIDER_KINDS.to_vec())]
-    kind: String,
-    /// The URL with the credentials, or `-` to read it from standard input
-    url: Option<String>,
-    /// The sender's address for mail, or the phone number for twilio
-    #[arg(long, value_name = "SENDER")]
-    from: Option<String>,
-}
-
 /// Runs `hubbub provider`.
 pub(crate) async fn run(globals: &Globals, mut command: ProviderCommand) -> Result<(), Failure> {
-    if let ProviderCommand::Set(SetArgs { url: Some(url), .. })
-    | ProviderCommand::Add(SetArgs { url: Some(url), .. })
-    | ProviderCommand::Test { url, .. } = &mut command
+    if let ProviderCommand::Set { url: Some(url), .. } | ProviderCommand::Test { url, .. } =
+        &mut command
     {
         *url = read_target(url)?;
     }
 
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
-    if let ProviderCommand::Add(args) = &command {
-        require_new(&hub, Op::Providers, "provider", &args.kind).await?;
-    }
     match &command {
-        ProviderCommand::Set(SetArgs { kind, .. }) | ProviderCommand::Add(SetArgs { kind, .. }) => {
+        ProviderCommand::Set { kind, .. } => {
             let message =
                 format!("set provider {kind}; try it with: hubbub provider test {kind} TARGET");
             hub.confirm(Op::Provider, &command, &message).await

@@ -16,7 +16,6 @@ use serde_json::json;
 #[derive(Debug, Subcommand)]
 pub(crate) enum RouteCommand {
     /// Add a route, or replace the conditions of an existing one
-    #[command(alias = "set")]
     Add(Box<AddRouteArgs>),
     /// List routes with their backlog, last success and last error
     List(RoutesArgs),

@@ -426,7 +426,7 @@ fn find_to_change(
         _ => "several unresolved alerts, so name one by its key".to_owned(),
     };
     Ok(Err(ProtocolError::bad_argument(format!(
-        "{channel} has {problem}; the alerts command lists them"
+        "the channel {channel} has {problem}; the alerts command lists each alert's channel and key"
     ))))
 }
 

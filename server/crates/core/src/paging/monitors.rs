@@ -184,14 +184,16 @@ pub(crate) fn check_reuse(
 
 async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
-    if is_web_address(&call.command().required("channel")?) {
+    let kind = call.command().choice("kind", &["ping", "activity"])?;
+    let name = call.command().required("channel")?.into_owned();
+    if name.contains("://") || kind.is_none() && looks_like_host(&name) {
         return Err(ProtocolError::bad_argument(
             "a monitor does not check a web address; it waits for a job or a device to report, and \
              opens an alert if that is late. Name a channel, such as backups, and let your job \
-             request the ping URL that you get",
+             request the ping URL that you get. If you do mean a channel or an MQTT topic, give the \
+             monitor's kind",
         ));
     }
-    let kind = call.command().choice("kind", &["ping", "activity"])?;
     let channel = match kind {
         Some("ping") => arguments::channel(&call.command())?,
         _ => monitored_channel(&call).await?,
@@ -231,13 +233,17 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Monitor(Box::new(reply)))
 }
 
-/// Returns `true` if `name` is plainly meant as a web address, although it could be a channel.
-fn is_web_address(name: &str) -> bool {
-    let (host, path) = name.split_once(['/', ':']).unwrap_or((name, ""));
-    match host.split('.').collect::<Vec<_>>()[..] {
-        ["www", _, _, ..] | [_, "com" | "org" | "net"] => true,
-        [_, .., "com" | "org" | "net" | "io"] => !path.is_empty(),
-        _ => path.starts_with("//") || host.parse::<Ipv4Addr>().is_ok(),
+/// Returns `true` if `name` is more likely a web address without its scheme than a channel or a topic.
+fn looks_like_host(name: &str) -> bool {
+    match name.split_once('/') {
+        Some((host, _)) => host.contains(['.', ':']),
+        None => {
+            let last = name.rsplit('.').next().unwrap_or_default();
+            name.starts_with("www.")
+                || name.contains(':')
+                || name.contains('.') && matches!(last, "com" | "org")
+                || name.parse::<Ipv4Addr>().is_ok()
+        }
     }
 }
 
