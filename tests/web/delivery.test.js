@@ -26,7 +26,6 @@ import {
   describeEdits,
   describeRecipient,
   timelineOf,
-  withLocalTimes,
 } from "../../server/web/views/delivery/descriptions.js";
 import { troubleOf } from "../../server/web/views/delivery/shifts.js";
 
@@ -339,10 +338,4 @@ test("a new connection restores the pages of its account", async (t) => {
     state.delivery.pages.map(({ alert_id }) => alert_id),
     [2],
   );
-});
-
-test("only the hub's own texts get local times", () => {
-  const text = "until 2027-01-04T09:00Z";
-  assert.match(withLocalTimes("$hub", text), /^until [\w ]+ \d\d:\d\d$/);
-  assert.equal(withLocalTimes("$relay", text), text);
 });

@@ -201,7 +201,9 @@ function parseArguments(text, spec) {
 export function parseCommand(line, specs, currentChannel) {
   const { verb, text } = splitCommandName(line, specs);
   const spec = findSpec(specs, verb.toLowerCase());
-  if (!spec) throw new Error(`Unknown command /${verb}. Type / to see the commands.`);
+  if (!spec) {
+    throw new Error(`Unknown command /${verb}. Type / to see the commands, or // to send a slash.`);
+  }
 
   const op = spec.name;
   const hasChannel = /^"?#/.test(text) || (["who", "members"].includes(op) && text !== "");

@@ -65,7 +65,7 @@ export const HINTS = {
     phone: (host) =>
       `To add a phone, open ${host} on it, and tap “Notify this device” in the settings.`,
     token: (channel) =>
-      `The token is shown only now. It can only post to ${channel}, and works until you delete it under`,
+      `The token is shown only now. It is for ${channel} alone, cannot read it, and works until you delete it under`,
     noToken: "This hub has no accounts. Once it has, connect the script again to get a token.",
     localAddress: (host) => `The address ${host} works only on this machine.`,
   },

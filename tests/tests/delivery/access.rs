@@ -170,10 +170,10 @@ fn deleted_account_leaves_shared_routes_to_the_operator(storage: &Storage) {
     f.run("account delete ann");
     let report = text(root.event().get("data"));
     for part in [
-        format!("hubbub route delete {shared}"),
-        "hubbub monitor regenerate backup".to_owned(),
+        "the route from ops to the webhook",
+        "the ping URL of backup",
     ] {
-        assert!(report.contains(&part), "{report}");
+        assert!(report.contains(part), "{report}");
     }
     assert_eq!(personal.map(|id| f.destination(id)), [None, None]);
     assert!(f.destination(shared).unwrap()["added_by"].is_null());

@@ -218,16 +218,26 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
 
     let warning = text(&f.run("account change ann role=user")["warning"]);
     let report = summary(&f.next(&phone));
-    for part in [
-        "- the ban of 192.0.2.9\n- the rule for everyone on status",
-        "of bob (hubbub contact delete",
-        "(webhook) (hubbub route delete",
-        "hubbub monitor regenerate backup",
-        "hubbub token create bob",
+    for (part, command) in [
+        (
+            "- the ban of 192.0.2.9\n- the rule for everyone on status",
+            "",
+        ),
+        ("of bob", " (hubbub contact delete"),
+        ("/…", " (hubbub route delete"),
+        (
+            "the ping URL of backup",
+            " (to replace it: hubbub monitor regenerate backup",
+        ),
+        ("of bob", " (to replace it: hubbub token create bob"),
     ] {
         assert!(report.contains(part), "{report}");
-        assert!(warning.contains(part), "{warning}");
+        assert!(warning.contains(&format!("{part}{command}")), "{warning}");
     }
+    assert!(
+        report.contains("the route from") && !report.contains("hubbub "),
+        "{report}"
+    );
     for action in ["add", "test", "delete"] {
         let reply = ann.call(&format!("route {action} ops {chat}"));
         assert_eq!(reply.code(), "not-allowed");

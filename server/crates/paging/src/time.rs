@@ -78,16 +78,6 @@ impl Zone {
     }
 }
 
-impl Default for Zone {
-    /// Returns UTC.
-    fn default() -> Zone {
-        Zone {
-            name: "UTC".to_owned(),
-            rules: TimeZone::UTC,
-        }
-    }
-}
-
 impl TryFrom<String> for Zone {
     type Error = ProtocolError;
 

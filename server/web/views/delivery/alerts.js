@@ -16,7 +16,7 @@ import { singleLine, truncate } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
 import { textButton } from "./controls.js";
-import { ALERT_BADGES, describePaging, timelineOf, withLocalTimes } from "./descriptions.js";
+import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
 import {
   channelLink,
   renderBadge,
@@ -86,7 +86,7 @@ function factsOf(state, alert) {
  */
 function alertRecord(context, alert, { isExpanded }) {
   const { id, key, state, title } = alert;
-  const text = withLocalTimes(alert.opened_by, alert.text);
+  const { text } = alert;
   const priority = state === "open" && PRIORITY_ICONS.get(alert.priority);
   const heading = preview(title || text || key);
   const body = isExpanded ? truncate(text, MAX_PAYLOAD_LENGTH) : preview(text);

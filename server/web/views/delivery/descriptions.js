@@ -5,7 +5,7 @@
 /** @import { DeliveryInfo, MonitorInfo, Obstacle, PolicyInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
-import { channelTitle, HEALTH_CHANNEL, HUB_SENDER } from "../../core/names.js";
+import { channelTitle, HEALTH_CHANNEL } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { groupChannels, localZone, parseSimpleCron } from "../../core/schedules.js";
 import {
@@ -334,14 +334,6 @@ export function describeEdits(state, before, after) {
   const removed = configuredSteps(before).length - configuredSteps(after).length;
   return removed > 0 ? [...edits, `It will have ${pluralize(removed, "step")} less.`] : edits;
 }
-
-/**
- * Returns a text with its times in the browser's zone, if the hub has written it.
- * @param {string} author
- * @param {string} text
- */
-export const withLocalTimes = (author, text) =>
-  author === HUB_SENDER ? localizeTimes(text) : text;
 
 /**
  * Adapts the hub's warning or error to a page: with local times, and without advice on commands.

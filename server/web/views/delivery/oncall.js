@@ -161,7 +161,7 @@ function renderPolicy(state, policy) {
         "p",
         {},
         ...covered,
-        !covered.length && "Every other alert",
+        !covered.length && "All other alerts",
         small(describeConditions(policy)),
       ),
       h(

@@ -26,7 +26,6 @@ import {
 } from "../../lib/markdown.js";
 import { MAX_PAYLOAD_LENGTH, Priority } from "../../lib/sanitize.js";
 import { applyCarriageReturns, singleLine, truncate } from "../../lib/text.js";
-import { withLocalTimes } from "../delivery/descriptions.js";
 import { renderActionButtons } from "./action-buttons.js";
 import { renderAlertControls } from "./alert-controls.js";
 import { renderAttachment, renderPayloadImage } from "./attachment.js";
@@ -104,10 +103,10 @@ export const channelUrls = (state, data) =>
  * @param {RegExp | undefined} highlightPattern
  * @returns {Body}
  */
-function renderBody(state, { from, data, headers }, isExpanded, highlightPattern) {
+function renderBody(state, { data, headers }, isExpanded, highlightPattern) {
   if (typeof data !== "string") return renderJson(data, isExpanded);
 
-  const full = applyCarriageReturns(withLocalTimes(from, data));
+  const full = applyCarriageReturns(data);
   const isExpandable =
     full.length > collapsedLength() || full.split("\n", MAX_LINES + 1).length > MAX_LINES;
   const text =

@@ -316,16 +316,17 @@ fn new_password_ends_what_can_read_and_says_so(world: &World) {
             panic!("expected one message");
         };
         for told in [message, &text(&reply["warning"])] {
-            let (ended, remaining) = told.split_once("these keep working").unwrap();
+            let (ended, remaining) = told.split_once("keep working").unwrap();
             assert_contains(
                 ended,
                 &["Pocket", "dashboard", "laptop", "1 login", "1 invitation"],
             );
-            assert_contains(
-                remaining,
-                &["backup", &format!("contact delete {}", mail.id)],
-            );
+            assert_contains(remaining, &["backup", "webhook"]);
         }
+        assert_contains(
+            &text(&reply["warning"]),
+            &[&format!("contact delete {}", mail.id)],
+        );
         let mut subscriber = f.subscriber("ops");
         world.fast_forward(2 * HOUR);
         assert_eq!(subscriber.message().get("data"), name);
@@ -361,7 +362,10 @@ fn person_hears_of_new_tokens_and_contact_methods(world: &World) {
     assert_eq!(f.notices(&phone), NOTHING);
 
     create_token(&mut bob, "bob laptop");
-    assert_contains(&f.notices(&phone).concat(), &["laptop", "created by bob"]);
+    assert_contains(
+        &f.notices(&phone).concat(),
+        &["laptop", "created for your account."],
+    );
     let other = f.contact("bob", "other", "");
     assert_contains(
         &f.notices(&phone).concat(),

@@ -292,7 +292,7 @@ fn accounts(world: &World, transcript: &mut Transcript) {
     let mut bob = f.login("bob correct-horse");
     bob.call("token create bob can=read=> laptop").ok();
     bob.call("token create bob can=publish=nas backup").ok();
-    f.run("token create bob");
+    f.run("token create ann");
     transcript.record(world, "New tokens");
 
     let mut ann = f.login("ann correct-horse");

@@ -166,7 +166,7 @@ fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(A
     let cache = change.before.cache();
     let account = cache.account(&token.account)?;
     let text = format!(
-        "The {} was created for your account{}. If you did not expect that, revoke it under \
+        "The {} was created for your account{}. If you did not expect that, delete it under \
          \"Tokens and access\", and change your password.",
         token.describe(id),
         by_other(change.author, &account.id())

@@ -381,17 +381,15 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     store.await?;
 
     let person = contact.person().unwrap_or_default();
-    let text = |_: &Destination| {
-        format!(
-            "Enter the code {code} in Hubbub to get the notifications of the account {person} here. \
-             If that is not you, ignore this message."
-        )
-    };
+    let text = format!(
+        "Enter the code {code} in Hubbub to get the notifications of the account {person} here. If \
+         that is not you, ignore this message."
+    );
     let kind = OutboundKind::Verification {
         contact: id as u64,
         code: code.clone(),
     };
-    let results = targets::send_now(call, vec![contact.clone()], kind, text).await?;
+    let results = targets::send_now(call, vec![contact.clone()], kind, &text).await?;
     match results.into_iter().find(|result| !result.accepted) {
         Some(failure) => Err(ProtocolError::bad_argument(format!(
             "the code could not be sent: {}; check the address, or try again with contact verify {id}",

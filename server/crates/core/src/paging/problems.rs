@@ -170,14 +170,15 @@ impl Inspection<'_> {
         }
     }
 
-    /// Formats a Unix time in the zone of an admin, or else of a rotation, or else in UTC.
+    /// Formats a Unix time in the zone of an admin, or else of a rotation, or else of this server.
     fn readable_time(&self, unix_ms: i64) -> String {
         let cache = self.server.access.cache();
         let admins = cache.accounts().filter(|it| it.role == Role::Admin);
         let of_admins = admins.filter_map(|admin| self.table.zone_of(&admin.name));
         let of_rotations = (self.table.rotations.values()).map(|it| &it.schedule().0.zone);
-        let zone = of_admins.chain(of_rotations).next();
-        zone.unwrap_or(&Zone::default()).readable(unix_ms)
+        let zone = of_admins.chain(of_rotations).next().cloned();
+        let zone = zone.or_else(|| Zone::get(None).ok());
+        zone.map(|it| it.readable(unix_ms)).unwrap_or_default()
     }
 
     fn describe_gap(&self, gap: &CoverageProblem) -> String {
@@ -403,10 +404,12 @@ impl Server {
 fn rejected_secret(key: String, id: &str, name: &str) -> TimerMessage {
     let problem = Problem {
         key,
-        title: format!("The {name} no longer works, but is still used"),
-        text: "A script or a device is being turned away, so its messages do not arrive. If it is \
-               yours, connect it again. Then resolve this alert, which will not return."
-            .to_owned(),
+        title: format!("The {name} is being turned away"),
+        text: format!(
+            "The {name} no longer works, but a script or a device still uses it, so its messages do \
+             not arrive. If it is yours, connect it again. Then resolve this alert, which will not \
+             return."
+        ),
         priority: DEFAULT_ALERT_PRIORITY,
         members: Vec::new(),
     };

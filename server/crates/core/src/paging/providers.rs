@@ -205,11 +205,9 @@ async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Stage> {
     Ok(Stage::Waiting(Box::pin(async move {
         let name = &call.caller.name;
         let provider = display_name(kind);
-        let text = |_: &Destination| {
-            format!("It works: Hubbub can send by {provider}. This test is from {name}.")
-        };
+        let text = format!("It works: Hubbub can send by {provider}. This test is from {name}.");
         let results =
-            targets::send_now(&call, vec![destination.into()], OutboundKind::Test, text).await?;
+            targets::send_now(&call, vec![destination.into()], OutboundKind::Test, &text).await?;
 
         let failure = results.iter().find(|result| !result.accepted);
         let error = failure.map(|result| result.response.clone());

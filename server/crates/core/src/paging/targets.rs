@@ -8,11 +8,10 @@ use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::{QuotaLease, Resource, Tenant};
 use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
-use hubbub_paging::delivery::{self, DeliveryTable, Destination, Purpose};
+use hubbub_paging::delivery::{self, DeliveryTable, Destination};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_HUB_PAID_TESTS_PER_DAY, MAX_PAID_TESTS_PER_DAY};
@@ -100,28 +99,10 @@ pub(super) fn status(
 pub(super) fn test(call: Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Stage {
     Stage::Waiting(Box::pin(async move {
         let name = &call.caller.name;
-        let text = |target: &Destination| test_text(name.as_str(), target);
-        let results = send_now(&call, targets, OutboundKind::Test, text).await?;
+        let text = format!("It works: Hubbub can reach you here. This test is from {name}.");
+        let results = send_now(&call, targets, OutboundKind::Test, &text).await?;
         Ok(Reply::Test(TestReply { results }))
     }))
-}
-
-fn test_text(sender: &str, target: &Destination) -> String {
-    match &target.purpose {
-        Purpose::ContactMethod { person, .. } if person.eq_ignore_ascii_case(sender) => {
-            "It works: Hubbub can reach you here.".to_owned()
-        }
-        Purpose::ContactMethod { .. } => {
-            format!("It works: Hubbub can reach you here. This test is from {sender}.")
-        }
-        Purpose::Route(source) => format!(
-            "It works: messages in {} are forwarded here. This test is from {sender}.",
-            display_name(source.as_str())
-        ),
-        Purpose::PolicyTarget => {
-            format!("It works: alerts can be sent here. This test is from {sender}.")
-        }
-    }
 }
 
 /// Admits `count` sends. Each of their threads must hold a clone of the returned tenant.
@@ -186,7 +167,7 @@ pub(super) async fn send_now(
     call: &OwnedCall,
     targets: Vec<Arc<Destination>>,
     kind: OutboundKind,
-    text: impl Fn(&Destination) -> String,
+    text: &str,
 ) -> Result<Vec<TestResult>> {
     let OwnedCall { server, caller, .. } = call;
     let (tenant, lease) = reserve_threads(call, targets.len())?;
@@ -202,7 +183,7 @@ pub(super) async fn send_now(
                 .map(|source| source.as_str().replace(['*', '>'], "test")),
             from: caller.name.to_string(),
             at_ms: clock::unix_ms(),
-            message: Item::new(Payload::Text(&text(&destination))).to_message(),
+            message: Item::new(Payload::Text(text)).to_message(),
             kind: kind.clone(),
             more: 0,
             hops: 1,

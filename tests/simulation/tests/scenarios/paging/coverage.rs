@@ -203,8 +203,8 @@ fn admins_hear_of_a_gap_two_weeks_ahead(world: &World) {
 
     Receiver.take("root");
     let gap = gap_after(&mut f, DAY);
-    let expected = "step 1 of policy ops reaches nobody from 2035-01-17T12:00Z";
-    assert!(text(&gap["text"]).starts_with(expected), "{gap}");
+    let expected = "step 1 of policy ops reaches nobody from Wed 17 Jan at 12:00 UTC";
+    assert!(text(&gap["text"]).contains(expected), "{gap}");
     assert_eq!(
         Receiver.next("root").json()["alert"]["key"],
         "coverage-gaps"

@@ -104,7 +104,7 @@ fn monitor_follows_its_job(world: &World) {
     ping(&f.hub, &path, "/start");
     assert_eq!(f.monitor("backup")["state"], "running");
     f.run("monitor add backup every=1h grace=1s");
-    expect(&mut f, &hook, "alert.opened The job started");
+    expect(&mut f, &hook, "alert.opened The job has not finished");
     assert_eq!(
         statuses(&mut f, "backup"),
         [
@@ -352,7 +352,7 @@ fn stuck_run_is_not_hidden_by_another(world: &World) {
     ping(&f.hub, &path, "?rid=other");
 
     world.fast_forward(10 * MINUTE);
-    expect(&mut f, &hook, "alert.opened The job started");
+    expect(&mut f, &hook, "alert.opened The job has not finished");
     assert_eq!(statuses(&mut f, "backup"), ["success", "timeout"]);
     let duration_ms = f.monitor("backup")["runs"][0]["duration_ms"].as_u64();
     assert_eq!(duration_ms.unwrap() / 1000, 60);

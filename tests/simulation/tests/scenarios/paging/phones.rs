@@ -301,8 +301,8 @@ fn failed_test_of_a_needed_provider_opens_an_alert(world: &World) {
     f.run(&format!("provider test pushover {PUSHOVER}"));
     world.advance(MINUTE);
     let report = text(&f.alert("$sys.alerts", "failing-targets")["text"]);
-    assert!(report.contains("provider twilio"), "{report}");
-    assert!(!report.contains("pushover"), "{report}");
+    assert!(report.contains("sent by Twilio"), "{report}");
+    assert!(!report.contains("Pushover"), "{report}");
 
     Receiver.respond(TEXTS, Response::Status(200));
     f.run(&test);
