@@ -111,7 +111,7 @@ def monitor_is_added_pinged_and_deleted(page):
 
     command("monitor", action="add", channel="home.cellar.temp", kind="activity", every="1h")
     page.get_by_role("radio", name="Activity").check()
-    page.get_by_role("textbox", name="Channel or MQTT topic").fill("https://example.org/health")
+    page.get_by_role("textbox", name="Channel or MQTT topic").fill("example.org/health")
     click(page, "Add monitor")
     expect(page.locator("#delivery").get_by_role("alert")).to_contain_text("A monitor does not check websites")
     page.get_by_role("textbox", name="Channel or MQTT topic").fill("home/cellar/temp")

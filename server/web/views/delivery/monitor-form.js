@@ -30,8 +30,11 @@ import { FieldError, freshness, Query, Task } from "./requests.js";
 const INTERVAL_MINUTES = [1, 5, 15, 30, 60, 360, 720, 1440, 7 * 1440];
 const GRACE_MINUTES = [1, 5, 15, 30, 60, 360, 1440];
 
-/** @param {string} text */
-const isWebAddress = (text) => /^https?:\/\//i.test(text);
+/**
+ * Whether a name is more likely a web address, with or without its scheme, than a channel or a topic.
+ * @param {string} text
+ */
+const isWebAddress = (text) => /^www\.|^[^/]*[.:][^/]*\/|^[^/]+(\.com|\.org|:\d+)$/i.test(text);
 
 /**
  * Returns the arguments that add a monitor again as it is.

@@ -190,8 +190,8 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(ProtocolError::bad_argument(
             "a monitor does not check a web address; it waits for a job or a device to report, and \
              opens an alert if that is late. Name a channel, such as backups, and let your job \
-             request the ping URL that you get. If you do mean a channel or an MQTT topic, give the \
-             monitor's kind",
+             request the ping URL that you get. If you do mean a channel or an MQTT topic, add \
+             --kind ping or --kind activity",
         ));
     }
     let channel = match kind {
@@ -236,7 +236,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
 /// Returns `true` if `name` is more likely a web address without its scheme than a channel or a topic.
 fn looks_like_host(name: &str) -> bool {
     match name.split_once('/') {
-        Some((host, _)) => host.contains(['.', ':']),
+        Some((host, _)) => host.contains(['.', ':']) || host == "localhost",
         None => {
             let last = name.rsplit('.').next().unwrap_or_default();
             name.starts_with("www.")
