@@ -107,7 +107,7 @@ impl Server {
             state: AlertState::Acked,
             ack_for_s: None,
             // An address is not a valid name, so the hub publishes on its behalf.
-            from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::relay()),
+            from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::hub()),
             by: Actor {
                 id: link.recipient.clone(),
                 name: link.recipient,
