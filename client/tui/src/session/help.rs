@@ -9,14 +9,23 @@ pub(super) fn push_help(full_screen: bool, lines: &mut Vec<u8>) {
     let mut text = String::new();
     for (name, about) in CHAT_COMMANDS {
         if LocalCommand::find(name).is_none_or(is_available) {
-            text += &format!("  /{name} {about}\n");
+            let separator = if about.contains('·') { "" } else { "· " };
+            text += &format!("  /{name} {separator}{about}\n");
         }
     }
     let others = LOCAL_COMMANDS
         .iter()
         .filter(|it| is_available(it) && CHAT_COMMANDS.iter().all(|(name, _)| *name != it.name));
     let others = Vec::from_iter(others.map(|it| format!("/{}", it.name))).join(" ");
-    text += &format!("  also {others}\n");
+    text += &format!("  also {others}, and the hub's commands, such as /oncall\n");
     text += "ok /help COMMAND explains one; to send a line that starts with /, type //\n";
     lines.extend_from_slice(text.as_bytes());
+}
+
+/// Explains the command with this name, unless the hub's own explanation applies in a chat.
+pub(super) fn explain(name: &str) -> Option<String> {
+    match LocalCommand::find(name) {
+        Some(local) => Some(format!("/{}: {}", local.usage_line(), local.about)),
+        None => (name == "ack").then(|| "/ack [KEY]: acknowledge an alert".to_owned()),
+    }
 }

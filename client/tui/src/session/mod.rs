@@ -476,9 +476,9 @@ impl ChatSession {
     fn forward(&self, mut command: HubCommand) -> LocalBoxFuture<'static, ChatOutcome> {
         if command.op == Op::Help
             && self.mode == InputMode::Interactive
-            && let Some(local) = LocalCommand::find(command.text("command"))
+            && let Some(explanation) = help::explain(command.text("command"))
         {
-            let line = self.ok_line(format!("/{}: {}", local.usage_line(), local.about));
+            let line = self.ok_line(explanation);
             return async { ChatOutcome::output(line) }.boxed_local();
         }
         let client = self.client.clone();
