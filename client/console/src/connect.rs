@@ -265,7 +265,8 @@ impl Globals {
         );
         let mut failure = Failure::from(error);
         if let Some(host) = host_without_port(&self.server).filter(|_| refused) {
-            failure.message += &format!("; if the hub has a domain, use https://{host}");
+            failure.message +=
+                &format!("; is the hub running? If it has a domain, use https://{host}");
         } else if refused {
             let files = local_servers::run_files(&self.runtime_dir());
             let live_servers = files
