@@ -264,7 +264,7 @@ impl Globals {
             Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused
         );
         let mut failure = Failure::from(error);
-        if let Some(host) = host_without_port(&self.server).filter(|_| refused) {
+        if refused && let Some(host) = host_without_port(&self.server) {
             failure.message +=
                 &format!("; is the hub running? If it has a domain, use https://{host}");
         } else if refused {

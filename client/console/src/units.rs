@@ -53,9 +53,10 @@ pub fn parse_delay(text: &str) -> Result<Duration, String> {
 /// because whoever writes `--every 24` does not mean seconds.
 pub fn parse_period(text: &str) -> Result<Duration, String> {
     let is_ambiguous = text.parse().is_ok_and(|it: f64| it > 0.0 && it < 120.0);
-    let period = parse_delay(text).ok().filter(|_| !is_ambiguous);
-    period
-        .ok_or_else(|| "expected a duration with its unit, such as 90s, 15m, 24h, 1d or 1w".into())
+    match parse_delay(text) {
+        Ok(period) if !is_ambiguous => Ok(period),
+        _ => Err("expected a duration with its unit, such as 90s, 15m, 24h, 1d or 1w".into()),
+    }
 }
 
 /// Parses a positive integer. `T` must be a `NonZero` type.

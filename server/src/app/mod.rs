@@ -138,7 +138,8 @@ async fn serve(
         if let (Some(acme), Some(tls)) = (config.acme(), &server.cluster.tls) {
             let store = server.store.clone();
             // Before the first certificate, the link would lead to a browser's warning.
-            let (hub, url) = (server.clone(), web_url(&config, info));
+            let hub = server.clone();
+            let url = web_url(&config, info);
             let announce = move || announce_link(&hub, &url, shows_summary);
             hubbub_acme::start(acme.clone(), store, tls.clone(), &bound.data_dir, announce).await;
         }
@@ -247,7 +248,8 @@ fn web_url(config: &Config, info: &ReadyInfo) -> String {
 
 /// Tells the person at the terminal what has started, and applies the configured log level.
 fn print_summary(config: &Config, info: &ReadyInfo, server: &Server, data_dir: &Path) {
-    let (version, dir) = (env!("CARGO_PKG_VERSION"), data_dir.display());
+    let version = env!("CARGO_PKG_VERSION");
+    let dir = data_dir.display();
     let mut text = format!("Hubbub {version} is running. Ctrl-C stops it.\nData: {dir}\n");
     if let (Some(fingerprint), None) = (server.cluster.fingerprint(), config.acme()) {
         text += &format!("Certificate: {fingerprint}\n");

@@ -409,7 +409,8 @@ impl App {
             None if level.is_empty() => {}
             None => return self.flash("usage: /notify all, /notify mentions or /notify muted"),
         }
-        let (label, level) = (self.active().label(), level_name(self.active().notify));
+        let label = self.active().label();
+        let level = level_name(self.active().notify);
         self.flash(format!("notifications for {label}: {level}"));
     }
 

@@ -140,7 +140,8 @@ impl Entry {
     pub(crate) fn plain_text(&self) -> Cow<'_, str> {
         match &self.kind {
             EntryKind::Message(message) => {
-                let (from, text) = (display_name(&message.from), message.text());
+                let from = display_name(&message.from);
+                let text = message.text();
                 match text.strip_prefix(ACTION_PREFIX) {
                     Some(action) => Cow::Owned(format!("* {from} {action}")),
                     None => Cow::Owned(format!(

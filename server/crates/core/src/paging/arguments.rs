@@ -85,9 +85,10 @@ pub(super) fn dry_run(command: &Command<'_>, is_supported: bool) -> Result<bool>
 pub(super) fn id(command: &Command<'_>, name: &str) -> Option<u64> {
     let number = command.number(name).ok().flatten();
     let text = command.text(name).ok().flatten().unwrap_or_default();
-    number
-        .or(text.parse().ok())
-        .filter(|_| !is_phone_number(&text))
+    if is_phone_number(&text) {
+        return None;
+    }
+    number.or(text.parse().ok())
 }
 
 /// Returns `true` if `text` starts like a phone number.
