@@ -96,7 +96,7 @@ def monitor_is_added_pinged_and_deleted(page):
     expect(row.locator(".output")).to_contain_text("no space left")
     audit(page, "monitor")
     row.get_by_role("link", name="View alert").click()
-    expect(page.locator(".timeline")).to_contain_text("Opened by Hubbub")
+    expect(page.locator(".timeline")).to_contain_text("Opened by a monitored job")
     page.go_back()
     row.locator("summary").click()
     page.request.get(url)

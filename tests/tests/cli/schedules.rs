@@ -72,7 +72,7 @@ fn invalid_times_are_explained() {
             ["pub", "ops", "x", "--at", "2020-01-01 9:30"],
             "time is in the past: on 1 Jan 2020 at 9:30",
         ),
-        (["pub", "ops", "x", "--in", "soon"], "such as 90s"),
+        (["pub", "ops", "x", "--in", "soon"], "try 500ms"),
         (
             ["pub", "ops", "-", "--in", "1h"],
             "--at and --in cannot be used",
