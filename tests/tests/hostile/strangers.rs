@@ -45,10 +45,10 @@ fn flood_of_every_listener_stops_no_alert_and_no_monitor() {
             victim.await_page("heartbeat");
             victim.hub.http("GET /v1/health/paging", &[], "").ok();
         });
-        assert!(
-            victim.hub.stat("memory_bytes") < MAX_MEMORY / 4,
-            "{addresses} {rule:?}"
-        );
+        // With a rule, strangers may use their quota until the hub has noticed that they are gone.
+        wait::until(&format!("the memory of {addresses} {rule:?}"), || {
+            (victim.hub.stat("memory_bytes") < MAX_MEMORY / 4).then_some(())
+        });
     }
 }
 
