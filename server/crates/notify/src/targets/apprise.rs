@@ -5,6 +5,7 @@ use crate::endpoint::PostUrl;
 use crate::escape::{self, ZERO_WIDTH_SPACE};
 use crate::sender::SendAttempt;
 use crate::{Invalid, OutboundMessage, SendOutcome, Verdict};
+use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use serde_json::json;
 use std::sync::Arc;
@@ -68,7 +69,7 @@ fn notification_type(notification: &OutboundMessage) -> &'static str {
         Some(DeliveryReason::Resolved) => "success",
         Some(DeliveryReason::Acked) => "info",
         Some(_) => "failure",
-        None if notification.priority() >= 4 => "warning",
+        None if notification.priority() >= URGENT_PRIORITY => "warning",
         None => "info",
     }
 }

@@ -16,6 +16,7 @@ use aws_lc_rs::agreement::{self, ECDH_P256, ParsedPublicKey, PrivateKey, Unparse
 use aws_lc_rs::error::Unspecified;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use hubbub_shared::clock;
+use hubbub_shared::message::notification::URGENT_PRIORITY;
 use serde_json::json;
 use std::sync::Arc;
 use url::{Url, form_urlencoded};
@@ -318,7 +319,7 @@ fn urgency(notification: &OutboundMessage) -> &'static str {
         notification.kind,
         OutboundKind::Direct | OutboundKind::Mention | OutboundKind::Test
     );
-    if is_personal || notification.is_page() || notification.priority() >= 4 {
+    if is_personal || notification.is_page() || notification.priority() >= URGENT_PRIORITY {
         "high"
     } else {
         "normal"
