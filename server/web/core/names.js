@@ -15,7 +15,7 @@ export const HUB_NAME = "Hubbub";
 /** The channel of the alerts that the hub opens about itself. */
 export const HEALTH_CHANNEL = "$sys.alerts";
 /** The sender of the texts that the hub writes itself. */
-export const HUB_SENDER = "$hub";
+const HUB_SENDER = "$hub";
 /** The conversation in which the hub's notices to the user appear. */
 export const NOTICES_KEY = `@${HUB_SENDER}`;
 
