@@ -54,7 +54,10 @@ pub(crate) fn expand(op: Op, args: &str, channel: &str, joined: &[String]) -> Op
         }
         _ => return None,
     };
-    if !matches!(action.to_ascii_lowercase().as_str(), "ack" | "resolve") {
+    if !matches!(
+        action.to_ascii_lowercase().as_str(),
+        "ack" | "escalate" | "resolve"
+    ) {
         return None;
     }
 

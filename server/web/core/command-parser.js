@@ -40,7 +40,7 @@ const OPTIONS_BY_COMMAND = new Map([
   ["provider", ["from", "dry_run"]],
   ["rotation", ["every", "from", "for", "tz", "hours", "immediately", "dry_run"]],
   ["rotations", ["from", "for"]],
-  ["policy", ["channels", "repeat", "priority", "hours", "tz", "dry_run"]],
+  ["policy", ["channels", "repeat", "ack_timeout", "priority", "hours", "tz", "dry_run"]],
   ["oncall", ["priority", "at"]],
   ["silence", ["from", "tz"]],
 ]);

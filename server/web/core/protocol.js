@@ -235,7 +235,7 @@
 /** @typedef {{ rotation: RotationInfo, changes: string[], warning?: string }} RotationReply */
 /**
  * @typedef {Conditions & {
- *   name: string, channels: string[], repeat_s?: number,
+ *   name: string, channels: string[], repeat_s?: number, ack_timeout_s?: number,
  *   steps: { after_s: number, starts_s: number, recipients: RecipientInfo[] }[]
  * }} PolicyInfo
  */
@@ -296,6 +296,7 @@
  * @property {string} [silenced_by]
  * @property {"active" | "silenced" | "quiet-hours" | "below-priority" | "nobody"} [paging]
  * @property {string} [next_page_at]
+ * @property {boolean} [can_escalate]
  * @property {string} [policy]
  * @property {DeliveryInfo[]} [deliveries]
  * @property {{ recipient: string, obstacle: Obstacle | "silenced", at: string }[]} [skipped]
@@ -391,6 +392,7 @@
 /**
  * @typedef {ConditionArgs & {
  *   action: "set" | "delete" | "test", name: string, channels?: string[], repeat?: string,
+ *   ack_timeout?: string,
  *   steps?: string[], dry_run?: boolean, preview?: { channel: string, priority: number, at?: string }
  * }} PolicyArgs
  */

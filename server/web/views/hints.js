@@ -135,6 +135,7 @@ export const HINTS = {
     hours: "At other times, the next most specific policy applies.",
     steps: "If a step reaches nobody, the next one starts at once.",
     repeat: "Once a step has started, it keeps paging until somebody acknowledges.",
+    reminder: "Whoever has acknowledged an alert gets a quiet daily reminder until it is resolved.",
   },
   rotation: {
     people: "They are on call in this order.",

@@ -113,7 +113,7 @@ pub struct CommandSpec {
 }
 
 /// The maximum number of arguments of a command.
-pub const MAX_ARGS: usize = 10;
+pub const MAX_ARGS: usize = 11;
 
 const _: () = {
     let mut index = 0;
@@ -358,10 +358,11 @@ commands! {
     Policy "policy" [] "set|delete|test NAME [channels=A,B] [OPTION=VALUE…] [STEP…]"
         "set who is paged for the alerts of some channels; a step is [DELAY=]RECIPIENT,… with \
          person:NAME, rotation:NAME, rotation:NAME+1, admins or an outside target; the options are \
-         repeat=, priority=, hours= and tz=; dry_run=on only previews"
+         repeat=, ack_timeout=, priority=, hours= and tz=; dry_run=on only previews"
         [req("action", Choice(&["set", "delete", "test"])), req("name", Word),
          opt("channels", Flag), opt("repeat", Flag), opt("priority", Flag), opt("hours", Flag),
-         opt("tz", Flag), opt("dry_run", Flag), opt("steps", Words), opt("preview", JsonOnly)]
+         opt("tz", Flag), opt("ack_timeout", Flag), opt("dry_run", Flag), opt("steps", Words),
+         opt("preview", JsonOnly)]
         Admin -> Policy | Test | Done;
     Policies "policies" ["list policies"] "" "list the escalation policies" [] AnyPermission + Scripts
         -> Policies, ReadOnly;
@@ -374,10 +375,11 @@ commands! {
         [req("action", Choice(&["create", "delete"]))] AnyPermission -> Calendar | Done;
     PushKey "pushkey" [] "" "show the public key with which browsers subscribe to Web Push"
         [] AnyPermission -> PushKey, ReadOnly;
-    Alert "alert" [] "open|ack|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"
-        "open an alert with TEXT, or acknowledge or resolve the alert with KEY; for= ends an \
-         acknowledgment after that time; open also takes title= and priority="
-        [req("action", Choice(&["open", "ack", "resolve"])), req("channel", Word),
+    Alert "alert" [] "open|ack|escalate|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"
+        "open an alert with TEXT, or acknowledge or resolve the alert with KEY; escalate starts the \
+         next step of its policy now; for= ends an acknowledgment after that time; open also \
+         takes title= and priority="
+        [req("action", Choice(&["open", "ack", "escalate", "resolve"])), req("channel", Word),
          opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag),
          opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly)]
         AnyPermission + Scripts -> Alert;

@@ -236,6 +236,9 @@ pub struct AlertInfo {
     /// When the next page is due (RFC 3339), if one is planned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_page_at: Option<String>,
+    /// Whether the alert is unresolved, and its policy has a step whose time has not come.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_escalate: bool,
     /// The most recent notifications about the alert, oldest first. Empty unless the command named
     /// a single alert.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

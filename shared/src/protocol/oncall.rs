@@ -171,6 +171,10 @@ pub struct PolicyInfo {
     /// hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeat_s: Option<u64>,
+    /// How long an acknowledgment lasts before the alert reopens, in seconds. If absent, it lasts, and
+    /// its author gets a daily reminder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ack_timeout_s: Option<u64>,
     /// The steps, in order.
     pub steps: Vec<StepInfo>,
 }

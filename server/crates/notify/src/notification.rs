@@ -120,10 +120,14 @@ impl OutboundMessage {
         self.alert().is_some_and(|alert| alert.reason.is_page())
     }
 
-    /// Returns `true` if the notification reports an acknowledgment or a resolution, and so should
-    /// make no sound.
+    /// Returns `true` if the notification should make no sound: it reports an acknowledgment or a
+    /// resolution, or is a direct message of low priority.
     pub(crate) fn is_silent(&self) -> bool {
-        self.alert().is_some_and(|alert| !alert.reason.is_page())
+        match &self.kind {
+            OutboundKind::Alert(alert) => !alert.reason.is_page(),
+            OutboundKind::Direct => self.priority() < DEFAULT_PRIORITY,
+            _ => false,
+        }
     }
 
     /// Returns the priority, from 1 to 5.

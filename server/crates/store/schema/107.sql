@@ -7,10 +7,11 @@
 ALTER TABLE acl_author ADD COLUMN token TEXT;
 ALTER TABLE monitor ADD COLUMN token TEXT;
 
--- The tokens and ping keys that are in use. A row outlives its secret, until a rejection is reported.
+-- The tokens and ping keys that are in use. A row outlives its secret, so that a rejection can be reported.
 CREATE TABLE secret_use (
     id TEXT PRIMARY KEY, -- the start of the secret's SHA-256
     used_ms BIGINT NOT NULL,
+    rejected_ms BIGINT NOT NULL DEFAULT 0, -- the latest rejection that an alert has covered
     owner TEXT NOT NULL, -- the name of its account, or of its author
     name TEXT NOT NULL -- for people
 );
@@ -34,3 +35,17 @@ DELETE FROM token WHERE id IN (
     )
     SELECT id FROM disabled
 );
+
+-- The escalation clock runs only while somebody is being paged.
+ALTER TABLE alert ADD COLUMN paused_after_ms BIGINT; -- the reading at which the clock stops
+ALTER TABLE alert ADD COLUMN policy_digest TEXT; -- of the policy whose steps the clock measures
+UPDATE alert SET paused_after_ms = paging_status_ms - paging_since_ms, paging_since_ms = 0
+    WHERE paging_status = 'silenced' AND paging_since_ms IS NOT NULL;
+UPDATE alert SET paging_since_ms = NULL
+    WHERE paging_status IN ('below-priority', 'quiet-hours', 'nobody');
+
+-- When somebody was last reminded of an acknowledged alert.
+ALTER TABLE alert ADD COLUMN reminded_ms BIGINT;
+
+-- Whether the latest error may pass by itself, as an outage of the provider does.
+ALTER TABLE destination ADD COLUMN is_error_temporary BOOLEAN NOT NULL DEFAULT false;

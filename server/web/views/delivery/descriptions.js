@@ -211,9 +211,12 @@ export const describeMethods = (kinds) =>
 export const describeDelay = (seconds) =>
   seconds ? `After ${formatInterval(seconds)}` : "At once";
 
-/** @param {number} [seconds] */
-export const describeRepeat = (seconds) =>
-  `Pages repeat every ${seconds ? formatInterval(seconds) : "5 min, slowing to hourly,"} until acknowledged.`;
+/** @param {{ repeat_s?: number, ack_timeout_s?: number }} policy */
+export function describeRepeat({ repeat_s, ack_timeout_s }) {
+  const interval = repeat_s ? formatInterval(repeat_s) : "5 min, slowing to hourly,";
+  const timeout = ack_timeout_s ? ` An acknowledgment lasts ${formatInterval(ack_timeout_s)}.` : "";
+  return `Pages repeat every ${interval} until acknowledged.${timeout}`;
+}
 
 /** @param {number} seconds */
 export function describeShiftLength(seconds) {
@@ -322,7 +325,7 @@ export function describeEdits(state, before, after) {
   const sentences = (policy) => [
     `It will cover: ${formatList(groupChannels(policy.channels).map(describeChannels))}.`,
     `It will apply to: ${describeConditions(policy)}.`,
-    describeRepeat(policy.repeat_s),
+    describeRepeat(policy),
     ...configuredSteps(policy).map(({ after_s, recipients }, index) => {
       const names = new Map(recipients.map((it) => [it.recipient, describeRecipient(state, it)]));
       const delay = describeDelay(after_s).toLowerCase();

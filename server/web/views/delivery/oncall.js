@@ -143,7 +143,7 @@ function renderStep(state, { after_s, recipients }, index) {
  * @param {DeepReadonly<PolicyInfo>} policy
  */
 function renderPolicy(state, policy) {
-  const { name, channels, steps, repeat_s } = policy;
+  const { name, channels, steps } = policy;
   const covered = groupChannels(channels).map((value) => {
     const item = channelItem(state, value);
     return h("span", { class: "state" }, icon(item.icon, "", "kind"), item.text);
@@ -168,7 +168,7 @@ function renderPolicy(state, policy) {
         "ol",
         { class: "ladder thread" },
         ...steps.map((step, index) => renderStep(state, step, index)),
-        h("li", {}, again, h("p", {}, describeRepeat(repeat_s))),
+        h("li", {}, again, h("p", {}, describeRepeat(policy))),
       ),
       state.isAdmin && h("a", edit, "Edit"),
     ),

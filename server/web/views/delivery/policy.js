@@ -140,6 +140,7 @@ class PolicyEditor {
       priority: String(saved?.priority ?? 1),
       hours: parseHours(saved ?? {}),
       repeat: String(saved?.repeat_s ?? "auto"),
+      ackTimeout: String(saved?.ack_timeout_s ?? "off"),
     };
     if (saved?.priority === 5) this.#sample.priority = "5";
     this.#steps = (saved ? configuredSteps(saved) : [{ after_s: 0, recipients: [] }]).map((step) =>
@@ -225,7 +226,7 @@ class PolicyEditor {
 
   /** @param {Pick<PolicyArgs, "dry_run" | "preview">} [options] */
   async #set(options) {
-    const { name, channels, priority, hours, repeat } = this.#draft;
+    const { name, channels, priority, hours, repeat, ackTimeout } = this.#draft;
     const early = this.#steps.findIndex(
       ({ after }, index) => Number(after) <= Number(this.#steps[index - 1]?.after ?? -1),
     );
@@ -248,6 +249,7 @@ class PolicyEditor {
       priority,
       ...hoursArguments(hours),
       repeat: repeat === "auto" ? repeat : `${repeat}s`,
+      ack_timeout: ackTimeout === "off" ? ackTimeout : `${ackTimeout}s`,
       steps: this.#stepArguments(),
       dry_run: false,
       ...options,
@@ -308,6 +310,10 @@ class PolicyEditor {
       ["auto", "5 min, slowing to 1 h"],
       ...durations([2, 5, 10, 15, 30, 60], draft.repeat),
     ]);
+    const ackTimeout = select(draft, "ackTimeout", "Acknowledgment timeout", [
+      ["off", "as long as the alert"],
+      ...durations([30, 60, 240, 480, 1440], draft.ackTimeout),
+    ]);
     const add = () => {
       const seconds = Number(this.#steps.at(-1)?.after) + NEW_STEP_DELAY_S;
       this.#steps.push(this.#createStep(seconds, []));
@@ -318,6 +324,11 @@ class PolicyEditor {
         "div",
         { class: "form" },
         line("Repeat", inline("Page again every", repeat, "until acknowledged")),
+        line(
+          "Timeout",
+          inline("An acknowledgment lasts for", ackTimeout),
+          draft.ackTimeout === "off" && hint(HINTS.policy.reminder),
+        ),
       ),
       h(
         "ol",
@@ -521,7 +532,7 @@ class PolicyEditor {
       );
     });
     const again = h("span", { class: "rung again" }, icon("repeat"));
-    const repeat = h("li", {}, h("span"), again, soft(describeRepeat(policy.repeat_s)));
+    const repeat = h("li", {}, h("span"), again, soft(describeRepeat(policy)));
     const other = follows
       ? ["It would follow ", h("a", { href: policyUrl(follows), ...NEW_TAB }, follows), " instead."]
       : ["No policy covers this priority, so nobody would be paged."];

@@ -18,7 +18,9 @@ pub fn policy_heading(policy: &PolicyInfo) -> String {
     };
     let conditions = format_conditions(&policy.conditions);
     let heading = format!("policy {}: {channels} {conditions}", policy.name);
-    heading.trim_end().to_owned() + &field("repeat", policy.repeat_s.map(format_seconds))
+    heading.trim_end().to_owned()
+        + &field("repeat", policy.repeat_s.map(format_seconds))
+        + &field("ack_timeout", policy.ack_timeout_s.map(format_seconds))
 }
 
 /// Describes when a step starts, such as `after 10m` or `at once, instead of after 10m`.

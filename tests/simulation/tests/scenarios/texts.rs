@@ -272,6 +272,11 @@ fn monitors(world: &World, transcript: &mut Transcript) {
     discard(world);
     ping("/3", "No space left on device");
     transcript.record(world, "It has failed");
+
+    f.login("ann correct-horse").call("alert ack backup").ok();
+    discard(world);
+    world.fast_forward(DAY);
+    transcript.record(world, "A day after its acknowledgment");
 }
 
 fn on_call(world: &World, transcript: &mut Transcript) {

@@ -107,7 +107,7 @@ fn reject_action_as_channel(channel: &str) -> Result<(), Failure> {
     let correction = match channel {
         "open" => "hubbub alert CHANNEL TEXT".to_owned(),
         "list" => "hubbub alerts list".to_owned(),
-        "ack" | "resolve" | "show" => format!("hubbub alerts {channel} CHANNEL [KEY]"),
+        "ack" | "escalate" | "resolve" | "show" => format!("hubbub alerts {channel} CHANNEL [KEY]"),
         _ => return Ok(()),
     };
     Err(Failure::usage(format!(

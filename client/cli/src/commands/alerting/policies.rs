@@ -68,12 +68,15 @@ pub(crate) struct SetPolicyArgs {
     /// Comma-separated channels and patterns whose alerts the policy covers
     #[arg(long, value_name = "PATTERNS")]
     channels: Option<String>,
-    /// Page these recipients, this long after the alert opens (repeatable; replaces all steps)
+    /// Page these recipients, this long after paging begins (repeatable; replaces all steps)
     #[arg(long = "step", value_name = "[DELAY=]RECIPIENT,…")]
     steps: Vec<String>,
     /// Page again at this interval until somebody acknowledges [default: auto, from 5m to 1h]
     #[arg(long, value_name = "DURATION")]
     repeat: Option<String>,
+    /// Reopen an alert this long after its acknowledgment [default: off, with a daily reminder]
+    #[arg(long, value_name = "DURATION")]
+    ack_timeout: Option<String>,
     #[command(flatten)]
     #[serde(flatten)]
     conditions: ConditionArgs,

@@ -228,6 +228,7 @@ fn routed_copy(ctx: &RequestContext<'_>, direct: &OutgoingDirect) -> Option<Dire
         payload: direct.payload.clone(),
         is_confidential: ctx.caller.principal().account().is_some(),
         stored: None,
+        is_quiet: false,
     })
 }
 

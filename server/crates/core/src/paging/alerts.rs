@@ -3,16 +3,18 @@
 //! `alert` is a convenience: it composes a message with the `alert` header, publishes it, and
 //! replies with the alert's new state.
 
-use super::{arguments, lists};
+use super::{arguments, lists, timers};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_pattern};
 use crate::publish::effects::AlertAuthor;
 use crate::publish::{PublishFuture, parse_headers};
 use futures::future::try_join_all;
 use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
+use hubbub_paging::alerts::clock::elapsed_ms;
+use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
 use hubbub_paging::delivery::coverage::Coverage;
-use hubbub_paging::delivery::{DeliveryTable, Skip, authorize_ack, respond_permission};
+use hubbub_paging::delivery::{DeliveryTable, Skip, Wakeups, authorize_ack, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -27,6 +29,7 @@ use hubbub_shared::protocol::delivery::{
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::alerts::{self, Alert, AlertId};
+use hubbub_store::repository::lock_hub;
 use hubbub_store::{Sql, snapshot};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -122,11 +125,16 @@ pub(super) fn describe(
         AlertState::Acked => alert.acked_until_ms.into_iter().chain(news_ms).min(),
         _ => None,
     };
-    let policy = paging.and_then(|_| {
-        table
-            .policies
-            .select(&alert.channel, alert.priority, clock::unix_ms())
-    });
+    let now_ms = clock::unix_ms();
+    let policy = table
+        .policies
+        .select(&alert.channel, alert.priority, now_ms);
+    let last_step_ms = policy
+        .and_then(|it| it.steps.last())
+        .map(|it| it.after_s as i64 * 1000);
+    let can_escalate = alert.resolved_ms.is_none()
+        && silence.is_none()
+        && last_step_ms > Some(elapsed_ms(alert, now_ms).unwrap_or(0));
     AlertInfo {
         id: alert.id as u64,
         channel: alert.channel.clone(),
@@ -153,7 +161,8 @@ pub(super) fn describe(
         silenced_by: silence.map(|silence| silence.author.clone()),
         paging: paging.map(|(status, _)| status),
         next_page_at: next_page_ms.map(lists::time),
-        policy: policy.map(|policy| policy.name.clone()),
+        can_escalate,
+        policy: paging.and(policy).map(|policy| policy.name.clone()),
         deliveries: Vec::new(),
         skipped: Vec::new(),
     }
@@ -168,10 +177,11 @@ pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     match call
         .command()
-        .choice("action", &["open", "ack", "resolve"])?
+        .choice("action", &["open", "ack", "escalate", "resolve"])?
     {
         Some("open") => open(call, channel).await,
         Some("ack") => change(call, channel, AlertState::Acked).await,
+        Some("escalate") => escalate(call, channel).await,
         _ => change(call, channel, AlertState::Resolved).await,
     }
 }
@@ -283,21 +293,19 @@ fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a
     Ok(headers)
 }
 
-/// Acknowledges or resolves an alert.
-async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Result<Reply> {
+/// Returns the alert that a command names, if the caller may put it into `state`.
+async fn find_authorized(
+    call: &Arc<OwnedCall>,
+    channel: String,
+    state: AlertState,
+) -> Result<Alert> {
     let command = &call.command();
     let authorize = |permission| call.authorize(permission, &channel);
     // A reader may acknowledge an alert that has paged them, which is checked below.
-    let may_write = authorize(respond_permission(&channel));
-    if may_write.is_err() && (state == AlertState::Resolved || authorize(Permission::Read).is_err())
-    {
-        may_write.clone()?;
+    if state == AlertState::Resolved || authorize(Permission::Read).is_err() {
+        authorize(respond_permission(&channel))?;
     }
 
-    let ack_for_s = arguments::seconds(command, "for", Duration::from_secs(1))?;
-    if ack_for_s.is_some() && state == AlertState::Resolved {
-        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
-    }
     let key = command.text("key")?.or(command.text("text")?);
     let selector = match (command.number("alert_id")?, key) {
         (Some(id), _) => Some(AlertRef::Id(id as AlertId)),
@@ -317,8 +325,17 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
         let allowed = authorize_ack(sql, access, call.login(), &alert)?;
         Ok(allowed.map(|()| alert))
     });
-    let alert = find.await??;
-    if may_write.is_err() && ack_for_s.is_some() {
+    find.await?
+}
+
+/// Acknowledges or resolves an alert.
+async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Result<Reply> {
+    let ack_for_s = arguments::seconds(&call.command(), "for", Duration::from_secs(1))?;
+    if ack_for_s.is_some() && state == AlertState::Resolved {
+        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    }
+    let alert = find_authorized(&call, channel, state).await?;
+    if ack_for_s.is_some() {
         charge_snooze(&call, &alert)?;
     }
     let change = AlertChange {
@@ -330,6 +347,66 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
     };
     let published = call.turn(|turn| call.server.change_alert(&alert, change, turn))?;
     reply_after(&call, published, AlertRef::Id(alert.id), state).await
+}
+
+/// Starts the next step of an alert's policy now. An acknowledged alert reopens.
+async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
+    if call.command().value("for").is_some() {
+        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    }
+    let alert = find_authorized(&call, channel, AlertState::Acked).await?;
+    let id = alert.id;
+    let refusal = match alert.state() {
+        AlertState::Resolved => "the alert has been resolved",
+        _ => "no later step of the alert's policy can reach anybody",
+    };
+    let table = call.server.delivery.table();
+    if table.silence(&alert.channel, clock::unix_ms()).is_some() {
+        let message = "the alert's channel is silenced; lift the silence first";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    let step_ms = with_pager(&call, id, |pager, alert| pager.next_step_ms(alert)).await?;
+    let step_ms = step_ms
+        .flatten()
+        .ok_or_else(|| ProtocolError::bad_argument(refusal))?;
+
+    if alert.state() == AlertState::Acked {
+        charge_snooze(&call, &alert)?;
+        with_pager(&call, id, move |pager, _| {
+            alerts::expire_acknowledgment(pager.sql, id)
+        })
+        .await?;
+        let reopening = timers::reopening(&alert);
+        let published = call.turn(|turn| call.server.publish_timer_message(reopening, turn))?;
+        call.commit(published).await?;
+    }
+    with_pager(&call, id, move |pager, alert| {
+        pager.escalate(alert, step_ms)
+    })
+    .await?;
+    call.audit(&format!("alert/{}/{id}", alert.channel), "escalated");
+    reply_with(&call, AlertRef::Id(id), 0, |_| true).await
+}
+
+/// Commits `work` on an alert. Returns `None` if the alert is no longer unresolved.
+async fn with_pager<T: Send + 'static>(
+    call: &Arc<OwnedCall>,
+    id: AlertId,
+    work: impl Fn(&mut Pager<'_>, &mut Alert) -> SqlResult<T> + Send + 'static,
+) -> Result<Option<T>> {
+    let write = call.transact(move |sql, call| {
+        lock_hub(sql)?;
+        let delivery = &call.server.delivery;
+        let table = delivery.current_table(sql)?;
+        let mut wakeups = Wakeups::default();
+        let alert = alerts::get(sql, id)?.filter(|alert| alert.resolved_ms.is_none());
+        let mut pager = Pager::new(sql, delivery, &table, &mut wakeups)?;
+        let value = alert.map(|mut alert| work(&mut pager, &mut alert));
+        Ok((value.transpose()?, wakeups))
+    });
+    let (value, wakeups) = write.await?;
+    call.server.delivery.wake(wakeups);
+    Ok(value)
 }
 
 /// Resolves the alerts with these `ids` on behalf of a caller who may delete their channel.
@@ -391,6 +468,9 @@ fn resolve_for_deletion(
 /// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
 /// permanent one, it can be repeated, which would otherwise evict the channel's history.
 fn charge_snooze(call: &OwnedCall, alert: &Alert) -> Result<()> {
+    if call.may(respond_permission(&alert.channel), &alert.channel) {
+        return Ok(());
+    }
     let account = call.caller.principal().namespace();
     let bytes = 2 * transition::message_bytes(alert) as u64;
     let quota = &call.server.snooze_quota;
@@ -440,6 +520,20 @@ async fn reply_after(
     let published = call.commit(published).await?;
     let message_id = published.map(|published| published.first_id.to_string());
     let receivers = published.map_or(0, |published| published.receivers);
+    // An open alert remembers the message that has last paged.
+    let has_changed = move |alert: &Alert| {
+        message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id)
+    };
+    reply_with(call, selector, receivers, has_changed).await
+}
+
+/// Replies with the current state of an alert, whose message was queued to `receivers` subscribers.
+async fn reply_with(
+    call: &Arc<OwnedCall>,
+    selector: AlertRef,
+    receivers: u64,
+    has_changed: impl FnOnce(&Alert) -> bool + Send + 'static,
+) -> Result<Reply> {
     let read = call.query(move |sql, call| {
         let Some(alert) = selector.find(sql)? else {
             return Ok(None);
@@ -447,11 +541,8 @@ async fn reply_after(
         let table = call.server.delivery.table();
         let access = &call.server.access;
         let now_ms = clock::unix_ms();
-        // An open alert remembers the message that has last paged.
-        let has_changed =
-            message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id);
         Ok(Some(AlertReply {
-            duplicate: !has_changed,
+            duplicate: !has_changed(&alert),
             targets: Coverage::new(&table, access)
                 .notified(&alert.channel, alert.priority, now_ms)
                 .len() as u64,

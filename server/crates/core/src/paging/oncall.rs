@@ -262,6 +262,7 @@ impl<'a> Viewer<'a> {
             channels: self.channels(policy).map(Into::into).collect(),
             conditions: policy.filter.conditions(),
             repeat_s: policy.repeat_s,
+            ack_timeout_s: policy.ack_timeout_s,
             steps: steps.collect(),
         }
     }

@@ -24,6 +24,7 @@ use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::repository::destinations::{Definition, DestinationId};
 use serde::Deserialize;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,10 @@ use std::time::Duration;
 const MAX_DELAY: Duration = Duration::from_secs(86_400);
 /// The value of `repeat` for an interval that grows.
 const GROWING: &str = "auto";
+/// The value of `ack_timeout` for acknowledgments that do not expire.
+const NO_TIMEOUT: &str = "off";
+/// The bounds of an acknowledgment timeout.
+const ACK_TIMEOUTS: RangeInclusive<Duration> = MIN_ALERT_REPEAT..=Duration::from_secs(30 * 86_400);
 
 /// The alert for which `policy set` shows whom the policy would page.
 #[derive(Default, Deserialize)]
@@ -190,7 +195,7 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<(Vec<String>, Vec<String>)> {
     Ok((changes, secrets))
 }
 
-/// Applies the command's channels, conditions and interval to `policy`.
+/// Applies the command's channels, conditions and intervals to `policy`.
 fn parse_options(command: &Command<'_>, policy: &mut Policy) -> Result<()> {
     let channels = arguments::list(command, "channels")?;
     if !channels.is_empty() {
@@ -209,6 +214,14 @@ fn parse_options(command: &Command<'_>, policy: &mut Policy) -> Result<()> {
                 text,
                 MIN_ALERT_REPEAT..=MAX_DELAY,
             )?)
+        }
+    }
+    match command.text("ack_timeout")?.as_deref() {
+        None => {}
+        Some(NO_TIMEOUT) => policy.ack_timeout_s = None,
+        Some(text) => {
+            policy.ack_timeout_s =
+                Some(arguments::parse_seconds("ack_timeout", text, ACK_TIMEOUTS)?)
         }
     }
     Ok(())
@@ -341,7 +354,7 @@ impl StepParser<'_, '_> {
 }
 
 /// Returns a policy's parts as the command takes them, with outside targets masked.
-fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String); 4] {
+fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String); 5] {
     let or_none = |text: String| {
         if text.is_empty() {
             "none".to_owned()
@@ -372,6 +385,12 @@ fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String);
         (
             "repeat",
             policy.repeat_s.map_or(GROWING.to_owned(), format_seconds),
+        ),
+        (
+            "acknowledgment timeout",
+            policy
+                .ack_timeout_s
+                .map_or(NO_TIMEOUT.to_owned(), format_seconds),
         ),
         (
             "steps",

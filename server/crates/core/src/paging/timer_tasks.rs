@@ -16,6 +16,7 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::iter;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The limits for one batch of timers, whose transaction takes a few milliseconds.
@@ -36,6 +37,7 @@ pub(crate) async fn start(server: &Arc<Server>) {
         .all(|peer| peer.is_self || peer.state != "alive");
     // If this fails, the outage lasts until the next stamp.
     let _ = stamp(server, is_alone).await;
+    set_available(server, true);
     rt::spawn(keep_stamping(server.clone()));
     rt::spawn(ring_clients(server.clone()));
 
@@ -117,6 +119,16 @@ async fn keep_stamping(server: Arc<Server>) {
         let next = clock::now() + liveness::STAMP_INTERVAL;
         rt::timeout_at(next, server.drain_requested()).await;
         was_down = server.store.is_replica_down() || stamp(&server, was_down).await.is_err();
+        set_available(&server, !was_down);
+    }
+}
+
+fn set_available(server: &Server, is_available: bool) {
+    let since_ms = &server.delivery.available_since_ms;
+    if is_available {
+        since_ms.fetch_min(clock::unix_ms(), Ordering::Relaxed);
+    } else {
+        since_ms.store(i64::MAX, Ordering::Relaxed);
     }
 }
 

@@ -10,8 +10,8 @@ use hubbub_hub::TurnContext;
 use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
 use hubbub_paging::alerts::monitor::{self, Step};
 use hubbub_paging::alerts::transition;
-use hubbub_paging::delivery::Wakeups;
 use hubbub_paging::delivery::hand_over::{self, Announcer};
+use hubbub_paging::delivery::{Wakeups, reminder};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
@@ -37,7 +37,7 @@ pub(super) struct TimerMessage {
 }
 
 impl Server {
-    /// Creates the pages that are due for the alerts of `timers`, deletes expired alerts, and
+    /// Creates the pages and reminders that are due for the alerts of `timers`, deletes expired alerts, and
     /// announces the hand-overs of their rotations.
     ///
     /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
@@ -67,14 +67,6 @@ impl Server {
                 announcer.advance(name)?;
             }
 
-            let mut pager = Pager {
-                now_ms,
-                sql,
-                table: &table,
-                access: &delivery.access,
-                wakeups: &mut wakeups,
-            };
-
             let mut messages = Vec::new();
             let started = clock::now();
             for timer in timers
@@ -82,19 +74,25 @@ impl Server {
                 .filter(|it| hand_over::rotation_of(it).is_none())
             {
                 if clock::since(started) > TIME_BUDGET {
-                    queue::release(pager.sql, &[timer.lease])?;
+                    queue::release(sql, &[timer.lease])?;
                     continue;
                 }
                 let id = timer.key.as_ref().and_then(|key| key.parse().ok());
-                match alerts::get(pager.sql, id.unwrap_or(0))? {
-                    None => drop(queue::ack(pager.sql, &[timer.lease])?),
-                    Some(alert) if transition::is_reopening_due(&alert, pager.now_ms) => {
+                match alerts::get(sql, id.unwrap_or(0))? {
+                    None => drop(queue::ack(sql, &[timer.lease])?),
+                    Some(alert) if transition::is_reopening_due(&alert, now_ms) => {
                         messages.push(reopening(&alert));
                     }
-                    Some(alert) if may_expire && expiry_ms(&alert) <= pager.now_ms => {
-                        alerts::delete(pager.sql, &[alert.id])?;
+                    Some(alert) if may_expire && expiry_ms(&alert) <= now_ms => {
+                        alerts::delete(sql, &[alert.id])?;
                     }
-                    Some(mut alert) => pager.advance(&mut alert)?,
+                    Some(mut alert) => {
+                        if reminder::due_ms(&alert).is_some_and(|due_ms| due_ms <= now_ms) {
+                            reminder::send(sql, &table, &delivery.access, &alert, &mut wakeups)?;
+                            alert.reminded_ms = Some(now_ms);
+                        }
+                        Pager::new(sql, &delivery, &table, &mut wakeups)?.advance(&mut alert)?;
+                    }
                 }
             }
             Ok((messages, wakeups))
@@ -166,7 +164,7 @@ impl Server {
 
 /// Returns the message that reopens an alert whose acknowledgment has expired, or that announces
 /// its deferred news.
-fn reopening(alert: &Alert) -> TimerMessage {
+pub(super) fn reopening(alert: &Alert) -> TimerMessage {
     let mut headers = Headers::trusted(alert.headers.clone());
     headers.set(header::STATE, AlertState::Open.as_str());
 

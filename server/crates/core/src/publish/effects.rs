@@ -278,13 +278,7 @@ impl BatchEffects {
 
         let delivery = &self.context.delivery;
         let table = delivery.current_table(transaction)?;
-        let mut pager = Pager {
-            now_ms: repository::now_ms(transaction)?,
-            sql: transaction,
-            table: &table,
-            access: &delivery.access,
-            wakeups: &mut self.wakeups,
-        };
+        let mut pager = Pager::new(transaction, delivery, &table, &mut self.wakeups)?;
         let mut published = Vec::new();
         for (index, record) in records.iter().enumerate() {
             let state = match alert_state(channel, &record.item) {

@@ -4,12 +4,12 @@
 //! database rejects a page that a destination already has, so [`Pager::advance`] can run at any time
 //! and on any server.
 
-use super::transition;
+use super::{clock, transition};
 use crate::delivery::coverage::{Coverage, Reach, StepCoverage, paged_destinations};
 use crate::delivery::job::{
     self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
-use crate::delivery::{DeliveryTable, Destination, Skip, Wakeups};
+use crate::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups, reminder};
 use crate::oncall::policy::Policy;
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
@@ -23,11 +23,12 @@ use hubbub_shared::protocol::limits::{MAX_HOPS, MIN_PAID_PAGE_INTERVAL, RESOLVED
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::repository::alerts::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
 use hubbub_store::repository::destinations::{self, MAX_PAGE_PAUSE};
-use hubbub_store::repository::monitors;
 use hubbub_store::repository::queue::{self, Job, NewJob};
+use hubbub_store::repository::{self, liveness, monitors};
 use hubbub_store::{Error, Sql};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// How far ahead the timer of an alert is set if nothing is pending.
 const IDLE_MS: i64 = 86_400_000;
@@ -56,6 +57,8 @@ pub struct Pager<'a> {
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     pub wakeups: &'a mut Wakeups,
+    /// See [`DeliveryService::available_since_ms`].
+    available_since_ms: i64,
 }
 
 /// The next page and the next timer of an open alert, in milliseconds since the Unix epoch.
@@ -112,8 +115,9 @@ enum Context<'a> {
 }
 
 /// The progress of one call of [`Pager::page`].
+#[derive(Default)]
 struct Round {
-    /// The time from which escalations are measured.
+    /// The time at which the escalation clock read zero.
     since_ms: i64,
     /// The pages of each address, by its fingerprint.
     pages: HashMap<String, PageSummary>,
@@ -123,6 +127,23 @@ struct Round {
 }
 
 impl<'a> Pager<'a> {
+    /// Creates a pager. `table` must be current in the transaction `sql`.
+    pub fn new(
+        sql: &'a mut dyn Sql,
+        service: &'a DeliveryService,
+        table: &'a DeliveryTable,
+        wakeups: &'a mut Wakeups,
+    ) -> Result<Pager<'a>, Error> {
+        Ok(Pager {
+            now_ms: repository::now_ms(sql)?,
+            sql,
+            table,
+            access: &service.access,
+            wakeups,
+            available_since_ms: service.available_since_ms.load(Ordering::Relaxed),
+        })
+    }
+
     /// Creates the pages that are due for an alert, if it is open, and sets its timer to the next
     /// event in any state.
     pub fn advance(&mut self, alert: &mut Alert) -> Result<(), Error> {
@@ -132,7 +153,7 @@ impl<'a> Pager<'a> {
                 let plan = self.page(alert)?;
                 (Some(plan.status(alert, self.now_ms)), plan.timer_ms)
             }
-            AlertState::Acked => (None, alert.acked_until_ms),
+            AlertState::Acked => (None, alert.acked_until_ms.or(reminder::due_ms(alert))),
             AlertState::Resolved => (None, Some(expiry_ms(alert))),
         };
         if std::mem::replace(&mut alert.paging, paging) != paging || alert.skipped != skipped {
@@ -152,10 +173,40 @@ impl<'a> Pager<'a> {
         alerts::set_timer(self.sql, alert.id, alert.priority, due_ms)
     }
 
-    /// Makes an alert's pages start again from the first step. The caller must store the alert.
+    /// Returns the reading of an alert's [`clock`] at which its next step starts, among those that
+    /// reach somebody.
+    pub fn next_step_ms(&mut self, alert: &Alert) -> Result<Option<i64>, Error> {
+        let policies = &self.table.policies;
+        let Some(policy) = policies.select(&alert.channel, alert.priority, self.now_ms) else {
+            return Ok(None);
+        };
+        let elapsed_ms = clock::elapsed_ms(alert, self.now_ms).unwrap_or(0);
+        let round = Round {
+            since_ms: self.now_ms - elapsed_ms,
+            pages: alerts::page_summaries(self.sql, alert)?,
+            ..Round::default()
+        };
+        let mut coverage = Coverage::new(self.table, self.access);
+        let steps = self.cover(&mut coverage, policy, alert, &round)?;
+        let reaching = steps.iter().filter(|step| step.reaches_anybody());
+        let starts = reaching.map(|step| step.starts_s as i64 * 1000);
+        Ok(starts.filter(|start_ms| *start_ms > elapsed_ms).min())
+    }
+
+    /// Puts the [`clock`] of an open alert forward to the reading `step_ms`, and creates the pages that
+    /// are then due.
+    pub fn escalate(&mut self, alert: &mut Alert, step_ms: i64) -> Result<(), Error> {
+        let is_open = alert.state() == AlertState::Open;
+        if is_open && clock::elapsed_ms(alert, self.now_ms) < Some(step_ms) {
+            clock::set(alert, step_ms, self.now_ms);
+            alerts::update(self.sql, alert)?;
+        }
+        self.advance(alert)
+    }
+
+    /// Makes the steps of an alert that have started page again. The caller must store the alert.
     pub(super) fn start_round(&mut self, alert: &mut Alert) -> Result<(), Error> {
         alert.round += 1;
-        alert.paging_since_ms = None;
         alerts::trim_deliveries(self.sql, alert.id, alert.round, RETAINED_DELIVERIES)
     }
 
@@ -240,37 +291,50 @@ impl<'a> Pager<'a> {
         }
         plan.timer_ms = table.next_silence_ms(&alert.channel, now_ms);
 
-        let pages = match alert.paging_since_ms {
+        let policy = table
+            .policies
+            .select(&alert.channel, alert.priority, now_ms);
+        let stored_clock = (alert.paging_since_ms, alert.paused_after_ms);
+        let is_new_policy = self.follow(alert, policy)?;
+        let elapsed_ms = clock::elapsed_ms(alert, now_ms);
+        let pages = match elapsed_ms {
             Some(_) => alerts::page_summaries(self.sql, alert)?,
-            None => HashMap::new(),
+            None => {
+                liveness::ensure_stamp(self.sql, now_ms)?;
+                HashMap::new()
+            }
         };
-        if alert.paging_since_ms.is_none() {
-            alert.paging_since_ms = Some(now_ms);
-            alerts::update(self.sql, alert)?;
-        }
         if pages.values().map(|pages| pages.count).sum::<usize>() > RETAINED_DELIVERIES {
             alerts::trim_deliveries(self.sql, alert.id, alert.round, RETAINED_DELIVERIES)?;
         }
         let mut round = Round {
-            since_ms: alert.paging_since_ms.unwrap_or(now_ms).min(now_ms),
+            since_ms: now_ms - elapsed_ms.unwrap_or(0),
             pages,
             people: BTreeSet::new(),
             plan,
         };
 
         let mut coverage = Coverage::new(table, self.access);
-        let policy = table
-            .policies
-            .select(&alert.channel, alert.priority, now_ms);
-        match policy {
-            Some(policy) => {
-                for step in self.cover(&mut coverage, policy, alert, &round)? {
-                    for reach in &step.reaches {
-                        self.page_recipient(alert, policy, &step, reach, &mut round)?;
-                    }
+        if let Some(policy) = policy {
+            let steps = self.cover(&mut coverage, policy, alert, &round)?;
+            round.since_ms += self.missed_ms(alert, &steps, round.since_ms);
+            clock::set(alert, now_ms - round.since_ms, now_ms);
+            if paged_destinations(&steps).next().is_none() {
+                // The wait for the first step gives a problem time to go away, whoever could be paged.
+                let first_ms = policy.steps[0].after_s as i64 * 1000;
+                alert.paused_after_ms = Some(first_ms.max(now_ms - round.since_ms));
+            }
+            for step in &steps {
+                for reach in &step.reaches {
+                    self.page_recipient(alert, policy, step, reach, &mut round)?;
                 }
             }
-            None => round.plan.is_below_priority = true,
+        } else {
+            alert.paused_after_ms = elapsed_ms;
+            round.plan.is_below_priority = true;
+        }
+        if is_new_policy || stored_clock != (alert.paging_since_ms, alert.paused_after_ms) {
+            alerts::update(self.sql, alert)?;
         }
         let change_ms = coverage.next_change_ms(policy, &alert.channel, now_ms);
         if change_ms < i64::MAX {
@@ -286,40 +350,56 @@ impl<'a> Pager<'a> {
         Ok(round.plan)
     }
 
+    /// Makes an alert begin at the first step of `policy`, if it has followed another policy or other
+    /// steps. Returns whether the alert has changed.
+    fn follow(&mut self, alert: &mut Alert, policy: Option<&Policy>) -> Result<bool, Error> {
+        let digest = policy.map(Policy::digest);
+        if digest.is_none() || digest == alert.policy_digest {
+            return Ok(false);
+        }
+        let previous = std::mem::replace(&mut alert.policy_digest, digest);
+        if previous.is_some() && alert.paging_since_ms.is_some() {
+            self.start_round(alert)?;
+            alerts::carry_over_forwards(self.sql, alert)?;
+            clock::reset(alert);
+        }
+        Ok(true)
+    }
+
+    /// Returns for how many milliseconds a step has been due, if an outage of the hub has kept it from
+    /// starting. That step starts now, and the later ones wait for it.
+    fn missed_ms(&self, alert: &Alert, steps: &[StepCoverage<'_>], since_ms: i64) -> i64 {
+        let Some((PagingStatus::Active, next_page_ms)) = alert.paging else {
+            return 0;
+        };
+        let outage = next_page_ms..self.available_since_ms.min(self.now_ms);
+        let starts = steps.iter().map(|it| since_ms + it.starts_s as i64 * 1000);
+        let missed = starts.filter(|start_ms| outage.contains(start_ms));
+        missed.min().map_or(0, |start_ms| self.now_ms - start_ms)
+    }
+
     /// Returns the end of the silence that holds an alert, if any.
     ///
-    /// A silence stops the clock of the escalation. When it ends, the steps that are due page again.
+    /// A silence stops the escalation [`clock`]. When it ends, the steps that have started page again.
     fn apply_silence(&mut self, alert: &mut Alert) -> Result<Option<i64>, Error> {
         let now_ms = self.now_ms;
-        let silence = self.table.silence(&alert.channel, now_ms);
-        let until_ms = silence.map(|silence| silence.until_ms);
-        let previous_ms = match alert.paging {
-            Some((PagingStatus::Silenced, until_ms)) => Some(until_ms),
-            _ => None,
+        let Some(silence) = self.table.silence(&alert.channel, now_ms) else {
+            return Ok(None);
         };
-        if until_ms == previous_ms {
-            return Ok(until_ms);
-        }
-
-        if let Some(since_ms) = alert.paging_since_ms {
-            if previous_ms.is_none() {
-                self.start_round(alert)?;
-            }
-            let extension_ms =
-                until_ms.unwrap_or(now_ms) - previous_ms.unwrap_or(now_ms).max(now_ms);
-            alert.paging_since_ms = Some(since_ms + extension_ms);
+        let is_new = !matches!(alert.paging, Some((PagingStatus::Silenced, _)));
+        if is_new && let Some(elapsed_ms) = clock::elapsed_ms(alert, now_ms) {
+            self.start_round(alert)?;
+            alert.paused_after_ms = Some(elapsed_ms);
             alerts::update(self.sql, alert)?;
         }
-        if let Some(silence) = silence {
-            let skip = Skip {
-                recipient: silence.author.clone(),
-                obstacle: Obstacle::Silenced,
-                round: alert.round,
-                at_ms: now_ms,
-            };
-            skip.record(alert);
-        }
-        Ok(until_ms)
+        let skip = Skip {
+            recipient: silence.author.clone(),
+            obstacle: Obstacle::Silenced,
+            round: alert.round,
+            at_ms: now_ms,
+        };
+        skip.record(alert);
+        Ok(Some(silence.until_ms))
     }
 
     /// Returns the steps of an alert's policy. A destination counts as failing if it has failed since

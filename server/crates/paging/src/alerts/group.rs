@@ -113,6 +113,12 @@ impl Group {
         self.0.iter().any(Sender::is_firing)
     }
 
+    /// Returns `true` if a member with this name is firing.
+    pub(super) fn contains(&self, name: &str) -> bool {
+        let id = to_hash(name);
+        self.0.iter().any(|sender| sender.firing.contains_key(&id))
+    }
+
     /// Applies a result of [`parse_report`], which the account `reporter` has sent. A resolution has
     /// no `content`.
     pub(super) fn apply(

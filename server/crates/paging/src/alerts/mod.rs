@@ -7,6 +7,7 @@
 //!
 //! The timers are handled in `hubbub_core::paging::timers`.
 
+pub mod clock;
 pub mod escalation;
 mod group;
 pub mod monitor;

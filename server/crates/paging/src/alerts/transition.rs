@@ -2,7 +2,7 @@
 
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
-use super::monitor;
+use super::{clock, monitor};
 use crate::delivery::job;
 use hubbub_auth::digest;
 use hubbub_hub::quota::{Tenant, Tier};
@@ -11,8 +11,9 @@ use hubbub_shared::duration;
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::notification::{parse_priority, shorten};
+use hubbub_shared::message::notification::{URGENT_PRIORITY, parse_priority, shorten};
 use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::names::HUB_ALERTS;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_TIME, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
@@ -191,6 +192,21 @@ pub fn payload(alert: &Alert) -> Payload<'_> {
     }
 }
 
+/// Returns the start of an alert's title, or else of the first line of its text.
+pub fn headline(alert: &Alert) -> String {
+    let headers = Headers::trusted(alert.headers.as_deref());
+    let title = headers.get("title");
+    let text = title.unwrap_or_else(|| payload(alert).to_text());
+    let line = text.trim().lines().next().unwrap_or(&alert.key);
+    line[..line.floor_char_boundary(MAX_HEADLINE_BYTES)].to_owned()
+}
+
+/// Returns a function that tells whether a name is that of a firing member of an alert's group.
+pub fn membership(alert: &Alert) -> impl Fn(&str) -> bool + use<> {
+    let group = Group::decode(&alert.members);
+    move |name| group.contains(name)
+}
+
 /// Returns the approximate size in bytes of a message in which the hub repeats an alert.
 pub fn message_bytes(alert: &Alert) -> usize {
     /// An allowance for the sender's name and the headers that the hub adds.
@@ -367,11 +383,11 @@ fn open(
     let has_fewer_hops = hops < stored_hops;
 
     let priority = requested_priority(headers);
-    let is_more_urgent = priority > alert.priority;
+    let previous_priority = alert.priority;
     let is_other_problem = has_new_reporter && !is_new && alert.payload != stored_text(payload);
     // Neither another reporter nor a copy that returns through a routing loop may stop an escalation.
     let is_copy = !is_new && !is_other_problem && hops > stored_hops;
-    if is_more_urgent || !is_copy && alert.reporters.len() == 1 {
+    if priority > previous_priority || !is_copy && alert.reporters.len() == 1 {
         alert.priority = priority;
     }
     headers.set("priority", &alert.priority.to_string());
@@ -394,6 +410,9 @@ fn open(
         || has_new_reporter && is_acked
         || is_other_problem
         || has_fewer_hops;
+    // The pages of a warning have woken nobody, so their time does not count.
+    let has_become_urgent =
+        (alert.announced_priority + 1..=alert.priority).contains(&URGENT_PRIORITY);
     if pages {
         alert.message_id = message.id.to_string();
         alert.announced_priority = alert.priority;
@@ -403,14 +422,13 @@ fn open(
         }
     }
 
-    if pages && is_acked {
+    if pages && !is_new {
         (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
         pager.start_round(alert)?;
-    } else if pages && !is_new {
-        // Repeat the pages that were due, without postponing the later ones.
-        let since_ms = alert.paging_since_ms;
-        pager.start_round(alert)?;
-        alert.paging_since_ms = since_ms;
+        // Other news repeats the pages that were due, without postponing the later ones.
+        if is_acked || has_become_urgent {
+            clock::reset(alert);
+        }
     }
     if is_new {
         alerts::create(pager.sql, alert)?;
@@ -418,7 +436,7 @@ fn open(
         alerts::update(pager.sql, alert)?;
     }
 
-    if pages || is_more_urgent || has_new_member {
+    if pages || alert.priority != previous_priority || has_new_member {
         pager.advance(alert)?;
     }
     Ok(pages)
@@ -440,6 +458,7 @@ fn acknowledge(
     }
     if was_open {
         alert.announced_priority = alert.priority;
+        alert.acked_until_ms = ack_timeout_ms(pager, alert).map(|ms| pager.now_ms + ms);
     }
     if let Some(time) = ack_duration(headers) {
         alert.acked_until_ms = Some(pager.now_ms + time.as_millis() as i64);
@@ -451,6 +470,17 @@ fn acknowledge(
     }
     pager.advance(alert)?;
     Ok(was_open)
+}
+
+/// Returns the acknowledgment timeout of an alert's policy. The hub's own alerts have one only if
+/// their policy names their channel.
+fn ack_timeout_ms(pager: &Pager<'_>, alert: &Alert) -> Option<i64> {
+    let policies = &pager.table.policies;
+    let policy = policies.select(&alert.channel, alert.priority, pager.now_ms)?;
+    if alert.channel == HUB_ALERTS && policy.channels.is_empty() {
+        return None;
+    }
+    Some(policy.ack_timeout_s? as i64 * 1000)
 }
 
 /// Returns `true` if an acknowledgment with these headers changes `alert`.

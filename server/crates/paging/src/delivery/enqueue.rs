@@ -69,6 +69,19 @@ pub struct DirectMessage {
     pub is_confidential: bool,
     /// Where the message is stored, if it is.
     pub stored: Option<StoredDirect>,
+    /// Whether the message makes no sound, and waits for the end of quiet hours instead of being dropped.
+    pub is_quiet: bool,
+}
+
+/// A direct message from the hub.
+pub(super) struct Report<'a> {
+    /// The message replaces an unread one with the same key.
+    pub key: String,
+    pub text: &'a str,
+    /// A contact method that does not get it.
+    pub except: Option<DestinationId>,
+    /// See [`DirectMessage::is_quiet`].
+    pub is_quiet: bool,
 }
 
 /// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping, or it
@@ -175,10 +188,15 @@ pub fn enqueue_direct(
 ) -> Result<(), Error> {
     let stored = message.stored.as_ref();
     for destination in table.contacts_of(&message.to) {
+        let is_accepted = if message.is_quiet {
+            destination.filter.min_priority() <= DEFAULT_PRIORITY
+        } else {
+            destination.accepts(DEFAULT_PRIORITY, message.at_ms)
+        };
         if Some(destination.id) == except
             || destination.target.needs_channel()
             || !destination.takes_chat()
-            || !destination.accepts(DEFAULT_PRIORITY, message.at_ms)
+            || !is_accepted
         {
             continue;
         }
@@ -201,7 +219,7 @@ pub fn enqueue_direct(
             Payload::Text(WITHHELD_TEXT)
         };
         let channel = stored.map(|stored| &*stored.channel);
-        let item = fit(&Item::new(payload), destination);
+        let item = fit(&direct_item(payload, message.is_quiet), destination);
         let job = delivery.encode(channel, item.item());
         write(transaction, destination.id, &[job], wakeups)?;
     }
@@ -218,14 +236,33 @@ pub fn enqueue_report(
     failing: Option<DestinationId>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    let at_ms = repository::now_ms(sql)?;
     let key = failing.map_or_else(|| digest(&[text]), |id| format!("route-{id}"));
+    let report = Report {
+        key,
+        text,
+        except: failing,
+        is_quiet: false,
+    };
+    enqueue_from_hub(sql, table, recipients, &report, wakeups)
+}
+
+/// Sends a `report` to the inboxes and devices of `recipients`.
+pub(super) fn enqueue_from_hub(
+    sql: &mut dyn Transaction,
+    table: &DeliveryTable,
+    recipients: &[AccountId],
+    report: &Report<'_>,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    let Report { key, text, .. } = report;
+    let at_ms = repository::now_ms(sql)?;
     let envelope = inbox::OfflineEnvelope {
         from: HUB_SENDER.to_owned(),
         at_ms,
         stored: None,
     };
-    let stored = (envelope, Item::new(Payload::Text(text)).to_message());
+    let item = direct_item(Payload::Text(text), report.is_quiet);
+    let stored = (envelope, item.to_message());
     for account in recipients {
         let name = fold_case(&account.name);
         let Some(queue) = inbox::open(sql, &name, account.serial)? else {
@@ -233,22 +270,30 @@ pub fn enqueue_report(
         };
         let hub = Tenant::default().id;
         if inbox::usage(sql, queue, hub)?.conversation_messages < MAX_UNREAD_REPORTS {
-            inbox::push(sql, queue, hub, Some(&key), &stored)?;
+            inbox::push(sql, queue, hub, Some(key), &stored)?;
             wakeups.hints.insert(Hint::Inbox(name.to_string()));
         }
 
         let message = DirectMessage {
             to: name,
             from: HUB_SENDER.to_owned(),
-            notification_id: format!("msg_{}", digest(&[&key, &at_ms.to_string()])),
+            notification_id: format!("msg_{}", digest(&[key, &at_ms.to_string()])),
             at_ms,
             payload: Payload::Text(text).to_buf(),
             is_confidential: false,
             stored: None,
+            is_quiet: report.is_quiet,
         };
-        enqueue_direct(sql, table, &message, failing, wakeups)?;
+        enqueue_direct(sql, table, &message, report.except, wakeups)?;
     }
     Ok(())
+}
+
+fn direct_item(payload: Payload<'_>, is_quiet: bool) -> Item<'_> {
+    Item {
+        headers: is_quiet.then_some(r#"{"priority":"2"}"#),
+        ..Item::new(payload)
+    }
 }
 
 /// Enqueues a test of a contact method. `at_ms` is the time in milliseconds since the Unix epoch.
@@ -288,6 +333,7 @@ pub fn enqueue_stored_direct(
                 channel: channel.to_owned(),
                 id: envelope.id,
             }),
+            is_quiet: false,
         };
         enqueue_direct(transaction, table, &message, None, wakeups)?;
     }

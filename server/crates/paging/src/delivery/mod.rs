@@ -15,6 +15,7 @@ pub mod hand_over;
 pub mod health;
 pub mod job;
 pub mod metrics;
+pub mod reminder;
 mod responders;
 mod sending;
 mod table;
@@ -48,7 +49,7 @@ use hubbub_store::{Error, Sql};
 use parking_lot::RwLock;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 
 /// The number of pages that may wait to be shown in open clients. Further ones are not shown.
 const MAX_PENDING_PAGES: usize = 10_000;
@@ -65,6 +66,9 @@ pub struct DeliveryService {
     generation: AtomicU32,
     /// Whether anybody has a contact method, so that mentions must be looked for.
     has_people: AtomicBool,
+    /// Since when this server has run and reached the database, in milliseconds since the Unix epoch.
+    /// It is `i64::MAX` while it does not.
+    pub available_since_ms: AtomicI64,
     pub sender: Sender,
     engine: Engine,
     follower: Follower,
@@ -117,6 +121,7 @@ impl DeliveryService {
             table: RwLock::new(DeliveryTable::empty(cluster.access.private.clone()).into()),
             generation: AtomicU32::new(0),
             has_people: AtomicBool::new(false),
+            available_since_ms: AtomicI64::new(i64::MAX),
             sender: Sender::new(settings),
             wakeups: async_channel::unbounded(),
             pages: async_channel::bounded(MAX_PENDING_PAGES),

@@ -1,6 +1,7 @@
 //! Escalation policies, and the choice of one for an alert.
 
 use crate::time::Filter;
+use hubbub_auth::digest;
 use hubbub_hub::AccountId;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern, overlap};
@@ -22,6 +23,9 @@ pub struct Policy {
     pub filter: Filter,
     /// The interval at which pages repeat, in seconds. If `None`, it grows with the alert's age.
     pub repeat_s: Option<u64>,
+    /// How long an acknowledgment lasts, in seconds. If `None`, it lasts until the resolution.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ack_timeout_s: Option<u64>,
     /// At least one, with increasing delays. Once a step has started, its pages repeat until an
     /// acknowledgment.
     pub steps: Vec<PolicyStep>,
@@ -30,7 +34,7 @@ pub struct Policy {
 /// The recipients that a policy pages at the same time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PolicyStep {
-    /// The delay from the opening of the alert, in seconds.
+    /// The reading of the escalation clock at which the step starts, in seconds.
     pub after_s: u64,
     pub recipients: Vec<Recipient>,
 }
@@ -59,6 +63,7 @@ impl Default for Policy {
             channels: Vec::new(),
             filter: Filter::default(),
             repeat_s: None,
+            ack_timeout_s: None,
             steps: vec![PolicyStep {
                 after_s: 0,
                 recipients: vec![Recipient::Admins],
@@ -79,6 +84,12 @@ impl Policy {
             Recipient::Target(id) => Some(*id),
             _ => None,
         })
+    }
+
+    /// Returns a value that changes with the policy's name or steps.
+    pub(crate) fn digest(&self) -> String {
+        let steps = serde_json::to_string(&self.steps).expect("steps serialize to JSON");
+        digest(&[&self.name, &steps])[..12].to_owned()
     }
 
     /// Returns the priority that alerts have by default, or else the lowest that the policy takes.

@@ -50,11 +50,14 @@ pub struct Alert {
     pub open_count: u64,
     /// Identifies the distinct senders of the `open` messages, each with one word.
     pub reporters: Vec<String>,
-    /// The number of times that paging has restarted, after an acknowledgment or a silence.
+    /// The number of times that paging has restarted, as after news or a silence.
     pub round: i64,
-    /// The time from which this round's escalations and repeats are measured. `None` while a
-    /// silence has covered the whole round.
+    /// The time at which the escalation clock read zero. `None` until it starts.
     pub paging_since_ms: Option<i64>,
+    /// The reading at which the escalation clock stops, because nobody may be paged.
+    pub paused_after_ms: Option<i64>,
+    /// Identifies the policy and the steps that the escalation clock measures.
+    pub policy_digest: Option<String>,
     /// The paging status while the alert is open. It comes with the time of the next page if one is
     /// planned, and otherwise with the time since which it has applied.
     pub paging: Option<(PagingStatus, i64)>,
@@ -66,6 +69,8 @@ pub struct Alert {
     pub acked_ms: Option<i64>,
     /// When the acknowledgment expires.
     pub acked_until_ms: Option<i64>,
+    /// When somebody was last reminded of the acknowledged alert.
+    pub reminded_ms: Option<i64>,
     pub resolved_by: Option<String>,
     pub resolved_ms: Option<i64>,
 }
@@ -139,7 +144,7 @@ macro_rules! select {
                 headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
                 acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal,
                 paging_status, paging_status_ms, announced_priority, next_news_ms,
-                has_deferred_news, skipped
+                has_deferred_news, skipped, paused_after_ms, policy_digest, reminded_ms
             FROM alert WHERE ",
             $condition
         )
@@ -248,6 +253,15 @@ pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, String)>,
     sql.query(select, &[])?.iter().map(decode).collect()
 }
 
+/// Records a reminder of the unresolved alerts that `author` has acknowledged without a time limit,
+/// other than the hub's own. Returns their ids.
+pub fn mark_reminded(sql: &mut dyn Sql, author: &str) -> Result<Vec<AlertId>, Error> {
+    let update = "UPDATE alert SET reminded_ms = now_ms()
+        WHERE resolved_ms IS NULL AND acked_by = $1 AND acked_until_ms IS NULL AND channel <> $2
+        RETURNING id";
+    ids(&sql.query(update, &[&author, &HUB_ALERTS])?)
+}
+
 /// Makes the acknowledgment of an alert expire now, so that its timer reopens it.
 pub fn expire_acknowledgment(sql: &mut dyn Sql, id: AlertId) -> Result<(), Error> {
     let update = "UPDATE alert SET acked_until_ms = now_ms() WHERE id = $1";
@@ -327,7 +341,8 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             priority = $6, members = $7, open_count = $8, round = $9, paging_since_ms = $10,
             acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
             resolved_ms = $15, sender = $16, reporters = $17, acked_principal = $18,
-            announced_priority = $19, next_news_ms = $20, has_deferred_news = $21
+            announced_priority = $19, next_news_ms = $20, has_deferred_news = $21,
+            paused_after_ms = $22, policy_digest = $23
         WHERE id = $1";
     sql.execute(
         update,
@@ -353,6 +368,8 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.announced_priority,
             &alert.next_news_ms,
             &alert.has_deferred_news,
+            &alert.paused_after_ms,
+            &alert.policy_digest,
         ],
     )
     .map(drop)
@@ -498,6 +515,15 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
         ],
     )?;
     row.map(|row| row.get(0)).transpose()
+}
+
+/// Moves what was only forwarded in the previous round to the current one, so that it is not
+/// forwarded again.
+pub fn carry_over_forwards(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET round = $2
+        WHERE alert = $1 AND round = $3 AND policy IS NULL AND step >= 0";
+    sql.execute(update, &[&alert.id, &alert.round, &(alert.round - 1)])
+        .map(drop)
 }
 
 /// Returns `true` if an escalation policy has paged the account with this case-folded name about an
@@ -736,6 +762,9 @@ fn decode(row: &Row) -> Result<Alert, Error> {
         open_count: row.get(12)?,
         round: row.get(13)?,
         paging_since_ms: row.get(14)?,
+        paused_after_ms: row.get(29)?,
+        policy_digest: row.get(30)?,
+        reminded_ms: row.get(31)?,
         paging: status.transpose()?.zip(row.get(24)?),
         acked_by: row.get(15)?,
         acked_principal: row.get(22)?,

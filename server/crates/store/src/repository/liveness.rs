@@ -57,6 +57,15 @@ pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
     Ok(now_ms)
 }
 
+/// Like [`stamp`], but does nothing if the latest stamp is close to `now_ms`. Call this before storing
+/// a deadline that must survive a correction of the clock.
+pub fn ensure_stamp(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
+    if now_ms - last_stamp_ms(sql)? > MAX_GAP_MS {
+        stamp(sql, false)?;
+    }
+    Ok(())
+}
+
 /// Returns the time of the latest [`stamp`], in milliseconds since the Unix epoch. If it is in the
 /// future, the stored times have yet to be corrected for a clock that was set back.
 pub fn last_stamp_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
@@ -86,8 +95,7 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
         WHERE paging_status = 'nobody'";
     sql.execute(unpaged, &[&step_ms])?;
     let escalations = "UPDATE alert SET paging_since_ms = paging_since_ms - $2
-        WHERE resolved_ms IS NULL AND paging_since_ms > $1
-            AND coalesce(paging_status, '') <> 'silenced'";
+        WHERE resolved_ms IS NULL AND paging_since_ms > $1";
     sql.execute(escalations, &[&now_ms, &step_ms])?;
     let timers = "UPDATE job SET due_ms = $1, created_ms = $1
         WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3))";
@@ -115,6 +123,7 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
             WHERE since_ms > $1 AND NOT is_planned",
         "UPDATE alert SET acked_ms = $1, acked_until_ms = acked_until_ms - acked_ms + $1
             WHERE resolved_ms IS NULL AND acked_ms > $1",
+        "UPDATE alert SET reminded_ms = $1 WHERE resolved_ms IS NULL AND reminded_ms > $1",
         "UPDATE alert SET next_news_ms = $1 WHERE resolved_ms IS NULL AND next_news_ms > $1",
     ] {
         sql.execute(statement, &[&now_ms])?;

@@ -6,6 +6,7 @@ mod changes;
 mod contacts;
 mod coverage;
 mod crashes;
+mod escalation_clock;
 mod hand_overs;
 mod levels;
 mod monitors;

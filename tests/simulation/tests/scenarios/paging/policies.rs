@@ -107,6 +107,7 @@ fn open_alert_changes_its_policy_with_the_hours_and_its_priority(world: &World) 
     world.fast_forward(2 * HOUR);
     assert_eq!(f.sent(&day), ["alert.repeated fire"; 2]);
     assert_eq!(f.alert("ops", "a")["policy"], "night");
+    assert_eq!(f.sent(&night), OPENED);
 
     f.run("alert open ops key=a priority=5 fire");
     assert_eq!(f.sent(&urgent), OPENED);

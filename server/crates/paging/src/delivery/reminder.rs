@@ -1,0 +1,95 @@
+//! Reminds people once a day of the alerts that they have acknowledged, and that are still unresolved.
+
+use super::destination::authorize_person;
+use super::enqueue::{Report, enqueue_from_hub};
+use super::{DeliveryTable, Wakeups};
+use crate::alerts::transition;
+use crate::time::DAY_MS;
+use hubbub_auth::AccessControl;
+use hubbub_auth::records::{Account, Role};
+use hubbub_hub::{AccountId, Principal};
+use hubbub_shared::encoding::text::approximate_duration;
+use hubbub_shared::names::{HUB_ALERTS, display_name};
+use hubbub_store::repository::alerts::{self, Alert};
+use hubbub_store::repository::now_ms;
+use hubbub_store::{Error, Transaction};
+use std::time::Duration;
+
+/// The number of alerts that a reminder names.
+const MAX_LISTED: usize = 10;
+
+/// Returns when the next reminder of an alert is due, in milliseconds since the Unix epoch. There is
+/// none if its acknowledgment expires, or if it is the hub's own, which pages again when it gets worse.
+pub fn due_ms(alert: &Alert) -> Option<i64> {
+    if alert.resolved_ms.is_some() || alert.acked_until_ms.is_some() || alert.channel == HUB_ALERTS
+    {
+        return None;
+    }
+    Some(alert.acked_ms?.max(alert.reminded_ms.unwrap_or(0)) + DAY_MS)
+}
+
+/// Sends one reminder of `alert` and of the others that the same author has acknowledged. Requires
+/// the hub lock.
+pub fn send(
+    sql: &mut dyn Transaction,
+    table: &DeliveryTable,
+    access: &AccessControl,
+    alert: &Alert,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    let now_ms = now_ms(sql)?;
+    let author = alert.acked_by.as_deref().unwrap_or_default();
+    let ids = alerts::mark_reminded(sql, author)?;
+    let acked = alerts::load(sql, &ids)?;
+    for person in recipients(alert, table, access) {
+        let readable = acked.iter().rev().filter(|alert| {
+            authorize_person(&person, Some(&alert.channel), access, now_ms).is_ok()
+                && table.silenced_until(&alert.channel, now_ms).is_none()
+        });
+        let mut lines = Vec::from_iter(readable.map(|alert| describe(alert, now_ms)));
+        if lines.is_empty() {
+            continue;
+        }
+        if lines.len() > MAX_LISTED {
+            let more = lines.split_off(MAX_LISTED).len();
+            lines.push(format!("and {more} more"));
+        }
+        let text = format!(
+            "Acknowledged by {}, but still unresolved:\n- {}\n\nResolve what is over, under \"Alerts\".",
+            display_name(author),
+            lines.join("\n- ")
+        );
+        let report = Report {
+            key: format!("reminder-{author}"),
+            text: &text,
+            except: None,
+            is_quiet: true,
+        };
+        enqueue_from_hub(sql, table, &[person], &report, wakeups)?;
+    }
+    Ok(())
+}
+
+/// Returns the person who has acknowledged an alert. If that was no person, returns the admins.
+fn recipients(alert: &Alert, table: &DeliveryTable, access: &AccessControl) -> Vec<AccountId> {
+    let json = alert.acked_principal.as_deref().unwrap_or_default();
+    let principal: Principal = serde_json::from_str(json).unwrap_or_default();
+    let cache = access.cache();
+    match principal.account().and_then(|id| cache.account(&id.name)) {
+        Some(account) if !table.is_program(account) => vec![account.id()],
+        _ => {
+            let admins = cache.accounts().filter(|it| it.role == Role::Admin);
+            admins.map(Account::id).collect()
+        }
+    }
+}
+
+fn describe(alert: &Alert, now_ms: i64) -> String {
+    let age = Duration::from_millis(now_ms.abs_diff(alert.opened_ms));
+    format!(
+        "{} ({}), open for {}",
+        transition::headline(alert),
+        alert.channel,
+        approximate_duration(age)
+    )
+}
