@@ -212,6 +212,41 @@ fn following_a_channel_gives_reader_no_acknowledgment_link() {
     );
 }
 
+#[test]
+fn failed_relay_is_probed_without_a_mail() {
+    let relay = TcpListener::bind("127.0.0.1:0").unwrap();
+    let hub = Hub::start();
+    set_relay(&hub, &relay);
+    add_ann(&hub);
+    let mut operator = hub.operator();
+    operator
+        .call("contact add person=ann mailto:ann@example.org")
+        .ok();
+    let session = std::thread::spawn(move || {
+        let (mut busy, _) = relay.accept().unwrap();
+        busy.write_all(b"421 later\r\n").unwrap();
+        drop(busy);
+
+        let (mut stream, _) = relay.accept().unwrap();
+        stream.write_all(b"220 relay\r\n").unwrap();
+        let mut verbs = Vec::new();
+        for line in BufReader::new(&stream).lines().map_while(Result::ok) {
+            verbs.push(line[..4].to_owned());
+            let _ = (&stream).write_all(b"250 ok\r\n");
+        }
+        verbs
+    });
+    let test = operator.call("contact test person=ann");
+    assert_eq!(test.json()["results"][0]["accepted"], false);
+
+    wait::allow_long_operations();
+    wait::until("the address to recover", || {
+        let reply = operator.call("contacts person=ann");
+        (reply.json()["contacts"][0]["state"] == "untested").then_some(())
+    });
+    assert_eq!(session.join().unwrap(), ["EHLO", "MAIL", "QUIT"]);
+}
+
 pub(crate) fn set_relay(hub: &Hub, relay: &TcpListener) {
     let address = relay.local_addr().unwrap();
     let command = format!("provider set mail smtp://{address} from=hub@example.org");

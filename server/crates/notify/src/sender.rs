@@ -87,6 +87,13 @@ impl Sender {
         Ok(relay.get_or_insert_with(create).clone())
     }
 
+    /// Returns `true` if the mail relay accepts the hub's login and its address as a sender. This sends
+    /// no mail, and blocks for up to [`SEND_TIMEOUT`].
+    pub fn probe_mail(&self, providers: &Providers) -> bool {
+        let relay = self.relay(providers);
+        relay.is_ok_and(|relay| relay.probe().verdict == crate::Verdict::Accepted)
+    }
+
     /// Returns the URL under which links to the hub are built.
     pub fn hub_url(&self) -> &str {
         self.settings

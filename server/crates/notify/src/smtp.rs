@@ -203,6 +203,15 @@ impl Relay {
 
     /// Submits a formatted message over a new connection. Returns within the timeout.
     pub(crate) fn send(&self, to: Address, message: &[u8]) -> SendOutcome {
+        self.session(Some((to, message)))
+    }
+
+    /// Checks that the relay would take a mail from the hub, without sending one.
+    pub(crate) fn probe(&self) -> SendOutcome {
+        self.session(None)
+    }
+
+    fn session(&self, mail: Option<(Address, &[u8])>) -> SendOutcome {
         let deadline = clock::now() + self.options.timeout;
         let time_left = || deadline.saturating_duration_since(clock::now());
         let Some(_permit) = self.acquire(deadline) else {
@@ -214,7 +223,7 @@ impl Relay {
             Ok(Err(error)) => return self.failure("connecting", &*error, Verdict::Retry(None)),
             Err(_) => return self.timed_out(),
         };
-        let submission = self.submit(&mut connection, to, message);
+        let submission = self.submit(&mut connection, mail);
         let Ok(result) = block_on(timeout(time_left(), submission)) else {
             return self.timed_out();
         };
@@ -265,12 +274,11 @@ impl Relay {
         Ok(plain)
     }
 
-    /// Logs in and runs one mail transaction.
+    /// Logs in and runs one mail transaction. Without a `mail`, it stops after naming the sender.
     async fn submit(
         &self,
         connection: &mut AsyncSmtpConnection,
-        to: Address,
-        message: &[u8],
+        mail: Option<(Address, &[u8])>,
     ) -> Result<SendOutcome, SendOutcome> {
         if let Some((user, password)) = self.url.login.clone() {
             connection
@@ -285,6 +293,9 @@ impl Relay {
             .command(Mail::new(Some(self.from.email.clone()), Vec::new()))
             .await
             .map_err(|error| self.failure("MAIL FROM", &error, Verdict::Retry(None)))?;
+        let Some((to, message)) = mail else {
+            return Ok(SendOutcome::new(Verdict::Accepted, ""));
+        };
 
         let refusal = |step: &str, error: SmtpError| {
             let is_about_login = error

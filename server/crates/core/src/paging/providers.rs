@@ -1,20 +1,30 @@
-//! The `provider` and `providers` commands.
+//! The `provider` and `providers` commands, and the task that notices when a provider works again.
 
 use super::change::{ChangeResult, Draft, change};
 use super::{arguments, lists, targets};
-use crate::context::{OwnedCall, Result, SqlResult, Stage};
+use crate::context::{OwnedCall, Result, Server, SqlResult, Stage};
+use hubbub_hub::quota::Tenant;
 use hubbub_notify::{OutboundKind, Provider};
 use hubbub_paging::delivery::{DeliveryTable, Destination};
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::delivery::{
     PROVIDER_KINDS, ProviderInfo, ProvidersReply, TargetState, TestReply,
 };
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::Sql;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
+use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::providers::{self, StoredProvider};
+use hubbub_store::{Sql, Transaction};
 use std::sync::Arc;
+use std::time::Duration;
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
+/// The bounds of the pause between two probes, which grows with the age of the outage.
+const MIN_PROBE_PAUSE_MS: i64 = 15_000;
+const MAX_PROBE_PAUSE_MS: i64 = 900_000;
 
 pub(crate) async fn provider(call: Arc<OwnedCall>) -> Result<Stage> {
     let command = &call.command();
@@ -54,14 +64,14 @@ pub(crate) async fn providers(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Providers(ProvidersReply { providers }))
 }
 
-fn describe(
+/// Returns the time in Unix milliseconds and the error of the latest attempt with a provider's
+/// settings, whether it was a test or a delivery.
+fn latest_attempt(
     sql: &mut dyn Sql,
     table: &DeliveryTable,
-    stored: StoredProvider,
-) -> SqlResult<ProviderInfo> {
-    // The latest attempt with these settings decides the state, whether it was a test or a delivery.
-    let ids = dependents(table, &stored.kind);
-    let deliveries = destinations::load(sql, &ids)?.into_iter();
+    stored: &StoredProvider,
+) -> SqlResult<Option<(i64, Option<String>)>> {
+    let deliveries = destinations::load(sql, &dependents(table, &stored.kind))?.into_iter();
     let latest_delivery = deliveries
         .filter_map(|StoredDestination { status, .. }| {
             if status.is_failing {
@@ -72,11 +82,17 @@ fn describe(
         })
         .filter(|(at_ms, _)| *at_ms > stored.updated_ms)
         .max();
-    let test = stored
-        .is_tested
-        .then_some((stored.updated_ms, stored.error));
-    let attempt = latest_delivery.or(test);
+    let test = (stored.updated_ms, stored.error.clone());
+    Ok(latest_delivery.or(stored.is_tested.then_some(test)))
+}
 
+fn describe(
+    sql: &mut dyn Sql,
+    table: &DeliveryTable,
+    stored: StoredProvider,
+) -> SqlResult<ProviderInfo> {
+    let ids = dependents(table, &stored.kind);
+    let attempt = latest_attempt(sql, table, &stored)?;
     let provider = table.providers.0.get(&stored.kind);
     Ok(ProviderInfo {
         url: provider.map(|it| it.url.clone()).unwrap_or_default(),
@@ -110,6 +126,78 @@ pub(super) fn with_failed_test(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlR
         }
     }
     Ok(kinds)
+}
+
+/// The destinations whose deliveries have failed with a temporary error of one provider.
+struct Outage {
+    provider: StoredProvider,
+    destinations: Vec<DestinationId>,
+    /// The time of the latest error, in milliseconds since the Unix epoch.
+    failed_ms: i64,
+    /// When the provider has worked, if its latest attempt shows that.
+    worked_ms: Option<i64>,
+}
+
+/// Notices when the outage of a provider has ended, until the server drains. Any success shows that
+/// for all who depend on the provider, and a mail relay is probed.
+pub(super) async fn watch(server: Arc<Server>) {
+    let mut probed_ms = 0;
+    while !server.hub.is_draining() {
+        rt::sleep(WATCH_INTERVAL).await;
+        let table = server.delivery.table();
+        if table.providers.0.is_empty() {
+            continue;
+        }
+        let store = &server.store;
+        let read = store.query(Tenant::default().id, move |sql| outages(sql, &table));
+        // After an error, the next round finds the same outages.
+        for outage in read.await.unwrap_or_default() {
+            let now_ms = clock::unix_ms();
+            // A relay may lock an account after many failed logins.
+            let pause_ms =
+                ((now_ms - outage.failed_ms) / 4).clamp(MIN_PROBE_PAUSE_MS, MAX_PROBE_PAUSE_MS);
+            if let Some(at_ms) = outage.worked_ms {
+                let _ = store
+                    .transact_without_fsync(move |sql| {
+                        lock_hub(sql)?;
+                        destinations::record_recovery(sql, &outage.destinations, at_ms)
+                    })
+                    .await;
+            } else if outage.provider.kind == "mail" && (now_ms - probed_ms).abs() >= pause_ms {
+                probed_ms = now_ms;
+                probe_mail(&server, outage.provider).await;
+            }
+        }
+    }
+}
+
+fn outages(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlResult<Vec<Outage>> {
+    let failed = destinations::with_temporary_error(sql)?;
+    let mut outages = Vec::new();
+    for provider in providers::all(sql)? {
+        let ids = dependents(table, &provider.kind);
+        let affected = Vec::from_iter(failed.iter().filter(|it| ids.contains(&it.id)));
+        if let Some(failed_ms) = affected.iter().filter_map(|it| it.status.error_ms).max() {
+            let attempt = latest_attempt(sql, table, &provider)?;
+            outages.push(Outage {
+                provider,
+                destinations: affected.iter().map(|it| it.id).collect(),
+                failed_ms,
+                worked_ms: attempt.and_then(|(at_ms, error)| error.is_none().then_some(at_ms)),
+            });
+        }
+    }
+    Ok(outages)
+}
+
+/// Records a passed test, if the mail relay would take a mail.
+async fn probe_mail(server: &Server, stored: StoredProvider) {
+    let service = server.delivery.clone();
+    if rt::unblock(move || service.sender.probe_mail(&service.table().providers)).await {
+        let record = move |sql: &mut dyn Transaction| providers::record_test(sql, &stored, None);
+        // If this fails, the next probe is recorded.
+        let _ = server.store.transact_without_fsync(record).await;
+    }
 }
 
 /// Returns the enabled destinations that need the provider of this kind.

@@ -5,6 +5,7 @@
 //! server notifies the admins without the database.
 
 use super::problems::Inspection;
+use super::providers;
 use crate::context::{Result, Server};
 use hubbub_hub::quota::{Tenant, memory};
 use hubbub_paging::delivery::health::{self, PagingHealth};
@@ -63,6 +64,7 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
     }
 
     rt::spawn(follow_configuration(server.clone()));
+    rt::spawn(providers::watch(server.clone()));
     let mut detector = OutageDetector::new(server.clone());
     let mut applied = None;
     while !server.hub.is_draining() {

@@ -198,26 +198,27 @@ pub(super) async fn send_now(
                 &destination,
                 &notification,
             );
-            TestResult {
+            let result = TestResult {
                 id: destination.id as u64,
                 target: destination.target.masked(),
                 accepted: outcome.verdict == Verdict::Accepted,
                 response: outcome.response,
-            }
+            };
+            (result, matches!(outcome.verdict, Verdict::Retry(_)))
         })
     };
-    let results = join_all(targets.into_iter().map(send)).await;
+    let stored = join_all(targets.into_iter().map(send)).await;
     drop((tenant, lease));
 
-    let stored = results.clone();
+    let results = stored.iter().map(|(result, _)| result.clone()).collect();
     let record = server.store.transact_without_fsync(move |sql| {
         lock_hub(sql)?;
-        stored.iter().try_for_each(|result| {
+        stored.iter().try_for_each(|(result, is_temporary)| {
             let id = result.id as i64;
             if result.accepted {
                 destinations::record_success(sql, &[id])
             } else {
-                destinations::record_error(sql, id, &result.response, Duration::ZERO)
+                destinations::record_error(sql, id, &result.response, *is_temporary, Duration::ZERO)
             }
         })
     });

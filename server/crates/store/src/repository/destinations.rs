@@ -552,6 +552,7 @@ pub fn record_error(
     sql: &mut dyn Sql,
     destination: DestinationId,
     error: &str,
+    is_temporary: bool,
     pause: Duration,
 ) -> Result<(), Error> {
     let escalate = "UPDATE job SET due_ms = now_ms()
@@ -570,11 +571,35 @@ pub fn record_error(
     )?;
 
     let update = "UPDATE destination SET error = $2, error_ms = now_ms(), is_failing = true,
+            is_error_temporary = $4,
             paused_until_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3
                 ELSE paused_until_ms END
         WHERE queue = $1";
-    sql.execute(update, &[&destination, &error, &(pause.as_millis() as i64)])
+    let pause_ms = pause.as_millis() as i64;
+    sql.execute(update, &[&destination, &error, &pause_ms, &is_temporary])
         .map(drop)
+}
+
+/// Returns the destinations whose latest attempt has failed with a temporary error, and that have no
+/// page left to retry.
+pub fn with_temporary_error(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
+    let select = select!(
+        "WHERE is_failing AND is_error_temporary AND NOT EXISTS (SELECT 1 FROM job
+            WHERE priority > 0 AND job.queue = destination.queue AND key LIKE 'page-%')"
+    );
+    sql.query(select, &[])?.iter().map(decode).collect()
+}
+
+/// Records that the cause of the temporary errors of `destinations` had ended at `at_ms`, in
+/// milliseconds since the Unix epoch. Later errors stay.
+pub fn record_recovery(
+    sql: &mut dyn Sql,
+    destinations: &[DestinationId],
+    at_ms: i64,
+) -> Result<(), Error> {
+    let update = "UPDATE destination SET is_failing = false, failed_priority = 0
+        WHERE queue = ANY($1) AND error_ms <= $2";
+    sql.execute(update, &[&destinations, &at_ms]).map(drop)
 }
 
 /// Records that somebody is being notified of a failure. Returns `false` if that has already
