@@ -195,7 +195,7 @@ impl AclSync {
         self.save_uses();
         let store = &self.engine.store;
         store
-            .transact_without_fsync(move |sql| acl::used_secrets(sql, &ids))
+            .transact_without_fsync(move |sql| acl::record_rejections(sql, &ids))
             .await
     }
 

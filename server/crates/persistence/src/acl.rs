@@ -24,6 +24,8 @@ const MAX_KEYS: usize = 2_500;
 /// How long after its last use a secret counts as being in use, in milliseconds. This covers monthly
 /// jobs.
 const IN_USE_MS: i64 = 60 * 86_400_000;
+/// A secret counts as being rejected for this long after a rejection, which outlasts a daily job.
+const REJECTED_MS: i64 = 25 * 3_600_000;
 
 /// A use of a token or a ping key.
 pub struct SecretUse {
@@ -286,11 +288,19 @@ pub fn save_uses(sql: &mut dyn Sql, uses: &[SecretUse]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the ID and the name of those secrets among `ids` that have been in use.
-pub fn used_secrets(sql: &mut dyn Sql, ids: &[String]) -> Result<Vec<(String, SecretName)>, Error> {
+/// Records that the secrets with these `ids` were rejected. Returns the ID and the name of those that
+/// have been in use, and whose rejection has yet to be reported.
+pub fn record_rejections(
+    sql: &mut dyn Sql,
+    ids: &[String],
+) -> Result<Vec<(String, SecretName)>, Error> {
+    // One write in ten minutes is precise enough.
+    let update = "UPDATE secret_use SET rejected_ms = now_ms()
+        WHERE id = ANY($1) AND rejected_ms BETWEEN now_ms() - $2 AND now_ms() - 600000";
+    sql.execute(update, &[&ids, &REJECTED_MS])?;
     let select = "SELECT id, owner, name FROM secret_use
-        WHERE id = ANY($1) AND used_ms > now_ms() - $2";
-    let rows = sql.query(select, &[&ids, &IN_USE_MS])?;
+        WHERE id = ANY($1) AND used_ms > now_ms() - $2 AND rejected_ms < now_ms() - $3";
+    let rows = sql.query(select, &[&ids, &IN_USE_MS, &REJECTED_MS])?;
     let mut secrets = Vec::new();
     for row in rows {
         let (owner, text) = (row.get(1)?, row.get(2)?);
@@ -299,9 +309,18 @@ pub fn used_secrets(sql: &mut dyn Sql, ids: &[String]) -> Result<Vec<(String, Se
     Ok(secrets)
 }
 
-/// Forgets that a secret has been in use. Returns `false` if that had happened already.
-pub fn forget_use(sql: &mut dyn Sql, id: &str) -> Result<bool, Error> {
-    Ok(sql.execute("DELETE FROM secret_use WHERE id = $1", &[&id])? > 0)
+/// Records that the rejection of a secret is being reported. Returns `false` if it was already.
+pub fn mark_rejection_reported(sql: &mut dyn Sql, id: &str) -> Result<bool, Error> {
+    let update = "UPDATE secret_use SET rejected_ms = now_ms() WHERE id = $1 AND rejected_ms < now_ms() - $2";
+    Ok(sql.execute(update, &[&id, &REJECTED_MS])? > 0)
+}
+
+/// Returns `true` if the rejection of a secret has been reported, and it has been rejected within the
+/// last day.
+pub fn is_being_rejected(sql: &mut dyn Sql, id: &str) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM secret_use
+        WHERE id = $1 AND rejected_ms >= now_ms() - $2)";
+    sql.query_one(select, &[&id, &REJECTED_MS])?.get(0)
 }
 
 /// Returns the last-used time of each token by ID, optionally for one account only.

@@ -538,7 +538,21 @@ fn ended_secret_that_is_still_in_use_opens_one_alert(world: &World) {
             text(&alert["key"])
         ));
     }
-    present(&f);
+    for _ in 0..3 {
+        present(&f);
+        assert_eq!(hub_alerts(&mut f, world), NOTHING);
+        world.fast_forward(20 * HOUR);
+    }
+
+    // After a pause, a rejection is news. Its alert lasts while they continue.
+    world.fast_forward(6 * HOUR);
+    for _ in 0..3 {
+        assert!(!works(&f, &deleted));
+        assert_eq!(hub_alerts(&mut f, world).len(), 1);
+        world.fast_forward(20 * HOUR);
+        assert_eq!(hub_alerts(&mut f, world).len(), 1);
+    }
+    world.fast_forward(6 * HOUR);
     assert_eq!(hub_alerts(&mut f, world), NOTHING);
 }
 

@@ -1,8 +1,10 @@
 //! The hub's own alerts, in the channel [`HUB_ALERTS`].
 //!
 //! They are level-triggered: every server periodically finds the current problems, and publishes
-//! whatever makes the channel's unresolved alerts match them. The exceptions are the alerts about
-//! rejected schedules and secrets, which report an event and stay until an admin resolves them.
+//! whatever makes the channel's unresolved alerts match them. The alerts about rejected schedules
+//! and secrets are opened by that event instead, and end a day after it.
+//!
+//! The priority of each is that of its [`Consequence`].
 
 use super::providers;
 use super::timers::TimerMessage;
@@ -17,24 +19,32 @@ use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, watchdog};
 use hubbub_paging::oncall::policy::Policy;
-use hubbub_paging::time::Zone;
+use hubbub_paging::time::{DAY_MS, Zone};
 use hubbub_persistence::acl::{self, SecretName};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
+use hubbub_shared::message::notification::{DEFAULT_PRIORITY, URGENT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{ClientName, HUB_ALERTS, HUB_DISPLAY_NAME, display_name, quote};
+use hubbub_shared::names::{
+    ClientName, HUB_ALERTS, HUB_DISPLAY_NAME, display_name, fold_case, quote,
+};
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
 use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
-use hubbub_store::repository::alerts::{self, Alert};
+use hubbub_store::repository::alerts::{self, Alert, AlertId};
 use hubbub_store::repository::{certificates, destinations, liveness, peers, usage};
 use hubbub_store::{DiskSpace, Sql};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The header that identifies the state of a problem that was last published.
 const REVISION: &str = "revision";
+/// The header with the priority of a problem's worst member, when it was last published.
+const WORST: &str = "worst-priority";
+/// The header with the ID of a rejected secret.
+const SECRET: &str = "secret-id";
 /// How long an alert may page nobody, so that a connected subscriber can acknowledge it first.
 const UNPAGED_GRACE_MS: i64 = 20_000;
 /// The number of a problem's members that its text names.
@@ -46,6 +56,7 @@ const REJECTED_SCHEDULES: &str = "rejected-schedules";
 const REJECTED_SECRET: &str = "rejected-secret";
 /// The number of those that may be unresolved for one owner, because a member can cause them.
 const MAX_REJECTED_SECRETS: usize = 10;
+const MAX_PRIORITY: u8 = 5;
 const PRIVATE_CHANNEL: &str = "a private channel";
 const DISK_KEY: &str = "disk";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
@@ -53,6 +64,44 @@ const LOW_DISK_BYTES: u64 = 2 << 30;
 /// A certificate expires soon during the last sixth of its lifetime, or this long before its end if
 /// that is shorter. ACME clients renew it when a third is left.
 const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
+
+/// What follows from a problem, unless somebody acts.
+#[derive(Clone, Copy)]
+enum Consequence {
+    /// An alert of this priority reaches nobody.
+    Lost(u8),
+    /// Within a day, an alert of this priority would reach nobody.
+    Imminent(u8),
+    /// Somebody has the page, or nothing is lost for days.
+    Minor,
+}
+
+impl Consequence {
+    /// Returns the consequence of a gap in paging that begins in `delay_ms` milliseconds.
+    fn of_gap(delay_ms: i64) -> Consequence {
+        if delay_ms <= DAY_MS {
+            Consequence::Imminent(URGENT_PRIORITY)
+        } else {
+            Consequence::Minor
+        }
+    }
+
+    /// Returns the priority of the hub's alert. Only a loss may override quiet hours.
+    fn priority(self) -> u8 {
+        match self {
+            Consequence::Lost(priority) => priority,
+            Consequence::Imminent(priority) => priority.min(URGENT_PRIORITY),
+            Consequence::Minor => DEFAULT_PRIORITY,
+        }
+    }
+}
+
+/// One of the things that a [`Problem`] affects.
+struct Affected {
+    /// A word without commas.
+    id: String,
+    consequence: Consequence,
+}
 
 /// Something that is wrong with the hub now.
 ///
@@ -63,9 +112,9 @@ struct Problem {
     key: String,
     title: String,
     text: String,
-    priority: u8,
-    /// All that are affected, if the problem is a group. Each is a word without commas.
-    members: Vec<String>,
+    consequence: Consequence,
+    /// All that are affected, if the problem is a group.
+    members: Vec<Affected>,
 }
 
 /// The inputs of the checks, besides the database.
@@ -89,14 +138,12 @@ impl Inspection<'_> {
         for problem in &problems {
             let alert = unresolved.iter().find(|alert| alert.key == problem.key);
             if alert.and_then(revision) != Some(problem.revision()) {
-                messages.push(message(&problem.key, alert, problem.opening()));
+                messages.push(message(&problem.key, alert, problem.opening(alert)));
             }
         }
         for alert in &unresolved {
-            let persists = alert.key.starts_with(REJECTED_SCHEDULES)
-                || alert.key.starts_with(REJECTED_SECRET)
-                || problems.iter().any(|problem| problem.key == alert.key);
-            if !persists && !self.belongs_to_peer(sql, alert)? {
+            let persists = problems.iter().any(|problem| problem.key == alert.key);
+            if !persists && !self.persists_unseen(sql, alert)? {
                 messages.push(message(&alert.key, Some(alert), resolution(alert)));
             }
         }
@@ -129,27 +176,67 @@ impl Inspection<'_> {
     fn failing_targets(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let mut lines = Vec::new();
         let mut members = Vec::new();
-        for (id, priority) in destinations::with_failed_pages(sql)? {
-            if let Some(destination) = self.table.get(id) {
-                lines.push((self.describe(destination), priority));
-                members.push(member_id(&destination.to_string()));
+        let failed = destinations::with_failed_pages(sql)?;
+        if !failed.is_empty() {
+            let since_ms = self.now_ms - UNPAGED_GRACE_MS;
+            let undelivered = alerts::undelivered(sql, since_ms, MAX_ALERT_MEMBERS / 2)?;
+            members.extend(undelivered.into_iter().map(Affected::alert));
+            let gaps = self.imminent_failures(sql)?;
+            for (id, priority) in failed {
+                let Some(destination) = self.table.get(id) else {
+                    continue;
+                };
+                let recipient = destination
+                    .person()
+                    .map_or(format!("target:{id}"), Into::into);
+                let consequence = if gaps.contains(&recipient) {
+                    Consequence::Imminent(priority)
+                } else {
+                    Consequence::Minor
+                };
+                lines.push(self.describe(destination));
+                members.push(Affected::new(&destination.to_string(), consequence));
             }
         }
         for kind in providers::with_failed_test(sql, self.table)? {
             let provider = providers::display_name(&kind);
-            let line = format!("everything sent by {provider}, whose test has failed");
-            lines.push((line, DEFAULT_ALERT_PRIORITY));
-            members.push(member_id(&format!("provider {kind} (failed test)")));
+            lines.push(format!(
+                "everything sent by {provider}, whose test has failed"
+            ));
+            let name = format!("provider {kind} (failed test)");
+            members.push(Affected::new(&name, Consequence::Minor));
         }
-        let problem = Problem::group(
+        Ok(Problem::group(
             "failing-targets",
             "Pages do not arrive",
             "Sending fails for:",
             "The errors are under \"How I am reached\", \"Routes\", \"On call\" or \"Mail and phone\". \
-             After a repair, send a test there, which ends this alert.",
-            lines,
-        );
-        Ok(problem.map(|problem| Problem { members, ..problem }))
+             This alert ends when sending works again, which a test there can show.",
+            &lines,
+            members,
+        ))
+    }
+
+    /// Returns the case-folded names of the people and the outside targets whose failure would leave an
+    /// alert without anybody within a day.
+    fn imminent_failures(&self, sql: &mut dyn Sql) -> SqlResult<HashSet<String>> {
+        let access = &self.server.access;
+        let observations = Observations::load(sql, access)?;
+        let forecast = Forecast::new(self.table, access, &observations, self.now_ms);
+        let failures = forecast.problems().filter(|gap| {
+            gap.obstacle == Obstacle::Failing
+                && matches!(self.consequence(gap), Consequence::Imminent(_))
+        });
+        let names = failures.map(|gap| gap.person.unwrap_or(gap.recipient));
+        Ok(names.map(|name| fold_case(&name).into()).collect())
+    }
+
+    /// Quiet hours are intended, and an alert waits only until they end.
+    fn consequence(&self, gap: &CoverageProblem) -> Consequence {
+        if gap.impact != Impact::NobodyPaged || gap.obstacle == Obstacle::QuietHours {
+            return Consequence::Minor;
+        }
+        Consequence::of_gap(gap.from.as_deref().map_or(self.now_ms, unix_ms) - self.now_ms)
     }
 
     /// Names a destination without its address, because the hub's alerts may be routed to outsiders.
@@ -188,10 +275,7 @@ impl Inspection<'_> {
             Some(_) => "an outside service".to_owned(),
             None => gap.recipient.clone(),
         };
-        gap.describe(&recipient, |at| {
-            let at = chrono::DateTime::parse_from_rfc3339(at).unwrap_or_default();
-            self.readable_time(at.timestamp_millis())
-        })
+        gap.describe(&recipient, |at| self.readable_time(unix_ms(at)))
     }
 
     /// Failing targets have their own alert. The admins cannot be told that the built-in default
@@ -217,51 +301,52 @@ impl Inspection<'_> {
         let gaps = forecast
             .problems()
             .filter(|it| it.impact >= Impact::StepSkipped && is_stored(&it.policy));
-        for mut gap in gaps.take(MAX_ALERT_MEMBERS) {
+        for mut gap in gaps.take(MAX_ALERT_MEMBERS / 2) {
             gap.channel = self.server.public_name(&gap.channel).to_owned();
-            let priority =
-                if gap.impact == Impact::NobodyPaged && gap.obstacle != Obstacle::QuietHours {
-                    DEFAULT_ALERT_PRIORITY
-                } else {
-                    3
-                };
-            lines.push((self.describe_gap(&gap), priority));
-            // A gap that recurs is not news each time.
-            (gap.from, gap.until) = (None, None);
-            members.push(member_id(&gap.to_string()));
+            lines.push(self.describe_gap(&gap));
+            // A gap that recurs, shrinks or moves to the next person's quiet hours is not news.
+            let person = match gap.obstacle {
+                Obstacle::QuietHours => "",
+                _ => gap.person.as_deref().unwrap_or_default(),
+            };
+            let name = format!(
+                "{} {} {person} {:?}",
+                gap.policy, gap.recipient, gap.obstacle
+            );
+            members.push(Affected::new(&name, Consequence::Minor));
+            if gap.impact == Impact::NobodyPaged {
+                members.push(Affected::new(&(name + " total"), self.consequence(&gap)));
+            }
         }
-        let problem = Problem::group(
+        Ok(Problem::group(
             "coverage-gaps",
             "On call has a gap in the next two weeks",
             "An alert could go unnoticed, because:",
             "The details are under \"On call\".",
-            lines,
-        );
-        Ok(problem.map(|problem| Problem { members, ..problem }))
+            &lines,
+            members,
+        ))
     }
 
     fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let since_ms = self.now_ms.max(liveness::last_stamp_ms(sql)?) - UNPAGED_GRACE_MS;
-        let mut channels = alerts::unpaged_channels(sql, since_ms)?;
-        for (channel, priority) in &mut channels {
-            *channel = self.server.public_name(channel).to_owned();
-            // Any member can open such an alert, and must not override the admins' quiet hours.
-            *priority = DEFAULT_ALERT_PRIORITY.min(*priority);
+        let channels = alerts::unpaged_channels(sql, since_ms)?;
+        if channels.is_empty() {
+            return Ok(None);
         }
-        let Some(mut problem) = Problem::group(
+        let names = channels
+            .iter()
+            .map(|(name, _)| self.server.public_name(name));
+        let unpaged = alerts::unpaged(sql, since_ms, MAX_ALERT_MEMBERS)?;
+        Ok(Problem::group(
             "unpaged-alerts",
             "Alerts page nobody",
             "Nobody is being paged for open alerts in:",
             "Take care of them under \"Alerts\", which also says why. Then check under \"On call\" who \
              is paged.",
-            channels,
-        ) else {
-            return Ok(None);
-        };
-        // Each further alert is news, even in a channel that the admins have already heard of.
-        let ids = alerts::unpaged_ids(sql, since_ms, MAX_ALERT_MEMBERS)?;
-        problem.members = ids.iter().map(ToString::to_string).collect();
-        Ok(Some(problem))
+            &Vec::from_iter(names.map(str::to_owned)),
+            unpaged.into_iter().map(Affected::alert).collect(),
+        ))
     }
 
     fn failing_watchdog(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
@@ -273,7 +358,7 @@ impl Inspection<'_> {
                    notice if the hub fails. The error is under \"Routes\". Check the address in \
                    the server's setting \"watchdog\"."
                 .to_owned(),
-            priority: DEFAULT_ALERT_PRIORITY,
+            consequence: Consequence::Minor,
             members: Vec::new(),
         }))
     }
@@ -281,6 +366,13 @@ impl Inspection<'_> {
     fn low_disk(&self, unresolved: &[Alert]) -> Option<Problem> {
         let DiskSpace { available, total } = self.disk?;
         let mut threshold = LOW_DISK_BYTES.min(total / 10);
+        let consequence = if available <= threshold / 10 {
+            Consequence::Lost(MAX_PRIORITY)
+        } else if available <= threshold / 2 {
+            Consequence::Imminent(MAX_PRIORITY)
+        } else {
+            Consequence::Minor
+        };
         // Hysteresis keeps the alert from flapping.
         if unresolved.iter().any(|alert| alert.key == DISK_KEY) {
             threshold += threshold / 2;
@@ -294,7 +386,7 @@ impl Inspection<'_> {
                 available >> 20,
                 total >> 20
             ),
-            priority: 5,
+            consequence,
             members: Vec::new(),
         })
     }
@@ -305,9 +397,11 @@ impl Inspection<'_> {
         let end = validity.end.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         let end_ms = end.as_millis() as i64;
         let notice_ms = CERTIFICATE_NOTICE.min(lifetime / 6).as_millis() as i64;
-        let (state, priority) = match end_ms - self.now_ms {
-            ..=0 => ("has expired", 5),
-            remaining_ms if remaining_ms < notice_ms => ("expires soon", 4),
+        let (state, consequence) = match end_ms - self.now_ms {
+            ..=0 => ("has expired", Consequence::Lost(MAX_PRIORITY)),
+            remaining_ms if remaining_ms < notice_ms => {
+                ("expires soon", Consequence::of_gap(remaining_ms))
+            }
             _ => return None,
         };
 
@@ -321,14 +415,22 @@ impl Inspection<'_> {
                  the server to see why that fails.",
                 self.readable_time(end_ms)
             ),
-            priority,
+            consequence,
             members: Vec::new(),
         })
     }
 
-    /// Returns `true` if an alert is about another server that is still running. The registry
-    /// decides that, because servers that have lost their link would disagree.
-    fn belongs_to_peer(&self, sql: &mut dyn Sql, alert: &Alert) -> SqlResult<bool> {
+    /// Returns `true` if an alert is about an event of the last day, or about another server that is
+    /// still running. The registry decides that, because servers that have lost their link would
+    /// disagree.
+    fn persists_unseen(&self, sql: &mut dyn Sql, alert: &Alert) -> SqlResult<bool> {
+        if alert.key.starts_with(REJECTED_SCHEDULES) {
+            return Ok(self.now_ms - alert.opened_ms < DAY_MS);
+        }
+        if alert.key.starts_with(REJECTED_SECRET) {
+            let headers = Headers::trusted(alert.headers.as_deref());
+            return acl::is_being_rejected(sql, &headers.get(SECRET).unwrap_or_default());
+        }
         match alert.key.split_once('@') {
             Some((_, name)) if name != self.server.hub.name => {
                 Ok(peers::list(sql)?.iter().any(|peer| peer.name == name))
@@ -340,7 +442,7 @@ impl Inspection<'_> {
 
 impl Server {
     /// Alerts the admins to a rejected schedule, unless an alert about its sender is still
-    /// unresolved.
+    /// unresolved and as urgent.
     ///
     /// # Errors
     /// `storage` or `too-many` if the alert cannot be committed.
@@ -349,6 +451,7 @@ impl Server {
             sender,
             channel,
             reason,
+            alert_priority,
             ..
         } = rejection;
         let channel = if self.access.is_private(channel) {
@@ -368,12 +471,20 @@ impl Server {
             },
             text: format!(
                 "A message to {channel} was dropped when it was due, because {reason}. Tell whoever \
-                 expects it, and then resolve this alert. The server's log lists any others."
+                 expects it. The server's log lists any others."
             ),
-            priority: DEFAULT_ALERT_PRIORITY,
+            consequence: alert_priority.map_or(Consequence::Minor, Consequence::Lost),
             members: Vec::new(),
         };
-        let report = message(&problem.key, None, problem.opening());
+        let key = problem.key.clone();
+        let priority = problem.consequence.priority();
+        let report = TimerMessage {
+            precondition: Arc::new(move |sql| {
+                let latest = alerts::latest(sql, HUB_ALERTS, &key)?;
+                Ok(latest.is_none_or(|it| it.resolved_ms.is_some() || it.priority < priority))
+            }),
+            ..message(&problem.key, None, problem.opening(None))
+        };
         let commit = self.publish_hub_alert(report).await?;
         commit.await.map(drop)
     }
@@ -399,24 +510,26 @@ impl Server {
     }
 }
 
-/// Returns the message that reports a rejected secret. Of all such messages, only the first is
-/// published.
+/// Returns the message that reports a rejected secret. It is published once, until the rejections have
+/// paused for a day.
 fn rejected_secret(key: String, id: &str, name: &str) -> TimerMessage {
     let problem = Problem {
         key,
         title: format!("The {name} is being turned away"),
         text: format!(
             "The {name} no longer works, but a script or a device still uses it, so its messages do \
-             not arrive. If it is yours, connect it again. Then resolve this alert, which will not \
-             return."
+             not arrive. If it is yours, connect it again. This alert ends a day after the last attempt, \
+             or when you resolve it."
         ),
-        priority: DEFAULT_ALERT_PRIORITY,
+        consequence: Consequence::Lost(DEFAULT_ALERT_PRIORITY),
         members: Vec::new(),
     };
+    let mut opening = problem.opening(None);
+    opening.headers.set(SECRET, id);
     let id = id.to_owned();
     TimerMessage {
-        precondition: Arc::new(move |sql| acl::forget_use(sql, &id)),
-        ..message(&problem.key, None, problem.opening())
+        precondition: Arc::new(move |sql| acl::mark_rejection_reported(sql, &id)),
+        ..message(&problem.key, None, opening)
     }
 }
 
@@ -428,18 +541,27 @@ fn failing_renewal(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
             "The hub {error}.\n\nRun `hubbubd status` on the server to see the latest error."
         ),
         // If the old certificate runs out, a more urgent alert opens.
-        priority: 3,
+        consequence: Consequence::Minor,
         members: Vec::new(),
     }))
 }
 
 fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
     let mut senders = Vec::new();
+    let mut members = Vec::new();
     for name in usage::tenants_with_alerts(sql, RESERVED_ALERTS_PER_PRIORITY)? {
         if let Some(tenant) = Tenant::parse(&name)
             && quota::is_exhausted(sql, tenant)?
+            && let Some(sender) = alerts::first_author(sql, &name)?
         {
-            senders.extend(alerts::first_author(sql, &name)?);
+            let urgent = alerts::count_urgent(sql, &name, URGENT_PRIORITY)?;
+            let consequence = if urgent < RESERVED_ALERTS_PER_PRIORITY {
+                Consequence::Minor
+            } else {
+                Consequence::Imminent(URGENT_PRIORITY)
+            };
+            members.push(Affected::new(&sender, consequence));
+            senders.push(sender);
         }
     }
     Ok(Problem::group(
@@ -447,54 +569,96 @@ fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         "New alerts are being rejected",
         "These senders have too many unresolved alerts, and can open only more urgent ones:",
         "Resolve what is over, under \"Alerts\".",
-        senders
-            .into_iter()
-            .map(|sender| (sender, DEFAULT_ALERT_PRIORITY)),
+        &senders,
+        members,
     ))
 }
 
+impl Affected {
+    /// Each alert that reaches nobody is news, even if the admins have heard of the cause.
+    fn alert((id, priority): (AlertId, u8)) -> Affected {
+        Affected {
+            id: id.to_string(),
+            consequence: Consequence::Lost(priority),
+        }
+    }
+
+    fn new(name: &str, consequence: Consequence) -> Affected {
+        Affected {
+            id: digest(&[name])[..8].to_owned(),
+            consequence,
+        }
+    }
+}
+
 impl Problem {
-    /// Returns the problem that `members` have, unless there are none. Each is a line of its text,
-    /// with a priority.
+    /// Returns the problem that `members` have, unless there are none. Its text lists `lines`.
     fn group(
         key: &str,
         title: &str,
         introduction: &str,
         advice: &str,
-        members: impl IntoIterator<Item = (String, u8)>,
+        lines: &[String],
+        members: Vec<Affected>,
     ) -> Option<Problem> {
-        let (lines, priorities): (Vec<_>, Vec<_>) = members.into_iter().unzip();
         let mut text = lines[..lines.len().min(MAX_LISTED)].join("\n- ");
         if lines.len() > MAX_LISTED {
             text += &format!("\n- and {} more", lines.len() - MAX_LISTED);
         }
+        let consequences = members.iter().map(|member| member.consequence);
         Some(Problem {
             key: key.to_owned(),
             title: title.to_owned(),
             text: format!("{introduction}\n- {text}\n\n{advice}"),
-            priority: priorities.into_iter().max()?,
-            members: lines.iter().map(|line| member_id(line)).collect(),
+            consequence: consequences.max_by_key(|it| it.priority())?,
+            members,
         })
     }
 
-    fn revision(&self) -> String {
-        let priority = self.priority.to_string();
-        digest(&[&self.title, &priority, &self.members.join(",")])[..12].to_owned()
+    /// Returns the priority with which the problem updates its unresolved `alert`. What has been
+    /// acknowledged does not lend its priority to a lesser member that joins it.
+    fn priority_in(&self, alert: &Alert) -> u8 {
+        let worst = self.consequence.priority();
+        let headers = Headers::trusted(alert.headers.as_deref());
+        if headers.get(WORST).and_then(|text| text.parse().ok()) < Some(worst) {
+            return worst;
+        }
+        let is_member = transition::membership(alert);
+        let joining = self.members.iter().filter(|it| !is_member(&it.id));
+        match joining.map(|it| it.consequence.priority()).max() {
+            Some(priority) if alert.state() == AlertState::Acked => priority,
+            priority => worst.min(alert.priority).max(priority.unwrap_or(0)),
+        }
     }
 
-    fn opening(&self) -> ItemBuf<'static> {
-        let mut item = item(AlertState::Open, self.priority, &self.text);
+    fn member_ids(&self) -> String {
+        Vec::from_iter(self.members.iter().map(|member| &*member.id)).join(",")
+    }
+
+    fn revision(&self) -> String {
+        let priority = self.consequence.priority().to_string();
+        digest(&[&self.title, &priority, &self.member_ids()])[..12].to_owned()
+    }
+
+    /// Returns the message that opens the problem's alert, or updates the unresolved `alert`.
+    fn opening(&self, alert: Option<&Alert>) -> ItemBuf<'static> {
+        let worst = self.consequence.priority();
+        let priority = alert.map_or(worst, |alert| self.priority_in(alert));
+        let mut item = item(AlertState::Open, priority, &self.text);
+        item.headers.set(WORST, &worst.to_string());
         item.headers.set("title", &self.title);
         item.headers.set(REVISION, &self.revision());
         if !self.members.is_empty() {
-            item.headers.set(header::MEMBERS, &self.members.join(","));
+            item.headers.set(header::MEMBERS, &self.member_ids());
         }
         item
     }
 }
 
-fn member_id(line: &str) -> String {
-    digest(&[line])[..8].to_owned()
+/// Converts an RFC 3339 time to milliseconds since the Unix epoch.
+fn unix_ms(time: &str) -> i64 {
+    let time = chrono::DateTime::parse_from_rfc3339(time);
+    time.unwrap_or_default().timestamp_millis()
 }
 
 fn revision(alert: &Alert) -> Option<String> {

@@ -13,7 +13,10 @@ use hubbub_engine::schedules::Schedule;
 use hubbub_engine::{Consumer, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, Principal, TurnContext, escaped_len};
+use hubbub_paging::alerts::transition::requested_priority;
 use hubbub_runtime::rt;
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use std::collections::HashSet;
@@ -45,6 +48,8 @@ pub(crate) struct Rejection {
     pub channel: String,
     /// A clause that follows "because". It reveals neither the message nor its channel.
     pub reason: &'static str,
+    /// The priority of the alert that the message would have opened, if any.
+    pub alert_priority: Option<u8>,
 }
 
 /// Publishes messages when they are due, until the server drains.
@@ -85,6 +90,12 @@ pub(crate) async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
     }
 }
 
+fn alert_priority(schedule: &Schedule) -> Option<u8> {
+    let headers = schedule.message.item().headers;
+    let opens_alert = AlertState::from_headers(headers) == Some(AlertState::Open);
+    opens_alert.then(|| requested_priority(&Headers::trusted(headers)))
+}
+
 /// Returns the schedules of the claimed jobs, and a rejection for each job that is corrupt.
 fn decode(jobs: Vec<Job>) -> (Vec<(Lease, Schedule)>, Vec<Rejection>) {
     let mut schedules = Vec::new();
@@ -104,6 +115,7 @@ fn decode(jobs: Vec<Job>) -> (Vec<(Lease, Schedule)>, Vec<Rejection>) {
                     sender: None,
                     channel,
                     reason: "it was damaged in the database",
+                    alert_priority: None,
                 });
             }
         }
@@ -153,6 +165,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
                         Code::NotAllowed => "its sender may no longer write there",
                         _ => "the channel did not accept it",
                     },
+                    alert_priority: alert_priority(&schedule),
                 }),
             }
         }

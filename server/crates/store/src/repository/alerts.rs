@@ -305,14 +305,42 @@ pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String,
     rows.iter().map(decode).collect()
 }
 
-/// Returns the ids of the newest `limit` alerts that [`unpaged_channels`] counts.
-pub fn unpaged_ids(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec<AlertId>, Error> {
+/// Returns the id and the priority of the `limit` most urgent alerts that [`unpaged_channels`]
+/// counts, newest first within each priority.
+pub fn unpaged(
+    sql: &mut dyn Sql,
+    since_ms: i64,
+    limit: usize,
+) -> Result<Vec<(AlertId, u8)>, Error> {
     let select = concat!(
-        "SELECT id FROM alert WHERE ",
+        "SELECT id, priority FROM alert WHERE ",
         is_unpaged!(),
-        " ORDER BY id + 0 DESC LIMIT $3"
+        " ORDER BY priority DESC, id DESC LIMIT $3"
     );
-    ids(&sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])?)
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
+    let rows = sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Like [`unpaged`], for the alerts of which no page of this round has arrived, because their
+/// destinations have been failing since `since_ms`.
+pub fn undelivered(
+    sql: &mut dyn Sql,
+    since_ms: i64,
+    limit: usize,
+) -> Result<Vec<(AlertId, u8)>, Error> {
+    let select = "SELECT id, priority FROM alert
+        WHERE resolved_ms IS NULL AND paging_status = 'active' AND channel <> $2
+            AND EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON queue = destination
+                WHERE alert = alert.id AND round = alert.round AND policy IS NOT NULL
+                    AND state IN ('queued', 'retrying') AND queued_ms <= $1 AND failed_priority > 0)
+            AND NOT EXISTS (SELECT 1 FROM alert_delivery
+                WHERE alert = alert.id AND round = alert.round AND policy IS NOT NULL
+                    AND (state IN ('accepted', 'bundled') OR state = 'queued' AND queued_ms > $1))
+        ORDER BY priority DESC, id DESC LIMIT $3";
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
+    let rows = sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])?;
+    rows.iter().map(decode).collect()
 }
 
 /// Stores a new occurrence, and sets its id.

@@ -20,4 +20,5 @@ mod routes;
 mod self_check;
 mod silences;
 mod storms;
+mod urgency;
 mod weeks;

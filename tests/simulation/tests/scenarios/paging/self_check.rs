@@ -208,8 +208,9 @@ fn certificate_alert_ends_with_its_server(world: &World) {
     };
 
     assert_eq!(alert_after(4 * DAY), json!([null, null, null]));
-    assert_eq!(alert_after(2 * DAY), json!(["open", 4, 1]));
-    assert_eq!(alert_after(14 * DAY), json!(["open", 5, 2]));
+    assert_eq!(alert_after(2 * DAY), json!(["open", 3, 1]));
+    assert_eq!(alert_after(12 * DAY), json!(["open", 4, 2]));
+    assert_eq!(alert_after(2 * DAY), json!(["open", 5, 3]));
     beta.kill();
     world.sql("DELETE FROM peer");
     assert_eq!(alert_after(SECOND)[0], "resolved");
@@ -255,8 +256,9 @@ fn admins_are_paged_for_each_account_with_rejected_schedules(world: &World) {
     );
     assert_eq!(f.run("schedules")["schedules"], json!([]));
 
+    // One stays resolved, and the other ends by itself.
     f.run("alert resolve $sys.alerts rejected-schedules:eve");
-    f.run("alert resolve $sys.alerts rejected-schedules:bob");
+    world.fast_forward(DAY);
     world.advance(MINUTE);
     assert_eq!(f.run("alerts")["alerts"], json!([]));
 }
