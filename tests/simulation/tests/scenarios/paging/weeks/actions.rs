@@ -1,7 +1,8 @@
 //! The random actions of a week. Each is applied to the hub and to the model.
 
 use super::model::{HOUR_S, HOURS, Method, MethodKey, POLICIES, ROTATION_START, Recipient};
-use super::{ADMIN, Alert, SERVERS, Week, now_s, path, pick};
+use super::waking::Escalation;
+use super::{ADMIN, Alert, SERVERS, Week, now_s, path, pick, seconds};
 use hubbub_hub::Timestamp;
 use hubbub_shared::clock;
 use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, Receiver, SECOND};
@@ -53,7 +54,7 @@ impl Week<'_> {
         let name = pick(&PEOPLE);
         let method = (name, pick(&METHOD_DELAYS_S));
         let key = format!("{channel}-{}", fastrand::u8(..2));
-        match fastrand::u8(..28) {
+        match fastrand::u8(..30) {
             0..5 => self.report_any(),
             5 => self.change(&key, "resolve"),
             6 => self.change(&key, "ack"),
@@ -85,6 +86,8 @@ impl Week<'_> {
                 self.run(&format!("silence {channel} {minutes}m"));
                 self.silences.insert(channel, now_s() + minutes * 60);
             }
+            25 => self.toggle_provider_outage(),
+            26 => self.report_any(),
             _ => self.inject_fault(),
         }
     }
@@ -92,35 +95,49 @@ impl Week<'_> {
     pub(super) fn report_any(&mut self) {
         let channel = pick(&CHANNELS);
         let key = format!("{channel}-{}", fastrand::u8(..2));
-        self.report(channel, &key, pick(&[3, 4, 4, 5]));
+        self.report(channel, &key, pick(&[3, 3, 4, 4, 5, 5]));
     }
 
-    /// Opens an alert, or reports it again. The priority never falls.
+    /// Opens an alert, or reports it again with any priority.
     fn report(&mut self, channel: &'static str, key: &str, priority: u8) {
-        let previous = self.alerts.get(key).map_or(0, |alert| alert.priority);
-        let priority = priority.max(previous);
         self.run(&format!(
             "alert open {channel} key={key} priority={priority} {key}"
         ));
-        if priority > previous {
-            let alert = Alert {
-                channel,
-                priority,
-                is_acked: false,
-                round_at: clock::now(),
-                plan: None,
-                paged_at: BTreeMap::new(),
-                due_since: BTreeMap::new(),
-            };
-            self.alerts.insert(key.to_owned(), alert);
+        let mut escalation = Escalation::default();
+        let mut earliest = None;
+        if let Some(known) = self.alerts.get_mut(key) {
+            if priority <= known.announced_priority {
+                known.priority = priority;
+                return;
+            }
+            // A warning that becomes urgent begins at the first step.
+            if !known.is_acked && known.announced_priority >= 4 {
+                escalation = known.escalation.clone();
+                earliest = known.earliest.take();
+            }
         }
+        let alert = Alert {
+            channel,
+            priority,
+            announced_priority: priority,
+            escalation,
+            is_acked: false,
+            round_at: clock::now(),
+            plan: None,
+            earliest,
+            paged_at: BTreeMap::new(),
+            due_since: BTreeMap::new(),
+        };
+        self.alerts.insert(key.to_owned(), alert);
     }
 
     pub(super) fn change(&mut self, key: &str, action: &str) {
         let Some(alert) = self.alerts.get_mut(key) else {
             return;
         };
-        alert.is_acked = true;
+        if !std::mem::replace(&mut alert.is_acked, true) {
+            alert.announced_priority = alert.priority;
+        }
         let channel = alert.channel;
         self.run(&format!("alert {action} {channel} {key}"));
         if action == "resolve" {
@@ -147,7 +164,9 @@ impl Week<'_> {
             .take(fastrand::usize(1..=3))
         {
             let count = pick(&[1, 1, 2]);
-            let (recipients, texts): (_, Vec<_>) = (0..count).map(|_| self.recipient()).unzip();
+            let (mut recipients, texts): (Vec<_>, Vec<_>) =
+                (0..count).map(|_| self.recipient()).unzip();
+            recipients.dedup();
             command += &format!(" {after_s}s={}", texts.join(","));
             steps.push((after_s, recipients));
         }
@@ -256,6 +275,19 @@ impl Week<'_> {
         Receiver.respond(&path(key), response);
     }
 
+    /// Makes the addresses of everybody but the admin fail together, or work again.
+    fn toggle_provider_outage(&mut self) {
+        let mut addresses = Vec::from_iter(self.addresses.iter_mut());
+        addresses.retain(|((name, _), _)| *name != ADMIN);
+        let is_down = !addresses.iter().all(|(_, address)| address.is_failing);
+        log::info!("the provider is down: {is_down}");
+        for (key, address) in addresses {
+            address.is_failing = is_down;
+            let status = if is_down { 503 } else { 200 };
+            Receiver.respond(&path(*key), Response::Status(status));
+        }
+    }
+
     fn add_account(&mut self, name: &'static str) {
         self.run(&format!("account add {name} role=member"));
         self.model.people.entry(name).or_default();
@@ -360,6 +392,10 @@ impl Week<'_> {
                 self.silences.clear();
                 self.observe();
                 world.jump_clock(jump_s);
+                // The hub cannot tell a jump from time that has passed.
+                for alert in self.alerts.values_mut() {
+                    alert.escalation.elapsed += seconds(jump_s.abs());
+                }
                 world.advance(6 * SECOND);
             }
         }

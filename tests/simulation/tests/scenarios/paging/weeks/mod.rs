@@ -1,11 +1,13 @@
-//! Checks the invariant of paging over random weeks of alerts, configuration changes, faults and
+//! Checks the invariants of paging over random weeks of alerts, configuration changes, faults and
 //! clock jumps. Each seed is one week; set `HUBBUB_SEEDS` to run more.
 //!
 //! A [`Model`] predicts who must be paged, and nobody else may be. At every calm moment, each
-//! unresolved alert must be acknowledged, be paging, be held, or have been reported to the admin.
+//! unresolved alert must be acknowledged, be paging, be held, or have been reported to the admin
+//! with its own priority. The second invariant is in [`waking`].
 
 mod actions;
 mod model;
+mod waking;
 
 use crate::fixture::text;
 use hubbub_hub::Timestamp;
@@ -18,6 +20,7 @@ use model::{DAY_S, HOUR_S, MethodKey, Model, NEW_YEAR_S, Plan, SUMMER_S};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+use waking::Escalation;
 
 /// The account that receives the hub's own alerts. Its only contact method always works.
 const ADMIN: &str = "root";
@@ -29,7 +32,7 @@ const REPEAT: Duration = Duration::from_secs(3_600 + REACTION.as_secs());
 
 #[test]
 #[ignore = "slow system test"]
-fn every_alert_is_acknowledged_paging_held_or_reported() {
+fn no_alert_is_missed_and_nobody_is_woken_needlessly() {
     for seed in seeds(2) {
         World::run(Backend::Sqlite, seed, |world| {
             // In two of three weeks, the clocks change on the fourth night.
@@ -72,15 +75,27 @@ struct Address {
     counted: u64,
 }
 
+impl Address {
+    /// Returns `true` if the hub may take the address to be failing.
+    fn may_fail(&self) -> bool {
+        self.is_failing || self.failed_at.is_some()
+    }
+}
+
 #[derive(Debug)]
 struct Alert {
     channel: &'static str,
     priority: u8,
+    /// The priority with which it last paged or was acknowledged.
+    announced_priority: u8,
+    escalation: Escalation,
     is_acked: bool,
     /// The latest time at which its escalation can have started.
     round_at: Instant,
     /// `None` while it is acknowledged or silenced.
     plan: Option<Plan>,
+    /// Like `plan`, with the earliest time for each page instead of the latest.
+    earliest: Option<Plan>,
     /// When each method was last paged, since the latest news.
     paged_at: BTreeMap<MethodKey, Instant>,
     /// Since when each method has had to be paged, without interruption.
@@ -102,6 +117,9 @@ struct Week<'a> {
     changed_at: Instant,
     /// When the admin was last paged about each of the hub's alerts, by key.
     reported_at: BTreeMap<String, Instant>,
+    /// When each of the hub's alerts last had a reason to page with some priority.
+    reasons: BTreeMap<(&'static str, u8), Instant>,
+    observed_at: Instant,
     has_outage_notice: bool,
     /// The ids of the deliveries that were found to be bundled.
     bundled: BTreeSet<String>,
@@ -137,6 +155,8 @@ impl<'a> Week<'a> {
             silences: BTreeMap::new(),
             changed_at: clock::now(),
             reported_at: BTreeMap::new(),
+            reasons: BTreeMap::new(),
+            observed_at: clock::now(),
             has_outage_notice: false,
             bundled: BTreeSet::new(),
         };
@@ -244,13 +264,20 @@ impl<'a> Week<'a> {
     /// Takes what has arrived, and plans what must arrive next.
     fn observe(&mut self) {
         // A page may belong to the time before the latest change, or after it.
-        self.update_plans();
-        self.collect_notifications();
-        self.update_plans();
+        let step = clock::since(self.observed_at);
+        self.observed_at = clock::now();
+        self.update_plans(step);
+        self.update_reasons(step);
+        for report in self.collect_notifications() {
+            self.assert_justified(&report, step);
+        }
+        self.update_plans(Duration::ZERO);
     }
 
-    fn collect_notifications(&mut self) {
+    /// Checks the pages about ordinary alerts, and returns those about the hub's own.
+    fn collect_notifications(&mut self) -> Vec<Value> {
         let now = clock::now();
+        let mut reports = Vec::new();
         for (method, address) in &mut self.addresses {
             for request in Receiver.take(&path(*method)) {
                 let event = request.json();
@@ -279,6 +306,7 @@ impl<'a> Week<'a> {
                 if event["channel"] == HUB_ALERTS {
                     assert_eq!(method.0, ADMIN, "{event}");
                     self.reported_at.insert(key.to_owned(), now);
+                    reports.push(event);
                     continue;
                 }
 
@@ -303,6 +331,7 @@ impl<'a> Week<'a> {
         if self.addresses.values().any(|address| address.counted > 0) {
             self.collect_bundled_pages();
         }
+        reports
     }
 
     /// Finds out which alerts the bundles have counted. The hub records that after each response.
@@ -329,7 +358,7 @@ impl<'a> Week<'a> {
         }
     }
 
-    fn update_plans(&mut self) {
+    fn update_plans(&mut self, step: Duration) {
         let now = clock::now();
         for (key, alert) in &mut self.alerts {
             // A method that has had its page gives no reason to escalate, even if it fails later.
@@ -342,15 +371,32 @@ impl<'a> Week<'a> {
                 self.model
                     .plan(alert.channel, alert.priority, now_s(), is_failing)
             });
-            if alert.plan.is_none() {
+            let is_running = |it: &Plan| !it.delays_s.is_empty();
+            let continues = alert
+                .plan
+                .as_ref()
+                .zip(plan.as_ref())
+                .is_some_and(|(old, new)| {
+                    is_running(old) && old.policy == new.policy && old.steps == new.steps
+                });
+            if !continues {
                 alert.round_at = now;
             }
 
-            let plans = alert.plan.iter().chain(&plan);
-            for method in plans.flat_map(|plan| plan.delays_s.keys()) {
-                let address = self.addresses.get_mut(method).unwrap();
+            // A page is allowed from the time at which it is due if all methods fail that may.
+            let may_fail = |method| self.addresses[&method].may_fail();
+            let earliest = (!is_held).then(|| {
+                self.model
+                    .plan(alert.channel, alert.priority, now_s(), may_fail)
+            });
+            let mut allowed = alert.escalation.advance(step, alert.earliest.as_ref());
+            allowed.extend(alert.escalation.advance(Duration::ZERO, earliest.as_ref()));
+            alert.earliest = earliest;
+            for method in allowed {
+                let address = self.addresses.get_mut(&method).unwrap();
                 address.allowed_until.insert(key.clone(), now);
             }
+
             let delays = plan.iter().flat_map(|plan| &plan.delays_s);
             let dues = delays.map(|(method, delay_s)| {
                 let planned_at = alert.due_since.get(method).map_or(now, |at| now.min(*at));
@@ -371,11 +417,15 @@ impl<'a> Week<'a> {
 
         let listed = self.run("alerts")["alerts"].as_array().unwrap().clone();
         let find = |key: &str| listed.iter().find(|alert| alert["key"] == key);
-        let assert_reported = |key: &str, subject: &str| {
+        let assert_reported = |key: &str, subject: &str, priority: u8| {
             let report = find(key).unwrap_or_else(|| panic!("no report about {subject}"));
             assert!(
                 text(&report["text"]).contains(subject),
                 "{subject}: {report}"
+            );
+            assert!(
+                report["priority"].as_u64() >= Some(priority.into()),
+                "not urgent enough for {subject}: {report}"
             );
             let is_recent = self
                 .reported_at
@@ -412,7 +462,7 @@ impl<'a> Week<'a> {
                 Some("quiet-hours") => {
                     assert!(text(&actual["next_page_at"]).contains("T01:"), "{actual}")
                 }
-                Some("nobody") => assert_reported("unpaged-alerts", alert.channel),
+                Some("nobody") => assert_reported("unpaged-alerts", alert.channel, alert.priority),
                 _ => {}
             }
 
@@ -426,8 +476,11 @@ impl<'a> Week<'a> {
                     None => clock::since(*since) >= patience,
                 };
                 if is_overdue && address.is_failing {
-                    let id = self.model.methods[method].id;
-                    assert_reported("failing-targets", &format!("contact method {id} "));
+                    let mut methods = alert.due_since.keys();
+                    let is_lost = alert.paged_at.is_empty()
+                        && methods.all(|it| self.addresses[it].is_failing);
+                    let priority = if is_lost { alert.priority } else { 1 };
+                    assert_reported("failing-targets", &format!("{}'s", method.0), priority);
                 } else if clock::since(self.changed_at) >= patience {
                     assert!(
                         !is_overdue,

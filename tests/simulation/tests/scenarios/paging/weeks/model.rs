@@ -73,8 +73,12 @@ pub(super) struct Model {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub policy: Option<&'static str>,
-    /// The methods to page, each with the latest time for its first page, from the round's start.
+    /// The methods to page, each with the reading of the escalation clock at its first page.
     pub delays_s: BTreeMap<MethodKey, i64>,
+    /// The policy's steps.
+    pub steps: Vec<Step>,
+    /// Whether any of the methods works.
+    pub reaches_anybody: bool,
     pub is_quiet: bool,
     pub is_below_priority: bool,
 }
@@ -95,7 +99,7 @@ impl Model {
         let is_in_hours = HOURS.contains(&(now_s / HOUR_S % 24));
         let stored = POLICIES.iter().find(|(name, pattern, lowest, has_hours)| {
             self.policies.contains_key(name)
-                && [channel, "ops.*", ""].contains(pattern)
+                && ([channel, ""].contains(pattern) || *pattern == "ops.*" && channel != "other")
                 && priority >= *lowest
                 && (is_in_hours || !has_hours)
         });
@@ -108,6 +112,7 @@ impl Model {
 
         let mut plan = Plan {
             policy,
+            steps: steps.to_vec(),
             is_below_priority: policy.is_none(),
             ..Plan::default()
         };
@@ -131,10 +136,30 @@ impl Model {
                 }
                 if works {
                     skipped_at_s = None;
+                    plan.reaches_anybody = true;
                 }
             }
         }
         plan
+    }
+
+    /// Returns `true` if an urgent alert would reach nobody at some time in `period`.
+    pub(super) fn has_gap(
+        &self,
+        period: Range<i64>,
+        is_failing: impl Fn(MethodKey) -> bool,
+    ) -> bool {
+        let mut at_s = period.start;
+        while at_s < period.end {
+            for channel in ["ops.db", "ops.web", "ops.other", "other"] {
+                let mut plans = (4..=5).map(|it| self.plan(channel, it, at_s, &is_failing));
+                if plans.any(|plan| !plan.reaches_anybody) {
+                    return true;
+                }
+            }
+            at_s = self.next_change_s(at_s);
+        }
+        false
     }
 
     /// Returns the next time at which a plan may change without a command.
