@@ -6,6 +6,10 @@ use std::time::Duration;
 /// The maximum input length in bytes, enough to spell out every unit once.
 const MAX_INPUT_LEN: usize = 128;
 
+/// The seconds into which [`parse`] turns a month, and a year. The values are humantime's.
+const MONTH_S: u64 = 2_630_016;
+const YEAR_S: u64 = 31_557_600;
+
 /// The error returned by [`parse`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DurationError {
@@ -46,4 +50,12 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
         rest = &rest[end..];
     }
     Ok(total)
+}
+
+/// Returns the number of months, if `seconds` is what [`parse`] returns for whole months or a year.
+pub fn whole_months(seconds: u64) -> Option<u64> {
+    match seconds {
+        YEAR_S => Some(12),
+        _ => seconds.is_multiple_of(MONTH_S).then_some(seconds / MONTH_S),
+    }
 }

@@ -63,7 +63,7 @@ for name, (zone, hand_over, hours, weekday_hours) in ROTATIONS.items():
         options["hours"] = "Mon-Fri {:%H:%M}-{:%H:%M}".format(*weekday_hours)
     command("rotation", action="set", name=name, people=PEOPLE, **options)
     override = datetime.combine(FIRST_DAY + timedelta(days=20), time(15))
-    command("rotation", action="override", name=name, people=["dan"], **{"from": override.isoformat(), "for": "50h"})
+    command("rotation", action="override", name=name, people=["dan"], hours="off", **{"from": override.isoformat(), "for": "50h"})
     expected[name] = expected_shifts(zone, hand_over, hours, weekday_hours, override)
 
 calendar = icalendar.Calendar.from_ical(HTTP.get(httpx.URL(feed).path).content)

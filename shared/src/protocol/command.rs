@@ -345,8 +345,9 @@ commands! {
         [] Admin -> Providers, ReadOnly;
     Rotation "rotation" [] "set|override|cancel|delete NAME [OPTION=VALUE…] [PERSON…|ID]"
         "let people take turns being on call; set takes every=1w, from=\"Mon 09:00\", tz=, hours= and \
-         immediately=on; override puts one person on call from= a time and for= a duration, and \
-         cancel removes an override; dry_run=on only previews"
+         immediately=on; override puts one person on call from= a time and for= a duration, with \
+         hours=off also outside the rotation's hours, and cancel removes an override; dry_run=on only \
+         previews"
         [req("action", Choice(&["set", "override", "cancel", "delete"])), req("name", Word),
          opt("every", Flag), opt("from", Flag), opt("for", Flag), opt("tz", Flag),
          opt("hours", Flag), opt("immediately", Flag), opt("dry_run", Flag), opt("people", Words)]

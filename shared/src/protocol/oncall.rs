@@ -76,7 +76,8 @@ pub struct RotationInfo {
     pub name: String,
     /// The participants, in order.
     pub people: Vec<String>,
-    /// The length of a shift, in seconds of local time.
+    /// The length of a shift, in seconds of local time. A multiple of 2,630,016 stands for that many
+    /// calendar months, and 31,557,600 for a year.
     pub every_s: u64,
     /// The local time of the hand-overs, as `rotation set` takes it, such as `Mon 09:00`.
     pub from: String,
@@ -114,7 +115,7 @@ pub struct ShiftInfo {
     pub replaces: Option<String>,
 }
 
-/// A period during which somebody is on call regardless of a rotation's order and hours.
+/// A period during which somebody is on call regardless of a rotation's order.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OverrideInfo {
@@ -126,6 +127,9 @@ pub struct OverrideInfo {
     pub start: String,
     /// When the override ends (RFC 3339).
     pub end: String,
+    /// Whether it leaves out the times that are outside the rotation's hours.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_hours: bool,
 }
 
 /// The reply to `rotation set`, `rotation override` and `rotation cancel`.
@@ -397,8 +401,8 @@ pub struct OncallReply {
     /// With a channel, the policy that its alert would follow, which is none if the priority is too
     /// low. Otherwise all policies.
     pub policies: Vec<PolicyInfo>,
-    /// The rotations, each with its current and its next shift. With a channel, only those of its
-    /// policy.
+    /// The rotations, each with its current shift and the next one of somebody else, whom
+    /// `rotation:NAME+1` pages. With a channel, only those of its policy.
     pub rotations: Vec<RotationInfo>,
     /// The problems in the next two weeks, worst first. With a channel, those of the policies that
     /// match it.

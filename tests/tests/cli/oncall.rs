@@ -186,7 +186,7 @@ fn override_is_the_users_own_and_times_are_in_their_zone() {
         Program::start(command).finish()
     };
 
-    bob(&[
+    let added = bob(&[
         "rotation",
         "override",
         "ops",
@@ -194,8 +194,9 @@ fn override_is_the_users_own_and_times_are_in_their_zone() {
         "2060-01-09T18:00",
         "--for",
         "1h",
-    ])
-    .ok();
+    ]);
+    let expected = "bob is on call from Sat 10 Jan 2060 03:00 JST until";
+    assert!(added.ok().contains(expected), "{added:?}");
     let oncall = bob(&["oncall", "--at", "2060-01-10T03:30"]);
     let expected = "rotation ops: bob until Sat 10 Jan 2060 04:00 JST, cannot be paged";
     assert!(oncall.ok().contains(expected), "{oncall:?}");
@@ -203,4 +204,24 @@ fn override_is_the_users_own_and_times_are_in_their_zone() {
     assert!(bob(&["rotation", "list"]).ok().contains("override 1: bob"));
     bob(&["rotation", "cancel", "ops", "1"]).ok();
     assert!(!bob(&["rotations"]).ok().contains("override"));
+}
+
+#[test]
+fn lengths_keep_their_units() {
+    let hub = Hub::start();
+    add_people(&hub, &["ann", "bob"]);
+    let set = run(
+        &hub,
+        "rotation set ops ann --every monthly --tz Europe/Berlin",
+        "",
+    );
+    assert!(set.ok().contains("every=1month"), "{set:?}");
+
+    // Clocks go forward on the next day.
+    for (length, end) in [("1d", "2060-03-28T07:00"), ("24h", "2060-03-28T08:00")] {
+        let add = "rotation override ops bob --from 2060-03-27T09:00 --hours off --dry-run --json";
+        let reply = run(&hub, &format!("{add} --for {length}"), "").json();
+        let added = &reply[0]["rotation"]["overrides"][0];
+        assert!(added["end"].as_str().unwrap().starts_with(end), "{added}");
+    }
 }

@@ -3,12 +3,13 @@
 //! A *Unix time* is in milliseconds since the Unix epoch. A [`LocalTime`] is what a clock on the wall
 //! shows, so a day always has 24 of its hours.
 
+use hubbub_shared::duration::whole_months;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::ProtocolError;
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
-use jiff::{Timestamp, ZonedDateTime};
+use jiff::{Span, Timestamp, ZonedDateTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
@@ -16,7 +17,8 @@ use std::ops::Range;
 const MINUTE_MS: i64 = 60_000;
 /// The length of a day of [`LocalTime`].
 pub const DAY_MS: i64 = 86_400_000;
-const WEEK_MS: i64 = 7 * DAY_MS;
+/// The length of a week of [`LocalTime`].
+pub(crate) const WEEK_MS: i64 = 7 * DAY_MS;
 const DAYS: [&str; 7] = [
     "Monday",
     "Tuesday",
@@ -76,6 +78,21 @@ impl Zone {
         let at = self.rules.to_timestamp(local.to_datetime());
         at.map_or(local.0, Timestamp::as_millisecond)
     }
+
+    /// Returns the Unix time that is `length` after `start_ms`. Its days, weeks and months are those
+    /// of the zone's calendar. `seconds` is `length` as [`hubbub_shared::duration`] parses it.
+    pub fn add(&self, start_ms: i64, length: &str, seconds: u64) -> i64 {
+        let span = match whole_months(seconds) {
+            Some(months) => Span::new().try_months(months as i64),
+            None => length.parse(),
+        };
+        match (local_time(start_ms, &self.rules), span) {
+            (Some(start), Ok(span)) if let Ok(end) = start.checked_add(span) => {
+                end.timestamp().as_millisecond()
+            }
+            _ => start_ms + seconds as i64 * 1000,
+        }
+    }
 }
 
 impl TryFrom<String> for Zone {
@@ -95,6 +112,20 @@ impl From<Zone> for String {
 impl LocalTime {
     fn to_datetime(self) -> DateTime {
         Offset::UTC.to_datetime(Timestamp::from_millisecond(self.0).unwrap_or_default())
+    }
+
+    /// Returns the same time of day `count` months later, on the same day or else the month's last.
+    fn add_months(self, count: i64) -> LocalTime {
+        let span = Span::new().try_months(count);
+        let later = span.and_then(|span| self.to_datetime().checked_add(span));
+        let at = later.and_then(|later| Offset::UTC.to_timestamp(later));
+        LocalTime(at.unwrap_or(Timestamp::MAX).as_millisecond())
+    }
+
+    /// Returns the number of whole months since the year 0.
+    pub(crate) fn month(self) -> i64 {
+        let datetime = self.to_datetime();
+        i64::from(datetime.year()) * 12 + i64::from(datetime.month()) - 1
     }
 
     /// Returns the day of the week, from 0 for Monday.
@@ -161,6 +192,16 @@ impl TimeSpec {
     /// Returns the occurrence that is closest to `local`.
     pub fn nearest(self, local: LocalTime) -> LocalTime {
         self.previous(LocalTime(local.0 + self.period_ms() / 2))
+    }
+
+    /// Returns the first occurrence in a [`LocalTime::month`]. A date recurs on its day of the month,
+    /// or on the last day of a month that is too short.
+    pub(crate) fn in_month(self, month: i64) -> LocalTime {
+        if let TimeSpec::Once(at) = self {
+            return at.add_months(month - at.month());
+        }
+        let first = LocalTime(0).add_months(month - LocalTime(0).month());
+        self.previous(LocalTime(first.0 + self.period_ms() - 1))
     }
 
     fn period_ms(self) -> i64 {
@@ -233,23 +274,15 @@ impl Hours {
     /// Returns whether `at_ms` is inside the hours, and the Unix times between which that stays so.
     pub fn period_at(&self, zone: &Zone, at_ms: i64) -> (bool, Range<i64>) {
         let today = zone.to_local(at_ms).0.div_euclid(DAY_MS);
-        let end = if self.end < self.start {
-            self.end + 24 * 60
-        } else {
-            self.end
-        };
 
         // The starts and ends of the periods alternate. Periods that touch are joined.
         let mut bounds = Vec::new();
-        for day in (today - 8..=today + 8).map(|day| LocalTime(day * DAY_MS)) {
-            if self.days & 1 << day.weekday() != 0 {
-                let unix_ms = |minute| zone.to_unix_ms(LocalTime(day.0 + minute * MINUTE_MS));
-                let start_ms = unix_ms(self.start);
-                if bounds.pop_if(|end_ms| *end_ms >= start_ms).is_none() {
-                    bounds.push(start_ms);
-                }
-                bounds.push(unix_ms(end).max(start_ms));
+        for period in (today - 8..=today + 8).filter_map(|day| self.on_day(day)) {
+            let start_ms = zone.to_unix_ms(period.start);
+            if bounds.pop_if(|end_ms| *end_ms >= start_ms).is_none() {
+                bounds.push(start_ms);
             }
+            bounds.push(zone.to_unix_ms(period.end).max(start_ms));
         }
         let index = bounds.partition_point(|bound_ms| *bound_ms <= at_ms);
         let start_ms = index.checked_sub(1).map_or(i64::MIN, |index| bounds[index]);
@@ -257,6 +290,21 @@ impl Hours {
             index % 2 == 1,
             start_ms..*bounds.get(index).unwrap_or(&i64::MAX),
         )
+    }
+
+    /// Returns `true` if any part of `period` is inside the hours.
+    pub(crate) fn overlaps(&self, period: Range<LocalTime>) -> bool {
+        let days = period.start.0.div_euclid(DAY_MS) - 1..=period.end.0.div_euclid(DAY_MS);
+        days.filter_map(|day| self.on_day(day))
+            .any(|inside| inside.start < period.end && period.start < inside.end)
+    }
+
+    /// Returns the period that begins on a day, which is counted from 1970-01-01.
+    fn on_day(&self, day: i64) -> Option<Range<LocalTime>> {
+        let last_day = day + i64::from(self.end < self.start);
+        let start = LocalTime(day * DAY_MS + self.start * MINUTE_MS);
+        let end = LocalTime(last_day * DAY_MS + self.end * MINUTE_MS);
+        (self.days & 1 << start.weekday() != 0).then_some(start..end)
     }
 }
 

@@ -4,6 +4,7 @@
 
 use super::delivery::{format_conditions, format_seconds, status_fields};
 use super::rows::{RowWriter, field, list_summary, pluralize, quoted, with_omission_notes};
+use crate::duration::whole_months;
 use crate::protocol::oncall::{
     ContactInfo, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyInfo, PolicyReply,
     RecipientInfo, RotationInfo, RotationReply, RotationsReply, StepInfo,
@@ -68,13 +69,21 @@ pub fn recipient_summary(info: &RecipientInfo) -> String {
 /// result is not escaped.
 pub fn rotation_heading(rotation: &RotationInfo) -> String {
     let options = [
-        field("every", Some(format_seconds(rotation.every_s))),
+        field("every", Some(format_shift_length(rotation.every_s))),
         field("from", Some(quoted(&rotation.from))),
         field("tz", Some(&rotation.tz)),
         field("hours", rotation.hours.as_deref().map(quoted)),
     ];
     let people = rotation.people.join(" ");
     format!("rotation {}: {people}{}", rotation.name, options.concat())
+}
+
+/// Formats [`RotationInfo::every_s`] as `rotation set` takes it, such as `7d` or `1month`.
+pub fn format_shift_length(every_s: u64) -> String {
+    match whole_months(every_s) {
+        Some(months) => pluralize(months as usize, "month").replace(' ', ""),
+        None => format_seconds(every_s),
+    }
 }
 
 pub(super) fn contact(reply: &ContactReply, rows: &mut RowWriter<'_>) -> String {

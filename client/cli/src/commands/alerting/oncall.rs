@@ -113,6 +113,9 @@ fn current_shift(rotation: &RotationInfo, at: &str) -> String {
             text += &format!(" from {}", local_time(&next.start));
         }
     }
+    if let Some(hours) = &rotation.hours {
+        text += &format!(" (hours: {hours} {})", rotation.tz);
+    }
     format!("rotation {}: {text}", rotation.name)
 }
 
@@ -136,8 +139,8 @@ pub(super) fn reached_by(shift: &ShiftInfo) -> String {
     }
 }
 
-/// Rewrites the times in a sentence about coverage, such as `2027-01-04T08:00Z`, in the user's zone.
-fn localize(sentence: &str) -> String {
+/// Rewrites the times in a sentence of the hub, such as `2027-01-04T08:00Z`, in the user's zone.
+pub(super) fn localize(sentence: &str) -> String {
     let localize_word = |word: &str| match NaiveDateTime::parse_and_remainder(word, "%FT%RZ") {
         Ok((time, rest)) => local_time(&time.and_utc().to_rfc3339()) + rest,
         Err(_) => word.to_owned(),

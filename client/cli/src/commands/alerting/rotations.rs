@@ -1,6 +1,8 @@
 //! `hubbub rotation`: manages the schedules in which people take turns being on call.
 
-use super::oncall::{local_time, parse_local_time, print_problems, print_wrapped, reached_by};
+use super::oncall::{
+    local_time, localize, parse_local_time, print_problems, print_wrapped, reached_by,
+};
 use super::{confirm_deletion, parse_duration_argument, parse_interval, require_new};
 use crate::commands::lists::report_empty;
 use crate::commands::runner::{Runner, TokenUse};
@@ -10,8 +12,8 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::table::Table;
-use hubbub_shared::Op;
 use hubbub_shared::encoding::text::oncall::{change_summary, rotation_heading};
+use hubbub_shared::{Op, duration};
 use serde::Serialize;
 
 #[derive(Debug, Subcommand, Serialize)]
@@ -39,12 +41,15 @@ Examples:
         #[arg(long, value_name = "TIME")]
         from: Option<String>,
         /// Length [default: until the next hand-over]
-        #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration_argument)]
+        #[arg(long = "for", value_name = "DURATION", value_parser = parse_length)]
         #[serde(rename = "for")]
         length: Option<String>,
         /// Time zone of --from [default: the rotation's]
         #[arg(long, value_name = "ZONE")]
         tz: Option<String>,
+        /// Also cover the times outside the rotation's hours
+        #[arg(long, value_name = "off")]
+        hours: Option<String>,
     },
     /// Cancel an override
     #[command(after_help = "Example:\n  hubbub rotation cancel ops 3")]
@@ -75,8 +80,8 @@ pub(crate) struct SetArgs {
     /// Account names, in the order of their shifts
     #[arg(value_name = "PERSON")]
     people: Vec<String>,
-    /// Length of a shift [default: 1w]
-    #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
+    /// Length of a shift, such as 12h, 1d or 1month [default: 1w]
+    #[arg(long, value_name = "DURATION", value_parser = parse_shift_length)]
     every: Option<String>,
     /// Time of a hand-over, such as 09:00 or 2027-01-04T09:00 [default: Mon 09:00]
     #[arg(long, value_name = "TIME")]
@@ -112,7 +117,7 @@ pub(crate) struct RotationsArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_local_time)]
     from: Option<String>,
     /// List the shifts in a period of this length [default: 2w]
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration_argument)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_length)]
     #[serde(rename = "for")]
     length: Option<String>,
 }
@@ -139,8 +144,21 @@ pub(crate) async fn run(globals: &Globals, command: RotationCommand) -> Result<(
     }
 }
 
+/// Validates a length, and keeps its units: when clocks change, a day is not 24 hours.
+fn parse_length(text: &str) -> Result<String, String> {
+    let normalized = parse_duration_argument(text)?;
+    Ok(duration::parse(text).map_or(normalized, |_| text.to_owned()))
+}
+
+fn parse_shift_length(text: &str) -> Result<String, String> {
+    parse_interval(match text {
+        "month" | "monthly" => "1month",
+        _ => text,
+    })
+}
+
 fn print_change(reply: &RotationReply, out: &mut Output) -> Result<(), Failure> {
-    out.line(&change_summary(&reply.changes, reply.dry_run))?;
+    out.line(&localize(&change_summary(&reply.changes, reply.dry_run)))?;
     out.line("")?;
     print_rotation(&reply.rotation, out)?;
     print_problems(out, reply.warning.as_deref())
@@ -174,9 +192,10 @@ fn print_rotation(rotation: &RotationInfo, out: &mut Output) -> Result<(), Failu
         .left("PAGED", reached_by);
     out.text(&shifts.render(out.style))?;
     for it in &rotation.overrides {
-        let period = [&it.start, &it.end]
-            .map(|at| local_time(at))
-            .join(" until ");
+        let mut period = format!("{} until {}", local_time(&it.start), local_time(&it.end));
+        if it.keeps_hours {
+            period += ", during the rotation's hours";
+        }
         out.line(&format!("override {}: {} from {period}", it.id, it.person))?;
     }
     Ok(())

@@ -54,6 +54,15 @@ pub(super) fn time(command: &Command<'_>, name: &str, zone: &Zone, now_ms: i64) 
     text.map_or(Ok(now_ms), |text| parse_next_time(&text, zone, now_ms))
 }
 
+/// Parses the optional length `for`, and returns the Unix time at which a period from `start_ms` ends.
+pub(super) fn end_ms(command: &Command<'_>, zone: &Zone, start_ms: i64) -> Result<Option<i64>> {
+    let Some(length) = command.text("for")? else {
+        return Ok(None);
+    };
+    let seconds = parse_seconds("for", &length, Duration::from_secs(1)..=MAX_ALERT_TIME)?;
+    Ok(Some(zone.add(start_ms, &length, seconds)))
+}
+
 /// Applies the arguments `priority`, `hours` and `tz` to `old`. This may read files.
 pub(super) fn filter(command: &Command<'_>, old: &Filter) -> Result<Filter> {
     let old = old.conditions();

@@ -101,7 +101,8 @@ async fn describe(
                     .any(|policy| policy.uses_rotation(&rotation.name))
         };
         let rotation = |rotation: &Rotation| {
-            viewer.rotation(rotation, rotation.shifts(at_ms..i64::MAX).take(2))
+            let current = rotation.shifts(at_ms..at_ms);
+            viewer.rotation(rotation, current.chain(rotation.next_shift(at_ms)))
         };
         let policy = |policy: &&Policy| {
             let channel = channel
@@ -292,6 +293,7 @@ impl<'a> Viewer<'a> {
             person: self.name(&it.person),
             start: lists::time(it.period.start),
             end: lists::time(it.period.end),
+            keeps_hours: it.keeps_hours,
         });
         RotationInfo {
             name: rotation.name.clone(),

@@ -7,11 +7,12 @@ use super::{arguments, lists};
 use crate::context::{OwnedCall, Result};
 use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::forecast::{HORIZON_MS, Observations};
-use hubbub_paging::oncall::rotation::{Override, Rotation, RotationSchedule};
+use hubbub_paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shift};
 use hubbub_paging::oncall::validate_name;
-use hubbub_paging::time::{Hours, TimeSpec, Zone, parse_next_time};
+use hubbub_paging::time::{Hours, LocalTime, TimeSpec, Zone};
 use hubbub_shared::clock;
-use hubbub_shared::encoding::text::delivery::format_seconds;
+use hubbub_shared::duration::whole_months;
+use hubbub_shared::encoding::text::oncall::format_shift_length;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
@@ -22,6 +23,8 @@ use std::time::Duration;
 
 const DEFAULT_EVERY_S: u64 = 7 * 86_400;
 const DEFAULT_FROM: &str = "Mon 09:00";
+/// Monthly shifts begin on the first day of the month.
+const DEFAULT_MONTHLY_FROM: &str = "09:00";
 const MIN_SHIFT: Duration = Duration::from_secs(3_600);
 /// The maximum number of shifts that a reply lists for one rotation.
 const MAX_LISTED_SHIFTS: usize = 400;
@@ -45,18 +48,7 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     let changed = change(&call, is_dry_run, work).await?;
     let name = command.required("name")?;
     let rotation = find_rotation(&changed.table, &name)?;
-    // The preview shows everybody's turn.
-    let (schedule, applies_ms) = rotation.schedule();
-    let cycle_ms = schedule.people.len() as i64 * schedule.every_s as i64 * 1000;
-    let end_ms = applies_ms.max(changed.now_ms) + cycle_ms + 1;
-    let count = rotation
-        .shifts(changed.now_ms..end_ms)
-        .take(MAX_ROTATION_ITEMS)
-        .count()
-        .max(schedule.people.len() + 2);
-    let shifts = rotation
-        .shifts(changed.now_ms..i64::MAX)
-        .take(count.min(MAX_ROTATION_ITEMS));
+    let shifts = preview(rotation, changed.now_ms).into_iter();
     let viewer = Viewer::new(&call, &changed.table, &changed.observations, changed.now_ms)?;
     let mut warning = changed.warning;
     if action == Some("cancel") && changed.value.is_empty() {
@@ -81,13 +73,13 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
             Some(name) => vec![find_rotation(&table, &name)?],
             None => table.rotations.values().collect(),
         };
-        let length_s = arguments::seconds(command, "for", Duration::from_secs(1))?;
 
         let mut rotations = Vec::new();
         let mut is_cut = false;
         for rotation in listed {
-            let from_ms = arguments::time(command, "from", &rotation.schedule().0.zone, now_ms)?;
-            let end_ms = from_ms + length_s.map_or(HORIZON_MS, |seconds| seconds as i64 * 1000);
+            let zone = &rotation.schedule().0.zone;
+            let from_ms = arguments::time(command, "from", zone, now_ms)?;
+            let end_ms = arguments::end_ms(command, zone, from_ms)?.unwrap_or(from_ms + HORIZON_MS);
             let mut shifts = rotation.shifts(from_ms..end_ms);
             rotations.push(viewer.rotation(rotation, shifts.by_ref().take(MAX_LISTED_SHIFTS)));
             is_cut |= shifts.next().is_some();
@@ -110,6 +102,26 @@ pub(super) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<
             quote(name)
         ))
     })
+}
+
+/// Returns enough shifts from `now_ms` to show everybody's turn in the latest schedule.
+fn preview(rotation: &Rotation, now_ms: i64) -> Vec<Shift<'_>> {
+    let (schedule, applies_ms) = rotation.schedule();
+    let mut missing = schedule.people.clone();
+    let mut shifts = Vec::new();
+    for shift in rotation.shifts(now_ms..i64::MAX).take(MAX_ROTATION_ITEMS) {
+        if missing.is_empty() && shifts.len() >= schedule.people.len() + 2 {
+            break;
+        }
+        missing.retain(|person| shift.period.end <= applies_ms || shift.person != Some(person));
+        shifts.push(shift);
+    }
+    shifts
+}
+
+/// Formats a Unix time for a sentence, in the form that clients convert to their user's zone.
+fn time_text(unix_ms: i64) -> String {
+    format!("{}Z", TimeSpec::Once(LocalTime(unix_ms)))
 }
 
 /// Creates a rotation, or changes the people and the options that the command gives.
@@ -156,10 +168,7 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
                 rotation.edit(schedule, now_ms);
                 let applies_ms = rotation.schedule().1;
                 if applies_ms > now_ms {
-                    changes.push(format!(
-                        "this applies from {}",
-                        rotation.local_text(applies_ms)
-                    ));
+                    changes.push(format!("this applies from {}", time_text(applies_ms)));
                 }
             }
             (rotation, changes)
@@ -191,19 +200,22 @@ fn parse_schedule(call: &OwnedCall, old: Option<&RotationSchedule>) -> Result<Ro
         (None, Some(old)) => old.zone.clone(),
         (name, _) => Zone::get(name.as_deref())?,
     };
+    let every_s = arguments::seconds(command, "every", MIN_SHIFT)?.or(old.map(|old| old.every_s));
+    let every_s = every_s.unwrap_or(DEFAULT_EVERY_S);
     let from = match (command.text("from")?, old) {
+        (Some(text), _) => TimeSpec::parse(&text, &zone)?,
         (None, Some(old)) => old.from,
-        (text, _) => TimeSpec::parse(text.as_deref().unwrap_or(DEFAULT_FROM), &zone)?,
+        _ if whole_months(every_s).is_some() => TimeSpec::parse(DEFAULT_MONTHLY_FROM, &zone)?,
+        _ => TimeSpec::parse(DEFAULT_FROM, &zone)?,
     };
     let hours = match command.text("hours")?.as_deref() {
         None => old.and_then(|old| old.hours),
         Some(arguments::OFF) => None,
         Some(text) => Some(Hours::parse(text)?),
     };
-    let every_s = arguments::seconds(command, "every", MIN_SHIFT)?.or(old.map(|old| old.every_s));
     Ok(RotationSchedule {
         people,
-        every_s: every_s.unwrap_or(DEFAULT_EVERY_S),
+        every_s,
         from,
         zone,
         hours,
@@ -214,7 +226,7 @@ fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {
     let names: Vec<_> = schedule.people.iter().map(|person| &*person.name).collect();
     [
         ("people", names.join(" ")),
-        ("every", format_seconds(schedule.every_s)),
+        ("every", format_shift_length(schedule.every_s)),
         ("the hand-over", schedule.from.to_string()),
         ("tz", schedule.zone.name().to_owned()),
         (
@@ -265,14 +277,18 @@ fn add_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
         Some(name) => Zone::get(Some(&name))?,
         None => rotation.schedule().0.zone.clone(),
     };
-    let start_ms = match command.text("from")? {
-        Some(text) => parse_next_time(&text, &zone, now_ms)?,
-        None => now_ms,
+    let keeps_hours = match command.text("hours")?.as_deref() {
+        None => true,
+        Some(arguments::OFF) => false,
+        Some(_) => {
+            let message =
+                "an override keeps the rotation's hours, or with hours=off covers all hours";
+            return Err(ProtocolError::bad_argument(message).into());
+        }
     };
-    let end_ms = match arguments::seconds(command, "for", Duration::from_secs(1))? {
-        Some(seconds) => start_ms + seconds as i64 * 1000,
-        None => rotation.scheduled_at(start_ms).period.end,
-    };
+    let start_ms = arguments::time(command, "from", &zone, now_ms)?;
+    let end_ms = arguments::end_ms(command, &zone, start_ms)?
+        .unwrap_or_else(|| rotation.next_hand_over_ms(start_ms));
     if end_ms <= now_ms {
         let message = "the override would already be over; give a later time, as in from=\"Fri 18:00\" for=2d";
         return Err(ProtocolError::bad_argument(message).into());
@@ -287,15 +303,21 @@ fn add_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
 
     // The past stays as it was.
     let start_ms = start_ms.max(now_ms);
-    let name = person.name.clone();
-    let Some(id) = rotation.add_override(person, start_ms..end_ms, now_ms) else {
+    let Some(added) = rotation.add_override(person, start_ms..end_ms, keeps_hours, now_ms) else {
         return Ok(Vec::new());
     };
-    let change = format!(
-        "added override {id}: {name} is on call from {} until {}",
-        rotation.local_text(start_ms),
-        rotation.local_text(end_ms)
+    let mut change = format!(
+        "added override {}: {} is on call from {} until {}",
+        added.id,
+        added.person.name,
+        time_text(start_ms),
+        time_text(end_ms)
     );
+    if added.keeps_hours {
+        change += ", only during the rotation's hours (set hours to off to cover the rest)";
+    } else if rotation.scheduled_at(start_ms).is_off_hours {
+        change += ", also outside the rotation's hours";
+    }
     draft.put_rotation(&rotation.name.clone(), Some(rotation), &change)?;
     Ok(vec![change])
 }

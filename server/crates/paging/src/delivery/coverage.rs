@@ -162,7 +162,7 @@ impl<'a> Coverage<'a> {
         let recipients = policy.into_iter().flat_map(Policy::recipients);
         let hand_overs = recipients
             .filter_map(|recipient| self.table.rotation(recipient.rotation()?))
-            .map(|rotation| rotation.next_change_ms(at_ms));
+            .map(|rotation| rotation.shift_at(at_ms).period.end);
         hours.chain(hand_overs).min().unwrap_or(i64::MAX)
     }
 
@@ -200,10 +200,10 @@ impl<'a> Coverage<'a> {
             Recipient::OnCall(name) | Recipient::NextOnCall(name) => {
                 let rotation = self.table.rotation(name);
                 let shift = rotation.map(|rotation| rotation.shift_at(at_ms));
-                let person = match recipient {
-                    Recipient::OnCall(_) => shift.as_ref().and_then(|shift| shift.person),
-                    _ => rotation.and_then(|rotation| rotation.next_person(at_ms)),
-                };
+                let mut person = shift.as_ref().and_then(|shift| shift.person);
+                if person.is_some() && matches!(recipient, Recipient::NextOnCall(_)) {
+                    person = rotation.and_then(|rotation| rotation.next_shift(at_ms)?.person);
+                }
                 match person {
                     Some(person) => reach_person(person),
                     None if shift.is_some_and(|shift| shift.is_off_hours) => {

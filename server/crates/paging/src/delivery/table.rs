@@ -124,7 +124,8 @@ impl DeliveryTable {
         for policy in parse_all(oncall::policies(sql)?) {
             table.policies.insert(policy);
         }
-        for rotation in parse_all::<Rotation>(oncall::rotations(sql)?) {
+        for mut rotation in parse_all::<Rotation>(oncall::rotations(sql)?) {
+            rotation.upgrade();
             table.rotations.insert(fold_case(&rotation.name), rotation);
         }
 

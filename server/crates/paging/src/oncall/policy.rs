@@ -49,7 +49,7 @@ pub enum Recipient {
     Person(AccountId),
     /// Whoever is on call in the rotation with this name.
     OnCall(String),
-    /// Whoever is next in the order of the rotation with this name.
+    /// Whoever is on call next in the rotation with this name, while somebody is on call.
     NextOnCall(String),
     /// An outside target.
     Target(DestinationId),

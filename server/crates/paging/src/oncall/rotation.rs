@@ -1,8 +1,12 @@
 //! Rotations: who is on call at a given time. Unless they are local, times are in milliseconds since
 //! the Unix epoch.
+//!
+//! Hand-overs divide the time into numbered shifts. Each shift is the next person's *turn*, unless it
+//! lies wholly outside the schedule's hours.
 
-use crate::time::{DAY_MS, Hours, LocalTime, TimeSpec, Zone};
+use crate::time::{DAY_MS, Hours, LocalTime, TimeSpec, WEEK_MS, Zone};
 use hubbub_hub::AccountId;
+use hubbub_shared::duration::whole_months;
 use serde::{Deserialize, Serialize};
 use std::iter::successors;
 use std::ops::Range;
@@ -11,14 +15,16 @@ use std::ops::Range;
 const HISTORY_MS: i64 = 31 * DAY_MS;
 /// The maximum number of each that it remembers.
 const MAX_HISTORY: usize = 10;
+/// The number of shifts that are searched for the next person. Daily hours divide a year into fewer.
+const MAX_LOOKAHEAD: usize = 400;
 
 /// The order in which people take turns, and when.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RotationSchedule {
     /// At least one. Somebody may appear several times.
     pub people: Vec<AccountId>,
-    /// The length of a shift, in seconds of local time. At least an hour, so that hand-overs stay in
-    /// order when clocks go forward.
+    /// The length of a shift, in seconds of local time, or in [`whole_months`]. At least an hour, so
+    /// that hand-overs stay in order when clocks go forward.
     pub every_s: u64,
     /// The time of a hand-over.
     pub from: TimeSpec,
@@ -34,8 +40,11 @@ struct Version {
     applies_ms: i64,
     /// Shift *n* starts at this time plus *n* lengths. Shift 0 reaches back to `applies_ms`.
     start: LocalTime,
-    /// The index of the person who has shift 0.
+    /// The index of the person who has the first turn.
     first: usize,
+    /// `false` if Hubbub 0.3.0 has stored it. All months are then equally long, and all shifts are turns.
+    #[serde(default)]
+    follows_calendar: bool,
 }
 
 /// A period during which somebody is on call regardless of the schedule.
@@ -44,6 +53,9 @@ pub struct Override {
     pub id: u64,
     pub person: AccountId,
     pub period: Range<i64>,
+    /// Whether it leaves out the times that are outside the schedule's hours.
+    #[serde(default)]
+    pub keeps_hours: bool,
 }
 
 /// A schedule with its earlier and pending versions, and its overrides.
@@ -55,6 +67,9 @@ pub struct Rotation {
     /// Oldest first. Where they overlap, the newest wins.
     overrides: Vec<Override>,
     last_override_id: u64,
+    /// When the database was migrated from Hubbub 0.3.0, until [`Rotation::upgrade`] has run.
+    #[serde(default, skip_serializing)]
+    upgraded_ms: Option<i64>,
 }
 
 /// A period during which the same person, or nobody, is on call.
@@ -67,12 +82,40 @@ pub struct Shift<'a> {
     pub is_off_hours: bool,
 }
 
+impl RotationSchedule {
+    /// Returns `true` if a shift may lie wholly outside the hours.
+    fn may_skip(&self) -> bool {
+        self.hours.is_some() && self.every_s as i64 * 1000 < WEEK_MS
+    }
+}
+
 impl Version {
+    /// Returns `true` if the shifts would be different if they followed the calendar.
+    fn is_outdated(&self) -> bool {
+        let schedule = &self.schedule;
+        !self.follows_calendar && (schedule.may_skip() || whole_months(schedule.every_s).is_some())
+    }
+
+    /// Returns the local time at which a shift is scheduled to start.
+    fn hand_over(&self, number: i64) -> LocalTime {
+        let RotationSchedule { every_s, from, .. } = self.schedule;
+        match whole_months(every_s) {
+            Some(months) if self.follows_calendar => {
+                // After an edit, `start` need not be on the right day. The nearest one stands for it.
+                let earliest = LocalTime(self.start.0 - 15 * DAY_MS);
+                let first =
+                    earliest.month() + i64::from(from.in_month(earliest.month()) < earliest);
+                from.in_month(first + number * months as i64)
+            }
+            _ => LocalTime(self.start.0 + number * every_s as i64 * 1000),
+        }
+    }
+
     fn shift_start_ms(&self, number: i64) -> i64 {
         if number == 0 {
             return self.applies_ms;
         }
-        let local = LocalTime(self.start.0 + number * self.schedule.every_s as i64 * 1000);
+        let local = self.hand_over(number);
         self.schedule.zone.to_unix_ms(local).max(self.applies_ms)
     }
 
@@ -80,7 +123,7 @@ impl Version {
     fn shift_number(&self, at_ms: i64) -> i64 {
         let elapsed_ms = self.schedule.zone.to_local(at_ms).0 - self.start.0;
         let mut number = (elapsed_ms / (self.schedule.every_s as i64 * 1000)).max(0);
-        // The estimate is off while clocks change.
+        // The estimate is off while clocks change, and because months differ in length.
         while self.shift_start_ms(number) > at_ms {
             number -= 1;
         }
@@ -90,10 +133,38 @@ impl Version {
         number
     }
 
-    /// Iterates once over the people, from the one who has the shift with this number.
+    fn is_turn(&self, number: i64) -> bool {
+        let Some(hours) = self.schedule.hours else {
+            return true;
+        };
+        let mut shift = self.hand_over(number)..self.hand_over(number + 1);
+        let applies = self.schedule.zone.to_local(self.applies_ms);
+        if number == 0 && applies < shift.end {
+            shift.start = applies;
+        }
+        !self.follows_calendar || hours.overlaps(shift)
+    }
+
+    /// Counts the turns among the shifts before the one with this number.
+    fn turns_before(&self, number: i64) -> usize {
+        if number == 0 || !self.schedule.may_skip() {
+            return number as usize;
+        }
+        // After shift 0, the pattern repeats when a shift starts at the same time of the week again.
+        let every_ms = self.schedule.every_s as i64 * 1000;
+        let cycle = (1..number)
+            .find(|count| count * every_ms % WEEK_MS == 0)
+            .unwrap_or(number);
+        let count = |shifts: Range<i64>| shifts.filter(|it| self.is_turn(*it)).count();
+        let cycles = ((number - 1) / cycle) as usize;
+        cycles * count(1..1 + cycle) + count(0..1 + (number - 1) % cycle)
+    }
+
+    /// Iterates once over the people, from the one who has the first turn in or after this shift.
     fn people_from(&self, number: i64) -> impl Iterator<Item = &AccountId> {
         let people = &self.schedule.people;
-        let (earlier, later) = people.split_at((self.first + number as usize) % people.len());
+        let index = (self.first + self.turns_before(number)) % people.len();
+        let (earlier, later) = people.split_at(index);
         later.iter().chain(earlier)
     }
 }
@@ -106,6 +177,7 @@ impl Rotation {
             versions: Vec::new(),
             overrides: Vec::new(),
             last_override_id: 0,
+            upgraded_ms: None,
         };
         rotation.restart(schedule, now_ms);
         rotation
@@ -114,16 +186,45 @@ impl Rotation {
     /// Replaces the schedule at once, as if the rotation were new. Overrides stay.
     pub fn restart(&mut self, schedule: RotationSchedule, now_ms: i64) {
         let now = schedule.zone.to_local(now_ms);
-        let mut start = schedule.from.previous(now);
-        if !matches!(schedule.from, TimeSpec::Once(_)) {
-            start.0 = now.0 - (now.0 - start.0) % (schedule.every_s as i64 * 1000);
-        }
+        let start = match schedule.from {
+            TimeSpec::Once(start) => start,
+            from if whole_months(schedule.every_s).is_some() => {
+                from.in_month(now.month() - i64::from(from.in_month(now.month()) > now))
+            }
+            from => {
+                let elapsed_ms = now.0 - from.previous(now).0;
+                LocalTime(now.0 - elapsed_ms % (schedule.every_s as i64 * 1000))
+            }
+        };
         self.versions = vec![Version {
             applies_ms: schedule.zone.to_unix_ms(start),
             schedule,
             start,
             first: 0,
+            follows_calendar: true,
         }];
+    }
+
+    /// Makes a rotation that Hubbub 0.3.0 has stored follow the calendar. Whoever was on call during
+    /// the upgrade, or else next, keeps that shift, and the order continues from there.
+    pub(crate) fn upgrade(&mut self) {
+        let Some(mut at_ms) = self.upgraded_ms.take() else {
+            return;
+        };
+        let begun = self.versions.partition_point(|it| it.applies_ms <= at_ms);
+        let pending = self.versions.split_off(begun);
+        if let Some(current) = self.versions.last().cloned() {
+            while self.scheduled_at(at_ms).is_off_hours {
+                at_ms = self.scheduled_at(at_ms).period.end;
+            }
+            self.edit(current.schedule, at_ms);
+        }
+        for mut version in pending {
+            version.follows_calendar = true;
+            self.versions
+                .retain(|it| it.applies_ms < version.applies_ms);
+            self.versions.push(version);
+        }
     }
 
     /// Replaces the schedule from the next hand-over on, in place of any edit that is waiting for it.
@@ -135,23 +236,24 @@ impl Rotation {
         let Some(current) = self.versions.last() else {
             return self.restart(schedule, now_ms);
         };
-        if current.schedule == schedule {
+        if current.schedule == schedule && !current.is_outdated() {
             return;
         }
 
         let number = current.shift_number(now_ms);
         let applies_ms = current.shift_start_ms(number + 1);
         let old = &current.schedule;
-        let hand_over = LocalTime(current.start.0 + (number + 1) * old.every_s as i64 * 1000);
+        let hand_over = current.hand_over(number + 1);
         let position = |person: &AccountId| schedule.people.iter().position(|new| new == person);
         let order: Vec<_> = current.people_from(number).map(position).collect();
         let next = match order[0] {
-            _ if schedule.people == old.people => current.first + number as usize + 1,
-            Some(on_call) => on_call + 1,
-            None => order.into_iter().flatten().next().unwrap_or(0),
+            _ if schedule.people == old.people => current.first + current.turns_before(number + 1),
+            Some(on_call) if current.is_turn(number) => on_call + 1,
+            _ => order.into_iter().flatten().next().unwrap_or(0),
         };
         let (start, first) = match schedule.from {
             TimeSpec::Once(start) if schedule.from != old.from => (start, 0),
+            _ if whole_months(schedule.every_s).is_some() => (hand_over, next),
             from if from == old.from && schedule.every_s == old.every_s => (hand_over, next),
             from => {
                 // Of the hand-overs that `from` implies, the one closest to the next takes its place.
@@ -174,6 +276,7 @@ impl Rotation {
             schedule,
             applies_ms,
             start,
+            follows_calendar: true,
         });
         while self.versions.len() > MAX_HISTORY || self.versions[1].applies_ms < now_ms - HISTORY_MS
         {
@@ -185,12 +288,6 @@ impl Rotation {
     pub fn schedule(&self) -> (&RotationSchedule, i64) {
         let latest = &self.versions[self.versions.len() - 1];
         (&latest.schedule, latest.applies_ms)
-    }
-
-    /// Formats a Unix time as the rotation's local time, with its zone.
-    pub fn local_text(&self, unix_ms: i64) -> String {
-        let zone = &self.schedule().0.zone;
-        format!("{} {}", TimeSpec::Once(zone.to_local(unix_ms)), zone.name())
     }
 
     /// Iterates over the people of the schedule at `now_ms` and of a pending edit.
@@ -209,24 +306,35 @@ impl Rotation {
             .filter(move |it| it.period.end > now_ms)
     }
 
-    /// Puts `person` on call during `period`, and returns the override's id. Returns `None` if one
+    /// Puts `person` on call during `period`, and returns the override. Returns `None` if one
     /// override already does that.
+    ///
+    /// `keeps_hours` is ignored if all of the period is outside the hours, so that no override is in vain.
     pub fn add_override(
         &mut self,
         person: AccountId,
         period: Range<i64>,
+        keeps_hours: bool,
         now_ms: i64,
-    ) -> Option<u64> {
-        let shift = self.shift_at(period.start.max(now_ms));
+    ) -> Option<&Override> {
+        let (is_inside, mut same) = self.hours_at(period.start);
+        while same.end < period.end && self.hours_at(same.end).0 == is_inside {
+            same = self.hours_at(same.end).1;
+        }
+        let keeps_hours = keeps_hours && same.end < period.end;
+
         // An override that begins now ends a little later each time that its command is repeated.
         let slack_ms = if period.start == now_ms {
             ((period.end - now_ms) / 100).min(60_000)
         } else {
             0
         };
-        if shift.override_id.is_some()
-            && shift.person == Some(&person)
-            && shift.period.end + slack_ms >= period.end
+        let overlaps = |it: &&Override| !intersect(&it.period, &period).is_empty();
+        if let Some(newest) = self.overrides.iter().rfind(overlaps)
+            && newest.person == person
+            && newest.period.start <= period.start
+            && newest.period.end + slack_ms >= period.end
+            && (keeps_hours || !newest.keeps_hours)
         {
             return None;
         }
@@ -242,9 +350,13 @@ impl Rotation {
             old.period.end > limit_ms
         });
         self.last_override_id += 1;
-        let id = self.last_override_id;
-        self.overrides.push(Override { id, person, period });
-        Some(id)
+        self.overrides.push(Override {
+            id: self.last_override_id,
+            person,
+            period,
+            keeps_hours,
+        });
+        self.overrides.last()
     }
 
     /// Removes an override. Returns `false` if there is none with this id.
@@ -255,18 +367,22 @@ impl Rotation {
     /// Returns the shift at `at_ms`, with overrides.
     pub fn shift_at(&self, at_ms: i64) -> Shift<'_> {
         let mut shift = self.scheduled_at(at_ms);
-        for Override { id, person, period } in &self.overrides {
-            if period.contains(&at_ms) {
+        let (is_inside, hours) = self.hours_at(at_ms);
+        for it in &self.overrides {
+            if it.period.end <= at_ms {
+                shift.period.start = shift.period.start.max(it.period.end);
+            } else if at_ms < it.period.start {
+                shift.period.end = shift.period.end.min(it.period.start);
+            } else if it.keeps_hours && !is_inside {
+                shift.period = intersect(&shift.period, &intersect(&it.period, &hours));
+            } else {
+                let limits = if it.keeps_hours { &hours } else { &it.period };
                 shift = Shift {
-                    period: period.clone(),
-                    person: Some(person),
-                    override_id: Some(*id),
+                    period: intersect(&it.period, limits),
+                    person: Some(&it.person),
+                    override_id: Some(it.id),
                     is_off_hours: false,
                 };
-            } else if period.end <= at_ms {
-                shift.period.start = shift.period.start.max(period.end);
-            } else {
-                shift.period.end = shift.period.end.min(period.start);
             }
         }
         shift
@@ -274,55 +390,47 @@ impl Rotation {
 
     /// Returns the shift at `at_ms` as it would be without overrides.
     pub fn scheduled_at(&self, at_ms: i64) -> Shift<'_> {
-        let count = self
-            .versions
-            .partition_point(|version| version.applies_ms <= at_ms);
-        let end_ms = self
-            .versions
-            .get(count)
-            .map_or(i64::MAX, |next| next.applies_ms);
+        let (is_inside, period) = self.hours_at(at_ms);
         let mut shift = Shift {
-            period: i64::MIN..end_ms,
+            period,
             person: None,
             override_id: None,
-            is_off_hours: false,
+            is_off_hours: !is_inside,
         };
-        let Some(version) = self.versions[..count].last() else {
-            return shift;
-        };
-
-        let number = version.shift_number(at_ms);
-        shift.period =
-            version.shift_start_ms(number)..version.shift_start_ms(number + 1).min(end_ms);
-        if let Some(hours) = version.schedule.hours {
-            let (is_inside, period) = hours.period_at(&version.schedule.zone, at_ms);
-            shift.period = shift.period.start.max(period.start)..shift.period.end.min(period.end);
-            shift.is_off_hours = !is_inside;
-        }
-        if !shift.is_off_hours {
-            shift.person = version.people_from(number).next();
+        if let (Some(version), _) = self.version_at(at_ms) {
+            let number = version.shift_number(at_ms);
+            let whole = version.shift_start_ms(number)..version.shift_start_ms(number + 1);
+            shift.period = intersect(&shift.period, &whole);
+            if is_inside {
+                shift.person = version.people_from(number).next();
+            }
         }
         shift
     }
 
-    /// Returns who is next in the order at `at_ms`, other than whoever is on call. Returns `None` if
-    /// nobody is on call.
-    pub fn next_person(&self, at_ms: i64) -> Option<&AccountId> {
-        let on_call = self.shift_at(at_ms).person?;
-        let version_at = |at_ms| self.versions.iter().rfind(|it| it.applies_ms <= at_ms);
-        let current = version_at(at_ms)?;
-        let hand_over_ms = current.shift_start_ms(current.shift_number(at_ms) + 1);
-        let next = version_at(hand_over_ms)?;
-        let mut people = next.people_from(next.shift_number(hand_over_ms));
-        people.find(|person| *person != on_call)
+    /// Returns when the first turn after `at_ms` begins, or a pending edit applies.
+    pub fn next_hand_over_ms(&self, at_ms: i64) -> i64 {
+        let (Some(version), period) = self.version_at(at_ms) else {
+            return self.versions[0].applies_ms;
+        };
+        let mut number = version.shift_number(at_ms) + 1;
+        while !version.is_turn(number) {
+            number += 1;
+        }
+        version.shift_start_ms(number).min(period.end)
     }
 
-    /// Returns when the person on call, or the next one, may change after `at_ms`.
-    pub fn next_change_ms(&self, at_ms: i64) -> i64 {
-        self.shift_at(at_ms)
-            .period
-            .end
-            .min(self.scheduled_at(at_ms).period.end)
+    /// Returns the first shift after `at_ms` of somebody other than whoever is on call then.
+    pub fn next_shift(&self, at_ms: i64) -> Option<Shift<'_>> {
+        let current = self.shift_at(at_ms);
+        let substitutes = self.overrides(at_ms).map(|it| &it.person);
+        let mut everybody = self.participants(at_ms).chain(substitutes);
+        if everybody.all(|person| Some(person) == current.person) {
+            return None;
+        }
+        self.shifts(current.period.end..i64::MAX)
+            .take(MAX_LOOKAHEAD)
+            .find(|shift| shift.person != current.person)
     }
 
     /// Iterates over the shifts that overlap `period` and have somebody on call.
@@ -332,6 +440,34 @@ impl Rotation {
         };
         successors(Some(self.shift_at(period.start)), next).filter(|shift| shift.person.is_some())
     }
+
+    /// Returns the version at `at_ms`, unless the rotation has not begun, and the period of that.
+    fn version_at(&self, at_ms: i64) -> (Option<&Version>, Range<i64>) {
+        let count = self.versions.partition_point(|it| it.applies_ms <= at_ms);
+        let version = self.versions[..count].last();
+        let start_ms = version.map_or(i64::MIN, |it| it.applies_ms);
+        let end_ms = self
+            .versions
+            .get(count)
+            .map_or(i64::MAX, |it| it.applies_ms);
+        (version, start_ms..end_ms)
+    }
+
+    /// Returns whether `at_ms` is inside the hours, if there are any, and a period in which that stays so.
+    fn hours_at(&self, at_ms: i64) -> (bool, Range<i64>) {
+        let (version, period) = self.version_at(at_ms);
+        if let Some(Version { schedule, .. }) = version
+            && let Some(hours) = schedule.hours
+        {
+            let (is_inside, same) = hours.period_at(&schedule.zone, at_ms);
+            return (is_inside, intersect(&period, &same));
+        }
+        (true, period)
+    }
+}
+
+fn intersect(first: &Range<i64>, second: &Range<i64>) -> Range<i64> {
+    first.start.max(second.start)..first.end.min(second.end)
 }
 
 #[cfg(test)]
@@ -371,6 +507,11 @@ mod tests {
             .filter_map(|shift| Some(&*shift.person?.name))
             .collect();
         names.join(" ")
+    }
+
+    fn next(rotation: &Rotation, at_ms: i64) -> &str {
+        let person = rotation.next_shift(at_ms).and_then(|shift| shift.person);
+        person.map_or("nobody", |person| &person.name)
     }
 
     #[test]
@@ -421,7 +562,7 @@ mod tests {
             let mut rotation = Rotation::new("ops".into(), daily, now_ms);
             rotation.edit(schedule("a c", every_s, from), now_ms);
             assert_eq!(order(&rotation, now_ms, 3), "a c a");
-            assert_eq!(rotation.next_person(now_ms), Some(&person("c")));
+            assert_eq!(next(&rotation, now_ms), "c");
             assert_eq!(
                 rotation.shift_at(at("2027-01-07T08:00")).period.end,
                 at(end)
@@ -435,21 +576,17 @@ mod tests {
         let day = |number: i64| now_ms + number * DAY_MS;
         let mut rotation =
             Rotation::new("ops".into(), schedule("a b", WEEK_S, "Mon 09:00"), now_ms);
-        assert_eq!(
-            rotation.add_override(person("b"), day(1)..day(4), now_ms),
-            Some(1)
-        );
-        assert_eq!(
-            rotation.add_override(person("b"), day(1)..day(4), now_ms),
-            None
-        );
-        assert_eq!(
-            rotation.add_override(person("c"), day(2)..day(3), now_ms),
-            Some(2)
-        );
+        for (name, period, id) in [
+            ("b", day(1)..day(4), Some(1)),
+            ("b", day(1)..day(4), None),
+            ("c", day(2)..day(3), Some(2)),
+        ] {
+            let added = rotation.add_override(person(name), period, true, now_ms);
+            assert_eq!(added.map(|it| it.id), id);
+        }
         assert_eq!(order(&rotation, now_ms, 6), "a b c b a b");
-        assert_eq!(rotation.next_person(day(1)), Some(&person("a")));
-        assert_eq!(rotation.next_person(day(2)), Some(&person("b")));
+        assert_eq!(next(&rotation, day(1)), "c");
+        assert_eq!(next(&rotation, day(2)), "b");
 
         assert!(rotation.cancel_override(1));
         assert_eq!(order(&rotation, now_ms, 4), "a c a b");
@@ -457,17 +594,42 @@ mod tests {
 
     proptest! {
         #[test]
+        fn each_shift_inside_the_hours_is_the_next_turn(
+            every_h in 1..200_u64,
+            from in "(Mon|Sat) (00|09|17):00",
+            hours in "(Mon-Fri|Sun|Tue,Thu) (9-17|22-6|0-24)",
+        ) {
+            let schedule = RotationSchedule {
+                hours: Some(Hours::parse(&hours)?),
+                ..schedule("a b c d e f g", every_h * 3_600, &from)
+            };
+            let rotation = Rotation::new("ops".into(), schedule, at("2027-04-07T12:00"));
+            let version = &rotation.versions[0];
+            let mut shifts = Vec::from_iter(rotation.shifts(version.applies_ms..at("2027-06-01T00:00")));
+            shifts.dedup_by_key(|shift| version.shift_number(shift.period.start));
+            for (shift, person) in shifts.iter().zip(version.schedule.people.iter().cycle()) {
+                prop_assert_eq!(shift.person, Some(person));
+            }
+        }
+
+        #[test]
         fn shifts_tile_the_time_while_clocks_change(
             every_h in 1..30_u64,
             from in "0[0-3]:[03]0",
             hours in proptest::option::of("(Sat-Sun )?0?[0-3](:30)?-(2:15|24)"),
             now in prop_oneof![Just("2027-03-27T12:00"), Just("2027-10-30T12:00")],
+            overrides in proptest::collection::vec((0..40_i64, 1..30_i64, any::<bool>()), 0..3),
         ) {
             let schedule = RotationSchedule {
                 hours: hours.map(|hours| Hours::parse(&hours)).transpose()?,
                 ..schedule("a b c", every_h * 3_600, &from)
             };
-            let rotation = Rotation::new("ops".into(), schedule, at(now));
+            let mut rotation = Rotation::new("ops".into(), schedule, at(now));
+            for (start_h, length_h, keeps_hours) in overrides {
+                let start_ms = at(now) + start_h * 3_600_000;
+                let period = start_ms..start_ms + length_h * 3_600_000;
+                rotation.add_override(person("d"), period, keeps_hours, at(now));
+            }
             let mut shift = rotation.shift_at(at(now));
             while shift.period.end < at(now) + 2 * DAY_MS {
                 let next = rotation.shift_at(shift.period.end);

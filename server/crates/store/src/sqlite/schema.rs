@@ -1,6 +1,7 @@
 //! SQLite schema creation and migration.
 
 use crate::migrations::{self, Migration};
+use hubbub_shared::clock;
 use rusqlite::{Connection, Result};
 
 /// Identifies a Hubbub database in the file header: `Hubb` in ASCII.
@@ -18,7 +19,8 @@ pub(super) fn upgrade(connection: &Connection, migrations: &[Migration]) -> Resu
         let common = migration
             .common
             .replace("BIGSERIAL PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
-            .replace("BYTEA", "BLOB");
+            .replace("BYTEA", "BLOB")
+            .replace("now_ms()", &clock::unix_ms().to_string());
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(&common)?;
         transaction.execute_batch(migration.sqlite)?;

@@ -3,12 +3,19 @@
 use crate::fixture::{Fixture, NOTHING, text};
 use hubbub_simulation::{DAY, HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::environment::receiver::Response;
+use serde_json::{Value, json};
 
 simulate!(
     open_alert_follows_hand_overs_while_clocks_change,
     open_alert_follows_an_override_and_its_end,
     pending_page_moves_to_the_next_person,
     edit_applies_from_the_next_hand_over,
+    shift_outside_the_hours_uses_no_turn,
+    months_are_those_of_the_calendar,
+    days_of_an_override_are_those_of_the_calendar,
+    override_keeps_the_hours_unless_it_would_do_nothing,
+    next_person_is_the_one_whom_oncall_shows,
+    upgrade_keeps_who_is_on_call_and_the_order,
 );
 
 const OPENED: [&str; 1] = ["alert.opened fire"];
@@ -114,4 +121,229 @@ fn edit_applies_from_the_next_hand_over(world: &World) {
     assert_eq!(on_call(&mut f), ["bob", "ann"]);
     world.advance(2 * SECOND);
     assert_eq!(f.pages(&bob), OPENED);
+}
+
+/// Starts a hub with four members. It is Monday, 2035-01-01, 00:00 UTC.
+fn team(world: &World) -> Fixture {
+    let mut f = Fixture::with_accounts(world.hub());
+    for name in ["ann", "bob", "cat", "dan"] {
+        f.person(name);
+    }
+    f
+}
+
+/// Lists the shifts of a rotation, each as its person and its start in UTC: `ann 01-31T09:00`.
+fn shifts(f: &mut Fixture, arguments: &str) -> String {
+    let reply = f.run(&format!("rotations {arguments}"));
+    let shifts = reply["rotations"][0]["shifts"].as_array().unwrap();
+    let describe = |it: &Value| format!("{} {}", text(&it["person"]), &text(&it["start"])[5..16]);
+    Vec::from_iter(shifts.iter().map(describe)).join(", ")
+}
+
+fn shift_outside_the_hours_uses_no_turn(world: &World) {
+    let mut f = team(world);
+    f.run(r#"rotation set ops ann bob cat every=1d from=00:00 hours="Mon-Fri 9-17" tz=UTC"#);
+    assert_eq!(
+        shifts(&mut f, "ops from=2035-01-05T00:00 for=5d"),
+        "bob 01-05T09:00, cat 01-08T09:00, ann 01-09T09:00"
+    );
+    // 52 weeks have 260 turns.
+    assert_eq!(
+        shifts(&mut f, "ops from=2035-12-31T00:00 for=1d"),
+        "cat 12-31T09:00"
+    );
+
+    // An edit on Saturday does not take away Monday's turn.
+    world.suspend(5 * DAY + HOUR);
+    f.run("rotation set ops ann bob cat dan");
+    assert_eq!(
+        shifts(&mut f, "ops for=4d"),
+        "cat 01-08T09:00, dan 01-09T09:00"
+    );
+}
+
+fn months_are_those_of_the_calendar(world: &World) {
+    let mut f = team(world);
+    for (options, expected) in [
+        (
+            "every=1month from=2035-01-31T09:00",
+            "ann 01-31T08:00, bob 02-28T08:00, ann 03-31T07:00",
+        ),
+        (
+            "every=1month",
+            "bob 01-01T08:00, ann 02-01T08:00, bob 03-01T08:00, ann 04-01T07:00",
+        ),
+        (
+            r#"every=2months from="Tue 09:00""#,
+            "ann 12-05T08:00, bob 02-06T08:00",
+        ),
+        (
+            "every=1y from=2034-02-01T09:00",
+            "ann 02-01T08:00, bob 02-01T08:00",
+        ),
+    ] {
+        f.run(&format!(
+            "rotation set ops {options} tz=Europe/Berlin ann bob"
+        ));
+        let listed = shifts(&mut f, "ops from=2035-01-02T00:00 for=3months");
+        assert_eq!(listed, expected, "{options}");
+        f.run("rotation delete ops");
+    }
+
+    // An edit that applies on February 28 remembers the 31st.
+    f.run("rotation set ops every=1month from=2035-01-31T09:00 tz=UTC ann bob");
+    world.suspend(40 * DAY);
+    f.run("rotation set ops ann cat bob");
+    assert_eq!(
+        shifts(&mut f, "ops for=2months"),
+        "ann 01-31T09:00, cat 02-28T09:00, bob 03-31T09:00"
+    );
+}
+
+fn days_of_an_override_are_those_of_the_calendar(world: &World) {
+    let mut f = team(world);
+    f.run("rotation set ops ann tz=Europe/Berlin");
+    // Clocks go forward on March 25.
+    for (length, end) in [
+        ("1d", "2035-03-25T07:00"),
+        ("24h", "2035-03-25T08:00"),
+        ("86400s", "2035-03-25T08:00"),
+        ("1w2h", "2035-03-31T09:00"),
+        ("1month", "2035-04-24T07:00"),
+    ] {
+        let command = "rotation override ops from=2035-03-24T09:00 dry_run=on bob";
+        let reply = f.run(&format!("{command} for={length}"));
+        let added = &reply["rotation"]["overrides"][0];
+        assert!(text(&added["end"]).starts_with(end), "{length}: {added}");
+    }
+}
+
+fn override_keeps_the_hours_unless_it_would_do_nothing(world: &World) {
+    let mut f = team(world);
+    f.run(r#"rotation set ops ann bob from="Mon 00:00" hours="Mon-Fri 8-20" tz=UTC"#);
+    let add = |f: &mut Fixture, arguments: &str| {
+        f.run(&format!("rotation override ops {arguments}"))["changes"].to_string()
+    };
+    let weekend = "ops from=2035-01-04T21:00 for=4d";
+
+    let change = add(&mut f, "cat");
+    assert!(
+        change.contains("until 2035-01-08T00:00Z, only during"),
+        "{change}"
+    );
+    assert_eq!(add(&mut f, "cat"), "[]");
+    assert_eq!(shifts(&mut f, weekend), "cat 01-05T08:00, bob 01-08T08:00");
+
+    let change = add(&mut f, r#"dan from="Sat 10:00" for=8h"#);
+    assert!(change.contains("also outside"), "{change}");
+    assert_eq!(
+        shifts(&mut f, weekend),
+        "cat 01-05T08:00, dan 01-06T10:00, bob 01-08T08:00"
+    );
+
+    add(&mut f, "cat hours=off");
+    assert_eq!(shifts(&mut f, weekend), "cat 01-01T00:00, bob 01-08T08:00");
+    let (_, message) = f
+        .operator
+        .call("rotation override ops cat hours=8-9")
+        .error();
+    assert!(message.contains("hours=off"), "{message}");
+}
+
+fn next_person_is_the_one_whom_oncall_shows(world: &World) {
+    let mut f = team(world);
+    f.run(r#"rotation set ops ann bob from="Mon 00:00" hours="Mon-Fri 0-8" tz=UTC"#);
+    f.run("policy set ops channels=ops rotation:ops 1d=rotation:ops+1");
+    for (command, expected) in [
+        ("rotations", ["ann", "bob"]),
+        (
+            r#"rotation override ops cat from="Mon 00:30" for=1h"#,
+            ["ann", "cat"],
+        ),
+        ("rotation override ops dan for=2h", ["dan", "ann"]),
+        ("rotation override ops dan", ["dan", "bob"]),
+    ] {
+        f.run(command);
+        assert_eq!(on_call(&mut f), expected, "{command}");
+        let shown = &f.run("oncall")["rotations"][0]["shifts"];
+        assert_eq!([0, 1].map(|index| text(&shown[index]["person"])), expected);
+    }
+
+    // Outside the hours, the next person is not paged either.
+    let steps = &f.run("oncall ops at=2035-01-10T12:00Z")["policies"][0]["steps"];
+    assert_eq!(steps[1]["recipients"][0]["obstacle"], "off-hours");
+}
+
+fn upgrade_keeps_who_is_on_call_and_the_order(world: &World) {
+    const HOUR_MS: i64 = 3_600_000;
+    // The Unix time of an hour on a day of January 2035.
+    let at = |day: i64, hour: i64| 2_051_222_400_000 + ((day - 1) * 24 + hour) * HOUR_MS;
+    let version = |people: &str, every_s: u64, start: i64| {
+        let people = people
+            .split(' ')
+            .map(|name| json!({"name": name, "serial": 1}));
+        let hours = (every_s == 86_400).then(|| json!({"days": 31, "start": 540, "end": 1020}));
+        let schedule = json!({
+            "people": Vec::from_iter(people), "every_s": every_s, "from": {"Once": start},
+            "zone": "UTC", "hours": hours,
+        });
+        json!({"schedule": schedule, "applies_ms": start, "start": start, "first": 0})
+    };
+    let weekdays = version("a b c d e f g", 86_400, at(1, 9));
+    let monthly = version("a b c", 2_630_016, at(1, 9));
+    let weekend = json!({
+        "id": 1, "person": {"name": "z", "serial": 1}, "period": {"start": at(12, 16), "end": at(13, 16)},
+    });
+
+    for (versions, overrides, upgraded_ms, listing, expected) in [
+        // Friday's is the twelfth shift, but only the tenth turn.
+        (
+            json!([weekdays]),
+            json!([weekend]),
+            at(12, 12),
+            "from=2035-01-11T00:00 for=6d",
+            "d 01-11T09:00, e 01-12T09:00, z 01-12T16:00, f 01-15T09:00, g 01-16T09:00",
+        ),
+        // On Saturday, Monday's shift is kept.
+        (
+            json!([weekdays]),
+            json!([]),
+            at(13, 12),
+            "from=2035-01-19T00:00 for=4d",
+            "e 01-19T09:00, f 01-22T09:00",
+        ),
+        (
+            json!([weekdays, version("x y w", 86_400, at(13, 9))]),
+            json!([]),
+            at(12, 12),
+            "from=2035-01-12T00:00 for=5d",
+            "e 01-12T09:00, x 01-15T09:00, y 01-16T09:00",
+        ),
+        (
+            json!([weekdays, version("x y w", 86_400, at(16, 9))]),
+            json!([]),
+            at(12, 12),
+            "from=2035-01-12T00:00 for=5d",
+            "e 01-12T09:00, f 01-15T09:00, x 01-16T09:00",
+        ),
+        // By the calendar, the shift of b would have ended the day before.
+        (
+            json!([monthly]),
+            json!([]),
+            at(61, 12),
+            "from=2035-03-02T12:00 for=2months",
+            "b 01-31T19:33, c 03-03T06:07, a 04-01T09:00, b 05-01T09:00",
+        ),
+    ] {
+        // The migration adds `upgraded_ms` to what 0.3.0 has stored.
+        let stored = json!({
+            "name": "ops", "versions": versions, "overrides": overrides, "last_override_id": 1,
+            "upgraded_ms": upgraded_ms,
+        });
+        world.sql("DELETE FROM rotation");
+        world.sql(&format!("INSERT INTO rotation VALUES ('ops', '{stored}')"));
+        let mut f = Fixture::start(world.hub());
+        assert_eq!(shifts(&mut f, &format!("ops {listing}")), expected);
+        f.hub.kill();
+    }
 }

@@ -45,7 +45,7 @@ macro_rules! on_backend {
 
 mod sqlite {
     on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
-    on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead);
+    on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead, rotations_note_the_upgrade);
 }
 
 mod postgres {
@@ -53,7 +53,8 @@ mod postgres {
         #[ignore = "system test"] released_databases_are_usable,
         #[ignore = "system test"] released_schemas_are_frozen,
         #[ignore = "system test"] recorder_works,
-        #[ignore = "system test"] tokens_that_a_ban_had_disabled_stay_dead
+        #[ignore = "system test"] tokens_that_a_ban_had_disabled_stay_dead,
+        #[ignore = "system test"] rotations_note_the_upgrade
     );
 }
 
@@ -105,6 +106,15 @@ fn tokens_that_a_ban_had_disabled_stay_dead(backend: Backend) {
     World::run_on_dump(backend, file.path(), |world| {
         let ids = world.sql("SELECT id FROM token WHERE id LIKE 'x%' ORDER BY id");
         assert_eq!(ids, ["xother", "xown"]);
+    });
+}
+
+fn rotations_note_the_upgrade(backend: Backend) {
+    let path = fixtures_dir().join("0.3.0").join(file_name(backend));
+    World::run_on_dump(backend, &path, |world| {
+        let stored = &world.sql("SELECT definition FROM rotation")[0];
+        let rotation: serde_json::Value = serde_json::from_str(stored).unwrap();
+        assert!(rotation["upgraded_ms"].as_i64() > Some(0), "{stored}");
     });
 }
 

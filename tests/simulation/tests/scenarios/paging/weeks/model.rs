@@ -3,6 +3,7 @@
 //! Times are in seconds since the Unix epoch, unless they are local.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 use std::ops::Range;
 
 pub(super) const HOUR_S: i64 = 3_600;
@@ -187,8 +188,8 @@ impl Model {
     /// Returns the people whom a recipient stands for, if they exist and may read.
     fn readers(&self, recipient: Recipient, now_s: i64) -> Vec<&'static str> {
         let on_call = self.on_call(now_s);
-        let order = self.order.iter().copied().cycle();
-        let mut later = order.skip(self.shift_number(now_s) as usize + 1);
+        let changes = successors(Some(now_s), |at_s| Some(self.next_change_s(*at_s)));
+        let mut later = changes.map(|at_s| self.on_call(at_s));
         let accounts = match recipient {
             Recipient::Admins => {
                 let admins = self.people.iter().filter(|(_, person)| person.is_admin);
