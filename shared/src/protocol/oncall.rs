@@ -93,6 +93,9 @@ pub struct RotationInfo {
     pub shifts: Vec<ShiftInfo>,
     /// The overrides that have not ended, oldest first.
     pub overrides: Vec<OverrideInfo>,
+    /// Whether it pages nobody, because no escalation policy names it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unused: bool,
 }
 
 /// A period during which one person is on call.
@@ -181,6 +184,9 @@ pub struct PolicyInfo {
     pub ack_timeout_s: Option<u64>,
     /// The steps, in order.
     pub steps: Vec<StepInfo>,
+    /// Whether it pages nobody, because other policies take all of its alerts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unused: bool,
 }
 
 /// One step of an escalation policy.

@@ -178,6 +178,7 @@ fn override_is_the_users_own_and_times_are_in_their_zone() {
     let hub = Hub::start();
     add_people(&hub, &["ann", "bob"]);
     run(&hub, "rotation set ops ann bob --tz UTC", "").ok();
+    run(&hub, "policy set default --step rotation:ops", "").ok();
     let token = token_of(&hub, "bob");
     let bob = |args: &[&str]| {
         let mut command = hubbub_command();
@@ -224,4 +225,21 @@ fn lengths_keep_their_units() {
         let added = &reply[0]["rotation"]["overrides"][0];
         assert!(added["end"].as_str().unwrap().starts_with(end), "{added}");
     }
+}
+
+#[test]
+fn unused_rotation_is_flagged_until_the_offered_command_has_run() {
+    let hub = Hub::start();
+    add_people(&hub, &["ann"]);
+    let unused = "rotation ops pages nobody, because no policy uses it";
+    let set = run(&hub, "rotation set ops ann", "");
+    assert!(set.stderr.contains(unused), "{set:?}");
+    assert!(run(&hub, "rotation list", "").stderr.contains(unused));
+    let oncall = run(&hub, "oncall", "");
+    assert!(oncall.ok().contains(unused) && !oncall.ok().contains("ann until"));
+
+    let (_, command) = set.stderr.trim_end().split_once("run: hubbub ").unwrap();
+    run(&hub, command, "").ok();
+    let oncall = run(&hub, "oncall", "");
+    assert!(!oncall.ok().contains(unused) && oncall.ok().contains("ann until"));
 }

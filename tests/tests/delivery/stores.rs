@@ -18,10 +18,10 @@ fn migration_carries_everything_that_pages() {
     ann.call("conversation add chat notify=all").ok();
     drop(ann);
     f.run("rotation set day ann");
+    f.run("policy set backup channels=backup repeat=10m rotation:day");
     assert_eq!(f.next(&backup).json()["type"], "direct");
     assert!(f.sent(&backup).is_empty());
     f.run("rotation override day for=2d ann");
-    f.run("policy set backup channels=backup repeat=10m rotation:day");
     f.respond(&hook, Response::RetryAfter(3_600));
     let alert = f.run("alert open ops key=a fire")["alert"]["id"].clone();
     let attempt = f.next(&hook);

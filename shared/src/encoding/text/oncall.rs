@@ -10,6 +10,24 @@ use crate::protocol::oncall::{
     RecipientInfo, RotationInfo, RotationReply, RotationsReply, StepInfo,
 };
 
+/// Returns the warning about a rotation that is [unused](RotationInfo::unused).
+pub fn unused_rotation(name: &str) -> String {
+    format!("rotation {name} pages nobody, because no policy uses it")
+}
+
+/// Returns the warning about a policy that is [unused](PolicyInfo::unused).
+pub fn unused_policy(name: &str) -> String {
+    format!("policy {name} pages nobody, because other policies take all of its alerts")
+}
+
+/// Returns the warnings about those of `rotations` and `policies` that are unused.
+pub fn unused_warnings(rotations: &[RotationInfo], policies: &[PolicyInfo]) -> Vec<String> {
+    let rotations = rotations.iter().filter(|it| it.unused);
+    let policies = policies.iter().filter(|it| it.unused);
+    let warnings = rotations.map(|it| unused_rotation(&it.name));
+    Vec::from_iter(warnings.chain(policies.map(|it| unused_policy(&it.name))))
+}
+
 /// Describes which alerts a policy covers, such as `policy ops: ops.> priority=4 repeat=5m`. The
 /// result is not escaped.
 pub fn policy_heading(policy: &PolicyInfo) -> String {
@@ -18,7 +36,8 @@ pub fn policy_heading(policy: &PolicyInfo) -> String {
         channels => channels.join(","),
     };
     let conditions = format_conditions(&policy.conditions);
-    let heading = format!("policy {}: {channels} {conditions}", policy.name);
+    let note = if policy.unused { " (unused)" } else { "" };
+    let heading = format!("policy {}{note}: {channels} {conditions}", policy.name);
     heading.trim_end().to_owned()
         + &field("repeat", policy.repeat_s.map(format_seconds))
         + &field("ack_timeout", policy.ack_timeout_s.map(format_seconds))
@@ -75,7 +94,12 @@ pub fn rotation_heading(rotation: &RotationInfo) -> String {
         field("hours", rotation.hours.as_deref().map(quoted)),
     ];
     let people = rotation.people.join(" ");
-    format!("rotation {}: {people}{}", rotation.name, options.concat())
+    let note = if rotation.unused { " (unused)" } else { "" };
+    format!(
+        "rotation {}{note}: {people}{}",
+        rotation.name,
+        options.concat()
+    )
 }
 
 /// Formats [`RotationInfo::every_s`] as `rotation set` takes it, such as `7d` or `1month`.
@@ -132,6 +156,9 @@ pub(super) fn rotation(reply: &RotationReply, rows: &mut RowWriter<'_>) -> Strin
 pub(super) fn rotations(list: &RotationsReply, rows: &mut RowWriter<'_>) -> String {
     for rotation in &list.rotations {
         rotation_rows(rotation, rows);
+    }
+    for warning in unused_warnings(&list.rotations, &[]) {
+        rows.warning(Some(&warning));
     }
     list_summary(&list.rotations, "rotation", list.truncated, &[])
 }
@@ -192,10 +219,12 @@ pub(super) fn oncall(reply: &OncallReply, rows: &mut RowWriter<'_>) -> String {
     if let Some(until) = &reply.silenced_until {
         rows.row(&format!("warning: the channel is silenced until {until}"));
     }
-    for problem in &reply.problems {
+    let mut problems = unused_warnings(&reply.rotations, &reply.policies);
+    problems.extend(reply.problems.iter().map(ToString::to_string));
+    for problem in &problems {
         rows.row(&format!("problem: {problem}"));
     }
-    let problems = pluralize(reply.problems.len(), "problem");
+    let problems = pluralize(problems.len(), "problem");
     with_omission_notes(
         format!("{problems} in the next two weeks"),
         reply.truncated,

@@ -9,7 +9,9 @@ use hubbub_client::oncall::{Impact, Obstacle, OncallReply, PolicyInfo, RotationI
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, print_warning};
-use hubbub_shared::encoding::text::oncall::{policy_heading, recipient_summary, step_start};
+use hubbub_shared::encoding::text::oncall::{
+    policy_heading, recipient_summary, step_start, unused_warnings,
+};
 use hubbub_shared::{Op, clock, datetime};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -44,14 +46,16 @@ pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failu
         }
         print_answer(&args, reply, out)?;
 
-        if reply.problems.is_empty() {
+        let mut problems = unused_warnings(&reply.rotations, &reply.policies);
+        problems.extend(reply.problems.iter().map(ToString::to_string));
+        if problems.is_empty() {
             out.text("\nNo problems in the next two weeks.\n")?;
         } else {
             let heading = out.style.error("Problems in the next two weeks:");
             out.text(&format!("\n{heading}\n"))?;
         }
-        for problem in &reply.problems {
-            print_wrapped(out, 2, &localize(&problem.to_string()))?;
+        for problem in &problems {
+            print_wrapped(out, 2, &localize(problem))?;
         }
 
         if !reply.policies.is_empty() {
@@ -77,11 +81,11 @@ fn print_answer(args: &OncallArgs, reply: &OncallReply, out: &mut Output) -> Res
         None => "On call now:".to_owned(),
     };
     out.text(&(out.style.name(&heading) + "\n"))?;
-    for rotation in &reply.rotations {
+    for rotation in reply.rotations.iter().filter(|it| !it.unused) {
         print_wrapped(out, 2, &current_shift(rotation, &reply.at))?;
     }
-    if args.channel.is_some() || reply.rotations.is_empty() {
-        for policy in &reply.policies {
+    if args.channel.is_some() || reply.rotations.iter().all(|it| it.unused) {
+        for policy in reply.policies.iter().filter(|it| !it.unused) {
             print_wrapped(out, 2, &first_page(policy))?;
         }
     }
@@ -152,6 +156,8 @@ pub(super) fn localize(sentence: &str) -> String {
 pub(super) fn print_problems(out: &mut Output, warning: Option<&str>) -> Result<(), Failure> {
     let lines = localize(warning.unwrap_or_default())
         .replace("; step ", "\nstep ")
+        .replace("; alerts ", "\nalerts ")
+        .replace("; rotation ", "\nrotation ")
         .replace("; policy ", "\npolicy ");
     lines
         .lines()

@@ -12,7 +12,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::table::Table;
-use hubbub_shared::encoding::text::oncall::{change_summary, rotation_heading};
+use hubbub_shared::encoding::text::oncall::{change_summary, rotation_heading, unused_warnings};
 use hubbub_shared::{Op, duration};
 use serde::Serialize;
 
@@ -170,6 +170,9 @@ fn print_rotations(list: &RotationsReply, out: &mut Output) -> Result<(), Failur
             out.line("")?;
         }
         print_rotation(rotation, out)?;
+    }
+    for warning in unused_warnings(&list.rotations, &[]) {
+        print_problems(out, Some(&warning))?;
     }
     if list.truncated {
         out.flush()?;

@@ -5,17 +5,18 @@
 //! say how it reduces coverage, and a dry run needs to write nothing.
 
 use super::oncall::reduction_warning;
+use super::policies::policy_warnings;
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_notify::{Target, new_signing_secret};
+use hubbub_paging::delivery::coverage::Coverage;
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, hand_over};
-use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy};
+use hubbub_paging::oncall::policy::{Policy, Recipient};
 use hubbub_paging::oncall::rotation::Rotation;
 use hubbub_runtime::rt;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
-use hubbub_shared::protocol::oncall::Impact;
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Transaction;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
@@ -149,8 +150,9 @@ pub(super) async fn change<T: Send + 'static>(
         let before = Forecast::new(&old_table, access, &observations, now_ms);
         let forecast = Forecast::new(&table, access, &observations, now_ms);
         let reduction = reduction_warning(access, call.caller.login.clone(), &before, &forecast);
-        let fallback = fallback_warning(&old_table, &table, &forecast);
-        let warnings = Vec::from_iter(reduction.into_iter().chain(fallback));
+        let [old, new] = [&*old_table, &table].map(|table| Coverage::new(table, access));
+        let mut warnings = Vec::from_iter(reduction);
+        warnings.extend(policy_warnings(&old, &new, &forecast, now_ms));
         Changed {
             value,
             warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
@@ -161,26 +163,6 @@ pub(super) async fn change<T: Send + 'static>(
         }
     });
     Ok(compare.await)
-}
-
-/// Returns a warning if a change leaves alerts to a default policy that reaches nobody. That problem
-/// need not be new, so comparing forecasts does not show it.
-fn fallback_warning(
-    old: &DeliveryTable,
-    new: &DeliveryTable,
-    forecast: &Forecast,
-) -> Option<String> {
-    let narrowed = old.policies.iter().find(|old| {
-        let new = new.policies.get(&old.name);
-        old.name != DEFAULT_POLICY && !new.is_some_and(|new| new.covers(old))
-    })?;
-    let gap = forecast
-        .problems()
-        .find(|it| it.policy == DEFAULT_POLICY && it.impact == Impact::NobodyPaged)?;
-    Some(format!(
-        "policy {} leaves alerts to other policies, and {gap}",
-        narrowed.name
-    ))
 }
 
 impl Draft<'_> {
@@ -264,6 +246,10 @@ impl Draft<'_> {
         if !self.is_dry_run {
             let json = policy.as_ref().map(to_json);
             oncall::set_policy(self.sql, &fold_case(name), json.as_deref())?;
+            let recipients = policy.iter().flat_map(Policy::recipients);
+            for rotation in recipients.filter_map(Recipient::rotation) {
+                hand_over::expedite(self.sql, &fold_case(rotation))?;
+            }
         }
         self.audit(format!("policy/{name}"), change.to_owned());
 

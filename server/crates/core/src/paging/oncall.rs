@@ -6,7 +6,7 @@ use hubbub_auth::{AccessControl, Visibility};
 use hubbub_hub::{AccountId, Login, Principal};
 use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::coverage::{Coverage, Reach};
-use hubbub_paging::delivery::forecast::{Forecast, Observations, example_channel};
+use hubbub_paging::delivery::forecast::{Forecast, Observations, example_channel, is_shadowed};
 use hubbub_paging::oncall::policy::{Policy, Recipient};
 use hubbub_paging::oncall::rotation::{Rotation, Shift};
 use hubbub_paging::time::{Filter, Zone};
@@ -265,6 +265,7 @@ impl<'a> Viewer<'a> {
             repeat_s: policy.repeat_s,
             ack_timeout_s: policy.ack_timeout_s,
             steps: steps.collect(),
+            unused: is_shadowed(&self.coverage, policy, self.now_ms),
         }
     }
 
@@ -309,6 +310,12 @@ impl<'a> Viewer<'a> {
             applies_at: (applies_ms > self.now_ms).then(|| lists::time(applies_ms)),
             shifts: shifts.collect(),
             overrides: overrides.collect(),
+            unused: self
+                .coverage
+                .table
+                .policies
+                .user_of(&rotation.name)
+                .is_none(),
         }
     }
 

@@ -7,12 +7,14 @@ use super::{arguments, lists};
 use crate::context::{OwnedCall, Result};
 use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::forecast::{HORIZON_MS, Observations};
+use hubbub_paging::oncall::policy::DEFAULT_POLICY;
 use hubbub_paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shift};
 use hubbub_paging::oncall::validate_name;
 use hubbub_paging::time::{Hours, LocalTime, TimeSpec, Zone};
 use hubbub_shared::clock;
 use hubbub_shared::duration::whole_months;
-use hubbub_shared::encoding::text::oncall::format_shift_length;
+use hubbub_shared::encoding::text::delivery::format_seconds;
+use hubbub_shared::encoding::text::oncall::{format_shift_length, unused_rotation};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
@@ -26,6 +28,8 @@ const DEFAULT_FROM: &str = "Mon 09:00";
 /// Monthly shifts begin on the first day of the month.
 const DEFAULT_MONTHLY_FROM: &str = "09:00";
 const MIN_SHIFT: Duration = Duration::from_secs(3_600);
+/// How long a rotation is paged alone if it is put first in the default policy, in seconds.
+const HEAD_START_S: u64 = 15 * 60;
 /// The maximum number of shifts that a reply lists for one rotation.
 const MAX_LISTED_SHIFTS: usize = 400;
 
@@ -53,6 +57,12 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     let mut warning = changed.warning;
     if action == Some("cancel") && changed.value.is_empty() {
         warning = Some(format!("rotation {name} has no such override"));
+    } else if changed.table.policies.user_of(&name).is_none() {
+        let mut text = unused_rotation(&rotation.name);
+        if action == Some("set") {
+            text += &offer_default_policy(&changed.table, &rotation.name);
+        }
+        warning = Some(text);
     }
     Ok(Reply::Rotation(Box::new(RotationReply {
         rotation: viewer.rotation(rotation, shifts),
@@ -102,6 +112,18 @@ pub(super) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<
             quote(name)
         ))
     })
+}
+
+/// Returns a line with the command that puts a rotation before the steps of the default policy.
+fn offer_default_policy(table: &DeliveryTable, name: &str) -> String {
+    let mut command = format!("hubbub policy set {DEFAULT_POLICY} --step rotation:{name}");
+    let default = table.policies.get(DEFAULT_POLICY);
+    for step in default.into_iter().flat_map(|policy| &policy.steps) {
+        let delay = format_seconds(step.after_s + HEAD_START_S);
+        let recipients = Vec::from_iter(step.recipients.iter().map(ToString::to_string));
+        command += &format!(" --step {delay}={}", recipients.join(","));
+    }
+    format!("\nto use it in the default policy, run: {command}")
 }
 
 /// Returns enough shifts from `now_ms` to show everybody's turn in the latest schedule.
@@ -348,12 +370,7 @@ fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
     if let Err(missing) = find_rotation(&draft.table, &name) {
         return Ok(lists::nothing_deleted(missing));
     }
-    if let Some(policy) = draft
-        .table
-        .policies
-        .iter()
-        .find(|policy| policy.uses_rotation(&name))
-    {
+    if let Some(policy) = draft.table.policies.user_of(&name) {
         let message = format!(
             "policy {} pages this rotation; change that policy first",
             policy.name

@@ -3,8 +3,8 @@
 use super::DeliveryTable;
 use super::coverage::{Coverage, StepCoverage};
 use super::destination::authorize_person;
-use crate::oncall::policy::{Policy, Recipient};
-use crate::time::DAY_MS;
+use crate::oncall::policy::{DEFAULT_POLICY, Policy, Recipient};
+use crate::time::{DAY_MS, WEEK_MS};
 use hubbub_auth::records::EVERYONE;
 use hubbub_auth::{AccessControl, digest, random_secret};
 use hubbub_hub::{AccountId, Timestamp};
@@ -17,6 +17,7 @@ use hubbub_store::repository::monitors;
 use hubbub_store::{Error, Sql};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::iter::successors;
 use std::ops::Range;
 use std::sync::LazyLock;
 
@@ -201,6 +202,37 @@ pub fn example_channel(pattern: &str) -> String {
     static TOKEN: LazyLock<String> =
         LazyLock::new(|| digest(&[&random_secret().unwrap_or_default()])[..12].to_owned());
     pattern.replace('>', "*.*.*").replace('*', &TOKEN)
+}
+
+/// Returns `true` if other policies take all alerts of `policy`, at all times. The default one still
+/// has the hub's own.
+pub fn is_shadowed(coverage: &Coverage<'_>, policy: &Policy, now_ms: i64) -> bool {
+    let is_followed = |pattern: &Pattern| {
+        followed_policies([coverage], pattern.as_str(), now_ms).any(|[it]| it == Some(policy))
+    };
+    policy.name != DEFAULT_POLICY && !policy.channels.iter().any(is_followed)
+}
+
+/// Iterates over sample alerts in the channels of `pattern`, of all priorities and at all times of the
+/// week from `now_ms`. Each item has the policy that one of them follows in each of the `coverages`.
+pub fn followed_policies<'a, const N: usize>(
+    coverages: [&'a Coverage<'a>; N],
+    pattern: &str,
+    now_ms: i64,
+) -> impl Iterator<Item = [Option<&'a Policy>; N]> {
+    let channels = [pattern, &pattern.replace('>', "*")].map(example_channel);
+    let samples = channels.into_iter().flat_map(move |channel| {
+        successors(Some((channel, now_ms)), move |(channel, at_ms)| {
+            let changes = coverages.map(|it| it.next_change_ms(None, channel, *at_ms));
+            let next_ms = changes.into_iter().min()?;
+            (next_ms < now_ms + WEEK_MS).then(|| (channel.clone(), next_ms))
+        })
+    });
+    samples.flat_map(move |(channel, at_ms)| {
+        (1..=5).map(move |priority| {
+            coverages.map(|it| it.table.policies.select(&channel, priority, at_ms))
+        })
+    })
 }
 
 /// Returns the problems that `steps` show.

@@ -58,8 +58,8 @@ pub fn rotation_of(timer: &Job) -> Option<&str> {
     timer.key.as_deref()?.strip_prefix(KEY_PREFIX)
 }
 
-/// Makes the timer of the rotation with this case-folded name due, after any change to the rotation.
-/// Requires the hub lock.
+/// Makes the timer of the rotation with this case-folded name due, after any change to the rotation
+/// or to a policy that names it. Requires the hub lock.
 pub fn expedite(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
     let announced = load(sql, name)?;
     set_timer(sql, name, &announced, None)
@@ -67,10 +67,12 @@ pub fn expedite(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
 
 impl Announcer<'_> {
     /// Sends what is due for the rotation with this case-folded name, and sets its timer to the next
-    /// event. Deletes the timer if the rotation no longer exists.
+    /// event. Deletes the timer if the rotation no longer exists, or no policy uses it.
     pub fn advance(&mut self, name: &str) -> Result<(), Error> {
         let now_ms = self.now_ms;
-        let Some(rotation) = self.table.rotation(name) else {
+        let (Some(rotation), Some(_)) =
+            (self.table.rotation(name), self.table.policies.user_of(name))
+        else {
             return queue::cancel_timers(self.sql, TIMER_QUEUE, &[format!("{KEY_PREFIX}{name}")]);
         };
         let mut announced = load(self.sql, name)?;

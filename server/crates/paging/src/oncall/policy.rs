@@ -4,7 +4,7 @@ use crate::time::Filter;
 use hubbub_auth::digest;
 use hubbub_hub::AccountId;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
-use hubbub_shared::names::{HUB_ALERTS, Pattern, overlap};
+use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_store::repository::destinations::DestinationId;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -103,22 +103,6 @@ impl Policy {
         names.any(|other| other.eq_ignore_ascii_case(name))
     }
 
-    /// Returns `true` if the policy's channels and conditions include those of `other`. Different
-    /// hours never count as included.
-    pub fn covers(&self, other: &Policy) -> bool {
-        let has_channel = |channel: &Pattern| {
-            let mut patterns = self.channels.iter();
-            patterns.any(|pattern| overlap(pattern.as_str(), channel.as_str()) == Some(true))
-        };
-        let [hours, other_hours] = [self, other].map(|policy| {
-            let conditions = policy.filter.conditions();
-            conditions.hours.zip(conditions.tz)
-        });
-        other.channels.iter().all(has_channel)
-            && self.filter.min_priority() <= other.filter.min_priority()
-            && (hours.is_none() || hours == other_hours)
-    }
-
     /// Returns the policy's most specific pattern that matches `channel`.
     pub fn matching_pattern(&self, channel: &str) -> Option<&Pattern> {
         let matching = self
@@ -169,6 +153,11 @@ impl Policies {
     pub fn get(&self, name: &str) -> Option<&Policy> {
         self.iter()
             .find(|policy| policy.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns the first policy that names the rotation with this name.
+    pub fn user_of(&self, rotation: &str) -> Option<&Policy> {
+        self.iter().find(|policy| policy.uses_rotation(rotation))
     }
 
     /// Adds a policy, or replaces the one with the same name.

@@ -10,6 +10,9 @@ simulate!(
     change_that_keeps_coverage_has_no_warning,
     dry_run_of_an_account_change_warns_like_the_change,
     policy_that_leaves_alerts_to_an_unreachable_default_says_so,
+    narrowed_policy_says_where_its_alerts_go,
+    unused_rotation_is_flagged_and_offered_to_the_default_policy,
+    policy_that_others_shadow_is_flagged,
     repeats_outlast_new_hours_and_notification_levels,
     admins_hear_of_a_gap_two_weeks_ahead,
     contact_method_is_not_paged_about_the_gap_that_it_closes,
@@ -150,8 +153,7 @@ fn change_that_keeps_coverage_has_no_warning(world: &World) {
         "deny cat ops",
         "ban cat",
         "account delete cat",
-        "policy delete ops",
-        "rotation delete ops",
+        "policy set ops channels=ops,db",
     ] {
         let reply = f.run(change);
         assert!(reply["warning"].is_null(), "{change}: {reply}");
@@ -175,6 +177,68 @@ fn policy_that_leaves_alerts_to_an_unreachable_default_says_so(world: &World) {
         let is_warned = warning.contains("policy default pages nobody");
         assert_eq!(is_warned, is_reduction, "{change}: {warning}");
     }
+}
+
+fn narrowed_policy_says_where_its_alerts_go(world: &World) {
+    let mut f = team(world);
+    f.run("policy set wide channels=web.> person:bob");
+    f.run("policy set shop channels=db,web.* person:ann");
+    let to_default = "alerts in db that policy shop no longer covers now follow policy default, \
+                      which pages the admins";
+    let to_wide = "alerts in web.* that policy shop no longer covers now follow policy wide";
+    let to_both = &*format!("{to_default}; {to_wide}");
+    for (change, expected) in [
+        ("set shop channels=web.*", to_default),
+        ("set shop channels=db,web.eu", to_wide),
+        ("set shop priority=5", to_both),
+        (r#"set shop hours="Mon-Sat 0-24" tz=UTC"#, to_both),
+        ("delete shop", to_both),
+        (
+            "set default priority=4",
+            "alerts in any channel that policy default no longer covers now page nobody",
+        ),
+    ] {
+        let reply = f.run(&format!("policy {change} dry_run=on"));
+        assert_eq!(reply["warning"], expected, "{change}");
+    }
+}
+
+fn unused_rotation_is_flagged_and_offered_to_the_default_policy(world: &World) {
+    let mut f = team(world);
+    let unused = "rotation web pages nobody, because no policy uses it";
+    let warning = text(&f.run("rotation set web bob")["warning"]);
+    assert!(warning.starts_with(unused), "{warning}");
+    let offer = "hubbub policy set default --step rotation:web --step 15m=admins";
+    assert!(warning.ends_with(offer), "{warning}");
+    assert_eq!(f.run("rotation override web ann")["warning"], unused);
+    for list in ["oncall", "rotations"] {
+        let rotations = &f.run(list)["rotations"];
+        assert!(rotations[0]["unused"].is_null() && rotations[1]["unused"] == true);
+    }
+
+    f.run("policy set default rotation:web 15m=admins");
+    assert!(f.run("rotation set web bob")["warning"].is_null());
+    // The offer keeps the steps that there are.
+    let warning = text(&f.run("rotation set db ann")["warning"]);
+    let steps = "--step rotation:db --step 15m=rotation:web --step 30m=admins";
+    assert!(warning.ends_with(steps), "{warning}");
+    assert_eq!(f.run("policy delete default")["warning"], unused);
+}
+
+fn policy_that_others_shadow_is_flagged(world: &World) {
+    let mut f = team(world);
+    let unused =
+        |name| format!("policy {name} pages nobody, because other policies take all of its alerts");
+    assert_eq!(
+        f.run("policy set twin channels=ops admins")["warning"],
+        unused("twin")
+    );
+    assert_eq!(f.run("oncall")["policies"][1]["unused"], true);
+    assert!(f.run("policy delete twin")["warning"].is_null());
+
+    assert!(f.run("policy set day channels=ops hours=8-20 tz=UTC admins")["warning"].is_null());
+    let night = f.run("policy set night channels=ops hours=20-8 tz=UTC admins");
+    assert_eq!(night["warning"], unused("ops"));
 }
 
 fn repeats_outlast_new_hours_and_notification_levels(world: &World) {

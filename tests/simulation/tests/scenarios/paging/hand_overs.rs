@@ -8,6 +8,7 @@ simulate!(
     hand_over_is_announced_once_by_several_servers,
     weekly_hours_do_not_interrupt_a_turn,
     short_overrides_flood_nobody,
+    unused_rotation_announces_nothing,
     only_the_current_turn_is_announced_after_an_outage,
     hand_over_is_announced_after_the_clock_is_set_back,
     admins_learn_before_the_shift_that_no_method_works,
@@ -24,6 +25,7 @@ fn start(world: &World, options: &str) -> Fixture {
     f.run(&format!(
         "rotation set ops from=00:00 tz=UTC {options} ann bob"
     ));
+    f.run("policy set ops channels=ops rotation:ops");
     assert!(
         describe(&Receiver.next("ann")).starts_with("direct You are now on call for ops, until ")
     );
@@ -76,6 +78,7 @@ fn hand_over_is_announced_once_by_several_servers(world: &World) {
     let before = state();
     world.advance(20 * SECOND);
     assert_eq!(state(), before);
+    f.run("policy delete ops");
     f.run("rotation delete ops");
     world.advance(2 * SECOND);
     assert!(
@@ -95,6 +98,22 @@ fn short_overrides_flood_nobody(world: &World) {
         let count = Receiver.take(name).len();
         assert!(count <= 7, "{name} got {count}");
     }
+}
+
+fn unused_rotation_announces_nothing(world: &World) {
+    let mut f = start(world, "every=1d");
+    f.run(&format!("contact add person=root {}", Receiver.url("root")));
+    f.run("policy delete ops");
+    f.run("rotation set spare bob");
+    world.fast_forward(DAY + HOUR);
+    for path in ["ann", "bob", "root"] {
+        assert_sent(path, &[]);
+    }
+
+    f.run("policy set default rotation:ops");
+    world.advance(2 * SECOND);
+    assert_sent("ann", &[]);
+    assert_sent("bob", &[INCOMING]);
 }
 
 fn weekly_hours_do_not_interrupt_a_turn(world: &World) {
