@@ -290,6 +290,14 @@ fn on_call(world: &World, transcript: &mut Transcript) {
     f.run("policy set shop channels=shop rotation:office 5m=person:carol");
     world.advance(MINUTE);
     transcript.record(world, "A gap");
+
+    f.run("policy delete shop");
+    f.run("alert open ops key=disk The disk is full");
+    f.run("alert ack ops key=disk");
+    world.advance(MINUTE);
+    discard(world);
+    f.run("rotation override ops bob");
+    transcript.record(world, "A hand-over with an unresolved alert");
 }
 
 fn accounts(world: &World, transcript: &mut Transcript) {

@@ -11,12 +11,15 @@ use crate::oncall::rotation::Rotation;
 use crate::time::DAY_MS;
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_hub::AccountId;
+use hubbub_notify::first_line;
+use hubbub_shared::message::Headers;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
-use hubbub_shared::names::fold_case;
-use hubbub_store::repository::alerts::TIMER_QUEUE;
+use hubbub_shared::names::{display_name, fold_case};
+use hubbub_store::repository::alerts::{self, Alert, TIMER_QUEUE};
 use hubbub_store::repository::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql, Transaction};
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// How long before a hand-over the next person is tested. A test expires after as long.
@@ -27,6 +30,10 @@ const MAX_DELAY_MS: i64 = 3_600_000;
 const PAUSE_MS: i64 = 60_000;
 /// The longest period that is searched for a hand-over.
 const HORIZON_MS: i64 = 32 * DAY_MS;
+/// The number of unresolved alerts that a notice lists.
+const MAX_LISTED_ALERTS: usize = 10;
+/// The number of unresolved alerts among which those are chosen.
+const MAX_EXAMINED_ALERTS: usize = 500;
 /// The start of a timer's key. The rest is the case-folded name of its rotation.
 const KEY_PREFIX: &str = "rotation:";
 
@@ -151,9 +158,42 @@ impl Announcer<'_> {
                 end_ms = shift.period.end;
             }
             text.push('.');
+            text += &self.list_unresolved(rotation, person)?;
             self.report(person, &text)?;
         }
         Ok(())
+    }
+
+    /// Returns a paragraph with the unresolved alerts that `reader` takes over, most urgent first.
+    /// It is empty if there are none.
+    fn list_unresolved(
+        &mut self,
+        rotation: &Rotation,
+        reader: &AccountId,
+    ) -> Result<String, Error> {
+        let uses_rotation = |channel: &str, priority| {
+            let policy = self.table.policies.select(channel, priority, self.now_ms);
+            policy.is_some_and(|policy| policy.uses_rotation(&rotation.name))
+        };
+        let ids = alerts::newest(self.sql, false, MAX_EXAMINED_ALERTS, |channel| {
+            (1..=5).any(|priority| uses_rotation(channel, priority))
+                && authorize_person(reader, Some(channel), self.access, self.now_ms).is_ok()
+        })?;
+        let mut unresolved = alerts::load(self.sql, &ids)?;
+        unresolved.retain(|alert| uses_rotation(&alert.channel, alert.priority));
+        if unresolved.is_empty() {
+            return Ok(String::new());
+        }
+
+        unresolved.sort_by_key(|alert| Reverse(alert.priority));
+        let mut text = "\n\nUnresolved alerts:".to_owned();
+        for alert in unresolved.iter().take(MAX_LISTED_ALERTS) {
+            text += &format!("\n- {}", describe(alert));
+        }
+        if unresolved.len() > MAX_LISTED_ALERTS {
+            text += "\n\nThere are more under \"Alerts\".";
+        }
+        Ok(text)
     }
 
     fn report(&mut self, person: &AccountId, text: &str) -> Result<(), Error> {
@@ -212,6 +252,22 @@ pub(super) fn is_tested(contact: &Destination, at_ms: i64) -> bool {
             .filter
             .quiet_until(DEFAULT_PRIORITY, at_ms)
             .is_none()
+}
+
+/// Describes an unresolved alert in one line, such as `disk full (ops), acknowledged`.
+fn describe(alert: &Alert) -> String {
+    let headers = Headers::trusted(alert.headers.as_deref());
+    let title = headers.get("title");
+    let mut headline = first_line(title.as_deref().unwrap_or(&alert.payload));
+    if headline.is_empty() {
+        headline = first_line(&alert.key);
+    }
+    let state = if alert.acked_ms.is_some() {
+        "acknowledged"
+    } else {
+        "open"
+    };
+    format!("{headline} ({}), {state}", display_name(&alert.channel))
 }
 
 fn load(sql: &mut dyn Sql, name: &str) -> Result<Announced, Error> {

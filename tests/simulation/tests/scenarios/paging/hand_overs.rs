@@ -12,6 +12,7 @@ simulate!(
     only_the_current_turn_is_announced_after_an_outage,
     hand_over_is_announced_after_the_clock_is_set_back,
     admins_learn_before_the_shift_that_no_method_works,
+    notice_lists_the_unresolved_alerts_that_its_reader_takes_over,
 );
 
 /// Starts a hub on which ann and bob take turns from Monday 00:00 UTC, and awaits ann's first notice.
@@ -186,4 +187,39 @@ fn admins_learn_before_the_shift_that_no_method_works(world: &World) {
     let alert = f.alert("$sys.alerts", "failing-targets");
     assert_eq!(alert["state"], "open");
     assert!(alert.to_string().contains("ann's webhook"), "{alert}");
+}
+
+fn notice_lists_the_unresolved_alerts_that_its_reader_takes_over(world: &World) {
+    let mut f = start(world, "every=1d");
+    f.run("policy set ops channels=ops.* priority=4");
+    f.run("deny bob ops.secret");
+    for alert in [
+        "ops.db priority=5 disk full",
+        "ops.web key=slow title=Slow details",
+        "ops.web key=minor priority=3 another policy's priority",
+        "ops.secret unreadable",
+        "ops.old resolved",
+        "shop another policy's channel",
+    ] {
+        f.run(&format!("alert open {alert}"));
+    }
+    f.run("alert ack ops.db");
+    f.run("alert resolve ops.old");
+    let next_notice = |path: &str| {
+        Receiver.take(path);
+        world.fast_forward(DAY + MINUTE);
+        let mut sent = Receiver.take(path).into_iter().map(|it| describe(&it));
+        sent.find(|text| text.starts_with(INCOMING)).unwrap()
+    };
+    let notice = next_notice("bob");
+    let list = "Unresolved alerts:\n- disk full (ops.db), acknowledged\n- Slow (ops.web), open";
+    assert!(notice.ends_with(list), "{notice}");
+
+    for key in 0..10 {
+        f.run(&format!("alert open ops.many key={key} one of many"));
+        f.run(&format!("alert ack ops.many key={key}"));
+    }
+    let notice = next_notice("ann");
+    assert_eq!(notice.matches("\n- ").count(), 10, "{notice}");
+    assert!(notice.contains("disk full") && notice.contains("There are more"));
 }
