@@ -405,6 +405,9 @@ impl StepParser<'_, '_> {
                     || ProtocolError::bad_argument("no policy has that target; give its address");
                 found.map(|it| Recipient::Target(it.id)).ok_or_else(unknown)
             }
+            None if rotation(text.trim_end_matches("+1")).is_ok() => Err(
+                ProtocolError::bad_argument(format!("write a rotation as rotation:{text}")),
+            ),
             None if arguments::account(call, text).is_ok() => Err(ProtocolError::bad_argument(
                 format!("write an account as person:{text}"),
             )),

@@ -361,6 +361,8 @@ fn unknown_people_zones_and_times_are_rejected_with_an_example(world: &World) {
         (&format!("contact add person=nemo {url}"), "such as ann"),
         ("policy set ops rotation:nemo", "rotation set ops"),
         ("policy set ops ann", "person:ann"),
+        ("policy set ops ops", "rotation:ops"),
+        ("policy set ops 5m=ops+1", "rotation:ops+1"),
         ("policy set ops nobody", "person:NAME"),
         ("rotation set ops tz=Mars/Olympus", "Europe/Berlin"),
         ("policy set ops hours=8-22 tz=Mars/Olympus", "Europe/Berlin"),
