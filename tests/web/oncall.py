@@ -60,6 +60,8 @@ def admin_builds_rotation(ann, bob):
     expect(region(ann, "Escalation policies")).to_contain_text("Every alert pages the admins.")
     ann.get_by_role("link", name="New rotation").click()
     ann.get_by_label("Day of the hand-over").select_option("Thu")
+    ann.get_by_label("Length of a shift").select_option("Monthly")
+    expect(ann.get_by_label("Day of the hand-over").locator(":checked")).to_have_text("on the 1st")
     for length in ("Daily", "Weekly"):
         ann.get_by_label("Length of a shift").select_option(length)
     expect(ann.get_by_label("Day of the hand-over")).to_have_value("Thu")
@@ -70,7 +72,13 @@ def admin_builds_rotation(ann, bob):
     expect(region(ann, "Preview").locator("li b")).to_have_text(["Dave Novák", "Bob Okafor"] * 2)
     audit(ann, "rotation")
     click(ann, "Save rotation")
+    expect(region(ann, "Coverage")).to_contain_text("The rotation ops pages nobody")
+    expect(region(ann, "Now")).to_have_count(0)
+    audit(ann, "unused")
+    click(ann, "Use it in the default policy")
+    expect(region(ann, "Escalation policies")).to_contain_text(re.compile("On call for ops.*After 15 minAll admins"))
     expect(region(ann, "Now")).to_contain_text(re.compile("Dave Novák.*then Bob Okafor.*Has no contact method"))
+    command("policy", action="delete", name="default")
 
 
 def admin_builds_policy(ann, bob):

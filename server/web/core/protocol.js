@@ -218,13 +218,16 @@
  * @typedef {object} RotationInfo
  * @property {string} name
  * @property {string[]} people
- * @property {number} every_s
+ * @property {number} every_s A multiple of `MONTH_S` stands for calendar months.
  * @property {string} from The local time of the hand-overs, such as `Mon 09:00`.
  * @property {string} tz
  * @property {string} [hours]
  * @property {string} [applies_at] When an edit that is waiting for a hand-over takes effect.
  * @property {ShiftInfo[]} shifts
- * @property {{ id: number, person: string, start: string, end: string }[]} overrides
+ * @property {{
+ *   id: number, person: string, start: string, end: string, keeps_hours?: boolean
+ * }[]} overrides
+ * @property {boolean} [unused] Whether no policy names it.
  */
 /**
  * @typedef {{
@@ -235,7 +238,7 @@
 /** @typedef {{ rotation: RotationInfo, changes: string[], warning?: string }} RotationReply */
 /**
  * @typedef {Conditions & {
- *   name: string, channels: string[], repeat_s?: number, ack_timeout_s?: number,
+ *   name: string, channels: string[], repeat_s?: number, ack_timeout_s?: number, unused?: boolean,
  *   steps: { after_s: number, starts_s: number, recipients: RecipientInfo[] }[]
  * }} PolicyInfo
  */
@@ -268,7 +271,8 @@
  */
 /**
  * @typedef {{
- *   policies: PolicyInfo[], problems: CoverageProblem[], silenced_until?: string, truncated?: boolean
+ *   policies: PolicyInfo[], rotations: RotationInfo[], problems: CoverageProblem[],
+ *   silenced_until?: string, truncated?: boolean
  * }} OncallReply
  */
 /**

@@ -133,6 +133,7 @@ export const HINTS = {
     defaultChannels: "All alerts that no other policy covers.",
     matches: (list) => `Matches ${list}.`,
     hours: "At other times, the next most specific policy applies.",
+    unused: "Other policies take all of its alerts.",
     steps: "If a step reaches nobody, the next one starts at once.",
     repeat: "Once a step has started, it keeps paging until somebody acknowledges.",
     reminder: "Whoever has acknowledged an alert gets a quiet daily reminder until it is resolved.",
@@ -141,6 +142,8 @@ export const HINTS = {
     people: "They are on call in this order.",
     hours: "At other times, nobody is on call.",
     override: "Changes who is on call for this period only. The order of the rotation stays.",
+    unused: "No escalation policy uses it.",
+    offer: "The default policy can page it first, and start its other steps 15 minutes later.",
     calendar: "Subscribe to this URL in your calendar. Whoever has it can see the shifts.",
   },
   invitation: {

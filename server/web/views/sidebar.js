@@ -79,7 +79,7 @@ function renderOpenAlerts(state) {
  * @param {ReadonlyState} state
  * @param {string} page
  */
-function renderTrouble({ delivery: { problems, monitors, contacts } }, page) {
+function renderTrouble({ delivery: { problems, onCall, policies, monitors, contacts } }, page) {
   /**
    * @param {readonly unknown[]} items
    * @param {string} sign
@@ -94,7 +94,10 @@ function renderTrouble({ delivery: { problems, monitors, contacts } }, page) {
       formatNumber(length),
       el("span", { class: "visually-hidden" }, ` ${label}`),
     );
-  if (page === "oncall") return render(groupProblems(problems.items), "high", "to fix");
+  if (page === "oncall") {
+    const unused = [...onCall.items, ...policies.items].filter((it) => it.unused);
+    return render([...unused, ...groupProblems(problems.items)], "high", "to fix");
+  }
   if (page === "monitors")
     return render(
       monitors.items.filter(({ state }) => state === "down"),

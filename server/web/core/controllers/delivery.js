@@ -36,6 +36,7 @@ import { hasPaged } from "../notifications.js";
  * @property {Listing<RouteInfo>} routes
  * @property {Listing<PolicyInfo>} policies
  * @property {Listing<CoverageProblem>} problems
+ * @property {Listing<RotationInfo>} onCall The rotations, with who is on call and who is next.
  * @property {Listing<RotationInfo>} rotations With their shifts in the next two weeks.
  * @property {Listing<ContactInfo>} contacts The user's own.
  * @property {number} contactsLoadedAt When `contacts` was last fetched, in Unix milliseconds.
@@ -81,6 +82,7 @@ export const createDeliveryData = () => ({
   routes: emptyListing(),
   policies: emptyListing(),
   problems: emptyListing(),
+  onCall: emptyListing(),
   rotations: emptyListing(),
   contacts: emptyListing(),
   contactsLoadedAt: 0,
@@ -403,6 +405,7 @@ export class DeliveryController {
       requests.push(
         load(delivery.policies, "policies", reply),
         load(delivery.problems, "problems", reply),
+        load(delivery.onCall, "rotations", reply),
       );
     }
     if (user.account && (isDue || showsDuty || page === "setup")) {

@@ -5,6 +5,8 @@
 /** @import { ContactArgs, PolicyArgs, ProviderArgs, Request, RotationArgs } from "../protocol.js" */
 /** @import { DeliveryController } from "./delivery.js" */
 
+const HEAD_START_S = 15 * 60;
+
 export class OncallController {
   #connection;
   #delivery;
@@ -40,6 +42,20 @@ export class OncallController {
   /** @param {PolicyArgs} args */
   policy(args) {
     return this.#execute("policy", args);
+  }
+
+  /**
+   * Puts a rotation before the steps of the default policy, which then start 15 minutes later.
+   * @param {string} name
+   */
+  async useInDefaultPolicy(name) {
+    const { policies } = await this.#connection.request("oncall");
+    const later = (policies.find((it) => it.name === "default")?.steps ?? []).map(
+      ({ after_s, recipients }) =>
+        `${after_s + HEAD_START_S}s=${[...new Set(recipients.map((it) => it.recipient))]}`,
+    );
+    if (!later.length) throw new Error("The default policy is unknown.");
+    await this.policy({ action: "set", name: "default", steps: [`rotation:${name}`, ...later] });
   }
 
   /**

@@ -311,6 +311,7 @@ export function contactsPage(context, redraw) {
     const proven = usable.filter((contact) => contact.state === "ok");
     const methods = describeMethods((proven.length ? proven : usable).map(({ kind }) => kind));
     const [shift] = state.delivery.rotations.items
+      .filter(({ unused }) => !unused)
       .flatMap(({ shifts }) => shifts.filter((it) => foldName(it.person) === foldName(person)))
       .sort((a, b) => Date.parse(a.start) - Date.parse(b.start));
     const hasBegun = shift && Date.parse(shift.start) <= Date.now();

@@ -183,13 +183,20 @@ export function describeSchedule({ kind, every_s = 0, cron, tz }) {
 export const describePriority = (lowest) => LOWEST_PRIORITIES[lowest - 1] ?? "";
 
 /**
+ * Describes weekly hours: "Mon to Fri 08:00 to 20:00".
+ * @param {string} hours
+ * @param {string | undefined} tz
+ */
+export const describeHours = (hours, tz) =>
+  hours.replaceAll("-", " to ").replaceAll(",", ", ") + zoneSuffix(tz);
+
+/**
  * Describes when a route, a contact method or a policy applies: "Any priority, at all hours".
  * @param {Readonly<Conditions>} conditions
  */
 export function describeConditions({ priority = 1, hours, tz }) {
   const level = describePriority(priority).replace(/^\w+/, "$& priority");
-  const times = hours?.replaceAll("-", " to ").replaceAll(",", ", ");
-  return `${level}, ${times ? times + zoneSuffix(tz) : "at all hours"}`;
+  return `${level}, ${hours ? describeHours(hours, tz) : "at all hours"}`;
 }
 
 /**
@@ -218,8 +225,23 @@ export function describeRepeat({ repeat_s, ack_timeout_s }) {
   return `Pages repeat every ${interval} until acknowledged.${timeout}`;
 }
 
+/** The length of a shift that stands for a calendar month, in seconds. */
+export const MONTH_S = 2_630_016;
+const YEAR_S = 31_557_600;
+
+/**
+ * Returns the number of calendar months that the length of a shift stands for, or else 0.
+ * @param {number} seconds
+ */
+export function monthsOf(seconds) {
+  if (seconds === YEAR_S) return 12;
+  return seconds % MONTH_S ? 0 : seconds / MONTH_S;
+}
+
 /** @param {number} seconds */
 export function describeShiftLength(seconds) {
+  const months = monthsOf(seconds);
+  if (months) return months === 1 ? "Monthly" : `Every ${months} months`;
   const weeks = seconds / (7 * 86_400);
   if (Number.isInteger(weeks)) return weeks === 1 ? "Weekly" : `Every ${weeks} weeks`;
   return seconds === 86_400 ? "Daily" : `Every ${formatInterval(seconds)}`;

@@ -19,6 +19,7 @@ import {
   pluralize,
 } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
+import { HINTS } from "../hints.js";
 import {
   button,
   buttonLink,
@@ -33,6 +34,7 @@ import {
 import {
   describeConditions,
   describeDelay,
+  describeHours,
   describeImpact,
   describeMethods,
   describeObstacle,
@@ -87,7 +89,7 @@ function renderSilences(state) {
  * @param {ReadonlyState} state
  * @param {DeepReadonly<RotationInfo>} rotation
  */
-function renderNow(state, { name, shifts }) {
+function renderNow(state, { name, shifts, hours, tz }) {
   const [first, second] = shifts.filter(({ end }) => Date.parse(end) > Date.now());
   const current = first && Date.parse(first.start) <= Date.now() ? first : undefined;
   const next = current ? second : first;
@@ -97,8 +99,7 @@ function renderNow(state, { name, shifts }) {
   if (next) {
     const who = isOwnAccount(state, next.person) ? "you" : displayName(state, next.person);
     const start = next.start === until ? "" : ` from ${formatMoment(next.start)}`;
-    sequel =
-      start && next.person === current?.person ? `, and again${start}` : `, then ${who}${start}`;
+    sequel = `, then ${who}${start}`;
   }
   const trouble = current && troubleOf(state, name, current, "now");
   const reach = trouble
@@ -110,6 +111,7 @@ function renderNow(state, { name, shifts }) {
     h("h3", {}, name),
     h("p", { class: "lead" }, current ? displayName(state, current.person) : "Nobody"),
     h("p", { class: "soft" }, until && `Until ${formatMoment(until)}`, sequel),
+    hours && small(describeHours(hours, tz)),
     small(reach),
   );
 }
@@ -163,6 +165,7 @@ function renderPolicy(state, policy) {
         ...covered,
         !covered.length && "All other alerts",
         small(describeConditions(policy)),
+        policy.unused && small(status("warn", HINTS.policy.unused)),
       ),
       h(
         "ol",
@@ -220,6 +223,32 @@ export function oncallPage(context, redraw) {
     return [isAdmin && edit, take];
   }
 
+  /** Renders the rotations and policies that do nothing. */
+  function renderUnused() {
+    const { isAdmin, delivery } = state;
+    const rotations = delivery.onCall.items.filter((it) => it.unused);
+    const policies = delivery.policies.items.filter((it) => it.unused);
+    return [
+      ...rotations.map(({ name }) =>
+        problem(
+          `The rotation ${name} pages nobody`,
+          `${HINTS.rotation.unused} ${isAdmin ? HINTS.rotation.offer : ""}`,
+          isAdmin &&
+            button("Use it in the default policy", () =>
+              fix.run(() => actions.oncall.useInDefaultPolicy(name)),
+            ),
+        ),
+      ),
+      ...policies.map(({ name }) =>
+        problem(
+          `The policy ${name} pages nobody`,
+          HINTS.policy.unused,
+          isAdmin && buttonLink("Edit the policy", policyUrl(name)),
+        ),
+      ),
+    ];
+  }
+
   function renderCoverage() {
     const { items, error, isLoaded, isTruncated } = state.delivery.problems;
     const isKnown = isLoaded && !error && state.connection.isOnline;
@@ -230,6 +259,7 @@ export function oncallPage(context, redraw) {
       if (more > 0) impacts.push(`It also affects ${pluralize(more, "other step")}.`);
       return problem(describeObstacle(state, worst), impacts.join(" "), ...renderFixes(worst));
     });
+    if (isKnown) rows.unshift(...renderUnused());
 
     let summary = status("good", "Every step reaches somebody for the next two weeks.");
     if (!isLoaded && !error) summary = soft("Loading…");
@@ -261,13 +291,14 @@ export function oncallPage(context, redraw) {
   }
 
   return () => {
-    const { rotations, policies } = state.delivery;
+    const { onCall, rotations, policies } = state.delivery;
+    const used = onCall.items.filter((it) => !it.unused);
     const mayTake = rotations.items.some((it) => it.shifts.length && mayOverride(state, it));
     const now = h(
       "section",
       { class: "line", "aria-label": "Now" },
       h("h2", { class: "key" }, "Now"),
-      h("ul", { class: "val now" }, ...rotations.items.map((it) => renderNow(state, it))),
+      h("ul", { class: "val now" }, ...used.map((it) => renderNow(state, it))),
     );
     const policyNote = listingNote(policies);
     const hasOnlyBuiltIn = policies.isLoaded && policies.items.every(isBuiltIn);
@@ -292,7 +323,7 @@ export function oncallPage(context, redraw) {
           "div",
           { class: "sheet" },
           shiftForm.render(),
-          rotations.items.length > 0 && now,
+          used.length > 0 && now,
           renderCoverage(),
           timeline.render(),
           policySection,

@@ -540,6 +540,7 @@ class PolicyEditor {
       status("warn", `${describeObstacle(state, worst)}. ${describeImpact(worst)}`),
     );
     if (warning) outcomes.unshift(status("warn", rephrase(warning)));
+    else if (policy.unused) outcomes.unshift(status("warn", HINTS.policy.unused));
     if (!outcomes.length) {
       outcomes.push(status("good", "Every step reaches somebody for the next two weeks."));
     }

@@ -27,7 +27,13 @@ import {
   status,
   zoneSelect,
 } from "./controls.js";
-import { describeMethods, describeShiftLength, rephrase } from "./descriptions.js";
+import {
+  describeMethods,
+  describeShiftLength,
+  MONTH_S,
+  monthsOf,
+  rephrase,
+} from "./descriptions.js";
 import { checkName, editorView, nameLine, noticeView } from "./editor.js";
 import { offerPeople, Picker, personItem } from "./pickers.js";
 import { FieldError, freshness, Query, Task } from "./requests.js";
@@ -105,9 +111,14 @@ export function rotationPage({ state, actions }, redraw) {
       lastDay = draft.day || lastDay;
       draft.day = Number(draft.every) % WEEK_S ? "" : lastDay;
     };
-    const lengths = durations(SHIFT_MINUTES, draft.every, describeShiftLength);
+    const lengths = durations([...SHIFT_MINUTES, MONTH_S / 60], draft.every, describeShiftLength);
+    const isMonthly = monthsOf(Number(draft.every)) > 0;
     /** @type {Options} */
-    const days = [...new Set([...DAYS, draft.day])].map((day) => [day, day]);
+    const days = [...new Set([...DAYS, draft.day || "Mon"])].map((day) => [
+      day,
+      isMonthly && DAYS.includes(day) ? `on the first ${day}` : day,
+    ]);
+    if (isMonthly) days.unshift(["", "on the 1st"]);
     const applies = segments(draft, "applies", "Applies", [
       ["next", "At the next hand-over"],
       ["now", "At once"],
@@ -140,7 +151,7 @@ export function rotationPage({ state, actions }, redraw) {
             "Hand-over",
             inline(
               select(draft, "every", "Length of a shift", lengths, { onchange }),
-              draft.day && select(draft, "day", "Day of the hand-over", days),
+              (draft.day || isMonthly) && select(draft, "day", "Day of the hand-over", days),
               "at",
               input(draft, "time", "Time of the hand-over", { type: "time", required: true }),
               zoneSelect(draft),
@@ -180,16 +191,19 @@ export function rotationPage({ state, actions }, redraw) {
         ),
       ),
     );
-    let effect = "The rotation starts at once. It pages nobody until a policy names it.";
+    let effect = "The rotation starts at once.";
     if (!changes.length) effect = "Nothing changes.";
     else if (rotation.applies_at) {
       effect = `The edit applies from the next hand-over, ${formatMoment(rotation.applies_at)}.`;
     } else if (name) effect = "The edit applies at once.";
+    const trouble = rotation.unused
+      ? "It pages nobody until a policy uses it. After saving, you can add it to the default policy."
+      : warning && rephrase(warning);
     return [
       h("ol", { class: "events turns thread" }, ...shifts),
       h("h3", {}, "When you save"),
       h("p", { class: "soft", role: "status" }, effect),
-      warning && h("p", { class: "outcome" }, status("warn", rephrase(warning))),
+      trouble && h("p", { class: "outcome" }, status("warn", trouble)),
     ];
   }
 
@@ -212,7 +226,8 @@ export function rotationPage({ state, actions }, redraw) {
       noun: "rotation",
       name,
       task,
-      dryRun: () => set(draft, true),
+      // The next page offers to use an unused rotation.
+      dryRun: () => set(draft, true).then((reply) => (reply.rotation.unused ? {} : reply)),
       save: () => set(draft, false).then(leave),
       unsaved: Boolean(name && value?.changes.length) && "Unsaved changes",
       fields: renderFields(draft),

@@ -79,6 +79,10 @@ export function troubleOf({ delivery }, rotation, { person, methods, start, end 
   return methods.length ? undefined : "has no contact method that works";
 }
 
+/** @param {Rotation["overrides"][number]} override */
+const describePeriod = (override) =>
+  formatPeriod(override) + (override.keeps_hours ? ", during the rotation's hours" : "");
+
 /** @param {Choice} choice */
 const keyOf = ({ rotation, shift }) => `${rotation.name} ${shift.end}`;
 
@@ -91,7 +95,7 @@ export class ShiftForm {
   #preview;
   /** @type {Choice[]} The shifts as they were when the form opened. */
   #choices = [];
-  #draft = { key: "", person: "", extent: "whole", from: "", until: "" };
+  #draft = { key: "", person: "", extent: "whole", from: "", until: "", hours: "" };
   #openCount = 0;
 
   /**
@@ -124,7 +128,7 @@ export class ShiftForm {
     this.#choices = [...new Map([...upcoming, chosen].map((it) => [keyOf(it), it])).values()];
     const candidates = [state.user.account ?? [], ...chosen.rotation.people].flat();
     const person = candidates.find((name) => name !== chosen.shift.person) ?? chosen.shift.person;
-    this.#draft = { key: keyOf(chosen), person, extent: "whole", from: "", until: "" };
+    this.#draft = { key: keyOf(chosen), person, extent: "whole", from: "", until: "", hours: "" };
     this.#openCount++;
     this.#task.clear();
   }
@@ -135,7 +139,8 @@ export class ShiftForm {
     const choice = this.#choices.find((it) => keyOf(it) === draft.key);
     if (!choice) return null;
     const { rotation, shift } = choice;
-    if (draft.extent === "whole") {
+    if (draft.extent === "turn" && !rotation.hours) draft.extent = "whole";
+    if (draft.extent !== "part") {
       draft.from = toLocalInput(Math.max(Date.parse(shift.start), Date.now()));
       draft.until = toLocalInput(shift.end);
     }
@@ -151,9 +156,16 @@ export class ShiftForm {
       name,
       displayName(state, name) + (isOwnAccount(state, name) ? " (you)" : ""),
     ]);
+    /** @type {Options} Weekly hours divide a turn into several shifts. */
+    const turn = rotation.hours ? [["turn", "Until the hand-over"]] : [];
     const extents = segments(draft, "extent", "Time", [
       ["whole", "Whole shift"],
+      ...turn,
       ["part", "Part of it"],
+    ]);
+    const hours = segments(draft, "hours", "Hours", [
+      ["", "The rotation's hours"],
+      ["off", "All hours"],
     ]);
     const time = { type: "datetime-local", required: true };
     const part = [input(draft, "from", "From", time), "to", input(draft, "until", "Until", time)];
@@ -183,8 +195,13 @@ export class ShiftForm {
       ),
       line(
         "Time",
-        inline(extents, ...(draft.extent === "part" ? part : [soft(formatPeriod(shift))])),
+        inline(
+          extents,
+          draft.extent === "whole" && soft(formatPeriod(shift)),
+          ...(draft.extent === "part" ? part : []),
+        ),
       ),
+      rotation.hours && draft.extent !== "whole" && line("Hours", hours),
       line(
         null,
         inline(
@@ -210,7 +227,7 @@ export class ShiftForm {
     const added = value.changes.length ? value.rotation.overrides.at(-1) : undefined;
     if (!added) return soft("This changes nothing.");
     const name = displayName(this.#state, added.person);
-    const text = `${name} will be on call from ${formatPeriod(added)}`;
+    const text = `${name} will be on call from ${describePeriod(added)}`;
     const methods = value.rotation.shifts.find((it) => it.person === added.person)?.methods;
     if (!methods) return soft(`${text}.`);
     return methods.length
@@ -223,16 +240,17 @@ export class ShiftForm {
    * @param {boolean} isDryRun
    */
   async #override({ rotation, shift }, isDryRun) {
-    const { person, extent, from, until } = this.#draft;
-    const end = Date.parse(extent === "whole" ? shift.end : until);
-    const seconds = Math.ceil((end - Date.parse(extent === "whole" ? shift.start : from)) / 1000);
+    const { person, extent, from, until, hours } = this.#draft;
+    const end = Date.parse(extent === "part" ? until : shift.end);
+    const seconds = Math.ceil((end - Date.parse(extent === "part" ? from : shift.start)) / 1000);
     if (!(seconds > 0)) throw new Error("Choose an end that is later than the start.");
     return this.#oncall.rotation({
       action: "override",
       name: rotation.name,
       people: [person],
       from: new Date(end - seconds * 1000).toISOString(),
-      for: `${seconds}s`,
+      for: extent === "turn" ? undefined : `${seconds}s`,
+      hours: hours || undefined,
       dry_run: isDryRun,
     });
   }
@@ -273,7 +291,7 @@ export class ShiftTimeline {
 
     const wanted = addDays(startOfWeek(new Date()), this.#weekOffset * 7);
     const { value, error } = this.#shifts.follow([wanted, delivery.rotations.items], async () => ({
-      // One more day makes up for a change of the clocks.
+      // One more day makes up for a change of the clocks in only one of the two zones.
       ...(await this.#oncall.fetchShifts(wanted, SHOWN_DAYS + 1)),
       start: wanted,
     }));
@@ -325,14 +343,21 @@ export class ShiftTimeline {
    * @param {Date} start
    */
   #renderTrack(rotation, start) {
-    const { name, every_s, applies_at } = rotation;
+    const { name, every_s, applies_at, unused } = rotation;
     const edit = { href: rotationUrl(name), "aria-label": `Edit rotation ${name}` };
     const link = this.#state.isAdmin ? [" · ", h("a", edit, "Edit")] : [];
     const pending = applies_at && small(`Changes ${formatMoment(applies_at)}`);
     return h(
       "div",
       { class: "line" },
-      h("h3", { class: "key" }, name, small(describeShiftLength(every_s), ...link), pending),
+      h(
+        "h3",
+        { class: "key" },
+        name,
+        small(describeShiftLength(every_s), ...link),
+        pending,
+        unused && small(status("warn", "Unused")),
+      ),
       h(
         "div",
         {
@@ -359,7 +384,7 @@ export class ShiftTimeline {
     if (to <= from) return null;
 
     const isOver = Date.parse(shift.end) <= Date.now();
-    const isCurrent = !isOver && Date.parse(shift.start) <= Date.now();
+    const isCurrent = !rotation.unused && !isOver && Date.parse(shift.start) <= Date.now();
     const isOwn = isOwnAccount(state, shift.person);
     const isOverride = shift.override_id !== undefined;
     const isShort = (to - from) * SHOWN_DAYS < MIN_LABELED_DAYS;
@@ -416,7 +441,7 @@ export class ShiftTimeline {
             () => request(true),
             async () => void (await request(false)),
           );
-        const text = `${name} covers ${rotation.name} from ${formatPeriod(override)}.`;
+        const text = `${name} covers ${rotation.name} from ${describePeriod(override)}.`;
         const row = line(
           null,
           inline(
