@@ -11,6 +11,9 @@ simulate!(
     repetition_is_quiet_and_shows_the_true_state,
     installations_keep_their_own_members_and_text,
     pagerduty_format_keeps_installations_apart,
+    silenced_member_of_another_cluster_keeps_no_group_open,
+    labels_keep_installations_without_a_url_apart,
+    group_resolves_under_the_name_that_0_3_0_has_stored,
     large_group_pages_only_for_a_new_member,
     long_alert_is_shortened_in_the_middle,
     unintelligible_webhook_is_rejected_and_counted,
@@ -165,6 +168,64 @@ fn pagerduty_format_keeps_installations_apart(world: &World) {
             world.fast_forward(MINUTE);
         }
     }
+}
+
+/// Reports the only member of the group `disk` from `url`, in each of the three formats. Returns
+/// the number of unresolved alerts.
+fn report_cluster(f: &mut Fixture, url: &str, cluster: &str, status: &str) -> usize {
+    let mut alert = member(status, cluster, "critical", 1);
+    alert["labels"]["cluster"] = cluster.into();
+    let group =
+        json!({"status": status, "groupKey": "disk", "externalURL": url, "alerts": [alert]});
+    let event = json!({
+        "event_action": if status == "firing" { "trigger" } else { "resolve" },
+        "dedup_key": "disk",
+        "client_url": format!("{url}/#/alerts?receiver=hub"),
+        "payload": {"summary": "Disk", "custom_details": {status: [alert]}},
+    });
+    for (format, body) in [
+        ("alertmanager", &group),
+        ("grafana", &group),
+        ("pagerduty", &event),
+    ] {
+        let request = format!("POST /v1/{format}/{format}");
+        assert!(f.hub.http(&request, &[], body.to_string()).status < 300);
+    }
+    f.run("alerts")["alerts"].as_array().unwrap().len()
+}
+
+fn silenced_member_of_another_cluster_keeps_no_group_open(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let url = "https://alertmanager.example.org";
+    assert_eq!(report_cluster(&mut f, url, "east", "firing"), 3);
+    assert_eq!(report_cluster(&mut f, url, "west", "firing"), 3);
+    assert_eq!(report_cluster(&mut f, url, "west", "resolved"), 0);
+}
+
+fn labels_keep_installations_without_a_url_apart(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    for url in [
+        "",
+        "http://LocalHost:3000",
+        "http://127.0.0.1",
+        "http://[::1]:9093",
+    ] {
+        assert_eq!(report_cluster(&mut f, url, "east", "firing"), 3);
+        assert_eq!(report_cluster(&mut f, url, "west", "firing"), 3);
+        assert_eq!(report_cluster(&mut f, url, "west", "resolved"), 3, "{url}");
+        assert_eq!(report_cluster(&mut f, url, "east", "resolved"), 0, "{url}");
+        // Until then, the same members would count as a late replica's.
+        world.fast_forward(10 * MINUTE);
+    }
+}
+
+/// That version has included the labels in the name of every sender.
+fn group_resolves_under_the_name_that_0_3_0_has_stored(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let url = "https://alertmanager.example.org";
+    report_cluster(&mut f, url, "east", "firing");
+    world.sql(r#"UPDATE alert SET members = replace(members, '"replicas":["', '"replicas":["0')"#);
+    assert_eq!(report_cluster(&mut f, url, "east", "resolved"), 0);
 }
 
 fn large_group_pages_only_for_a_new_member(world: &World) {

@@ -6,10 +6,11 @@ use crate::ntfy::template::FieldValues;
 use crate::ntfy::template::alert_group::{self, hash_key, member_id, time_ms};
 use crate::ntfy::template::webhooks::{self, is_resolved, list, text, truncated_alerts};
 use hubbub_shared::message::alert::{AlertState, GroupReport};
+use hyper::Uri;
 use serde_json::{Value, json};
 
-/// The labels that conventionally name an installation. They separate Alertmanagers that have the
-/// same `externalURL`, as those deployed from one Helm chart do.
+/// The labels that conventionally name an installation. They separate Alertmanagers whose
+/// `externalURL` does not.
 pub(super) const INSTALLATION_LABELS: [&str; 6] = [
     "cluster",
     "env",
@@ -18,6 +19,9 @@ pub(super) const INSTALLATION_LABELS: [&str; 6] = [
     "region",
     "site",
 ];
+
+/// The hosts by which any installation may call itself, as Grafana does by default.
+const LOCAL_HOSTS: [&str; 4] = ["localhost", "127.0.0.1", "[::1]", "0.0.0.0"];
 
 /// Converts a notification. Fails with 400 if the body is not one.
 pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
@@ -86,8 +90,12 @@ pub(super) fn convert_group(
 
 /// Describes the alerts of the Alertmanager at `url`.
 pub(super) fn report(url: &Value, firing: &[&Value], resolved: &[&Value]) -> GroupReport {
-    let first = firing.iter().chain(resolved).next();
-    let installation = first.map(|alert| INSTALLATION_LABELS.map(|name| &alert["labels"][name]));
+    // One Alertmanager can serve several clusters, so labels count only if its URL says nothing.
+    let labels = match firing.iter().chain(resolved).next() {
+        Some(alert) if !names_installation(text(url)) => &alert["labels"],
+        _ => &Value::Null,
+    };
+    let installation = INSTALLATION_LABELS.map(|name| &labels[name]);
     let member = |alert: &&Value| (member_id(alert), time_ms(&alert["startsAt"]));
     let ends = resolved.iter().map(|alert| time_ms(&alert["endsAt"]));
     GroupReport {
@@ -97,4 +105,10 @@ pub(super) fn report(url: &Value, firing: &[&Value], resolved: &[&Value]) -> Gro
         resolved: resolved.iter().map(member).collect(),
         ended_ms: ends.max().unwrap_or(0),
     }
+}
+
+/// Returns `true` if `url` has a host other than the local one.
+fn names_installation(url: &str) -> bool {
+    let url: Uri = url.to_ascii_lowercase().parse().unwrap_or_default();
+    url.host().is_some_and(|host| !LOCAL_HOSTS.contains(&host))
 }
