@@ -137,4 +137,7 @@ pub struct PageEvent {
     pub priority: u8,
     /// The number of other alerts that have paged the account at about the same time.
     pub more: u64,
+    /// The ids of those other alerts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_ids: Vec<u64>,
 }

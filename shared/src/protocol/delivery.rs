@@ -239,6 +239,10 @@ pub struct AlertInfo {
     /// Whether the alert is unresolved, and its policy has a step whose time has not come.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_escalate: bool,
+    /// The id of the open occurrence, if this one is resolved and the alert has fired again. Absent
+    /// unless the command named a single alert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor_id: Option<u64>,
     /// The most recent notifications about the alert, oldest first. Empty unless the command named
     /// a single alert.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -41,7 +41,7 @@ pub use context::{
 pub use database_watcher::watch_database;
 pub use history::reader::check_database;
 pub use paging::calendar::CalendarFeed;
-pub use paging::links::{LinkedAlert, acknowledge_link};
+pub use paging::links::{AckLink, LinkedAlert};
 pub use paging::pings::{MAX_PING_BYTES, PingSignal};
 pub use people::invitations::parse_channels;
 pub use people::sso::finish_sso;

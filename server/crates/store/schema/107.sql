@@ -52,3 +52,12 @@ ALTER TABLE destination ADD COLUMN is_error_temporary BOOLEAN NOT NULL DEFAULT f
 
 -- Rotations follow the calendar from their next hand-over on. See `Rotation::upgrade`.
 UPDATE rotation SET definition = '{"upgraded_ms":' || now_ms() || ',' || substr(definition, 2);
+
+-- The alerts that a page has counted besides the one for which its acknowledgment link is signed.
+CREATE TABLE alert_bundle (
+    link TEXT PRIMARY KEY, -- a hash of the link's token
+    alert BIGINT NOT NULL REFERENCES alert ON DELETE CASCADE,
+    counted TEXT NOT NULL, -- their ids, as a JSON array
+    sent_ms BIGINT NOT NULL
+);
+CREATE INDEX alert_bundle_alert ON alert_bundle (alert, sent_ms);

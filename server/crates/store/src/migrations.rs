@@ -72,6 +72,7 @@ pub(crate) const TABLES: &[&str] = &[
     "silence",
     "alert",
     "alert_delivery",
+    "alert_bundle",
     "monitor",
     "outage",
     "conversation",

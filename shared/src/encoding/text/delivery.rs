@@ -156,6 +156,12 @@ pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
         alert.state
     );
     if alert.state != AlertState::Open {
+        let by = alert.resolved_by.as_ref().or(alert.acked_by.as_ref());
+        if let Some(id) = alert.successor_id {
+            rows.row(&format!("warning: a new one is open, with id={id}"));
+        } else if let (true, Some(by)) = (reply.duplicate, by) {
+            rows.row(&format!("warning: it was already {} by {by}", alert.state));
+        }
         return summary + &field("until", alert.acked_until.as_ref());
     }
 

@@ -24,9 +24,10 @@ const JARGON: &str = r"\$[a-z]|\d{4}-\d\d-\d\dT|hubbub [a-z]|webpush|(rotation|p
 
 #[test]
 fn texts_match_the_snapshot() {
-    let scenes: [fn(&World, &mut Transcript); 7] = [
+    let scenes: [fn(&World, &mut Transcript); 8] = [
         messages,
         alerts,
+        responses,
         monitors,
         on_call,
         accounts,
@@ -114,7 +115,7 @@ fn take_sent() -> Vec<String> {
 /// Returns the text of HTML or XML, with a line for each block.
 fn strip_tags(markup: &str) -> String {
     let markup = replace(markup, r"(?s)<style>.*</style>", "");
-    let markup = replace(&markup, r"</(Say|title|header|h1|p|dd|button)>", "\n");
+    let markup = replace(&markup, r"</(Say|title|header|h1|h2|p|dd|button)>", "\n");
     let plain = replace(&markup.replace("</dt>", " "), "<[^>]*>", "");
     let lines = plain.lines().map(str::trim).filter(|line| !line.is_empty());
     Vec::from_iter(lines).join("\n")
@@ -245,6 +246,44 @@ fn alerts(world: &World, transcript: &mut Transcript) {
     take_sent();
     world.advance(MINUTE);
     transcript.record(world, "The end of a storm");
+}
+
+fn responses(world: &World, transcript: &mut Transcript) {
+    let mut f = start(world, &[]);
+    f.run("policy set ops channels=ops call:+12025550142");
+    let mut calls = Vec::new();
+    for hosts in [&["db1"][..], &["web1", "web2", "web3"]] {
+        for host in hosts {
+            f.run(&format!("alert open ops key={host} {host} is down"));
+        }
+        if hosts.len() > 1 {
+            world.advance(MINUTE);
+        }
+        let call = Receiver.next(CALLS);
+        let (_, twiml) = form_urlencoded::parse(&call.body)
+            .find(|(name, _)| name == "Twiml")
+            .unwrap();
+        let link = &twiml[twiml.find("/v1/ack/").unwrap()..twiml.find("/call").unwrap()];
+        calls.push((link.to_owned(), strip_tags(&twiml)));
+    }
+    for host in ["db1", "web2"] {
+        f.run(&format!("alert resolve ops {host}"));
+        f.run(&format!("alert open ops key={host} {host} is down"));
+    }
+
+    let headings = [
+        "A page whose alert has fired again",
+        "A page that counts others",
+    ];
+    for ((link, said), heading) in calls.iter().zip(headings) {
+        let page = f.hub.http(&format!("GET {link}"), &[], "").body;
+        let mut entries = entry("a phone", said) + &entry("a browser", &strip_tags(&page));
+        for _ in 0..2 {
+            let reply = f.hub.http(&format!("POST {link}/call"), &[], "Digits=1");
+            entries += &entry("a phone, after a key press", &strip_tags(&reply.body));
+        }
+        transcript.add(heading, &entries);
+    }
 }
 
 fn monitors(world: &World, transcript: &mut Transcript) {

@@ -63,6 +63,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
     let table = call.server.delivery.table();
     let retries = alerts::next_retries(sql, &[alert.id])?;
     let mut info = describe(alert, &table, &retries, usize::MAX);
+    info.successor_id = alerts::successor(sql, alert)?.map(|it| it.id as u64);
     if !call.may(Permission::Read, &alert.channel) {
         (info.title, info.text) = (None, String::new());
         return Ok(info);
@@ -163,6 +164,7 @@ pub(super) fn describe(
         next_page_at: next_page_ms.map(lists::time),
         can_escalate,
         policy: paging.and(policy).map(|policy| policy.name.clone()),
+        successor_id: None,
         deliveries: Vec::new(),
         skipped: Vec::new(),
     }
@@ -555,6 +557,7 @@ async fn reply_with(
 }
 
 /// An acknowledgment or a resolution that has been authorized.
+#[derive(Clone)]
 pub(super) struct AlertChange {
     /// The tenant whose rate limit is charged for the bytes of the message.
     pub tenant: Tenant,

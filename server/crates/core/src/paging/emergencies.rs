@@ -1,12 +1,11 @@
 //! Follows the emergency messages that ring on phones: an acknowledgment in the app acknowledges
-//! the alert, and a message stops once its alert no longer pages its recipient.
+//! the page's alerts, and a message stops once its alert no longer pages its recipient.
 //!
 //! A timer that is left alone fires again when its lease expires, which is the polling interval.
 
 use crate::context::{Result, Server};
 use futures::{StreamExt, stream};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, TurnContext};
 use hubbub_notify::EMERGENCY_DURATION;
 use hubbub_paging::delivery::coverage::Coverage;
 use hubbub_paging::delivery::emergency::EmergencyTimer;
@@ -80,13 +79,10 @@ impl Server {
         if should_ring
             && has_stopped
             && let Some(token) = ack_token
-            && let Some(link) = self.linked_alert(&token, Tenant::default().id).await?
-            && link.may_acknowledge()
+            && let Some(link) = self.find_link(&token, Tenant::default().id).await?
+            && link.pending().next().is_some()
         {
-            let mut turn = TurnContext::new(Now::read());
-            let published = self.acknowledge_as_recipient(link, None, &mut turn);
-            self.writer.finish_turn(turn).await;
-            published?.await?;
+            self.acknowledge_link(&link, None).await?;
         }
         Ok(has_stopped || has_expired)
     }

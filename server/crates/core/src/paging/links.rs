@@ -1,12 +1,14 @@
 //! Acknowledgment links, which let the recipient of a page acknowledge it without logging in.
 //!
-//! A link's token names one occurrence of an alert and the destination that the page took. It is valid
-//! for as long as both exist and the destination may send the alert's channel.
+//! A link's token names one occurrence of an alert and the destination that the page took, and is valid
+//! for as long as both exist. It stands for that occurrence and those that the page has counted, as far
+//! as the destination may still send their channels.
 
 use super::alerts::{AlertChange, describe};
-use crate::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
-use crate::publish::PublishFuture;
-use hubbub_hub::{Login, TurnContext};
+use crate::context::{Result, Server};
+use futures::future::try_join_all;
+use hubbub_auth::digest;
+use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_notify::LinkKey;
 use hubbub_paging::delivery::authorize_ack;
 use hubbub_runtime::logging::audit::Actor;
@@ -15,71 +17,103 @@ use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_store::repository::alerts::{self, Alert};
+use std::collections::HashMap;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The alert that a valid link leads to.
-pub struct LinkedAlert {
-    /// The alert, without its timeline.
-    pub alert: AlertInfo,
+/// The number of acknowledgments that are published in one turn.
+const BATCH: usize = 50;
+
+/// What a valid link leads to.
+pub struct AckLink {
+    /// The alert that the page has named, and then those that it has counted. It is never empty.
+    pub alerts: Vec<LinkedAlert>,
     /// The account or the outside target that the link was sent to.
     pub recipient: String,
-    row: Alert,
-    /// On whose behalf the link acknowledges, or why it may not. For an outside target,
-    /// this is the operator.
-    actor: Result<Login>,
+    /// On whose behalf the link acknowledges. For an outside target, this is the operator.
+    login: Login,
 }
 
-impl LinkedAlert {
-    /// Returns `true` if the link's recipient is allowed to acknowledge the alert.
-    pub(super) fn may_acknowledge(&self) -> bool {
-        self.actor.is_ok()
+/// One of the alerts that a link stands for.
+pub struct LinkedAlert {
+    /// The alert, without its timeline.
+    pub info: AlertInfo,
+    /// The token of a link to the open occurrence, if this one is resolved and has fired again.
+    pub successor: Option<String>,
+    row: Alert,
+    /// Whether the recipient may acknowledge it.
+    permission: Result<()>,
+}
+
+impl AckLink {
+    /// Iterates over the open alerts that the recipient may acknowledge.
+    pub fn pending(&self) -> impl Iterator<Item = &LinkedAlert> {
+        self.open().filter(|alert| alert.permission.is_ok())
+    }
+
+    /// Iterates over the alerts that nobody has acknowledged or resolved.
+    pub fn open(&self) -> impl Iterator<Item = &LinkedAlert> {
+        let alerts = self.alerts.iter();
+        alerts.filter(|alert| alert.info.state == AlertState::Open)
     }
 }
 
 impl Server {
-    /// Looks up the alert of a link's token. The future resolves to `None` if the link is invalid.
+    /// Looks up the alerts of a link's token. The future resolves to `None` if the link is invalid.
     /// The read is charged to `tenant`, and fails with `storage` if the database is unavailable.
-    pub fn linked_alert(
+    pub fn find_link(
         &self,
         token: &str,
         tenant: u64,
-    ) -> impl Future<Output = Result<Option<LinkedAlert>>> + Send + use<> {
+    ) -> impl Future<Output = Result<Option<AckLink>>> + Send + use<> {
         let table = self.delivery.table();
         let access = self.access.clone();
         let ids = LinkKey::unverified_ids(token);
         let token = token.to_owned();
         let read = ids.map(|(alert, destination)| {
             self.store.query(tenant, move |sql| {
-                let Some((row, destination)) = alerts::get(sql, alert)?.zip(table.get(destination))
-                else {
+                let (Some(named), Some(destination), Some(key)) = (
+                    alerts::get(sql, alert)?,
+                    table.get(destination),
+                    &table.link_key,
+                ) else {
                     return Ok(None);
                 };
-                let context = destination.link_context(row.opened_ms);
-                let key = table.link_key.as_ref();
-                if !key.is_some_and(|key| key.verify(&token, &context))
-                    || destination
-                        .authorize(Some(&row.channel), &access, clock::unix_ms())
-                        .is_err()
-                    || table.withholds(destination, &row.channel, &access)
-                {
-                    return Ok(None);
+                let counted = alerts::bundled(sql, &digest(&[&token]))?;
+                let context = destination.link_context(named.opened_ms, &counted);
+                let login = match destination.link_login(&access) {
+                    Some(login) if key.verify(&token, &context) => login,
+                    _ => return Ok(None),
+                };
+
+                let mut linked = Vec::new();
+                for row in [named].into_iter().chain(alerts::load(sql, &counted)?) {
+                    let may_send =
+                        destination.authorize(Some(&row.channel), &access, clock::unix_ms());
+                    if may_send.is_err() || table.withholds(destination, &row.channel, &access) {
+                        continue;
+                    }
+                    let successor = alerts::successor(sql, &row)?.map(|next| {
+                        let context = destination.link_context(next.opened_ms, &[]);
+                        key.sign(next.id, destination.id, &context)
+                    });
+                    linked.push(LinkedAlert {
+                        info: describe(&row, &table, &HashMap::new(), usize::MAX),
+                        successor,
+                        permission: authorize_ack(sql, &access, Some(&login), &row)?,
+                        row,
+                    });
                 }
 
-                let Some(login) = destination.link_login(&access) else {
-                    return Ok(None);
-                };
                 let recipient = match destination.person() {
+                    _ if linked.is_empty() => None,
                     Some(_) => login.account().map(str::to_owned),
                     None => destination.target.recipient(),
                 };
-                let allowed = authorize_ack(sql, &access, Some(&login), &row)?;
-                let retries = alerts::next_retries(sql, &[row.id])?;
-                Ok(recipient.map(|recipient| LinkedAlert {
-                    alert: describe(&row, &table, &retries, usize::MAX),
+                Ok(recipient.map(|recipient| AckLink {
+                    alerts: linked,
                     recipient,
-                    row,
-                    actor: allowed.map(|()| login),
+                    login,
                 }))
             })
         });
@@ -91,17 +125,20 @@ impl Server {
         }
     }
 
-    /// Publishes an acknowledgment in the name of a link's recipient, who has connected from `addr`.
-    pub(super) fn acknowledge_as_recipient(
-        &self,
-        link: LinkedAlert,
-        addr: Option<IpAddr>,
-        turn: &mut TurnContext,
-    ) -> Result<PublishFuture> {
-        let login = link.actor?;
+    /// Acknowledges the [pending](AckLink::pending) alerts of a link in the name of its recipient,
+    /// who has connected from `addr`. Returns the number of alerts that this has changed.
+    ///
+    /// # Errors
+    /// `not-allowed` if alerts are open and the recipient may acknowledge none of them, and `storage`
+    /// if the database fails. Some alerts may then have been acknowledged.
+    pub async fn acknowledge_link(&self, link: &AckLink, addr: Option<IpAddr>) -> Result<usize> {
+        let pending: Vec<_> = link.pending().collect();
+        if let (Some(open), []) = (link.open().next(), pending.as_slice()) {
+            open.permission.clone()?;
+        }
+
         let ip = addr.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-        let tenant = self.tenant(Some(&login), ip);
-        self.quotas.charge(tenant, 1, 0, turn.now.instant);
+        let tenant = self.tenant(Some(&link.login), ip);
         let change = AlertChange {
             tenant,
             state: AlertState::Acked,
@@ -110,24 +147,23 @@ impl Server {
             from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::hub()),
             by: Actor {
                 id: link.recipient.clone(),
-                name: link.recipient,
-                principal: login.principal,
+                name: link.recipient.clone(),
+                principal: link.login.principal.clone(),
                 addr,
             },
         };
-        self.change_alert(&link.row, change, turn)
-    }
-}
 
-/// Acknowledges an alert in the name of a link's recipient. Does nothing unless the alert is open.
-pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Outcome> {
-    if link.row.state() != AlertState::Open {
-        return reply_done("");
+        let mut count = 0;
+        for batch in pending.chunks(BATCH) {
+            let mut turn = TurnContext::new(Now::read());
+            self.quotas.charge(tenant, batch.len(), 0, turn.now.instant);
+            let published: Result<Vec<_>> = batch
+                .iter()
+                .map(|alert| self.change_alert(&alert.row, change.clone(), &mut turn))
+                .collect();
+            self.writer.finish_turn(turn).await;
+            count += try_join_all(published?).await?.iter().flatten().count();
+        }
+        Ok(count)
     }
-
-    let addr = Some(ctx.caller.client()?.ip());
-    let published = ctx.server.acknowledge_as_recipient(link, addr, ctx.turn)?;
-    spawn_then(ctx, published, |_, published| {
-        published.and_then(|_| reply_done(""))
-    })
 }

@@ -12,7 +12,7 @@ use hubbub_shared::clock;
 use hubbub_shared::protocol::conversation::{ConversationChange, PageEvent};
 use hubbub_store::repository::queue::{ClaimLimits, Job};
 use hubbub_store::repository::{alerts, liveness, monitors};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::iter;
 use std::sync::Arc;
@@ -90,21 +90,21 @@ async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
 async fn ring_clients(server: Arc<Server>) {
     let pages = server.delivery.pages();
     while let Ok(first) = pages.recv().await {
-        let mut worst = HashMap::<Box<str>, PageEvent>::new();
+        let mut worst = HashMap::<Box<str>, (PageEvent, BTreeSet<u64>)>::new();
         for (person, page) in iter::once(first).chain(iter::from_fn(|| pages.try_recv().ok())) {
-            let Some(shown) = worst.get_mut(&person) else {
-                worst.insert(person, page);
-                continue;
-            };
-            let more = shown.more + 1;
+            let entry = worst.entry(person);
+            let (shown, ids) = entry.or_insert_with(|| (page.clone(), BTreeSet::new()));
+            ids.insert(page.alert_id);
             if page.priority > shown.priority {
                 *shown = page;
             }
-            shown.more = more;
         }
 
         let mut turn = TurnContext::new(Now::read());
-        for (person, page) in worst {
+        for (person, (mut page, mut ids)) in worst {
+            ids.remove(&page.alert_id);
+            page.more = ids.len() as u64;
+            page.more_ids.extend(ids);
             server.announce_conversation(&person, &ConversationChange::Paged(page), &mut turn);
         }
         server.writer.finish_turn(turn).await;

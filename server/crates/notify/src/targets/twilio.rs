@@ -126,7 +126,7 @@ fn twiml(notification: &OutboundMessage, base_url: Option<&str>) -> String {
     };
 
     let which = if notification.more > 0 {
-        "the first alert"
+        "them all"
     } else {
         "it"
     };

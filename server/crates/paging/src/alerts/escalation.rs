@@ -730,5 +730,6 @@ fn page_event(alert: &Alert) -> PageEvent {
         summary: text[..text.floor_char_boundary(MAX_SUMMARY_BYTES)].to_owned(),
         priority: alert.priority,
         more: 0,
+        more_ids: Vec::new(),
     }
 }

@@ -211,11 +211,13 @@ impl Destination {
     }
 
     /// Returns what an acknowledgment link signs besides the ids of its alert and its destination,
-    /// which are reused after a restore: the recipient, and when the alert opened, in Unix
-    /// milliseconds.
-    pub fn link_context(&self, opened_ms: i64) -> String {
+    /// which are reused after a restore: the recipient, when the alert opened, in Unix milliseconds,
+    /// and the other alerts that its page has `counted`.
+    pub fn link_context(&self, opened_ms: i64, counted: &[i64]) -> String {
         let person = self.person().unwrap_or_default();
-        format!("{opened_ms}\n{person}\n{}", self.definition.fingerprint)
+        let mut context = format!("{opened_ms}\n{person}\n{}", self.definition.fingerprint);
+        context.extend(counted.iter().map(|id| format!("\n{id}")));
+        context
     }
 }
 

@@ -34,7 +34,7 @@ pub struct EmergencyTimer {
 impl EmergencyTimer {
     pub(super) fn new(alert: &Alert, destination: &Destination, ack_token: Option<String>) -> Self {
         // Several hubs may share an application.
-        let context = destination.link_context(alert.opened_ms);
+        let context = destination.link_context(alert.opened_ms, &[]);
         EmergencyTimer {
             tag: digest(&[&alert.id.to_string(), &context]),
             alert: alert.id,

@@ -202,6 +202,15 @@ pub fn latest(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Aler
     row.as_ref().map(decode).transpose()
 }
 
+/// Returns the open occurrence that has followed a resolved one.
+pub fn successor(sql: &mut dyn Sql, alert: &Alert) -> Result<Option<Alert>, Error> {
+    if alert.resolved_ms.is_none() {
+        return Ok(None);
+    }
+    let latest = latest(sql, &alert.channel, &alert.key)?;
+    Ok(latest.filter(|latest| latest.state() == AlertState::Open))
+}
+
 /// Returns the occurrences with these ids, newest first.
 pub fn load(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<Vec<Alert>, Error> {
     let rows = sql.query(select!("id = ANY($1) ORDER BY id DESC"), &[&ids])?;
@@ -610,6 +619,30 @@ pub fn mark_bundled(
     let update = "UPDATE alert_delivery SET state = 'bundled', error = NULL, updated_ms = now_ms()
         WHERE alert = ANY($2) AND destination = $1 AND step >= 0 AND state IN ('queued', 'retrying')";
     sql.execute(update, &[&destination, &alerts]).map(drop)
+}
+
+/// Records that the acknowledgment `link` for `alert` also stands for the `counted` alerts. Of the
+/// links for one alert, the 100 that were sent last are retained.
+pub fn add_bundle(
+    sql: &mut dyn Sql,
+    link: &str,
+    alert: AlertId,
+    counted: &[AlertId],
+) -> Result<(), Error> {
+    let delete = "DELETE FROM alert_bundle WHERE link IN (SELECT link FROM alert_bundle
+        WHERE alert = $1 ORDER BY sent_ms DESC LIMIT 100 OFFSET 99)";
+    sql.execute(delete, &[&alert])?;
+    let insert = "INSERT INTO alert_bundle VALUES ($1, $2, $3, now_ms())
+        ON CONFLICT (link) DO UPDATE SET sent_ms = excluded.sent_ms";
+    let counted = serde_json::to_string(counted).expect("numbers serialize to JSON");
+    sql.execute(insert, &[&link, &alert, &counted]).map(drop)
+}
+
+/// Returns the alerts that [`add_bundle`] has recorded for `link`, if any.
+pub fn bundled(sql: &mut dyn Sql, link: &str) -> Result<Vec<AlertId>, Error> {
+    let row = sql.query_opt("SELECT counted FROM alert_bundle WHERE link = $1", &[&link])?;
+    let json = row.as_ref().map_or(Ok("[]"), |row| row.get(0))?;
+    Ok(serde_json::from_str(json).unwrap_or_default())
 }
 
 /// Marks the pending notifications of unresolved alerts to deleted destinations as canceled.

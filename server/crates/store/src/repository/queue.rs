@@ -397,6 +397,14 @@ pub fn load(sql: &mut dyn Sql, ids: &[i64]) -> Result<Vec<Job>, Error> {
     sql.query(select, &[&ids])?.iter().map(decode).collect()
 }
 
+/// Returns the keys of the jobs that these leases are for, without reading their content.
+pub fn keys(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<String>, Error> {
+    let ids: Vec<_> = leases.iter().map(|lease| lease.job).collect();
+    let select = "SELECT key FROM job WHERE id = ANY($1) AND key IS NOT NULL ORDER BY id";
+    let rows = sql.query(select, &[&ids.as_slice()])?;
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
 /// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_ms, id)`.
 pub fn list(
     sql: &mut dyn Sql,

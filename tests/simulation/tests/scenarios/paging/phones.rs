@@ -24,6 +24,10 @@ simulate!(
     provider_sends_the_notice_of_a_database_outage,
     only_a_key_press_acknowledges_a_call,
     paid_pages_are_limited_and_bundled,
+    response_to_a_bundle_acknowledges_what_it_has_counted,
+    bundle_acknowledges_only_what_its_recipient_may,
+    receipt_of_a_bundle_acknowledges_its_alerts,
+    response_during_a_flap_says_that_a_new_alert_is_open,
     warnings_leave_a_call_for_a_critical_alert,
     held_call_escalates,
     hour_old_call_is_replaced,
@@ -90,6 +94,33 @@ fn sent(path: &str, field: &str) -> Vec<String> {
 
 fn cancellation(push: &Form) -> String {
     format!("1/receipts/cancel_by_tag/{}.json", push["tags"])
+}
+
+/// Returns the path of the acknowledgment link in a text message or a call.
+fn link_in(text: &str) -> String {
+    let path = &text[text.find("/v1/ack/").expect(text)..];
+    path.split('"').next().unwrap().to_owned()
+}
+
+/// Presses 1 during a call, and returns what the hub says.
+fn press_key(f: &Fixture, twiml: &str) -> String {
+    let request = format!("POST {}", link_in(twiml));
+    let said = f.hub.http(&request, &[], "Digits=1").body;
+    let said = said.strip_prefix("<Response><Say>").expect(&said);
+    said.replace(" Goodbye.</Say></Response>", "")
+}
+
+/// Uses a link as the button of a push notification does, and returns the reply.
+fn press_button(f: &Fixture, text: &str) -> String {
+    let request = format!("POST {}", link_in(text));
+    f.hub.http(&request, &["Accept: text/plain"], "").body
+}
+
+fn open_keys(f: &mut Fixture) -> Vec<String> {
+    let list = f.run("alerts");
+    let alerts = list["alerts"].as_array().unwrap().iter().rev();
+    let open = alerts.filter(|it| it["state"] == "open" && it["channel"] != "$sys.alerts");
+    open.map(|it| text(&it["key"])).collect()
 }
 
 fn members_verify_phones_within_limits(world: &World) {
@@ -499,6 +530,112 @@ fn paid_pages_are_limited_and_bundled(world: &World) {
         texts.len() == 1 && texts[0].contains("and 5 more alerts"),
         "{texts:?}"
     );
+}
+
+fn response_to_a_bundle_acknowledges_what_it_has_counted(world: &World) {
+    let mut f = on_call(world, "1h", &[CALL]);
+    open(&mut f, "single", 5);
+    let single = form(&Receiver.next(CALLS))["Twiml"].clone();
+    for key in ["a", "b", "c", "d", "e"] {
+        open(&mut f, key, 5);
+    }
+    world.advance(MINUTE);
+    let bundle = form(&Receiver.next(CALLS))["Twiml"].clone();
+    assert!(bundle.contains("and 4 more alerts. Press 1 to acknowledge them all"));
+
+    open(&mut f, "later", 5);
+    f.run("alert ack ops b");
+    f.run("alert resolve ops c");
+    open(&mut f, "c", 5);
+    f.hub.kill();
+    let mut f = start(world.hub());
+    assert_eq!(press_key(&f, &single), "Acknowledged.");
+    assert_eq!(open_keys(&mut f), ["a", "d", "e", "later", "c"]);
+
+    let again = "One has fired again, and a new one is open.";
+    assert_eq!(
+        press_key(&f, &bundle),
+        format!("Acknowledged 3 of 5 alerts. {again}")
+    );
+    assert_eq!(open_keys(&mut f), ["later", "c"]);
+    assert_eq!(alert(&mut f, "b")["acked_by"], "the operator");
+    assert!(press_key(&f, &bundle).starts_with("These alerts were already"));
+    assert_eq!(
+        press_key(&f, &single),
+        "This alert had already been acknowledged."
+    );
+}
+
+fn bundle_acknowledges_only_what_its_recipient_may(world: &World) {
+    let mut f = on_call(world, "1h", &[SMS]);
+    f.run("allow ann secret read");
+    f.run("policy set ops channels=ops,secret person:ann");
+    open(&mut f, "single", 5);
+    Receiver.next(TEXTS);
+    f.run("alert open secret key=first priority=5 hush");
+    open(&mut f, "a", 5);
+    f.run("alert open secret key=second priority=5 hush");
+    open(&mut f, "b", 5);
+    world.advance(MINUTE);
+    let bundle = form(&Receiver.next(TEXTS))["Body"].clone();
+    assert!(bundle.contains("and 3 more alerts"), "{bundle}");
+
+    f.run("deny ann secret");
+    let page = f
+        .hub
+        .http(&format!("GET {}", link_in(&bundle)), &[], "")
+        .body;
+    assert!(
+        page.contains("Acknowledge 2 alerts") && !page.contains("hush"),
+        "{page}"
+    );
+    assert_eq!(press_button(&f, &bundle), "Acknowledged 2 alerts.");
+    assert_eq!(open_keys(&mut f), ["single", "first", "second"]);
+}
+
+fn receipt_of_a_bundle_acknowledges_its_alerts(world: &World) {
+    let mut f = on_call(world, "1h", &[PUSHOVER]);
+    Receiver.set_body(RECEIPT, r#"{"status":1,"acknowledged":0}"#);
+    Receiver.respond(PUSHES, Response::RetryAfter(20));
+    for number in 0..30 {
+        open(&mut f, &format!("db{number}"), 4);
+    }
+    world.advance(2 * SECOND);
+    Receiver.take(PUSHES);
+    Receiver.respond(PUSHES, Response::OK);
+    assert!(form(&Receiver.next(PUSHES))["title"].ends_with("and 29 more alerts"));
+
+    // This one rings without a receipt.
+    Receiver.set_body(PUSHES, r#"{"status":1}"#);
+    open(&mut f, "later", 4);
+    Receiver.set_body(RECEIPT, r#"{"status":1,"acknowledged":1}"#);
+    world.advance(20 * SECOND);
+    assert_eq!(open_keys(&mut f), ["later"]);
+}
+
+fn response_during_a_flap_says_that_a_new_alert_is_open(world: &World) {
+    let mut f = on_call(world, "1h", &[CALL, SMS]);
+    open(&mut f, "db", 5);
+    let call = form(&Receiver.next(CALLS))["Twiml"].clone();
+    let sms = form(&Receiver.next(TEXTS))["Body"].clone();
+    let old = alert(&mut f, "db")["id"].clone();
+    f.run("alert resolve ops db");
+    assert_eq!(press_key(&f, &call), "This alert was already resolved.");
+
+    open(&mut f, "db", 5);
+    let truth = "This alert was already resolved. It has fired again, and a new one is open.";
+    assert_eq!(press_key(&f, &call), truth);
+    assert_eq!(press_button(&f, &sms), truth);
+    let ack = json!({"op": "alert", "action": "ack", "channel": "ops", "alert_id": old});
+    let reply = f.operator.call_json(ack).json().clone();
+    let new = alert(&mut f, "db");
+    assert_eq!(reply["duplicate"], true);
+    assert_eq!(reply["alert"]["successor_id"], new["id"]);
+    assert_eq!(new["state"], "open");
+
+    let page = f.hub.http(&format!("GET {}", link_in(&sms)), &[], "").body;
+    assert_eq!(press_button(&f, &page), "Acknowledged.");
+    assert_eq!(alert(&mut f, "db")["acked_by"], "ann");
 }
 
 fn warnings_leave_a_call_for_a_critical_alert(world: &World) {

@@ -80,6 +80,7 @@ pub(super) fn everything(world: &World) -> String {
     let mut f = Fixture::start(world.hub());
     let mut ann = f.login(&format!("ann {PASSWORD}"));
     paging(&mut f, &mut ann);
+    bundle(world, &mut f);
     mqtt(&mut f, &token);
     ann.call("publish chat see you tomorrow").ok();
     world.advance(end.duration_since(clock::now()));
@@ -238,6 +239,20 @@ fn paging(f: &mut Fixture, ann: &mut Client) {
             "alert resolve ops.web key=down",
         ],
     );
+}
+
+/// Sends one text message for two alerts, which a silence has held back.
+fn bundle(world: &World, f: &mut Fixture) {
+    f.run("provider set twilio http://AC1:fake@127.0.0.1:8080 from=+12025550100");
+    f.run("policy set storm channels=storm sms:+12025550142");
+    f.run("silence storm 5s");
+    f.run("alert open storm key=a rain");
+    f.run("alert open storm key=b wind");
+    world.advance(10 * SECOND);
+    f.run("alert resolve storm a");
+    f.run("alert resolve storm b");
+    f.run("policy delete storm");
+    f.run("provider delete twilio");
 }
 
 /// Leaves a retained message, and a session with a queued message and an unreleased packet ID.

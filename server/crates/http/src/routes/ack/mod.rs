@@ -10,11 +10,12 @@ use crate::error::HttpError;
 use crate::request::{HttpRequest, MAX_HEAD};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
-use hubbub_core::{LinkedAlert, RequestContext};
+use hubbub_core::AckLink;
 use hubbub_shared::clock;
+use hubbub_shared::encoding::text::pluralize;
 
 impl HttpSession {
-    /// Shows the alert that `token` refers to. Acknowledges it first unless the method is `GET` or
+    /// Shows the alerts that `token` refers to. Acknowledges them first unless the method is `GET` or
     /// `HEAD`.
     pub(super) async fn open_ack_link(
         &mut self,
@@ -22,16 +23,20 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
-        let mut link = self.find_link(token).await?;
+        let link = self.find_link(token).await?;
         let server = &self.shared.server;
         let _ = server.admit_public(&self.client, clock::now());
         body.discard_if_unread(MAX_HEAD).await;
 
-        if request.method != "GET" {
-            self.acknowledge(link).await?;
-            link = self.find_link(token).await?;
+        if request.method == "GET" {
+            return Ok(page::link(&link, &describe_successors(&link)));
         }
-        Ok(page::alert(&link, clock::unix_ms()))
+        let (link, outcome) = self.acknowledge(token, link).await?;
+        // The button of a push notification has no page to show.
+        if request.header("accept") == Some("text/plain") {
+            return Ok(response::ok("text/plain; charset=utf-8", outcome));
+        }
+        Ok(page::link(&link, &outcome))
     }
 
     /// Handles the form that Twilio posts during a call, and returns what to say next, as TwiML.
@@ -48,37 +53,67 @@ impl HttpSession {
 
         let mut fields = form_urlencoded::parse(&form);
         let text = if fields.any(|(name, value)| name == "Digits" && value == "1") {
-            self.acknowledge(link).await?;
-            "Acknowledged"
+            self.acknowledge(token, link).await?.1
         } else {
-            "Not acknowledged"
+            "Not acknowledged.".to_owned()
         };
-        let twiml = format!("<Response><Say>{text}. Goodbye.</Say></Response>");
+        let twiml = format!("<Response><Say>{text} Goodbye.</Say></Response>");
         Ok(response::ok("text/xml", twiml))
     }
 
-    async fn acknowledge(&mut self, link: LinkedAlert) -> Result<(), HttpError> {
-        let acknowledged = self.execute(None, |server, caller, turn| {
-            let ctx = RequestContext {
-                server,
-                caller,
-                id: None,
-                turn,
-            };
-            hubbub_core::acknowledge_link(ctx, link)
-        });
-        response::into_result(acknowledged.await?).await.map(drop)
+    /// Acknowledges the alerts of a link. Returns their new state, and says what has happened, in
+    /// words that need no escaping.
+    async fn acknowledge(
+        &self,
+        token: &str,
+        link: AckLink,
+    ) -> Result<(AckLink, String), HttpError> {
+        let server = &self.shared.server;
+        let acknowledged = server.acknowledge_link(&link, Some(self.client.ip()));
+        let count = self.wait_for(acknowledged).await?;
+        let link = self.find_link(token).await?;
+
+        let total = link.alerts.len();
+        let mut outcome = match (count, total) {
+            (0, 1) if link.alerts[0].info.resolved_at.is_some() => {
+                "This alert was already resolved.".to_owned()
+            }
+            (0, 1) => "This alert had already been acknowledged.".to_owned(),
+            (0, _) => "These alerts were already acknowledged or resolved.".to_owned(),
+            (_, 1) => "Acknowledged.".to_owned(),
+            _ if count == total => format!("Acknowledged {total} alerts."),
+            _ => format!("Acknowledged {count} of {total} alerts."),
+        };
+        if let open @ 1.. = link.open().count() - link.pending().count() {
+            outcome += &format!(
+                " You may not acknowledge {}.",
+                pluralize(open, "open alert")
+            );
+        }
+        outcome = format!("{outcome} {}", describe_successors(&link));
+        Ok((link, outcome.trim_end().to_owned()))
     }
 
-    async fn find_link(&self, token: &str) -> Result<LinkedAlert, HttpError> {
+    async fn find_link(&self, token: &str) -> Result<AckLink, HttpError> {
         let tenant = self.client.tenant().id;
-        let link = self.wait_for(self.shared.server.linked_alert(token, tenant));
+        let link = self.wait_for(self.shared.server.find_link(token, tenant));
         link.await?.ok_or_else(|| {
             HttpError::new(
                 40401,
                 "The alert may have been deleted, or the link was not copied completely.",
             )
         })
+    }
+}
+
+/// Says how many of a link's alerts have been resolved and are open again, if any.
+fn describe_successors(link: &AckLink) -> String {
+    let alerts = link.alerts.iter();
+    match alerts.filter(|alert| alert.successor.is_some()).count() {
+        0 => String::new(),
+        _ if link.alerts.len() == 1 => "It has fired again, and a new one is open.".to_owned(),
+        1 => "One has fired again, and a new one is open.".to_owned(),
+        count => format!("{count} have fired again, and new ones are open."),
     }
 }
 

@@ -3,8 +3,10 @@
 
 use crate::response::{self, Response, ResponseExt};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use hubbub_core::LinkedAlert;
-use hubbub_shared::encoding::text::approximate_duration;
+use hubbub_core::{AckLink, LinkedAlert};
+use hubbub_shared::clock;
+use hubbub_shared::encoding::text::delivery::alert_summary;
+use hubbub_shared::encoding::text::{approximate_duration, pluralize};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::names::display_name;
@@ -17,6 +19,9 @@ use std::time::Duration;
 const STYLE: &str = include_str!("page.css");
 /// The maximum length of the text on the page, in bytes. The web client shows all of it.
 const MAX_TEXT_BYTES: usize = 8 << 10;
+/// The number of a bundle's alerts that the page lists, and the length of each in bytes.
+const MAX_ROWS: usize = 200;
+const MAX_ROW_BYTES: usize = 150;
 
 static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
     let style_hash = BASE64_STANDARD.encode(Sha256::digest(STYLE));
@@ -26,41 +31,42 @@ static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// Renders an alert, with a button if it is open.
-pub(super) fn alert(link: &LinkedAlert, now_ms: i64) -> Response {
-    let alert = &link.alert;
+/// Renders the alerts of a link, with a button if it can acknowledge any, and a `notice` above that.
+pub(super) fn link(link: &AckLink, notice: &str) -> Response {
+    let first = &link.alerts[0];
+    let alert = &first.info;
     let channel = display_name(&alert.channel);
-    let state = match alert.state {
-        AlertState::Open => "Open",
-        AlertState::Acked => "Acknowledged",
-        AlertState::Resolved => "Resolved",
-    };
+    let state = state_label(alert.state);
     let text = shorten(alert.text.trim(), MAX_TEXT_BYTES);
     let (heading, text) = match (&alert.title, text.split_once('\n')) {
         (Some(title), _) => (title.as_str(), &*text),
         (None, Some(lines)) => lines,
         (None, None) => (&*text, ""),
     };
-    let form = if alert.state == AlertState::Open {
-        format!(
-            "<form method=\"post\"><button>Acknowledge</button>\
-             <p>Stops repeats and escalation. Others see that {} has taken it.</p></form>",
-            escape(&link.recipient)
-        )
-    } else {
-        String::new()
-    };
+
+    let others = &link.alerts[1..];
+    let mut list = String::new();
+    let mut query = format!("alerts={}", alert.id);
+    if !others.is_empty() {
+        let rows: String = others.iter().take(MAX_ROWS).map(row).collect();
+        let more = pluralize(others.len(), "more alert");
+        list = format!("<h2>And {more}</h2>\n<ul>{rows}</ul>\n");
+        query = "alerts".to_owned();
+    }
 
     let content = format!(
         "<header><span class=\"state {class}\">{state}</span> <span>{channel}</span></header>\n\
-         <h1>{heading}</h1>\n<p class=\"text\">{text}</p>\n<dl>{timeline}</dl>\n\
-         <footer>{form}<a href=\"/?alerts={id}\">Open in Hubbub</a></footer>",
+         <h1>{heading}</h1>\n<p class=\"text\">{text}</p>\n<dl>{timeline}</dl>\n{list}\
+         <footer><p role=\"status\">{notice}</p>\n{form}{successor}\
+         <a href=\"/?{query}\">Open in Hubbub</a></footer>",
         class = alert.state,
         channel = escape(channel),
         heading = escape(heading),
         text = escape(text.trim()),
-        timeline = timeline(alert, now_ms),
-        id = alert.id,
+        timeline = timeline(alert, clock::unix_ms()),
+        notice = escape(notice),
+        form = form(link),
+        successor = successor_link(first),
     );
     page(&format!("{state}: {channel}"), &content)
 }
@@ -88,6 +94,46 @@ fn page(title: &str, content: &str) -> Response {
         .with_header(header::CONTENT_SECURITY_POLICY, &CONTENT_SECURITY_POLICY)
         .with_header(header::REFERRER_POLICY, "no-referrer")
         .with_header(header::CACHE_CONTROL, "no-store")
+}
+
+fn state_label(state: AlertState) -> &'static str {
+    match state {
+        AlertState::Open => "Open",
+        AlertState::Acked => "Acknowledged",
+        AlertState::Resolved => "Resolved",
+    }
+}
+
+fn form(link: &AckLink) -> String {
+    let (what, pronoun) = match link.pending().count() {
+        0 => return String::new(),
+        1 if link.alerts.len() == 1 => (String::new(), "it"),
+        1 => (" 1 alert".to_owned(), "it"),
+        count => (format!(" {count} alerts"), "them"),
+    };
+    format!(
+        "<form method=\"post\"><button>Acknowledge{what}</button>\
+         <p>Stops repeats and escalation. Others see that {} has taken {pronoun}.</p></form>",
+        escape(&link.recipient)
+    )
+}
+
+/// Renders one of the alerts that a page has counted.
+fn row(alert: &LinkedAlert) -> String {
+    let info = &alert.info;
+    format!(
+        "<li><span class=\"state {}\">{}</span> {} ({}) {}</li>\n",
+        info.state,
+        state_label(info.state),
+        escape(&shorten(&alert_summary(info), MAX_ROW_BYTES)),
+        escape(display_name(&info.channel)),
+        successor_link(alert)
+    )
+}
+
+fn successor_link(alert: &LinkedAlert) -> String {
+    let link = |token| format!("<a href=\"/v1/ack/{token}\">Show the new alert</a>\n");
+    alert.successor.as_ref().map(link).unwrap_or_default()
 }
 
 /// Lists who opened, acknowledged and resolved an alert, and when.

@@ -12,8 +12,9 @@ use crate::delivery::job::paged_alert;
 use hubbub_shared::protocol::limits::{
     MAX_CALLS_PER_WINDOW, MAX_SMS_PER_WINDOW, MIN_PAID_PAGE_INTERVAL, PAID_PAGE_WINDOW,
 };
+use hubbub_store::repository::alerts::{self, AlertId};
+use hubbub_store::repository::destinations;
 use hubbub_store::repository::queue::{self, Job, Lease};
-use hubbub_store::repository::{alerts, destinations};
 use hubbub_store::{Error, Sql};
 
 /// The interval at which a bucket regains one page.
@@ -82,6 +83,12 @@ pub(super) fn admit(
     destinations::hold_pages(sql, destination.id, priority, owner, now_ms + REFILL_MS).map(Some)
 }
 
+/// Returns the alerts that these pages are about.
+pub(super) fn paged_alerts(sql: &mut dyn Sql, pages: &[Lease]) -> Result<Vec<AlertId>, Error> {
+    let keys = queue::keys(sql, pages)?;
+    Ok(keys.iter().filter_map(|key| paged_alert(key)).collect())
+}
+
 /// Returns the charge for a destination's latest page, which has certainly not been sent.
 pub(super) fn refund(sql: &mut dyn Sql, destination: &Destination) -> Result<(), Error> {
     if !destination.target.is_paid() {
@@ -122,11 +129,8 @@ fn admit_paid(
         let held = destinations::hold_pages(sql, destination.id, priority, None, until_ms)?;
         if until_ms > now_ms + interval_ms {
             // Their alerts must not wait that long for the next recipient.
-            let ids: Vec<_> = held.iter().map(|lease| lease.job).collect();
-            for job in queue::load(sql, &ids)? {
-                if let Some(alert) = job.key.as_deref().and_then(paged_alert) {
-                    alerts::set_timer(sql, alert, priority, now_ms)?;
-                }
+            for alert in paged_alerts(sql, &held)? {
+                alerts::set_timer(sql, alert, priority, now_ms)?;
             }
         }
         return Ok(None);

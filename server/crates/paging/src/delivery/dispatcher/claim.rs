@@ -8,6 +8,7 @@ use crate::delivery::coverage::Coverage;
 use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job_key};
 use crate::delivery::{DeliveryService, Destination, authorize_ack, hand_over, watchdog};
+use hubbub_auth::digest;
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
@@ -202,7 +203,7 @@ fn check_jobs(
                 let mut notification = if is_withheld {
                     withhold(to_notification(job, delivery, message, None))
                 } else {
-                    let token = ack_token(recorder, destination, &delivery)?;
+                    let token = ack_token(recorder, &attempt)?;
                     to_notification(job, delivery, message, token)
                 };
                 mark_emergency(recorder, &mut attempt, &mut notification)?;
@@ -413,23 +414,31 @@ fn await_predecessor(
     Ok(false)
 }
 
-/// Returns the token of an acknowledgment link, if a delivery pages one person who may use it.
-fn ack_token(
-    recorder: &mut Recorder<'_>,
-    destination: &Destination,
-    delivery: &DeliveryJob,
-) -> Result<Option<String>, Error> {
+/// Returns the token of an acknowledgment link, if an attempt pages one person who may acknowledge
+/// its alert, or one of those that it counts. The token stands for exactly these alerts.
+fn ack_token(recorder: &mut Recorder<'_>, attempt: &Attempt) -> Result<Option<String>, Error> {
     let access = recorder.access;
-    if let Some(notice) = delivery.alert()
+    let destination = &attempt.destination;
+    if let Some(notice) = &attempt.alert
         && notice.reason.is_page()
         && destination.target.is_private()
         && let Some(key) = &recorder.table.link_key
         && let Some(login) = destination.link_login(access)
         && let Some(alert) = alerts::get(recorder.sql, notice.alert)?
-        && authorize_ack(recorder.sql, access, Some(&login), &alert)?.is_ok()
     {
-        let context = destination.link_context(alert.opened_ms);
-        return Ok(Some(key.sign(alert.id, destination.id, &context)));
+        let counted = bundle::paged_alerts(recorder.sql, &attempt.bundled)?;
+        for &id in [alert.id].iter().chain(&counted) {
+            if let Some(any) = alerts::get(recorder.sql, id)?
+                && authorize_ack(recorder.sql, access, Some(&login), &any)?.is_ok()
+            {
+                let context = destination.link_context(alert.opened_ms, &counted);
+                let token = key.sign(alert.id, destination.id, &context);
+                if !counted.is_empty() {
+                    alerts::add_bundle(recorder.sql, &digest(&[&token]), alert.id, &counted)?;
+                }
+                return Ok(Some(token));
+            }
+        }
     }
     Ok(None)
 }
