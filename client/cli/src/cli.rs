@@ -90,7 +90,7 @@ pub(crate) enum CliCommand {
     Delete(properties::DeleteArgs),
     /// Open an alert: a message that stays open until it is resolved
     Alert(Box<open::AlertArgs>),
-    /// Acknowledge an alert, which stops its repeats and escalation
+    /// Acknowledge alerts, which stops their repeats and escalation
     Ack(alerts::AckArgs),
     /// List, show, acknowledge or resolve alerts
     Alerts(alerts::AlertsArgs),

@@ -175,6 +175,16 @@ impl Client {
         Ok(reply.alerts.into_iter().next())
     }
 
+    /// Returns one occurrence of an alert, in any state, with its deliveries.
+    ///
+    /// # Errors
+    /// Returns [`Error::Rejected`] if the hub's database is unavailable.
+    pub async fn alert_by_id(&self, id: u64) -> Result<Option<AlertInfo>, Error> {
+        let args = json!({ "alert_id": id });
+        let reply: AlertsReply = self.call_with_retries("alerts", args).await?;
+        Ok(reply.alerts.into_iter().next())
+    }
+
     /// Waits until `alert` is acknowledged or resolved, and returns its new state.
     ///
     /// Polls the hub about three times per second, and continues across reconnects and database

@@ -123,6 +123,54 @@ fn ack_needs_no_name_for_the_only_open_alert() {
 }
 
 #[test]
+fn several_alerts_are_acknowledged_and_resolved() {
+    let hub = Hub::start();
+    for alert in [
+        "ops a", "ops b", "ops c", "dev c", "dev ops", "lab.x d", "lab.y e",
+    ] {
+        run(
+            &hub,
+            &format!("alert {} down", alert.replace(' ', " --key ")),
+        )
+        .ok();
+    }
+    let changed = |line: &str| {
+        let output = run(&hub, &format!("-n ann {line}"));
+        let words = |line: &str| Vec::from_iter(line.split(' ').skip(1).take(3)).join(" ");
+        Vec::from_iter(output.ok().lines().map(words)).join(", ")
+    };
+
+    assert!(
+        run(&hub, "ack c")
+            .failed(EXIT_REJECTED)
+            .contains("dev c: down")
+    );
+    assert!(run(&hub, "ack a 99").failed(EXIT_REJECTED).contains("99"));
+    // A channel takes precedence over a key.
+    assert!(
+        run(&hub, "ack ops")
+            .failed(EXIT_REJECTED)
+            .contains("several")
+    );
+    assert_eq!(changed("ack a 2"), "a in ops, b in ops");
+    assert_eq!(changed("ack lab.> --all"), "e in lab.y, d in lab.x");
+    assert_eq!(changed("ack --all"), "ops in dev, c in dev, c in ops");
+
+    // An unknown key does not stop the others.
+    run(&hub, "alerts resolve ops x a b").failed(EXIT_REJECTED);
+    assert_eq!(changed("alerts resolve ops --all"), "c in ops");
+    run(&hub, "alerts resolve --all").failed(EXIT_USAGE);
+    assert_eq!(changed("alerts resolve 4 5"), "c in dev, ops in dev");
+
+    run(&hub, "alert dev --key c down").ok();
+    assert_eq!(
+        run(&hub, "ack 4").ok(),
+        "alert c in dev was already resolved by ann; a new one is open, with the ID 8\n"
+    );
+    assert_eq!(changed("ack"), "c in dev");
+}
+
+#[test]
 fn search_shows_the_current_state_of_an_alert() {
     let hub = Hub::start();
     run(&hub, "alert ops leaking --key kettle").ok();

@@ -10,14 +10,16 @@ use hubbub_client::delivery::{AlertInfo, AlertReply, PagingStatus};
 use hubbub_client::{AlertFilter, Client};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::print_result;
+use hubbub_console::output::{print_error, print_notice, print_result};
 use hubbub_console::style::Style;
 use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_console::units::parse_period;
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::names::{display_name, validate_channel_name};
+use hubbub_shared::names::{Pattern, display_name, quote, validate_channel_name};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 /// List, show, acknowledge or resolve alerts
@@ -60,11 +62,18 @@ Example:
 A notification is accepted once the other service has taken it. Only an acknowledgment shows that \
 a person has seen it.")]
     Show(AlertKeyArgs),
-    /// Acknowledge an alert, which stops its repeats and escalation
+    /// Acknowledge alerts, which stops their repeats and escalation
     Ack(AckArgs),
-    /// Resolve an alert
-    #[command(after_help = "Example:\n  hubbub alerts resolve ops db1-disk")]
-    Resolve(AlertKeyArgs),
+    /// Resolve alerts
+    #[command(
+        mut_arg("names", |names| names.required(true)),
+        after_help = "\
+Examples:
+  hubbub alerts resolve ops db1-disk db2-disk
+  hubbub alerts resolve 12 13
+  hubbub alerts resolve 'ops.>' --all"
+    )]
+    Resolve(Selection),
 }
 
 #[derive(Debug, Args)]
@@ -81,17 +90,27 @@ struct AlertKeyArgs {
 Examples:
   hubbub ack
   hubbub ack ops db1-disk --for 2h
+  hubbub ack db1-disk 12 13
+  hubbub ack 'ops.>' --all
 
 hubbub ack and hubbub alerts ack are the same.")]
 pub(crate) struct AckArgs {
-    /// Channel name [default: that of the only open alert]
-    channel: Option<String>,
-    /// Key of the alert [default: the channel's only open alert]
-    #[arg(value_name = "KEY")]
-    alert_key: Option<String>,
+    #[command(flatten)]
+    selection: Selection,
     /// Reopen the alert after this time, unless it has been resolved
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_period)]
     duration: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+struct Selection {
+    /// A channel and the keys of its alerts, or the IDs of alerts. If only one alert fits, you can
+    /// omit its key, and to acknowledge it, also its channel
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+    /// Select all alerts, or all in the channels and patterns that you name
+    #[arg(long, short = 'a')]
+    all: bool,
 }
 
 impl From<AckArgs> for AlertsArgs {
@@ -111,42 +130,115 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         ));
     }
 
-    let client = Runner::connect(globals, TokenUse::Author).await?.client;
+    let runner = Runner::connect(globals, TokenUse::Author).await?;
+    let client = &runner.client;
     match &args.action {
-        None => list(globals, &client, &args.list).await?,
-        Some(AlertsCommand::List(args)) => list(globals, &client, args).await?,
-        Some(AlertsCommand::Show(alert)) => show(globals, &client, alert).await?,
-        Some(AlertsCommand::Ack(args)) => ack(globals, &client, args).await?,
-        Some(AlertsCommand::Resolve(alert)) => {
-            let key = alert.alert_key.as_deref();
-            print_change(globals, &client.resolve_alert(&alert.channel, key).await?)?;
+        None => list(globals, client, &args.list).await?,
+        Some(AlertsCommand::List(args)) => list(globals, client, args).await?,
+        Some(AlertsCommand::Show(alert)) => show(globals, client, alert).await?,
+        Some(AlertsCommand::Ack(args)) => {
+            change(globals, &runner, "ack", &args.selection, args.duration).await?;
+        }
+        Some(AlertsCommand::Resolve(selection)) => {
+            change(globals, &runner, "resolve", selection, None).await?;
         }
     }
-    let _ = client.close().await;
+    let _ = runner.client.close().await;
     Ok(())
 }
 
-async fn ack(globals: &Globals, client: &Client, args: &AckArgs) -> Result<(), Failure> {
-    let (channel, key) = match &args.channel {
-        Some(channel) => (channel.clone(), args.alert_key.clone()),
-        None => only_open_alert(client)
-            .await
-            .map(|it| (it.channel, Some(it.key)))?,
-    };
-    let reply = client.ack_alert(&channel, key.as_deref(), args.duration);
-    print_change(globals, &reply.await?)
+/// Acknowledges or resolves each selected alert. One that the hub refuses does not stop the others.
+async fn change(
+    globals: &Globals,
+    runner: &Runner<'_>,
+    action: &str,
+    selection: &Selection,
+    duration: Option<Duration>,
+) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for mut args in select(&runner.client, selection, action == "ack").await? {
+        args["action"] = action.into();
+        args["for"] = duration.map(|it| format!("{}ms", it.as_millis())).into();
+        match runner.call(Op::Alert, args).await {
+            Ok(reply) => print_change(globals, &reply)?,
+            Err(failure) if failure.exit != Exit::Rejected => return Err(failure),
+            Err(failure) => {
+                if let Err(earlier) = std::mem::replace(&mut result, Err(failure)) {
+                    print_error(&earlier.message);
+                }
+            }
+        }
+    }
+    result
 }
 
-/// Returns the only open alert that the user may read. If there are several, the error lists them.
-async fn only_open_alert(client: &Client) -> Result<AlertInfo, Failure> {
-    let mut list = client.alerts(None, AlertFilter::Unresolved).await?;
-    list.alerts.retain(|alert| alert.state == AlertState::Open);
-    let mut message = match list.alerts.len() {
-        1 if !list.truncated => return Ok(list.alerts.remove(0)),
-        0 if !list.truncated => "no alert is waiting for an acknowledgment".to_owned(),
-        _ => "several alerts are open; name one with hubbub ack CHANNEL KEY".to_owned(),
+/// Returns the arguments by which the `alert` command finds each selected alert.
+async fn select(
+    client: &Client,
+    selection: &Selection,
+    is_ack: bool,
+) -> Result<Vec<Value>, Failure> {
+    let names = &selection.names;
+    let list = client.alerts(None, AlertFilter::Unresolved).await?;
+    let mut candidates: Vec<_> = list.alerts.iter().collect();
+    candidates.retain(|alert| !is_ack || alert.state == AlertState::Open);
+
+    if selection.all {
+        let patterns: Result<Vec<_>, _> = names.iter().map(|name| Pattern::parse(name)).collect();
+        let patterns = patterns?;
+        candidates.retain(|it| names.is_empty() || patterns.iter().any(|p| p.matches(&it.channel)));
+        if list.truncated {
+            print_notice("the hub has more alerts than it can list, so some may remain");
+        } else if candidates.is_empty() {
+            print_notice("nothing changed");
+        }
+        return Ok(candidates.into_iter().map(occurrence).collect());
+    }
+    let Some((first, keys)) = names.split_first() else {
+        return Ok(vec![only_one(&candidates, list.truncated)?]);
     };
-    for alert in &list.alerts {
+
+    // A channel comes first. A script that resolves one must never hit a key of the same name.
+    let is_key = is_ack && candidates.iter().any(|alert| alert.key == *first);
+    let is_listed = list.alerts.iter().any(|alert| alert.channel == *first);
+    if is_listed || !is_key && first.parse::<u64>().is_err() {
+        if keys.is_empty() {
+            return Ok(vec![json!({ "channel": first })]);
+        }
+        let by_key = |key| json!({ "channel": first, "key": key });
+        return Ok(keys.iter().map(by_key).collect());
+    }
+
+    let mut selected = Vec::new();
+    for name in names {
+        let mut found = candidates.clone();
+        found.retain(|alert| is_ack && alert.key == *name);
+        if !found.is_empty() {
+            selected.push(only_one(&found, list.truncated)?);
+        } else if let Ok(id) = name.parse()
+            && let Some(alert) = client.alert_by_id(id).await?
+        {
+            selected.push(occurrence(&alert));
+        } else {
+            let message = format!("found no alert {}; see hubbub alerts", quote(name));
+            return Err(Failure::new(Exit::Rejected, message));
+        }
+    }
+    Ok(selected)
+}
+
+fn occurrence(alert: &AlertInfo) -> Value {
+    json!({ "channel": alert.channel, "alert_id": alert.id })
+}
+
+/// Selects the only one of the `open` alerts. If there are several, the error lists them.
+fn only_one(open: &[&AlertInfo], is_truncated: bool) -> Result<Value, Failure> {
+    let mut message = match open {
+        [alert] if !is_truncated => return Ok(occurrence(alert)),
+        [] if !is_truncated => "no alert is waiting for an acknowledgment".to_owned(),
+        _ => "several alerts are open; use hubbub ack CHANNEL KEY, or hubbub ack --all".to_owned(),
+    };
+    for alert in open {
         let row = format!("{} {}: {}", alert.channel, alert.key, text_cell(alert));
         message += &format!("\n  {}", escape_text(&row));
     }
@@ -175,6 +267,7 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
         })
         .left("PRIORITY", |alert| priority_name(alert.priority))
         .right("COUNT", |alert| alert.count)
+        .right("ID", |alert| alert.id)
         .left("OPENED", |alert| format_timestamp(&alert.opened_at))
         .left("TEXT", text_cell);
     print_result(globals.json, &list, |out| {
@@ -336,6 +429,9 @@ fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     }
     if let (AlertState::Acked, Some(until)) = (alert.state, &alert.acked_until) {
         line += &format!("; it reopens {}", format_timestamp(until));
+    }
+    if let Some(id) = alert.successor_id {
+        line += &format!("; a new one is open, with the ID {id}");
     }
     print_result(globals.json, reply, |out| out.line(&line))
 }
