@@ -2,6 +2,8 @@
 //! notify the user.
 
 use hubbub_client::conversation::PageEvent;
+use hubbub_client::delivery::AlertReply;
+use hubbub_client::{Client, Error};
 use hubbub_console::ansi::plain_text;
 use hubbub_shared::duration;
 use hubbub_shared::encoding::text::{pluralize, quoted, split_arguments};
@@ -9,6 +11,11 @@ use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::command::Op;
+use serde_json::json;
+use std::collections::BTreeSet;
+
+/// The command that acknowledges all pages that the session has shown.
+pub(crate) const ACK_PAGES: &str = "/ack all";
 
 /// Returns whether an alert message or a monitor's ping should notify the user, regardless of its
 /// priority and text. Returns `None` for any other message.
@@ -26,6 +33,7 @@ pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
     let mut summary = format!("PAGE in {channel}: {}", plain_text(&page.summary));
     if page.more > 0 {
         summary += &format!(" (and {}; see /alerts)", pluralize(page.more, "more alert"));
+        return [summary, format!("acknowledge with {ACK_PAGES}")];
     }
     // Unlike `/ack`, this form works without a current channel.
     let command = format!(
@@ -34,6 +42,26 @@ pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
         quoted(&page.key)
     );
     [summary, format!("acknowledge with {command}")]
+}
+
+/// Acknowledges the occurrences with these `ids`, and says what that has done.
+pub(crate) async fn acknowledge(client: &Client, ids: BTreeSet<u64>) -> Result<String, Error> {
+    let mut count = 0;
+    let mut successors = BTreeSet::new();
+    for &id in &ids {
+        if let Some(alert) = client.alert_by_id(id).await? {
+            let args = json!({ "action": "ack", "channel": alert.channel, "alert_id": id });
+            let reply: AlertReply = client.command("alert", args).await?;
+            count += u64::from(!reply.duplicate);
+            successors.extend(reply.alert.successor_id);
+        }
+    }
+
+    let mut outcome = format!("acknowledged {}", pluralize(count, "alert"));
+    if let new @ 1.. = successors.difference(&ids).count() {
+        outcome += &format!("; {} fired again, see /alerts", pluralize(new, "alert"));
+    }
+    Ok(outcome)
 }
 
 /// Expands `/ack [KEY]`, `/alert ack|resolve [KEY]` and `/silence TIME` to commands for `channel`,

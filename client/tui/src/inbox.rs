@@ -14,7 +14,7 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
@@ -81,6 +81,8 @@ pub(crate) struct Inbox {
     amendments: VecDeque<Event>,
     /// The ids of the most recent stored direct messages.
     direct_ids: VecDeque<MessageId>,
+    /// The ids of the alerts that pages have named or counted since the last `/ack all`.
+    pub paged: BTreeSet<u64>,
     closed: bool,
     /// The error that the hub sent, if that was the most recent event. If the connection closes
     /// next, this error is reported as the reason.
@@ -127,6 +129,7 @@ impl Inbox {
             pending_reconnect: None,
             amendments: VecDeque::new(),
             direct_ids: VecDeque::new(),
+            paged: BTreeSet::new(),
             closed: false,
             last_error: None,
         }
@@ -454,9 +457,14 @@ impl Inbox {
                 .is_first_copy(message.id)
                 .then_some(InboxItem::Message(message)),
             // A change of a kind that this version does not know is ignored.
-            Delivery::Message(message) if is_feed => serde_json::from_str(message.data.get())
-                .ok()
-                .map(InboxItem::Change),
+            Delivery::Message(message) if is_feed => {
+                let change = serde_json::from_str(message.data.get()).ok()?;
+                if let ConversationChange::Paged(page) = &change {
+                    self.paged.insert(page.alert_id);
+                    self.paged.extend(&page.more_ids);
+                }
+                Some(InboxItem::Change(change))
+            }
             // The library delivers a message or gap to every matching subscription, so keep only
             // the first subscription's copy. A gap that summarizes several channels matches no
             // subscription and is always kept.

@@ -76,6 +76,8 @@ pub(crate) enum ParsedLine {
         request_id: String,
         text: String,
     },
+    /// Acknowledges the pages that the session has shown.
+    AckPages,
     /// Suppresses or restores publish confirmations.
     Quiet(bool),
     /// Changes the target, and sends `text` to it if given.
@@ -164,6 +166,7 @@ pub(crate) fn parse_line(
         None if context.mode == InputMode::Interactive && command_op(word) == Some(Op::Close) => {
             Ok(ParsedLine::Quit)
         }
+        None if line.trim_end() == alerts::ACK_PAGES => Ok(ParsedLine::AckPages),
         None => {
             let expanded = insert_current_channel(line, context);
             to_action(&text::parse(expanded.as_deref().unwrap_or(line))?, context)

@@ -263,4 +263,20 @@ fn page_rings_in_both_interfaces_without_joining_its_channel() {
     wait::until("the acknowledgment", || {
         (ann.call("alerts db").json()["alerts"][0]["acked_by"] == "bob").then_some(())
     });
+
+    // The pages that a silence has held back come together.
+    ann.call("silence db 1h").ok();
+    for key in ["db2", "db3", "db4"] {
+        ann.call(&format!("alert open db key={key} slow")).ok();
+    }
+    ann.call("silence db off").ok();
+    plain.wait_for_text("acknowledge with /ack all");
+    ann.call("alert open ops unseen").ok();
+    wait::until("the acknowledgments", || {
+        plain.type_line("/ack all");
+        let list = ann.call("alerts db");
+        let mut alerts = list.json()["alerts"].as_array().unwrap().iter();
+        alerts.all(|it| it["acked_by"] == "bob").then_some(())
+    });
+    assert_eq!(ann.call("alerts ops").json()["alerts"][0]["state"], "open");
 }

@@ -26,6 +26,6 @@ pub(super) fn push_help(full_screen: bool, lines: &mut Vec<u8>) {
 pub(super) fn explain(name: &str) -> Option<String> {
     match LocalCommand::find(name) {
         Some(local) => Some(format!("/{}: {}", local.usage_line(), local.about)),
-        None => (name == "ack").then(|| "/ack [KEY]: acknowledge an alert".to_owned()),
+        None => (name == "ack").then(|| "/ack [KEY|all]: acknowledge alerts".to_owned()),
     }
 }

@@ -8,6 +8,7 @@ mod help;
 
 use self::help::push_help;
 use crate::account::{AccountFeeds, resolve_channel_argument};
+use crate::alerts;
 use crate::format::push_incoming;
 use crate::inbox::{Inbox, InboxItem};
 use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
@@ -291,6 +292,15 @@ impl ChatSession {
                         .respond(text)
                         .map_ok(|()| ChatOutcome::output(lines)),
                 )
+            }
+            ParsedLine::AckPages => {
+                let client = self.client.clone();
+                let format = self.format;
+                let ids = std::mem::take(&mut self.inbox.paged);
+                catch_errors(async move {
+                    let outcome = alerts::acknowledge(&client, ids).await?;
+                    Ok(ChatOutcome::output(ok_line(format, outcome)))
+                })
             }
             ParsedLine::Quiet(quiet) => {
                 self.quiet = quiet;
