@@ -87,17 +87,24 @@ async function showPush(pushData) {
 }
 
 /**
- * Acknowledges an alert. If that fails, shows the notification again with the reason.
+ * Acknowledges a page. Unless that has simply acknowledged one alert, shows the notification again
+ * with the outcome.
  * @param {Notification} notification
  */
 async function acknowledge({ title, tag, data }) {
   const response = await fetch(data.ackUrl, {
     method: "POST",
+    headers: { Accept: "text/plain" },
     credentials: "omit",
     redirect: "error",
     signal: AbortSignal.timeout(ACK_TIMEOUT_MS),
   }).catch(() => null);
-  if (response?.ok) return;
+  if (response?.ok) {
+    const body = await response.text();
+    if (body === "Acknowledged.") return;
+    await worker.registration.showNotification(title, { ...IMAGES, body, tag, silent: true, data });
+    return;
+  }
 
   const reason = response ? `responded with status ${response.status}` : "is unreachable";
   /** @type {Options} */

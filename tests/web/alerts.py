@@ -137,6 +137,58 @@ def paged_reader_acknowledges_in_banner(page):
     tab.context.close()
 
 
+def responses_apply_to_the_alerts_shown(page):
+    def fire(*keys):
+        for key in keys:
+            command("alert", action="open", channel="plant", key=key, text=f"{key} stopped")
+
+    def states():
+        return {alert["key"]: alert["state"] for alert in command("alerts", match="plant")["alerts"]}
+
+    tab = page.context.browser.new_context().new_page()
+    log_in(tab, f"{HUB}/plant", "eve")
+    expect(tab.locator(".session .online")).to_be_attached()
+    fire("fan", "belt", "mixer")
+    expect(tab.locator("#paged")).to_contain_text("and 2 more alerts")
+    click(tab.locator("#paged"), "Acknowledge all")
+    expect(tab.locator("#outcome")).to_contain_text("You acknowledged 3 alerts.")
+    assert set(states().values()) == {"acked"}
+    tab.context.close()
+
+    fire("saw", "drill")
+    page.goto(f"{HUB}/?alerts")
+    page.get_by_label("Select saw stopped").press("Space")
+    page.get_by_label("Select drill stopped").check()
+    audit(page, "selection")
+
+    # The alert fires again between the click and its command.
+    page.evaluate("""() => {
+        const { send } = WebSocket.prototype;
+        WebSocket.prototype.send = function (line) {
+            if (!line.includes('"ack"')) return send.call(this, line);
+            WebSocket.prototype.send = send;
+            window.release = () => send.call(this, line);
+        };
+    }""")
+    click(page, "Acknowledge 2")
+    command("alert", action="resolve", channel="plant", key="saw")
+    fire("saw")
+    page.evaluate("release()")
+    expect(page.locator("#outcome")).to_contain_text("You acknowledged 1 of 2 alerts. One has fired again")
+    assert (states()["saw"], states()["drill"]) == ("open", "acked")
+    audit(page, "outcome")
+    click(page.locator("#outcome"), "Dismiss")
+
+    expect(page.get_by_role("button", name="Acknowledge", exact=True)).to_have_count(1)
+    page.get_by_label("Select all").check()
+    fire("late")
+    expect(page.get_by_label("Select late stopped")).not_to_be_checked()
+    page.get_by_role("button", name=re.compile(r"Resolve \d")).click()
+    expect(page.locator("#outcome")).to_contain_text("You resolved")
+    assert states() == {"late": "open"}
+    command("alert", action="resolve", channel="plant", key="late")
+
+
 def card_shows_current_state_and_reporter(page):
     command("account", action="add", name="nagios", role="member")
     token = command("token", action="create", of="nagios")["token"]
@@ -301,6 +353,7 @@ with sync_playwright() as playwright:
         alert_is_resolved_and_shows_timeline,
         monitor_is_added_pinged_and_deleted,
         paged_reader_acknowledges_in_banner,
+        responses_apply_to_the_alerts_shown,
         card_shows_current_state_and_reporter,
         chat_acknowledges_alerts_and_links_channels,
         device_stays_registered_until_it_is_deleted,

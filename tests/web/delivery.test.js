@@ -250,19 +250,29 @@ test("the alerts that came with a page outlast it until none is open", async (t)
   t.mock.timers.enable({ apis: ["setTimeout"] });
   globalThis.document = { hidden: false };
   t.after(() => delete globalThis.document);
-  const alerts = [1, 2, 3].map((id) => ({ id, state: id === 1 ? "acked" : "open" }));
-  const delivery = { ...createDeliveryData(), pages: [{ alert_id: 1, more: 2 }] };
+  const alerts = [1, 2, 3, 4].map((id) => ({ id, channel: "ops", text: `db${id}`, state: "open" }));
+  const delivery = createDeliveryData();
   const state = { delivery, connection: { isOnline: true }, user: {}, query: {} };
+  const listeners = {};
   const controller = new DeliveryController(
-    { state, on() {}, emit() {} },
-    { request: async () => ({ alerts }) },
+    { state, on: (name, listener) => Object.assign(listeners, { [name]: listener }), emit() {} },
+    {
+      request: async (_, args) => ({
+        alerts: alerts.filter(({ id }) => id === (args?.alert_id ?? id)),
+      }),
+    },
   );
 
+  listeners.paged({ alert_id: 1, channel: "ops", summary: "db1", priority: 4, more_ids: [2, 3] });
+  alerts[0].state = "acked";
   await controller.refresh();
-  assert.deepEqual([delivery.pages, delivery.morePages], [[], 2]);
+  assert.deepEqual(
+    delivery.pages.map(({ summary }) => summary),
+    ["db2", "db3"],
+  );
   alerts.length = 1;
   await controller.refresh();
-  assert.equal(delivery.morePages, 0);
+  assert.deepEqual(delivery.pages, []);
 });
 
 test("a storm of pages is followed with a bounded number of requests", async (t) => {
@@ -270,7 +280,7 @@ test("a storm of pages is followed with a bounded number of requests", async (t)
   globalThis.document = { hidden: false };
   t.after(() => delete globalThis.document);
   const alerts = Array.from({ length: 50 }, (_, id) => ({ id, state: id < 30 ? "open" : "acked" }));
-  const pages = alerts.map(({ id }) => ({ alert_id: id, more: 0 }));
+  const pages = alerts.map(({ id }) => ({ alert_id: id }));
   const delivery = { ...createDeliveryData(), pages };
   const state = { delivery, connection: { isOnline: true }, user: {}, query: {} };
   const request = t.mock.fn(async () => ({ alerts }));
@@ -284,7 +294,7 @@ test("a lost connection ends no page", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   globalThis.document = { hidden: false };
   t.after(() => delete globalThis.document);
-  const pages = Array.from({ length: 50 }, (_, id) => ({ alert_id: id, more: 0 }));
+  const pages = Array.from({ length: 50 }, (_, id) => ({ alert_id: id }));
   const delivery = { ...createDeliveryData(), pages };
   delivery.unresolved.isLoaded = true;
   const state = { delivery, connection: { isOnline: true }, user: {}, query: {} };

@@ -10,7 +10,7 @@ const SOURCE = readFileSync(new URL("../../server/web/service-worker.js", import
 const ALERT = { title: "disk full", tag: "alert-1", data: { ack_url: `${HUB}/v1/ack/t` } };
 
 /** Starts a worker. `respond` answers its requests, and `windows` are the URLs of the open tabs. */
-function start({ respond = async () => new Response(), windows = [] } = {}) {
+function start({ respond = async () => new Response("Acknowledged."), windows = [] } = {}) {
   const listeners = {};
   const shown = [];
   const effects = [];
@@ -71,6 +71,13 @@ test("action acknowledges the alert", async () => {
   await worker.click(worker.shown[0].actions[0].action);
   assert.deepEqual(worker.effects, [`POST ${HUB}/v1/ack/t`]);
   assert.equal(worker.shown.length, 1);
+});
+
+test("action shows any other outcome than one acknowledgment", async () => {
+  const worker = start({ respond: async () => new Response("Acknowledged 3 of 5 alerts.") });
+  await worker.push(ALERT);
+  await worker.click("ack");
+  assert.equal(worker.shown[1].body, "Acknowledged 3 of 5 alerts.");
 });
 
 test("failed acknowledgment is reported and can be repeated", async () => {

@@ -57,9 +57,10 @@
  */
 
 /**
- * `more` counts the other alerts that have paged the account at about the same time.
- * @typedef {{ alert_id: number, channel: string, summary: string, priority: number, more: number }
- * } PageEvent
+ * `more_ids` are the other alerts that have paged the account at about the same time.
+ * @typedef {{
+ *   alert_id: number, channel: string, summary: string, priority: number, more_ids?: number[]
+ * }} PageEvent
  */
 
 // Records in replies
@@ -302,6 +303,7 @@
  * @property {string} [next_page_at]
  * @property {boolean} [can_escalate]
  * @property {string} [policy]
+ * @property {number} [successor_id] The open alert that has followed this resolved one.
  * @property {DeliveryInfo[]} [deliveries]
  * @property {{ recipient: string, obstacle: Obstacle | "silenced", at: string }[]} [skipped]
  *   The recipient of `silenced` is the account that set the silence.

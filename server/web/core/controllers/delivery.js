@@ -2,6 +2,7 @@
 // monitors and routes.
 
 /** @import { KnownAlert } from "../alerts.js" */
+/** @import { Outcome } from "../responses.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { AlertArgs, AlertInfo, ContactInfo, CoverageProblem, HubEvent } from "../protocol.js" */
 /** @import { MonitorArgs, MonitorInfo, PageEvent, PolicyInfo, Request } from "../protocol.js" */
@@ -15,6 +16,7 @@ import { alertOf, rememberAlert } from "../alerts.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { adminTabOf, isDeliveryPage } from "../names.js";
 import { hasPaged } from "../notifications.js";
+import { describeOutcome } from "../responses.js";
 
 /**
  * The last reply to a list command.
@@ -43,8 +45,9 @@ import { hasPaged } from "../notifications.js";
  * @property {Listing<ContactInfo>} othersContacts For an admin: those of the person in the URL, or
  *   else everybody's.
  * @property {string[]} contactKinds The kinds of contact method that are set up on this hub.
- * @property {PageEvent[]} pages The pages of the user whose alerts are still open, worst first.
- * @property {number} morePages How many other alerts came with pages that have ended, and may be open.
+ * @property {PageEvent[]} pages The pages of the user whose alerts are still open, worst first. One
+ *   that another has only counted lacks its channel until the next poll.
+ * @property {Outcome | null} outcome What the user's last response has done, unless that is obvious.
  */
 
 const PAGE_POLL_INTERVAL_MS = 3000;
@@ -58,6 +61,9 @@ const MESSAGE_REFRESH_DELAY_MS = 1000;
 /** The poll interval is at least this multiple of the last poll's duration. */
 const POLL_DURATION_MULTIPLIER = 20;
 
+/** How long the outcome of a response is displayed, if all went as expected. */
+const OUTCOME_DURATION_MS = 8000;
+
 const MAX_PAGES = 1000;
 /** How many pages a poll checks, with one request each. */
 const MAX_PAGE_CHECKS = 20;
@@ -70,6 +76,17 @@ const DUTY_PAGES = ["oncall", "policy", "rotation", "contacts"];
 const showsPeople = ({ page, query }) => page === "admin" && adminTabOf(query) === "people";
 
 const emptyListing = () => ({ items: [], isLoaded: false, isTruncated: false });
+
+/**
+ * @param {AlertInfo} alert
+ * @returns {PageEvent}
+ */
+const pageOf = ({ id, channel, title, text, priority }) => ({
+  alert_id: id,
+  channel,
+  summary: title || text,
+  priority,
+});
 
 /** @returns {DeliveryData} */
 export const createDeliveryData = () => ({
@@ -89,7 +106,7 @@ export const createDeliveryData = () => ({
   othersContacts: emptyListing(),
   contactKinds: [],
   pages: [],
-  morePages: 0,
+  outcome: null,
 });
 
 export class DeliveryController {
@@ -190,7 +207,11 @@ export class DeliveryController {
 
   dismissPages() {
     this.#store.state.delivery.pages = [];
-    this.#store.state.delivery.morePages = 0;
+    this.#store.emit("change");
+  }
+
+  dismissOutcome() {
+    this.#store.state.delivery.outcome = null;
     this.#store.emit("change");
   }
 
@@ -198,7 +219,13 @@ export class DeliveryController {
   #addPage(page) {
     const { delivery } = this.#store.state;
     const others = delivery.pages.filter(({ alert_id }) => alert_id !== page.alert_id);
-    delivery.pages = [...others, page].sort((a, b) => b.priority - a.priority).slice(0, MAX_PAGES);
+    const known = new Set(others.map(({ alert_id }) => alert_id));
+    const counted = (page.more_ids ?? [])
+      .filter((id) => !known.has(id))
+      .map((id) => ({ alert_id: id, channel: "", summary: "Loading…", priority: 0 }));
+    delivery.pages = [...others, page, ...counted]
+      .sort((a, b) => b.priority - a.priority)
+      .slice(0, MAX_PAGES);
     this.#refreshSoon();
   }
 
@@ -212,11 +239,11 @@ export class DeliveryController {
       .filter((alert) => alert.state === "open")
       .sort((a, b) => b.priority - a.priority)
       .slice(0, MAX_PAGE_LOOKUPS);
-    for (const { id, channel, title, text, priority } of candidates) {
+    for (const { id } of candidates) {
       const alert = await this.fetchAlert(id);
       if (state.user.account !== account) return;
       if (alert?.state !== "open" || !hasPaged(alert, account)) continue;
-      this.#addPage({ alert_id: id, channel, summary: title || text, priority, more: 0 });
+      this.#addPage(pageOf(alert));
       this.#store.emit("change");
     }
   }
@@ -256,23 +283,44 @@ export class DeliveryController {
   }
 
   /**
-   * @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert
-   * @param {string} [duration] The time after which the alert reopens, such as `2h`.
+   * Acknowledges or resolves exactly these occurrences, and displays the outcome. If there are
+   * several, one that fails does not stop the others.
+   * @param {AlertArgs["action"]} action
+   * @param {readonly Readonly<Pick<AlertInfo, "id" | "channel">>[]} alerts
+   * @param {string} [duration] The time after which an acknowledged alert reopens, such as `2h`.
    */
-  async acknowledge({ id, channel }, duration) {
-    await this.changeAlert({ action: "ack", channel, alert_id: id, for: duration });
-  }
+  async respond(action, alerts, duration) {
+    const { state } = this.#store;
+    const { delivery } = state;
+    const replies = [];
+    const errors = [];
+    for (const { id, channel: known } of alerts) {
+      try {
+        const channel = known || (await this.fetchAlert(id))?.channel;
+        if (!channel) throw new Error("There is no such alert.");
+        replies.push(await this.changeAlert({ action, channel, alert_id: id, for: duration }));
+      } catch (error) {
+        if (alerts.length === 1) throw error;
+        errors.push(errorMessage(error));
+      }
+    }
 
-  /** @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert */
-  async resolve({ id, channel }) {
-    await this.changeAlert({ action: "resolve", channel, alert_id: id });
+    const outcome = describeOutcome(state, action, replies, errors);
+    const isObvious = outcome.isExpected && alerts.length === 1;
+    delivery.outcome = isObvious ? null : outcome;
+    if (outcome.isExpected && !isObvious) {
+      setTimeout(() => delivery.outcome === outcome && this.dismissOutcome(), OUTCOME_DURATION_MS);
+    }
+    this.#store.emit("change");
+    this.refresh();
   }
 
   /** @param {AlertArgs & { for?: string }} args */
   async changeAlert(args) {
     const { alerts } = this.#store.state.delivery;
-    const reply = await this.#execute("alert", args);
+    const reply = await this.#connection.request("alert", args);
     rememberAlert(alerts, reply.alert);
+    this.#refreshSoon();
     this.#store.emit("change");
     return reply;
   }
@@ -422,16 +470,19 @@ export class DeliveryController {
   /** Fetches the unresolved alerts, and ends the pages that no longer need an acknowledgment. */
   async #pollAlerts() {
     const { delivery } = this.#store.state;
-    /** @param {PageEvent} page */
-    const endPage = (page) => {
-      delivery.pages = delivery.pages.filter((other) => other !== page);
-      delivery.morePages = Math.max(delivery.morePages, page.more);
+    /**
+     * @param {PageEvent} page
+     * @param {AlertInfo | undefined} alert
+     */
+    const updatePage = (page, alert) => {
+      if (alert?.state === "open") Object.assign(page, pageOf(alert));
+      else delivery.pages = delivery.pages.filter((other) => other !== page);
     };
     // The list may be truncated, so the alerts of the worst pages are looked up one by one.
     const unchecked = delivery.pages.slice(MAX_PAGE_CHECKS);
     const checks = delivery.pages.slice(0, MAX_PAGE_CHECKS).map(async (page) => {
       const reply = await this.fetchAlerts({ alert_id: page.alert_id }).catch(() => null);
-      if (reply && reply.alerts[0]?.state !== "open") endPage(page);
+      if (reply) updatePage(page, reply.alerts[0]);
     });
     const knownBefore = [...delivery.alerts.keys()];
     const pendingList = this.fetchAlerts();
@@ -439,7 +490,7 @@ export class DeliveryController {
 
     const list = await pendingList.catch(() => null);
     if (!list) return;
-    const listed = new Set(list.alerts.map(({ id }) => id));
+    const listed = new Map(list.alerts.map((alert) => [alert.id, alert]));
     for (const id of knownBefore) {
       if (!listed.has(id) && !this.#watched.has(id)) delivery.alerts.delete(id);
     }
@@ -447,12 +498,10 @@ export class DeliveryController {
     const mayHaveChanged = (id) => !listed.has(id) && delivery.alerts.get(id)?.state !== "resolved";
     this.#lookUp([...this.#watched.keys()].filter(mayHaveChanged));
 
-    if (list.truncated) return;
-    const open = new Set(list.alerts.filter(({ state }) => state === "open").map(({ id }) => id));
     for (const page of unchecked) {
-      if (!open.has(page.alert_id)) endPage(page);
+      const alert = listed.get(page.alert_id);
+      if (alert || !list.truncated) updatePage(page, alert);
     }
-    delivery.morePages = Math.min(delivery.morePages, open.size);
   }
 
   /** @param {string} person The user's account. */

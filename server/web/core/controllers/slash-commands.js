@@ -10,11 +10,11 @@
 /** @import { SessionController } from "./session.js" */
 
 import { errorMessage } from "../../lib/format.js";
-import { CHAT_COMMANDS, chooseAlert, describeAlert } from "../chat-commands.js";
+import { CHAT_COMMANDS, chooseAlert } from "../chat-commands.js";
 import { describeMissingArgument, findSpec, parseCommand, unquote } from "../command-parser.js";
 import { hasCode } from "../connection.js";
 import { channelArgument, channelKey, invitationUrl, kindOf } from "../names.js";
-import { displayName } from "../people.js";
+import { describeOutcome } from "../responses.js";
 import { messagesOf } from "../timeline.js";
 
 /**
@@ -167,17 +167,12 @@ export class SlashCommandController {
     const pagedIds = state.delivery.pages.map(({ alert_id }) => alert_id);
     const chosen = chooseAlert(alerts, name, { channel, pagedIds });
 
-    const { alert, duplicate } = await delivery.changeAlert({
+    const reply = await delivery.changeAlert({
       action: "ack",
       channel: chosen.channel,
       alert_id: chosen.id,
     });
-    const other = displayName(state, alert.resolved_by ?? alert.acked_by ?? "");
-    const change = alert.state === "resolved" ? "resolved" : "acknowledged";
-    const result = duplicate
-      ? `${other} has already ${change} ${describeAlert(chosen)}.`
-      : `You acknowledged ${describeAlert(chosen)}.`;
-    this.#addOutput({ command: "ack", result });
+    this.#addOutput({ command: "ack", result: describeOutcome(state, "ack", [reply]).text });
   }
 
   /** @param {string} text A name. Whatever follows it becomes the draft. */

@@ -10,12 +10,18 @@
 import { alertUrl } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { el, icon, morph } from "../../lib/dom.js";
-import { formatDate, formatDateTime, formatExactTime, pluralize } from "../../lib/format.js";
+import {
+  formatDate,
+  formatDateTime,
+  formatExactTime,
+  formatNumber,
+  pluralize,
+} from "../../lib/format.js";
 import { MAX_PAYLOAD_LENGTH } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
-import { textButton } from "./controls.js";
+import { button, textButton } from "./controls.js";
 import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
 import {
   channelLink,
@@ -26,6 +32,7 @@ import {
   timedFact,
 } from "./parts.js";
 import { RecordList } from "./record-list.js";
+import { Task } from "./requests.js";
 import { SilenceForm } from "./silences.js";
 
 /** @typedef {DeepReadonly<AlertInfo>} Alert */
@@ -39,15 +46,15 @@ const ACK_DURATIONS = { "30m": "30 min", "2h": "2 h", "8h": "8 h", "1d": "1 day"
  * @returns {RecordAction[]}
  */
 function actionsFor(alert, delivery) {
-  const resolve = { label: "Resolve", run: () => delivery.resolve(alert) };
+  const resolve = { label: "Resolve", run: () => delivery.respond("resolve", [alert]) };
   if (alert.state !== "open") return alert.state === "acked" ? [resolve] : [];
 
   const answers = Object.entries(ACK_DURATIONS).map(([duration, label]) => ({
     label,
-    run: () => delivery.acknowledge(alert, duration),
+    run: () => delivery.respond("ack", [alert], duration),
   }));
   return [
-    { label: "Acknowledge", style: "primary", run: () => delivery.acknowledge(alert) },
+    { label: "Acknowledge", style: "primary", run: () => delivery.respond("ack", [alert]) },
     { label: "Snooze…", prompt: { question: "Acknowledge, and reopen after", answers } },
     resolve,
   ];
@@ -73,6 +80,9 @@ function factsOf(state, alert) {
     count > 1 && `Reported ${pluralize(count, "time")}`,
     alert.state === "acked" && `Acknowledged by ${displayName(state, acked_by)}${until}`,
     resolved_at && timedFact("Resolved", resolved_at, ` by ${displayName(state, resolved_by)}`),
+    alert.successor_id
+      ? el("a", { href: alertUrl(alert.successor_id) }, "A new one is open")
+      : null,
     alert.policy && `Policy ${alert.policy}`,
     paging && (alert.paging === "nobody" ? el("strong", { class: "error" }, paging) : paging),
   ];
@@ -128,11 +138,72 @@ function silenceRecord({ state, actions: { delivery } }, { channel, by, reason, 
   };
 }
 
+/** The occurrences that the user has ticked. Alerts that arrive later are never among them. */
+class AlertSelection {
+  /** @type {Set<number>} */
+  #ids = new Set();
+  #task = new Task();
+  #delivery;
+  #redraw;
+
+  /**
+   * @param {ViewContext} context
+   * @param {() => void} redraw
+   */
+  constructor({ actions }, redraw) {
+    this.#delivery = actions.delivery;
+    this.#redraw = redraw;
+  }
+
+  /**
+   * @param {Alert} alert
+   * @returns {RecordData["selection"]}
+   */
+  checkboxOf({ id, title, text, key }) {
+    const toggle = () => {
+      if (!this.#ids.delete(id)) this.#ids.add(id);
+      this.#redraw();
+    };
+    const label = `Select ${preview(title || text || key)}`;
+    return { label, isSelected: this.#ids.has(id), toggle };
+  }
+
+  /** @param {Alert[]} alerts Those in the list. */
+  render(alerts) {
+    const selected = alerts.filter(({ id }) => this.#ids.has(id));
+    const open = selected.filter(({ state }) => state === "open");
+    const checked = selected.length === alerts.length;
+    const onchange = () => {
+      this.#ids = new Set(checked ? [] : alerts.map(({ id }) => id));
+    };
+    /**
+     * @param {"ack" | "resolve"} action
+     * @param {Alert[]} chosen
+     */
+    const respond = (action, chosen) => () =>
+      this.#task.run(async () => {
+        await this.#delivery.respond(action, chosen);
+        this.#ids.clear();
+      });
+    return h(
+      "div",
+      { class: "selection-bar", "aria-busy": this.#task.isPending && "true" },
+      h("label", {}, h("input", { type: "checkbox", checked, onchange }), "Select all"),
+      open.length > 0 &&
+        button(`Acknowledge ${formatNumber(open.length)}`, respond("ack", open), "primary"),
+      selected.length > 0 &&
+        button(`Resolve ${formatNumber(selected.length)}`, respond("resolve", selected)),
+      this.#task.render(),
+    );
+  }
+}
+
 /** @type {Page} */
 export function alertListPage(context, redraw) {
   const { state } = context;
   const filter = el("nav", { class: "tabs", "aria-label": "Filter" });
   const alerts = new RecordList();
+  const selection = new AlertSelection(context, redraw);
   const silences = new RecordList();
   const silenceForm = new SilenceForm(context, redraw);
 
@@ -154,9 +225,13 @@ export function alertListPage(context, redraw) {
           "An alert is a message that stays open until somebody resolves it. To open one, run:",
           "hubbub alert ops 'disk full' --key db1",
         );
+    const canSelect = !showsResolved && items.length > 1;
     alerts.update(
       { ...listing, items },
-      (alert) => alertRecord(context, alert, { isExpanded: false }),
+      (alert) => ({
+        ...alertRecord(context, alert, { isExpanded: false }),
+        selection: canSelect ? selection.checkboxOf(alert) : undefined,
+      }),
       emptyContent,
     );
     silences.update(state.delivery.silences, (silence) => silenceRecord(context, silence), [
@@ -164,7 +239,7 @@ export function alertListPage(context, redraw) {
     ]);
     const add = textButton("New", () => silenceForm.open());
     const content = [
-      renderSection("Alerts", null, filter, alerts.element),
+      renderSection("Alerts", null, filter, canSelect && selection.render(items), alerts.element),
       renderSection("Silences", add, silenceForm.render(), silences.element),
     ];
     return { content };

@@ -1,5 +1,5 @@
-// What the other pages show of paging: the page that calls for the user, and the silences that cover
-// the open conversation.
+// What the other pages show of paging: the page that calls for the user, the outcome of their response,
+// and the silences that cover the open conversation.
 
 /** @import { ViewContext } from "../../core/app.js" */
 
@@ -30,24 +30,22 @@ export class PagingBanners {
 
   render = () => {
     renderTree($("#paged"), [this.#renderPage()], this.render);
+    renderTree($("#outcome"), [this.#renderOutcome()], this.render);
     renderTree($("#silences"), this.#renderSilences(), this.render);
   };
 
   #renderPage() {
-    const { pages, morePages } = this.#state.delivery;
+    const { pages } = this.#state.delivery;
     const [page] = pages;
     if (page?.alert_id !== this.#shownId) this.#task.clear();
     this.#shownId = page?.alert_id;
-    const dismiss = button("Dismiss", () => this.#delivery.dismissPages());
-    if (!page) {
-      const link = h("a", { href: "/?alerts" }, pluralize(morePages, "more alert"));
-      const text = h("p", { role: "alert" }, h("b", {}, "You were also paged for "), link);
-      return morePages > 0 && h("div", {}, icon("max", "", "max"), text, dismiss);
-    }
+    if (!page) return null;
 
     const { alert_id: id, channel, summary } = page;
-    const more = Math.max(page.more, pages.length - 1);
-    const acknowledge = () => this.#task.run(() => this.#delivery.acknowledge({ id, channel }));
+    const more = pages.length - 1;
+    const shown = pages.map((it) => ({ id: it.alert_id, channel: it.channel }));
+    const acknowledge = () => this.#task.run(() => this.#delivery.respond("ack", shown));
+    const dismiss = button("Dismiss", () => this.#delivery.dismissPages());
     return h(
       "div",
       // A click that was meant for one alert must not acknowledge the next.
@@ -56,13 +54,24 @@ export class PagingBanners {
       h(
         "p",
         { role: "alert" },
-        h("b", {}, `You are paged for ${channelTitle(channel)}: `),
+        h("b", {}, channel ? `You are paged for ${channelTitle(channel)}: ` : "You are paged: "),
         h("a", { href: alertUrl(id) }, singleLine(summary)),
         more > 0 && h("a", { href: "/?alerts" }, `and ${pluralize(more, "more alert")}`),
       ),
-      inline(button("Acknowledge", acknowledge, "primary"), dismiss),
+      inline(button(more ? "Acknowledge all" : "Acknowledge", acknowledge, "primary"), dismiss),
       this.#task.render(),
     );
+  }
+
+  #renderOutcome() {
+    const { outcome } = this.#state.delivery;
+    if (!outcome) return null;
+    const [id, ...others] = outcome.successors;
+    const onclick = () => this.#delivery.dismissOutcome();
+    const link = others.length
+      ? h("a", { href: "/?alerts", onclick }, "Show the new alerts")
+      : id && h("a", { href: alertUrl(id), onclick }, "Show the new alert");
+    return h("div", {}, h("p", {}, `${outcome.text} `, link || null), button("Dismiss", onclick));
   }
 
   #renderSilences() {

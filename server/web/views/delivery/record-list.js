@@ -28,7 +28,12 @@ import { renderBadge } from "./parts.js";
  * @property {{ question: string, answers: RecordAction[] }} [prompt]
  */
 /**
- * @typedef {{ key: string, badge: Badge, content: Child[], actions: RecordAction[] }} RecordData
+ * @typedef {object} RecordData
+ * @property {string} key
+ * @property {Badge} badge
+ * @property {Child[]} content
+ * @property {RecordAction[]} actions
+ * @property {{ label: string, isSelected: boolean, toggle: () => void }} [selection] Its checkbox.
  */
 
 const ROWS_PER_PAGE = 50;
@@ -46,10 +51,19 @@ export const confirmedAction = (label, question, run) => ({
 });
 
 class RecordRow {
+  #checkbox = el("input", { type: "checkbox" });
+  #selector = el("label", { class: "record-selector" }, this.#checkbox);
   #summary = el("div", { class: "record-summary" });
   #buttons = el("div", { class: "record-actions" });
   #output = el("output");
-  element = el("li", { class: "record", tabindex: -1 }, this.#summary, this.#buttons, this.#output);
+  element = el(
+    "li",
+    { class: "record", tabindex: -1 },
+    this.#selector,
+    this.#summary,
+    this.#buttons,
+    this.#output,
+  );
 
   /** @type {RecordAction[]} */
   #actions = [];
@@ -60,7 +74,11 @@ class RecordRow {
   }
 
   /** @param {RecordData} data */
-  update({ badge, content, actions }) {
+  update({ badge, content, actions, selection }) {
+    this.#selector.hidden = !selection;
+    this.#checkbox.ariaLabel = selection?.label ?? null;
+    this.#checkbox.checked = selection?.isSelected ?? false;
+    this.#checkbox.onchange = selection?.toggle ?? null;
     morph(this.#summary, [renderBadge(badge), el("div", {}, ...content)]);
     /** @param {RecordAction[]} list */
     const labels = (list) => list.map(({ label }) => label).join();
