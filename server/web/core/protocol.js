@@ -372,7 +372,7 @@
  * @typedef {{ token: string, name?: string, password?: string, display_name?: string }} SignupArgs
  */
 /** @typedef {{ who?: string, permission?: string, subject?: string }} AccessArgs */
-/** @typedef {{ action: "ack" | "resolve", channel: string, alert_id: number }} AlertArgs */
+/** @typedef {{ action: "ack" | "escalate" | "resolve", channel: string, alert_id: number }} AlertArgs */
 /**
  * @typedef {{
  *   channel?: string, kind?: string, every?: string, cron?: string, tz?: string, grace?: string,

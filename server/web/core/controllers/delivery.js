@@ -285,13 +285,12 @@ export class DeliveryController {
   /**
    * Acknowledges or resolves exactly these occurrences, and displays the outcome. If there are
    * several, one that fails does not stop the others.
-   * @param {AlertArgs["action"]} action
+   * @param {"ack" | "resolve"} action
    * @param {readonly Readonly<Pick<AlertInfo, "id" | "channel">>[]} alerts
    * @param {string} [duration] The time after which an acknowledged alert reopens, such as `2h`.
    */
   async respond(action, alerts, duration) {
     const { state } = this.#store;
-    const { delivery } = state;
     const replies = [];
     const errors = [];
     for (const { id, channel: known } of alerts) {
@@ -307,8 +306,24 @@ export class DeliveryController {
 
     const outcome = describeOutcome(state, action, replies, errors);
     const isObvious = outcome.isExpected && alerts.length === 1;
-    delivery.outcome = isObvious ? null : outcome;
-    if (outcome.isExpected && !isObvious) {
+    this.#showOutcome(isObvious ? null : outcome);
+  }
+
+  /**
+   * Starts the next step of an alert's policy, and says so.
+   * @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert
+   */
+  async escalate({ id, channel }) {
+    await this.changeAlert({ action: "escalate", channel, alert_id: id });
+    const text = "Escalated. The next step is being paged.";
+    this.#showOutcome({ text, isExpected: true, successors: [] });
+  }
+
+  /** @param {Outcome | null} outcome */
+  #showOutcome(outcome) {
+    const { delivery } = this.#store.state;
+    delivery.outcome = outcome;
+    if (outcome?.isExpected) {
       setTimeout(() => delivery.outcome === outcome && this.dismissOutcome(), OUTCOME_DURATION_MS);
     }
     this.#store.emit("change");

@@ -47,7 +47,9 @@ const ACK_DURATIONS = { "30m": "30 min", "2h": "2 h", "8h": "8 h", "1d": "1 day"
  */
 function actionsFor(alert, delivery) {
   const resolve = { label: "Resolve", run: () => delivery.respond("resolve", [alert]) };
-  if (alert.state !== "open") return alert.state === "acked" ? [resolve] : [];
+  const escalate = { label: "Escalate now", run: () => delivery.escalate(alert) };
+  const others = alert.can_escalate ? [escalate, resolve] : [resolve];
+  if (alert.state !== "open") return alert.state === "acked" ? others : [];
 
   const answers = Object.entries(ACK_DURATIONS).map(([duration, label]) => ({
     label,
@@ -56,7 +58,7 @@ function actionsFor(alert, delivery) {
   return [
     { label: "Acknowledge", style: "primary", run: () => delivery.respond("ack", [alert]) },
     { label: "Snooze…", prompt: { question: "Acknowledge, and reopen after", answers } },
-    resolve,
+    ...others,
   ];
 }
 

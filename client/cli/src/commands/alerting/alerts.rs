@@ -64,6 +64,9 @@ a person has seen it.")]
     Show(AlertKeyArgs),
     /// Acknowledge alerts, which stops their repeats and escalation
     Ack(AckArgs),
+    /// Start the next step of an alert's escalation policy now
+    #[command(after_help = "Example:\n  hubbub alerts escalate ops db1-disk")]
+    Escalate(Selection),
     /// Resolve alerts
     #[command(
         mut_arg("names", |names| names.required(true)),
@@ -139,6 +142,9 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         Some(AlertsCommand::Ack(args)) => {
             change(globals, &runner, "ack", &args.selection, args.duration).await?;
         }
+        Some(AlertsCommand::Escalate(selection)) => {
+            change(globals, &runner, "escalate", selection, None).await?;
+        }
         Some(AlertsCommand::Resolve(selection)) => {
             change(globals, &runner, "resolve", selection, None).await?;
         }
@@ -147,7 +153,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
     Ok(())
 }
 
-/// Acknowledges or resolves each selected alert. One that the hub refuses does not stop the others.
+/// Applies `action` to each selected alert. One that the hub refuses does not stop the others.
 async fn change(
     globals: &Globals,
     runner: &Runner<'_>,
@@ -418,10 +424,13 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
         .render(style)
 }
 
-/// Prints an alert's state after `ack` or `resolve`. Somebody else may have been first.
+/// Prints an alert's state after `ack`, `escalate` or `resolve`. Somebody else may have been first.
 fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     let alert = &reply.alert;
-    let (state, by) = last_change(alert);
+    let (state, by) = match alert.state {
+        AlertState::Open => ("escalated", None),
+        _ => last_change(alert),
+    };
     let already = if reply.duplicate { "was already " } else { "" };
     let mut line = format!("alert {} in {} {already}{state}", alert.key, alert.channel);
     if let Some(by) = by {
