@@ -26,6 +26,8 @@ pub struct SendOutcome {
     pub moved_to: Option<String>,
     /// The receipt of an [`Emergency`](crate::Emergency) message.
     pub receipt: Option<String>,
+    /// Whether the service itself has failed for now, whatever the recipient and the content.
+    pub is_outage: bool,
 }
 
 /// What to do after an attempt.
@@ -51,6 +53,7 @@ impl SendOutcome {
             response,
             moved_to: None,
             receipt: None,
+            is_outage: matches!(verdict, Verdict::Retry(_)),
         }
     }
 

@@ -306,7 +306,10 @@ impl Relay {
             } else {
                 Verdict::Retry(None)
             };
-            self.failure(step, &error, verdict)
+            SendOutcome {
+                is_outage: false,
+                ..self.failure(step, &error, verdict)
+            }
         };
         connection
             .command(Rcpt::new(to, Vec::new()))

@@ -47,8 +47,8 @@ UPDATE alert SET paging_since_ms = NULL
 -- When somebody was last reminded of an acknowledged alert.
 ALTER TABLE alert ADD COLUMN reminded_ms BIGINT;
 
--- Whether the latest error may pass by itself, as an outage of the provider does.
-ALTER TABLE destination ADD COLUMN is_error_temporary BOOLEAN NOT NULL DEFAULT false;
+-- Whether the latest attempt has failed because the service was down.
+ALTER TABLE destination ADD COLUMN is_outage BOOLEAN NOT NULL DEFAULT false;
 
 -- Rotations follow the calendar from their next hand-over on. See `Rotation::upgrade`.
 UPDATE rotation SET definition = '{"upgraded_ms":' || now_ms() || ',' || substr(definition, 2);

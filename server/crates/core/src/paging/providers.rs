@@ -128,7 +128,7 @@ pub(super) fn with_failed_test(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlR
     Ok(kinds)
 }
 
-/// The destinations whose deliveries have failed with a temporary error of one provider.
+/// The destinations whose deliveries have failed because one provider was down.
 struct Outage {
     provider: StoredProvider,
     destinations: Vec<DestinationId>,
@@ -172,7 +172,7 @@ pub(super) async fn watch(server: Arc<Server>) {
 }
 
 fn outages(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlResult<Vec<Outage>> {
-    let failed = destinations::with_temporary_error(sql)?;
+    let failed = destinations::in_outage(sql)?;
     let mut outages = Vec::new();
     for provider in providers::all(sql)? {
         let ids = dependents(table, &provider.kind);

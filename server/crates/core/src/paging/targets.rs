@@ -204,7 +204,7 @@ pub(super) async fn send_now(
                 accepted: outcome.verdict == Verdict::Accepted,
                 response: outcome.response,
             };
-            (result, matches!(outcome.verdict, Verdict::Retry(_)))
+            (result, outcome.is_outage)
         })
     };
     let stored = join_all(targets.into_iter().map(send)).await;
@@ -213,12 +213,12 @@ pub(super) async fn send_now(
     let results = stored.iter().map(|(result, _)| result.clone()).collect();
     let record = server.store.transact_without_fsync(move |sql| {
         lock_hub(sql)?;
-        stored.iter().try_for_each(|(result, is_temporary)| {
+        stored.iter().try_for_each(|(result, is_outage)| {
             let id = result.id as i64;
             if result.accepted {
                 destinations::record_success(sql, &[id])
             } else {
-                destinations::record_error(sql, id, &result.response, *is_temporary, Duration::ZERO)
+                destinations::record_error(sql, id, &result.response, *is_outage, Duration::ZERO)
             }
         })
     });

@@ -552,7 +552,7 @@ pub fn record_error(
     sql: &mut dyn Sql,
     destination: DestinationId,
     error: &str,
-    is_temporary: bool,
+    is_outage: bool,
     pause: Duration,
 ) -> Result<(), Error> {
     let escalate = "UPDATE job SET due_ms = now_ms()
@@ -571,26 +571,26 @@ pub fn record_error(
     )?;
 
     let update = "UPDATE destination SET error = $2, error_ms = now_ms(), is_failing = true,
-            is_error_temporary = $4,
+            is_outage = $4,
             paused_until_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3
                 ELSE paused_until_ms END
         WHERE queue = $1";
     let pause_ms = pause.as_millis() as i64;
-    sql.execute(update, &[&destination, &error, &pause_ms, &is_temporary])
+    sql.execute(update, &[&destination, &error, &pause_ms, &is_outage])
         .map(drop)
 }
 
-/// Returns the destinations whose latest attempt has failed with a temporary error, and that have no
+/// Returns the destinations whose latest attempt has failed because their service was down, and that have no
 /// page left to retry.
-pub fn with_temporary_error(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
+pub fn in_outage(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
     let select = select!(
-        "WHERE is_failing AND is_error_temporary AND NOT EXISTS (SELECT 1 FROM job
+        "WHERE is_failing AND is_outage AND NOT EXISTS (SELECT 1 FROM job
             WHERE priority > 0 AND job.queue = destination.queue AND key LIKE 'page-%')"
     );
     sql.query(select, &[])?.iter().map(decode).collect()
 }
 
-/// Records that the cause of the temporary errors of `destinations` had ended at `at_ms`, in
+/// Records that the outage of `destinations` had ended at `at_ms`, in
 /// milliseconds since the Unix epoch. Later errors stay.
 pub fn record_recovery(
     sql: &mut dyn Sql,

@@ -278,8 +278,7 @@ impl<'a> Recorder<'a> {
             Verdict::Retry(Some(pause)) => pause,
             _ => Duration::ZERO,
         };
-        let is_temporary = matches!(outcome.verdict, Verdict::Retry(_));
-        destinations::record_error(self.sql, destination, error, is_temporary, pause)?;
+        destinations::record_error(self.sql, destination, error, outcome.is_outage, pause)?;
         if attempt.is_page() {
             self.wakeups.add_queue(alerts::TIMER_QUEUE);
             if !attempt.has_timed_out {
@@ -305,13 +304,13 @@ impl<'a> Recorder<'a> {
         if must_arrive && !is_chat && (is_overdue || outcome.verdict == Verdict::Gone) {
             destinations::record_failed_page(self.sql, destination, attempt.priority)?;
         }
-        if attempt.is_test && (is_overdue || !is_temporary) {
+        if attempt.is_test && (is_overdue || !matches!(outcome.verdict, Verdict::Retry(_))) {
             self.record_failed_test(&attempt.destination)?;
         }
 
         // Without its follow-up, the last that a target knows of an alert would be wrong.
         let is_follow_up = attempt.alert.is_some() && !attempt.is_page();
-        let is_worth_retrying = is_follow_up || is_temporary;
+        let is_worth_retrying = is_follow_up || matches!(outcome.verdict, Verdict::Retry(_));
         let is_expired = attempt.attempts >= MIN_ATTEMPTS && age_ms >= MIN_RETRY_PERIOD_MS;
         match outcome.verdict {
             Verdict::Gone => self.end_destination(attempt, error),
