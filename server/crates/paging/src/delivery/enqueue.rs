@@ -189,15 +189,13 @@ pub fn enqueue_direct(
     let stored = message.stored.as_ref();
     for destination in table.contacts_of(&message.to) {
         let is_accepted = if message.is_quiet {
-            destination.filter.min_priority() <= DEFAULT_PRIORITY
+            !destination.target.is_paid()
+                && destination.definition.after_s == 0
+                && destination.filter.min_priority() <= DEFAULT_PRIORITY
         } else {
-            destination.accepts(DEFAULT_PRIORITY, message.at_ms)
+            destination.takes_chat() && destination.accepts(DEFAULT_PRIORITY, message.at_ms)
         };
-        if Some(destination.id) == except
-            || destination.target.needs_channel()
-            || !destination.takes_chat()
-            || !is_accepted
-        {
+        if Some(destination.id) == except || destination.target.needs_channel() || !is_accepted {
             continue;
         }
 
