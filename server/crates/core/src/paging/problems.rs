@@ -41,8 +41,6 @@ use std::time::{Duration, SystemTime};
 
 /// The header that identifies the state of a problem that was last published.
 const REVISION: &str = "revision";
-/// The header with the priority of a problem's worst member, when it was last published.
-const WORST: &str = "worst-priority";
 /// The header with the ID of a rejected secret.
 const SECRET: &str = "secret-id";
 /// How long an alert may page nobody, so that a connected subscriber can acknowledge it first.
@@ -137,8 +135,9 @@ impl Inspection<'_> {
         let mut messages = Vec::new();
         for problem in &problems {
             let alert = unresolved.iter().find(|alert| alert.key == problem.key);
-            if alert.and_then(revision) != Some(problem.revision()) {
-                messages.push(message(&problem.key, alert, problem.opening(alert)));
+            let opening = problem.opening(alert);
+            if alert.and_then(revision).as_deref() != opening.headers.get(REVISION).as_deref() {
+                messages.push(message(&problem.key, alert, opening));
             }
         }
         for alert in &unresolved {
@@ -615,41 +614,39 @@ impl Problem {
         })
     }
 
-    /// Returns the priority with which the problem updates its unresolved `alert`. What has been
-    /// acknowledged does not lend its priority to a lesser member that joins it.
-    fn priority_in(&self, alert: &Alert) -> u8 {
-        let worst = self.consequence.priority();
-        let headers = Headers::trusted(alert.headers.as_deref());
-        if headers.get(WORST).and_then(|text| text.parse().ok()) < Some(worst) {
-            return worst;
-        }
-        let is_member = transition::membership(alert);
-        let joining = self.members.iter().filter(|it| !is_member(&it.id));
-        match joining.map(|it| it.consequence.priority()).max() {
-            Some(priority) if alert.state() == AlertState::Acked => priority,
-            priority => worst.min(alert.priority).max(priority.unwrap_or(0)),
-        }
-    }
-
-    fn member_ids(&self) -> String {
-        Vec::from_iter(self.members.iter().map(|member| &*member.id)).join(",")
-    }
-
-    fn revision(&self) -> String {
-        let priority = self.consequence.priority().to_string();
-        digest(&[&self.title, &priority, &self.member_ids()])[..12].to_owned()
-    }
-
     /// Returns the message that opens the problem's alert, or updates the unresolved `alert`.
+    ///
+    /// Each member is named with the highest priority that it has had, so that it is news when it gets
+    /// worse. What has been acknowledged does not lend its priority to a lesser member that joins.
     fn opening(&self, alert: Option<&Alert>) -> ItemBuf<'static> {
+        let is_member = transition::membership(alert);
+        let mut names = Vec::new();
+        let mut news = None;
+        for Affected { id, consequence } in &self.members {
+            let name = |priority| format!("{id}-{priority}");
+            let priority = consequence.priority();
+            let known = (priority..=MAX_PRIORITY).map(name).find(|it| is_member(it));
+            if known.is_none() {
+                news = news.max(Some(priority));
+            }
+            names.push(known.unwrap_or_else(|| name(priority)));
+        }
         let worst = self.consequence.priority();
-        let priority = alert.map_or(worst, |alert| self.priority_in(alert));
+        let priority = match (alert, news) {
+            (Some(alert), Some(news)) if alert.state() == AlertState::Acked => news,
+            (Some(alert), _) if !names.is_empty() => {
+                worst.min(alert.priority).max(news.unwrap_or(0))
+            }
+            _ => worst,
+        };
+
+        let members = names.join(",");
+        let revision = digest(&[&self.title, &worst.to_string(), &members]);
         let mut item = item(AlertState::Open, priority, &self.text);
-        item.headers.set(WORST, &worst.to_string());
         item.headers.set("title", &self.title);
-        item.headers.set(REVISION, &self.revision());
-        if !self.members.is_empty() {
-            item.headers.set(header::MEMBERS, &self.member_ids());
+        item.headers.set(REVISION, &revision[..12]);
+        if !members.is_empty() {
+            item.headers.set(header::MEMBERS, &members);
         }
         item
     }

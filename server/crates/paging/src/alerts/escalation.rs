@@ -37,6 +37,8 @@ const BAN_RECHECK_MS: i64 = 60_000;
 /// The bounds of the interval of repeats, unless a policy sets it. It doubles with each repeat.
 const MIN_REPEAT_MS: i64 = 300_000;
 const MAX_REPEAT_MS: i64 = 3_600_000;
+/// An alert that returns to a policy this soon after its last page continues its escalation.
+const FLAPPING_MS: i64 = 3_600_000;
 /// An alert with at least this priority must page somebody, whatever its recipients filter out.
 const MUST_PAGE_PRIORITY: u8 = 4;
 /// The steps under which follow-ups are recorded. Pages have non-negative steps.
@@ -295,7 +297,10 @@ impl<'a> Pager<'a> {
             .policies
             .select(&alert.channel, alert.priority, now_ms);
         let stored_clock = (alert.paging_since_ms, alert.paused_after_ms);
-        let is_new_policy = self.follow(alert, policy)?;
+        let is_new_policy = match policy {
+            Some(policy) => self.follow(alert, policy)?,
+            None => false,
+        };
         let elapsed_ms = clock::elapsed_ms(alert, now_ms);
         let pages = match elapsed_ms {
             Some(_) => alerts::page_summaries(self.sql, alert)?,
@@ -352,13 +357,17 @@ impl<'a> Pager<'a> {
 
     /// Makes an alert begin at the first step of `policy`, if it has followed another policy or other
     /// steps. Returns whether the alert has changed.
-    fn follow(&mut self, alert: &mut Alert, policy: Option<&Policy>) -> Result<bool, Error> {
-        let digest = policy.map(Policy::digest);
-        if digest.is_none() || digest == alert.policy_digest {
+    fn follow(&mut self, alert: &mut Alert, policy: &Policy) -> Result<bool, Error> {
+        let Some(previous) = alert.policy_digest.replace(policy.digest()) else {
+            return Ok(true);
+        };
+        if Some(&previous) == alert.policy_digest.as_ref() {
             return Ok(false);
         }
-        let previous = std::mem::replace(&mut alert.policy_digest, digest);
-        if previous.is_some() && alert.paging_since_ms.is_some() {
+        // A priority that flaps between two policies must not keep an alert at their first steps.
+        let is_return = previous.split(' ').next() != Some(&policy.name)
+            && alerts::has_followed(self.sql, alert.id, &policy.name, self.now_ms - FLAPPING_MS)?;
+        if alert.paging_since_ms.is_some() && !is_return {
             self.start_round(alert)?;
             alerts::carry_over_forwards(self.sql, alert)?;
             clock::reset(alert);

@@ -3,6 +3,7 @@
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
 use super::{clock, monitor};
+use crate::delivery::coverage::Coverage;
 use crate::delivery::job;
 use hubbub_auth::digest;
 use hubbub_hub::quota::{Tenant, Tier};
@@ -202,8 +203,8 @@ pub fn headline(alert: &Alert) -> String {
 }
 
 /// Returns a function that tells whether a name is that of a firing member of an alert's group.
-pub fn membership(alert: &Alert) -> impl Fn(&str) -> bool + use<> {
-    let group = Group::decode(&alert.members);
+pub fn membership(alert: Option<&Alert>) -> impl Fn(&str) -> bool + use<> {
+    let group = Group::decode(alert.map_or("", |alert| &alert.members));
     move |name| group.contains(name)
 }
 
@@ -410,9 +411,7 @@ fn open(
         || has_new_reporter && is_acked
         || is_other_problem
         || has_fewer_hops;
-    // The pages of a warning have woken nobody, so their time does not count.
-    let has_become_urgent =
-        (alert.announced_priority + 1..=alert.priority).contains(&URGENT_PRIORITY);
+    let is_awakening = pages && !is_new && is_awakening(pager, alert);
     if pages {
         alert.message_id = message.id.to_string();
         alert.announced_priority = alert.priority;
@@ -426,7 +425,7 @@ fn open(
         (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
         pager.start_round(alert)?;
         // Other news repeats the pages that were due, without postponing the later ones.
-        if is_acked || has_become_urgent {
+        if is_acked || is_awakening {
             clock::reset(alert);
         }
     }
@@ -440,6 +439,17 @@ fn open(
         pager.advance(alert)?;
     }
     Ok(pages)
+}
+
+/// Returns `true` if an alert's priority has risen so that its earlier pages may have woken nobody: it
+/// has become urgent, or now reaches further destinations.
+fn is_awakening(pager: &Pager<'_>, alert: &Alert) -> bool {
+    let coverage = Coverage::new(pager.table, pager.access);
+    let count = |priority| coverage.paged(&alert.channel, priority, pager.now_ms).len();
+    let earlier = alert.announced_priority;
+    alert.priority > earlier
+        && alert.priority >= URGENT_PRIORITY
+        && (earlier < URGENT_PRIORITY || count(alert.priority) > count(earlier))
 }
 
 /// Acknowledges an alert. Returns `false` if it was acknowledged already; only the expiry of that

@@ -86,10 +86,10 @@ impl Policy {
         })
     }
 
-    /// Returns a value that changes with the policy's name or steps.
+    /// Returns the policy's name and a hash of its steps, separated by a space.
     pub(crate) fn digest(&self) -> String {
         let steps = serde_json::to_string(&self.steps).expect("steps serialize to JSON");
-        digest(&[&self.name, &steps])[..12].to_owned()
+        format!("{} {}", self.name, &digest(&[&steps])[..12])
     }
 
     /// Returns the priority that alerts have by default, or else the lowest that the policy takes.

@@ -563,6 +563,19 @@ pub fn carry_over_forwards(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error
         .map(drop)
 }
 
+/// Returns `true` if `policy` has paged about an alert after `since_ms`, in milliseconds since the
+/// Unix epoch.
+pub fn has_followed(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    policy: &str,
+    since_ms: i64,
+) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
+        WHERE alert = $1 AND policy = $2 AND queued_ms > $3)";
+    sql.query_one(select, &[&alert, &policy, &since_ms])?.get(0)
+}
+
 /// Returns `true` if an escalation policy has paged the account with this case-folded name about an
 /// alert after `since_ms`, in milliseconds since the Unix epoch.
 pub fn has_paged(

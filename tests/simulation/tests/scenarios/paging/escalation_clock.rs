@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 
 simulate!(
     warning_that_turns_critical_begins_at_the_first_step,
+    rise_that_adds_calls_begins_at_the_first_step,
+    priority_that_flaps_between_two_policies_still_escalates,
     clock_pauses_while_nobody_may_be_paged,
     wait_for_the_first_step_passes_during_quiet_hours,
     other_policy_or_other_steps_begin_at_the_first_step,
@@ -68,6 +70,30 @@ fn warning_that_turns_critical_begins_at_the_first_step(world: &World) {
         team.f.run("alert resolve ops");
         team.paged_after(world, 0);
     }
+}
+
+fn rise_that_adds_calls_begins_at_the_first_step(world: &World) {
+    let mut team = Team::start(world, "priority=5");
+    for name in ["ann", "bob", "eve"] {
+        team.f.contact(name, &format!("{name}-mail"), "");
+    }
+    team.f.run("alert open ops key=a priority=4 hot");
+    assert_eq!(team.paged_after(world, 240), "");
+    team.f.run("alert open ops key=a priority=5 fire");
+    team.assert_full_escalation(world);
+}
+
+fn priority_that_flaps_between_two_policies_still_escalates(world: &World) {
+    let mut team = Team::start(world, "");
+    team.f.run("policy set ops priority=5");
+    team.f.run("policy set default repeat=1d person:ann");
+    let mut paged = Vec::new();
+    for priority in [5, 3].repeat(4) {
+        team.f
+            .run(&format!("alert open ops key=a priority={priority} fire"));
+        paged.push(team.paged_after(world, 3));
+    }
+    assert_eq!(paged, ["ann", "ann", "", "", "bob", "", "", ""]);
 }
 
 fn clock_pauses_while_nobody_may_be_paged(world: &World) {

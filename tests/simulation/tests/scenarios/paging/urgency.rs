@@ -56,6 +56,9 @@ fn report_of_an_unpaged_alert_has_its_priority(world: &World) {
     f.run("alert open ops key=c priority=3 warm");
     assert_eq!(pages(world, MINUTE, KEY), [3]);
     f.run("alert ack $sys.alerts unpaged-alerts");
+    f.run("alert open ops key=a priority=5 smoke");
+    assert_eq!(pages(world, MINUTE, KEY), [5]);
+    f.run("alert ack $sys.alerts unpaged-alerts");
     f.run("alert resolve ops b");
     assert!(pages(world, MINUTE, KEY).is_empty());
 }

@@ -2,7 +2,7 @@
 //! had its full time or could reach nobody.
 
 use super::model::{DAY_S, MethodKey, Plan, Step};
-use super::{REACTION, Week, now_s, seconds};
+use super::{REACTION, REPEAT, Week, now_s, seconds};
 use hubbub_shared::clock;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ pub(super) struct Escalation {
     is_running: bool,
     /// The methods whose turn has come.
     started: BTreeSet<MethodKey>,
-    /// The earlier escalations, each with its end. The hub may have missed a brief change of policy.
+    /// The earlier escalations, each with its end. An alert that soon returns to a policy goes on.
     replaced: Vec<(Instant, Escalation)>,
 }
 
@@ -32,7 +32,7 @@ impl Escalation {
     pub(super) fn advance(&mut self, step: Duration, plan: Option<&Plan>) -> Vec<MethodKey> {
         let was_running = self.is_running;
         self.replaced
-            .retain(|(at, _)| clock::since(*at) < REACTION + step);
+            .retain(|(at, _)| clock::since(*at) < REPEAT + step);
         for (_, earlier) in &mut self.replaced {
             earlier.elapsed += step;
         }
@@ -70,9 +70,17 @@ impl Escalation {
             return;
         }
         let mut replaced = std::mem::take(&mut self.replaced);
-        let resumed = replaced.iter().rfind(|(_, it)| it.policy == policy);
-        let next = resumed.map(|(_, it)| it.clone()).unwrap_or_default();
-        replaced.push((clock::now(), std::mem::replace(self, next)));
+        let left = std::mem::take(self);
+        let name = |it: &Option<(&'static str, _)>| it.as_ref().map(|(name, _)| *name);
+        for (_, earlier) in &replaced {
+            // The hub may also have missed a brief change.
+            if name(&earlier.policy) == name(&policy) {
+                self.elapsed = self.elapsed.max(earlier.elapsed).max(left.elapsed);
+                self.started
+                    .extend(earlier.started.iter().chain(&left.started));
+            }
+        }
+        replaced.push((clock::now(), left));
         self.policy = policy;
         self.replaced = replaced;
     }
