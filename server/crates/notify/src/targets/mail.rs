@@ -52,14 +52,6 @@ impl Notifier for Mail {
         self.0.to_string().to_ascii_lowercase()
     }
 
-    fn provider(&self) -> Option<&'static str> {
-        Some("mail")
-    }
-
-    fn is_private(&self) -> bool {
-        true
-    }
-
     fn recipient(&self) -> Option<String> {
         Some(self.0.to_string())
     }

@@ -1,6 +1,7 @@
 //! The types of target.
 //!
-//! To add one, implement [`Notifier`] in a new module, and add a row to [`TARGET_TYPES`].
+//! To add one, implement [`Notifier`] in a new module, and add a row to [`TARGET_TYPES`]. The
+//! methods of [`Target`] say which types have a special property, such as being private.
 
 mod apprise;
 mod discord;
@@ -29,6 +30,9 @@ use std::sync::Arc;
 
 /// The maximum size of a target's text. The longest push endpoints have several hundred bytes.
 const MAX_TARGET_BYTES: usize = 2 << 10;
+
+/// The number of deliveries to one webhook that may be in progress at once.
+const WEBHOOK_CONCURRENCY: usize = 8;
 
 static TARGET_TYPES: [TargetType; 11] = [
     TargetType {
@@ -236,12 +240,17 @@ impl Target {
 
     /// Returns the kind of [provider](crate::Provider) that the target needs, if any.
     pub fn provider(&self) -> Option<&'static str> {
-        self.notifier.provider()
+        // A Telegram chat with a bot of its own does not need the hub's.
+        if self.notifier.endpoint().is_some() {
+            return None;
+        }
+        let (_, provider) = SELF_SERVICE.iter().find(|(kind, _)| *kind == self.kind)?;
+        *provider
     }
 
     /// Returns `true` if the target is a browser's push subscription.
     pub fn is_device(&self) -> bool {
-        self.notifier.is_device()
+        self.kind == "webpush"
     }
 
     /// Returns `true` if anybody may add the target as their own contact method: it is a device, or
@@ -257,22 +266,22 @@ impl Target {
 
     /// Returns `true` if the target can repeat a page by itself; see [`Emergency`](crate::Emergency).
     pub fn has_emergencies(&self) -> bool {
-        self.notifier.has_emergencies()
+        self.kind == "pushover"
     }
 
     /// Returns `true` if only the recipient sees what is sent, so that it may contain a credential.
     pub fn is_private(&self) -> bool {
-        self.notifier.is_private()
+        matches!(self.kind, "webpush" | "mail" | "pushover" | "sms" | "call")
     }
 
     /// Returns `true` if the target needs a [`signing_secret`](crate::Context::signing_secret).
     pub fn is_signed(&self) -> bool {
-        self.notifier.is_signed()
+        self.kind == "webhook"
     }
 
     /// Returns `true` if the target can only announce a message that is stored in a channel.
     pub fn needs_channel(&self) -> bool {
-        self.notifier.needs_channel()
+        self.kind == "ntfy-ios"
     }
 
     /// Returns a name for the recipient that others may see, if the target has one.
@@ -282,11 +291,10 @@ impl Target {
 
     /// Returns the number of deliveries that may be in progress at once.
     pub fn max_concurrency(&self) -> usize {
-        self.notifier.max_concurrency()
-    }
-
-    pub(crate) fn notifier(&self) -> &dyn Notifier {
-        &*self.notifier
+        match self.kind {
+            "webhook" => WEBHOOK_CONCURRENCY,
+            _ => 1,
+        }
     }
 }
 
@@ -305,7 +313,7 @@ impl Sender {
     pub fn self_service_kinds(&self, providers: &Providers) -> Vec<&'static str> {
         let available = SELF_SERVICE.iter().filter(|(kind, provider)| {
             provider.is_none_or(|provider| providers.0.contains_key(provider))
-                && (*kind != "call" || self.settings.base_url.is_some())
+                && self.check_settings(kind).is_ok()
         });
         available.map(|(kind, _)| *kind).collect()
     }
@@ -323,8 +331,17 @@ impl Sender {
         network: Network,
     ) -> Result<(), Invalid> {
         providers.check(target)?;
-        target.notifier().check(&self.settings)?;
+        self.check_settings(target.kind)?;
         check_address(target, network)
+    }
+
+    /// Checks that the server has the options that a type of target needs.
+    fn check_settings(&self, kind: &str) -> Result<(), Invalid> {
+        match (kind, &self.settings.base_url) {
+            ("call", None) => Err(Invalid::new(twilio::NEEDS_BASE_URL)),
+            ("ntfy-ios", None) => Err(Invalid::new(ntfy_ios::NEEDS_BASE_URL)),
+            _ => Ok(()),
+        }
     }
 
     /// Makes one attempt to deliver a notification. Blocks for at most
@@ -338,7 +355,7 @@ impl Sender {
         notification: &OutboundMessage,
         mut context: Context<'_>,
     ) -> SendOutcome {
-        if target.notifier().endpoint().is_none() {
+        if target.notifier.endpoint().is_none() {
             context.network = Network::Any;
         }
         if let Err(Invalid(reason)) = check_address(target, context.network) {
@@ -357,7 +374,7 @@ impl Sender {
                 deadline,
                 is_too_large: Cell::new(false),
             };
-            let result = target.notifier().send(&attempt);
+            let result = target.notifier.send(&attempt);
             match sizes.next() {
                 Some(max_bytes) if may_shorten && attempt.is_too_large.get() => {
                     notification = Cow::Owned(notification.shortened(max_bytes));
@@ -369,8 +386,6 @@ impl Sender {
 }
 
 fn check_address(target: &Target, network: Network) -> Result<(), Invalid> {
-    target
-        .notifier()
-        .endpoint()
-        .map_or(Ok(()), |endpoint| network.check(endpoint.url()))
+    let endpoint = target.notifier.endpoint();
+    endpoint.map_or(Ok(()), |endpoint| network.check(endpoint.url()))
 }

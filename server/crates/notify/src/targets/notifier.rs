@@ -2,7 +2,7 @@
 
 use crate::endpoint::PostUrl;
 use crate::sender::SendAttempt;
-use crate::{Invalid, SendOutcome, SenderConfig};
+use crate::{Invalid, SendOutcome};
 use std::sync::Arc;
 
 pub(super) type Parsed = Result<Arc<dyn Notifier>, Invalid>;
@@ -24,40 +24,7 @@ pub(crate) trait Notifier: Send + Sync {
             .map_or_else(|| self.masked(), PostUrl::identity)
     }
 
-    /// Checks that the server has the options that the target needs.
-    fn check(&self, _settings: &SenderConfig) -> Result<(), Invalid> {
-        Ok(())
-    }
-
-    fn provider(&self) -> Option<&'static str> {
-        None
-    }
-
-    fn is_device(&self) -> bool {
-        false
-    }
-
-    fn is_private(&self) -> bool {
-        false
-    }
-
-    fn has_emergencies(&self) -> bool {
-        false
-    }
-
-    fn is_signed(&self) -> bool {
-        false
-    }
-
-    fn needs_channel(&self) -> bool {
-        false
-    }
-
     fn recipient(&self) -> Option<String> {
         None
-    }
-
-    fn max_concurrency(&self) -> usize {
-        1
     }
 }

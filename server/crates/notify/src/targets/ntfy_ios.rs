@@ -7,7 +7,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundKind, SendOutcome, SenderConfig};
+use crate::{OutboundKind, SendOutcome};
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
@@ -21,7 +21,7 @@ const RATE_LIMIT_DELAY: Duration = Duration::from_secs(3600);
 /// The id in a test. The app finds no such message, and shows a placeholder.
 const TEST_POLL_ID: &str = "hubbubtest00";
 
-const NEEDS_BASE_URL: &str = "ntfy-ios needs the server option --base-url, set to the URL that the \
+pub(super) const NEEDS_BASE_URL: &str = "ntfy-ios needs the server option --base-url, set to the URL that the \
                               app uses, such as https://hub.example.org";
 
 struct NtfyIos(PostUrl);
@@ -84,16 +84,5 @@ impl Notifier for NtfyIos {
 
     fn identity(&self) -> String {
         self.0.url().to_string()
-    }
-
-    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
-        if settings.base_url.is_none() {
-            return Err(Invalid::new(NEEDS_BASE_URL));
-        }
-        Ok(())
-    }
-
-    fn needs_channel(&self) -> bool {
-        true
     }
 }

@@ -101,20 +101,8 @@ impl Notifier for Pushover {
         self.0.clone()
     }
 
-    fn provider(&self) -> Option<&'static str> {
-        Some("pushover")
-    }
-
     fn recipient(&self) -> Option<String> {
         Some(self.masked())
-    }
-
-    fn is_private(&self) -> bool {
-        true
-    }
-
-    fn has_emergencies(&self) -> bool {
-        true
     }
 }
 

@@ -143,10 +143,6 @@ impl Notifier for Telegram {
         let bot = self.endpoint().map(PostUrl::identity).unwrap_or_default();
         format!("{bot} {}", self.address(&self.chat.to_ascii_lowercase()))
     }
-
-    fn provider(&self) -> Option<&'static str> {
-        self.endpoint.is_none().then_some("telegram")
-    }
 }
 
 fn is_word(text: &str) -> bool {

@@ -4,7 +4,7 @@ use super::mail::escape_html;
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome, SenderConfig};
+use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome};
 use hubbub_shared::message::notification::shorten;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ const VALIDITY_PERIOD_S: &str = "300";
 /// The longest that a call lasts, in seconds.
 const TIME_LIMIT_S: &str = "120";
 
-const NEEDS_BASE_URL: &str = "calls are not set up; a key press needs the server option \
+pub(super) const NEEDS_BASE_URL: &str = "calls are not set up; a key press needs the server option \
                               --base-url, set to a URL that Twilio can reach";
 
 struct Phone {
@@ -78,25 +78,10 @@ impl Notifier for Phone {
         None
     }
 
-    fn provider(&self) -> Option<&'static str> {
-        Some("twilio")
-    }
-
-    fn check(&self, settings: &SenderConfig) -> Result<(), Invalid> {
-        if self.is_call && settings.base_url.is_none() {
-            return Err(Invalid::new(NEEDS_BASE_URL));
-        }
-        Ok(())
-    }
-
     fn recipient(&self) -> Option<String> {
         // Whoever reads the alert sees this name.
         let last_digits = &self.number[self.number.len() - 4..];
         Some(format!("phone …{last_digits}"))
-    }
-
-    fn is_private(&self) -> bool {
-        true
     }
 }
 

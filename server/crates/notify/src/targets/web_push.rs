@@ -151,14 +151,6 @@ impl Notifier for Device {
     fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.endpoint)
     }
-
-    fn is_device(&self) -> bool {
-        true
-    }
-
-    fn is_private(&self) -> bool {
-        true
-    }
 }
 
 impl Device {

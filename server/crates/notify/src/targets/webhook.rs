@@ -13,8 +13,6 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use std::sync::Arc;
 
-const MAX_CONCURRENCY: usize = 8;
-
 struct Webhook(PostUrl);
 
 pub(super) fn parse(scheme: &str, rest: &str) -> Parsed {
@@ -51,14 +49,6 @@ impl Notifier for Webhook {
 
     fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.0)
-    }
-
-    fn is_signed(&self) -> bool {
-        true
-    }
-
-    fn max_concurrency(&self) -> usize {
-        MAX_CONCURRENCY
     }
 }
 
