@@ -297,6 +297,19 @@ impl OutboundMessage {
     }
 }
 
+impl OutboundKind {
+    /// Returns the name by which webhooks and the web client know the kind.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            OutboundKind::Message => "message",
+            OutboundKind::Mention => "mention",
+            OutboundKind::Direct => "direct",
+            OutboundKind::Test | OutboundKind::Verification { .. } => "test",
+            OutboundKind::Alert(_) => "alert",
+        }
+    }
+}
+
 impl AlertDetails {
     fn prefix(&self) -> String {
         let state = match self.reason {

@@ -232,13 +232,6 @@ fn payload(notification: &OutboundMessage, hub_url: &str) -> Option<String> {
 
 /// Returns the members of the `notification` object, except for `body`.
 fn options(notification: &OutboundMessage, hub_url: &str) -> serde_json::Value {
-    let kind = match notification.kind {
-        OutboundKind::Message => "message",
-        OutboundKind::Mention => "mention",
-        OutboundKind::Direct => "direct",
-        OutboundKind::Test | OutboundKind::Verification { .. } => "test",
-        OutboundKind::Alert(_) => "alert",
-    };
     let mut options = json!({
         "title": notification.title(),
         "navigate": notification.link(hub_url),
@@ -246,7 +239,7 @@ fn options(notification: &OutboundMessage, hub_url: &str) -> serde_json::Value {
         "timestamp": notification.at_ms,
         "data": {
             "id": notification.id,
-            "kind": kind,
+            "kind": notification.kind.name(),
             "from": notification.from,
             "priority": notification.priority(),
         },

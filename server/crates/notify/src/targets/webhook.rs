@@ -4,10 +4,9 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::keys::sign_webhook;
 use crate::sender::SendAttempt;
-use crate::{OutboundKind, OutboundMessage, SendOutcome};
+use crate::{OutboundMessage, SendOutcome};
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
-use hubbub_shared::protocol::delivery::DeliveryReason;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -56,7 +55,7 @@ impl Notifier for Webhook {
 #[derive(Serialize)]
 struct WebhookBody<'a> {
     #[serde(rename = "type")]
-    event_type: &'static str,
+    event_type: String,
     id: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     message_id: Option<&'a str>,
@@ -87,7 +86,10 @@ impl<'a> WebhookBody<'a> {
     fn new(notification: &'a OutboundMessage, hub_url: &str) -> WebhookBody<'a> {
         let at = Timestamp::from_millisecond(notification.at_ms).unwrap_or_default();
         WebhookBody {
-            event_type: event_type(&notification.kind),
+            event_type: match notification.alert() {
+                Some(alert) => format!("alert.{}", alert.reason),
+                None => notification.kind.name().to_owned(),
+            },
             id: &notification.id,
             message_id: notification.message_id.as_deref(),
             channel: notification.channel.as_deref(),
@@ -104,21 +106,5 @@ impl<'a> WebhookBody<'a> {
             }),
             url: notification.link(hub_url),
         }
-    }
-}
-
-fn event_type(kind: &OutboundKind) -> &'static str {
-    match kind {
-        OutboundKind::Message => "message",
-        OutboundKind::Mention => "mention",
-        OutboundKind::Direct => "direct",
-        OutboundKind::Test | OutboundKind::Verification { .. } => "test",
-        OutboundKind::Alert(alert) => match alert.reason {
-            DeliveryReason::Opened => "alert.opened",
-            DeliveryReason::Escalated => "alert.escalated",
-            DeliveryReason::Repeated => "alert.repeated",
-            DeliveryReason::Acked => "alert.acked",
-            DeliveryReason::Resolved => "alert.resolved",
-        },
     }
 }
