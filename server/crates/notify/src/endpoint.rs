@@ -57,12 +57,13 @@ impl PostUrl {
         Ok(endpoint)
     }
 
-    /// Appends `path`, which must be URL-safe, to the URL's path.
-    pub(crate) fn join(mut self, path: &str) -> Self {
+    /// Returns a copy with `path`, which must be URL-safe, appended to the URL's path.
+    pub(crate) fn join(&self, path: &str) -> Self {
+        let mut joined = self.clone();
         let path = format!("{}/{path}", self.url.path().trim_end_matches('/'));
-        self.url.set_path(&path);
-        self.secrets.extend(url_secrets(&self.url));
-        self
+        joined.url.set_path(&path);
+        joined.secrets.extend(url_secrets(&joined.url));
+        joined
     }
 
     /// Adds a parameter to the URL's query.

@@ -60,10 +60,7 @@ impl Notifier for NtfyIos {
             ));
         };
 
-        let topic = self
-            .0
-            .clone()
-            .join(&sha256_hex(&format!("{base_url}/{channel}")));
+        let topic = self.0.join(&sha256_hex(&format!("{base_url}/{channel}")));
         let mut response = attempt.post(&topic, &[("x-poll-id", poll_id)], &[])?;
         if response.status == 429 {
             response.retry_after.get_or_insert(RATE_LIMIT_DELAY);

@@ -79,7 +79,7 @@ impl Notifier for Pushover {
             }
         }
 
-        let endpoint = pushover.endpoint.clone().join("1/messages.json");
+        let endpoint = pushover.endpoint.join("1/messages.json");
         let response = attempt.post_form(&endpoint.with_secret(&self.0), &form)?;
         let receipt = response.json_field("/receipt");
         let receipt = receipt.as_ref().and_then(|value| value.as_str());
@@ -117,9 +117,8 @@ impl Sender {
         let pushover = providers.api("pushover")?;
         let endpoint = pushover
             .endpoint
-            .clone()
-            .join(&format!("1/receipts/{receipt}.json"))
-            .with_query("token", &pushover.sender);
+            .join(&format!("1/receipts/{receipt}.json"));
+        let endpoint = endpoint.with_query("token", &pushover.sender);
         let response = self.request(&endpoint, None, self.http.deadline())?;
         Ok(response.json_field("/acknowledged") == Some(1.into()))
     }
@@ -138,12 +137,8 @@ impl Sender {
     ) -> Result<(), SendOutcome> {
         let path = format!("1/receipts/cancel_by_tag/{tag}.json");
         let form = encode_form(&[("token", &pushover.sender)]);
-        self.request(
-            &pushover.endpoint.clone().join(&path),
-            Some(&form),
-            deadline,
-        )
-        .map(drop)
+        self.request(&pushover.endpoint.join(&path), Some(&form), deadline)?;
+        Ok(())
     }
 
     /// Posts a form, or sends a GET request if there is none. Fails unless the service accepts it.

@@ -65,7 +65,7 @@ impl Notifier for Phone {
             (content.0, &content.1),
             limit,
         ];
-        let response = attempt.post_form(&twilio.endpoint.clone().join(resource), &form)?;
+        let response = attempt.post_form(&twilio.endpoint.join(resource), &form)?;
         Ok(response.outcome())
     }
 
