@@ -18,7 +18,6 @@ use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_store::repository::alerts::{self, Alert};
 use std::collections::HashMap;
-use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The number of acknowledgments that are published in one turn.
@@ -59,70 +58,60 @@ impl AckLink {
 }
 
 impl Server {
-    /// Looks up the alerts of a link's token. The future resolves to `None` if the link is invalid.
-    /// The read is charged to `tenant`, and fails with `storage` if the database is unavailable.
-    pub fn find_link(
-        &self,
-        token: &str,
-        tenant: u64,
-    ) -> impl Future<Output = Result<Option<AckLink>>> + Send + use<> {
+    /// Looks up the alerts of a link's token. Returns `None` if the link is invalid. The read is
+    /// charged to `tenant`, and fails with `storage` if the database is unavailable.
+    pub async fn find_link(&self, token: &str, tenant: u64) -> Result<Option<AckLink>> {
+        let Some((alert, destination)) = LinkKey::unverified_ids(token) else {
+            return Ok(None);
+        };
         let table = self.delivery.table();
         let access = self.access.clone();
-        let ids = LinkKey::unverified_ids(token);
         let token = token.to_owned();
-        let read = ids.map(|(alert, destination)| {
-            self.store.query(tenant, move |sql| {
-                let (Some(named), Some(destination), Some(key)) = (
-                    alerts::get(sql, alert)?,
-                    table.get(destination),
-                    &table.link_key,
-                ) else {
-                    return Ok(None);
-                };
-                let counted = alerts::bundled(sql, &digest(&[&token]))?;
-                let context = destination.link_context(named.opened_ms, &counted);
-                let login = match destination.link_login(&access) {
-                    Some(login) if key.verify(&token, &context) => login,
-                    _ => return Ok(None),
-                };
+        let read = self.store.query(tenant, move |sql| {
+            let (Some(named), Some(destination), Some(key)) = (
+                alerts::get(sql, alert)?,
+                table.get(destination),
+                &table.link_key,
+            ) else {
+                return Ok(None);
+            };
+            let counted = alerts::bundled(sql, &digest(&[&token]))?;
+            let context = destination.link_context(named.opened_ms, &counted);
+            let login = match destination.link_login(&access) {
+                Some(login) if key.verify(&token, &context) => login,
+                _ => return Ok(None),
+            };
 
-                let mut linked = Vec::new();
-                for row in [named].into_iter().chain(alerts::load(sql, &counted)?) {
-                    let may_send =
-                        destination.authorize(Some(&row.channel), &access, clock::unix_ms());
-                    if may_send.is_err() || table.withholds(destination, &row.channel, &access) {
-                        continue;
-                    }
-                    let successor = alerts::successor(sql, &row)?.map(|next| {
-                        let context = destination.link_context(next.opened_ms, &[]);
-                        key.sign(next.id, destination.id, &context)
-                    });
-                    linked.push(LinkedAlert {
-                        info: describe(&row, &table, &HashMap::new(), usize::MAX),
-                        successor,
-                        permission: authorize_ack(sql, &access, Some(&login), &row)?,
-                        row,
-                    });
+            let mut linked = Vec::new();
+            for row in [named].into_iter().chain(alerts::load(sql, &counted)?) {
+                let may_send = destination.authorize(Some(&row.channel), &access, clock::unix_ms());
+                if may_send.is_err() || table.withholds(destination, &row.channel, &access) {
+                    continue;
                 }
-
-                let recipient = match destination.person() {
-                    _ if linked.is_empty() => None,
-                    Some(_) => login.account().map(str::to_owned),
-                    None => destination.target.recipient(),
-                };
-                Ok(recipient.map(|recipient| AckLink {
-                    alerts: linked,
-                    recipient,
-                    login,
-                }))
-            })
-        });
-        async move {
-            match read {
-                Some(read) => read.await,
-                None => Ok(None),
+                let successor = alerts::successor(sql, &row)?.map(|next| {
+                    let context = destination.link_context(next.opened_ms, &[]);
+                    key.sign(next.id, destination.id, &context)
+                });
+                linked.push(LinkedAlert {
+                    info: describe(&row, &table, &HashMap::new(), usize::MAX),
+                    successor,
+                    permission: authorize_ack(sql, &access, Some(&login), &row)?,
+                    row,
+                });
             }
-        }
+
+            let recipient = match destination.person() {
+                _ if linked.is_empty() => None,
+                Some(_) => login.account().map(str::to_owned),
+                None => destination.target.recipient(),
+            };
+            Ok(recipient.map(|recipient| AckLink {
+                alerts: linked,
+                recipient,
+                login,
+            }))
+        });
+        read.await
     }
 
     /// Acknowledges the [pending](AckLink::pending) alerts of a link in the name of its recipient,
