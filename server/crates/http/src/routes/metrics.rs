@@ -42,114 +42,6 @@ pub(super) static REJECTED_WEBHOOKS: LazyLock<Family<[(&str, String); 1], Counte
 
 type Label = [(&'static str, &'static str); 1];
 
-#[derive(PartialEq)]
-enum Kind {
-    Counter,
-    Gauge,
-}
-
-/// A metric derived from [`StatsReply`]: its name, kind, help text and accessor.
-type StatsMetric = (&'static str, Kind, &'static str, fn(&StatsReply) -> f64);
-
-const STATS_METRICS: &[StatsMetric] = &[
-    (
-        "uptime_seconds",
-        Kind::Gauge,
-        "Seconds since the server started.",
-        |s| s.uptime_s,
-    ),
-    ("clients", Kind::Gauge, "Connected clients.", |s| {
-        s.clients as f64
-    }),
-    ("connections", Kind::Counter, "Connections accepted.", |s| {
-        s.clients_total as f64
-    }),
-    (
-        "clients_refused",
-        Kind::Counter,
-        "Connections rejected because the server was full.",
-        |s| s.clients_refused as f64,
-    ),
-    (
-        "channels",
-        Kind::Gauge,
-        "Current number of channels.",
-        |s| s.channels as f64,
-    ),
-    (
-        "subscriptions",
-        Kind::Gauge,
-        "Current number of subscriptions.",
-        |s| s.subscriptions as f64,
-    ),
-    (
-        "messages_received",
-        Kind::Counter,
-        "Messages published by clients.",
-        |s| s.messages_in as f64,
-    ),
-    (
-        "messages_sent",
-        Kind::Counter,
-        "Messages queued to clients.",
-        |s| s.messages_out as f64,
-    ),
-    ("received_bytes", Kind::Counter, "Bytes read.", |s| {
-        s.bytes_in as f64
-    }),
-    ("sent_bytes", Kind::Counter, "Bytes written.", |s| {
-        s.bytes_out as f64
-    }),
-    (
-        "slow_consumers",
-        Kind::Counter,
-        "Clients disconnected for reading too slowly.",
-        |s| s.slow_consumers as f64,
-    ),
-    ("errors", Kind::Counter, "Commands rejected.", |s| {
-        s.errors as f64
-    }),
-    ("services", Kind::Gauge, "Registered services.", |s| {
-        s.services as f64
-    }),
-    (
-        "requests_open",
-        Kind::Gauge,
-        "Requests awaiting a reply.",
-        |s| s.requests_open as f64,
-    ),
-    ("requests", Kind::Counter, "Requests to services.", |s| {
-        s.requests_total as f64
-    }),
-    (
-        "history_bytes",
-        Kind::Gauge,
-        "Size of the history cache in bytes.",
-        |s| s.history_bytes as f64,
-    ),
-    (
-        "memory_bytes",
-        Kind::Gauge,
-        "Allocated memory in bytes.",
-        |s| s.memory_bytes as f64,
-    ),
-    ("peers", Kind::Gauge, "Connected peer servers.", |s| {
-        s.peers as f64
-    }),
-    (
-        "link_received_bytes",
-        Kind::Counter,
-        "Bytes read from peers.",
-        |s| s.link_bytes_in as f64,
-    ),
-    (
-        "link_sent_bytes",
-        Kind::Counter,
-        "Bytes written to peers.",
-        |s| s.link_bytes_out as f64,
-    ),
-];
-
 /// State retained between scrapes.
 #[derive(Default)]
 pub struct Metrics {
@@ -163,17 +55,7 @@ impl Metrics {
     /// `tenant`.
     pub(crate) async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
         let mut registry = Registry::with_prefix("hubbub");
-        for (name, kind, help, value) in STATS_METRICS {
-            // The registry appends the period.
-            let help = help.trim_end_matches('.');
-            if *kind == Kind::Counter {
-                registry.register(*name, help, ConstCounter::new(value(stats) as u64));
-            } else if value(stats).fract() == 0.0 {
-                registry.register(*name, help, ConstGauge::new(value(stats) as i64));
-            } else {
-                registry.register(*name, help, ConstGauge::new(value(stats)));
-            }
-        }
+        register_stats(stats, &mut registry);
         let version = gauges("version", [(env!("CARGO_PKG_VERSION"), 1)]);
         registry.register("build_info", "The version, as a label", version);
         let help = "Time from reading client input until all resulting output is written";
@@ -251,6 +133,49 @@ impl Metrics {
         );
         registry.register("messages_sent", "Messages queued to clients", sent);
     }
+}
+
+/// Registers the numbers that the `stats` command reports.
+fn register_stats(stats: &StatsReply, registry: &mut Registry) {
+    let uptime = ConstGauge::new(stats.uptime_s);
+    registry.register("uptime_seconds", "Seconds since the server started", uptime);
+
+    let mut gauge = |name: &str, help: &str, value: u64| {
+        registry.register(name, help, ConstGauge::new(value as i64));
+    };
+    gauge("clients", "Connected clients", stats.clients);
+    gauge("channels", "Current number of channels", stats.channels);
+    let help = "Current number of subscriptions";
+    gauge("subscriptions", help, stats.subscriptions);
+    gauge("services", "Registered services", stats.services);
+    let help = "Requests awaiting a reply";
+    gauge("requests_open", help, stats.requests_open);
+    let help = "Size of the history cache in bytes";
+    gauge("history_bytes", help, stats.history_bytes);
+    let help = "Allocated memory in bytes";
+    gauge("memory_bytes", help, stats.memory_bytes);
+    gauge("peers", "Connected peer servers", stats.peers);
+
+    let mut counter = |name: &str, help: &str, value: u64| {
+        registry.register(name, help, ConstCounter::new(value));
+    };
+    counter("connections", "Connections accepted", stats.clients_total);
+    let help = "Connections rejected because the server was full";
+    counter("clients_refused", help, stats.clients_refused);
+    let help = "Messages published by clients";
+    counter("messages_received", help, stats.messages_in);
+    let help = "Messages queued to clients";
+    counter("messages_sent", help, stats.messages_out);
+    counter("received_bytes", "Bytes read", stats.bytes_in);
+    counter("sent_bytes", "Bytes written", stats.bytes_out);
+    let help = "Clients disconnected for reading too slowly";
+    counter("slow_consumers", help, stats.slow_consumers);
+    counter("errors", "Commands rejected", stats.errors);
+    counter("requests", "Requests to services", stats.requests_total);
+    let help = "Bytes read from peers";
+    counter("link_received_bytes", help, stats.link_bytes_in);
+    let help = "Bytes written to peers";
+    counter("link_sent_bytes", help, stats.link_bytes_out);
 }
 
 async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
