@@ -64,12 +64,7 @@ fn generate() -> Value {
                 "token": {"type": "http", "scheme": "bearer"},
                 "password": {"type": "http", "scheme": "basic"},
             },
-            "responses": {
-                "Error": {
-                    "description": "The request failed.",
-                    "content": {JSON: {"schema": error}},
-                },
-            },
+            "responses": {"Error": failure(error)},
             "schemas": api.schemas.take_definitions(true),
         },
     })
@@ -209,33 +204,13 @@ impl Builder {
 
     fn add_publishing(&mut self) {
         let headers = json!([
-            parameter("header", "Title", "The notification's title."),
-            parameter(
-                "header",
-                "Priority",
-                "1 to 5, or min, low, default, high, max."
-            ),
-            parameter("header", "Tags", "Tags, separated by commas."),
-            parameter(
-                "header",
-                "Click",
-                "The URL to open when the notification is clicked."
-            ),
-            parameter(
-                "header",
-                "At",
-                "When to publish the message: a time, or a delay."
-            ),
-            parameter(
-                "header",
-                "Alert",
-                "The alert's new state: open, acked or resolved."
-            ),
-            parameter(
-                "header",
-                "Alert-For",
-                "How long an acknowledgment lasts, such as 2h."
-            ),
+            header("Title", "The notification's title."),
+            header("Priority", "1 to 5, or min, low, default, high, max."),
+            header("Tags", "Tags, separated by commas."),
+            header("Click", "The URL to open when the notification is clicked."),
+            header("At", "When to publish the message: a time, or a delay."),
+            header("Alert", "The alert's new state: open, acked or resolved."),
+            header("Alert-For", "How long an acknowledgment lasts, such as 2h."),
         ]);
         for (route, id, summary) in [
             (
@@ -270,7 +245,7 @@ impl Builder {
             "GET /{channel}/publish",
             "trigger",
             "publish a message without a request body",
-        )["parameters"] = json!([parameter("query", "message", "The payload.")]);
+        )["parameters"] = json!([query("message", "The payload.")]);
         self.add_json::<JsonEvent<'_>>(
             "PUT /{channel}/{sequence_id}/clear",
             "clear",
@@ -284,8 +259,7 @@ impl Builder {
     }
 
     fn add_files(&mut self) {
-        let mut target = parameter(
-            "query",
+        let mut target = query(
             "for",
             "The channel, or person:NAME, that the file will be sent to.",
         );
@@ -295,7 +269,7 @@ impl Builder {
             "upload",
             "store a file without publishing a message",
         );
-        upload["parameters"] = json!([target, parameter("query", "filename", "The file's name.")]);
+        upload["parameters"] = json!([target, query("filename", "The file's name.")]);
         upload["requestBody"] = json!({"content": {"application/octet-stream": {}}});
 
         let file = json!({"200": {"description": "The file.", "content": {"*/*": {}}}});
@@ -309,15 +283,10 @@ impl Builder {
 
     fn add_webhooks(&mut self) {
         let message = success(self.any_of::<JsonEvent<'_>, reply::Done>());
+        let accepted = self.schema::<pagerduty::Accepted<'_>>();
         let event = json!({
-            "202": {
-                "description": "The event was committed.",
-                "content": {JSON: {"schema": self.schema::<pagerduty::Accepted<'_>>()}},
-            },
-            "default": {
-                "description": "The request failed.",
-                "content": {JSON: {"schema": self.schema::<pagerduty::Rejected<'_>>()}},
-            },
+            "202": json_response("The event was committed.", accepted),
+            "default": failure(self.schema::<pagerduty::Rejected<'_>>()),
         });
         let ok = json!({"200": text_response("text/plain", "The text `ok`.")});
 
@@ -348,18 +317,12 @@ impl Builder {
             let summary = format!("publish a webhook in the format of {sender}");
             let operation = self.add(&format!("POST /v1/{path}"), id, &summary, responses.clone());
             operation["requestBody"] = json_request_body(&format!("As defined by {sender}."));
-            operation["parameters"] = json!([parameter(
-                "query",
-                "priority",
-                "Overrides the sender's severity."
-            )]);
+            operation["parameters"] =
+                json!([query("priority", "Overrides the sender's severity.")]);
         }
 
         let mut responses = success(self.schema::<gotify::Created<'_>>());
-        responses["default"] = json!({
-            "description": "The request failed.",
-            "content": {JSON: {"schema": self.schema::<gotify::Failed<'_>>()}},
-        });
+        responses["default"] = failure(self.schema::<gotify::Failed<'_>>());
         self.add(
             "POST /v1/gotify/{channel}/message",
             "gotify",
@@ -373,8 +336,8 @@ impl Builder {
             "200": text_response("text/plain", "The text `OK`."),
             "201": text_response("text/plain", "The text `OK`. The monitor was created."),
         });
-        let create = parameter("query", "create", "Set to 1 to create a missing monitor.");
-        let run_id = parameter("query", "rid", "Identifies the run, if runs can overlap.");
+        let create = query("create", "Set to 1 to create a missing monitor.");
+        let run_id = query("rid", "Identifies the run, if runs can overlap.");
 
         for (suffix, id, summary) in [
             ("", "heartbeat_ping", "report a success to a monitor"),
@@ -439,8 +402,8 @@ impl Builder {
         );
         feed["security"] = json!([]);
         feed["parameters"] = json!([
-            parameter("query", "rotation", "The only rotation to include."),
-            parameter("query", "person", "The only account to include."),
+            query("rotation", "The only rotation to include."),
+            query("person", "The only account to include."),
         ]);
     }
 
@@ -478,19 +441,16 @@ impl Builder {
         let id = format!("subscribe_{}", kind.name);
         let summary = "receive the messages of one or more channels, separated by commas";
         self.add(&route, &id, summary, responses)["parameters"] = json!([
-            parameter(
-                "query",
+            query(
                 "since",
                 "Where to start: all, none, a message id, a Unix time in seconds, or a duration \
                  such as 10m."
             ),
-            parameter(
-                "query",
+            query(
                 "poll",
                 "Set to 1 to return stored messages and then close the stream."
             ),
-            parameter(
-                "query",
+            query(
                 "scheduled",
                 "Set to 1 to include scheduled messages that are not yet due."
             ),
@@ -499,11 +459,27 @@ impl Builder {
 }
 
 fn success(schema: Value) -> Value {
-    json!({"200": {"description": "The request succeeded.", "content": {JSON: {"schema": schema}}}})
+    json!({"200": json_response("The request succeeded.", schema)})
+}
+
+fn failure(schema: Value) -> Value {
+    json_response("The request failed.", schema)
+}
+
+fn json_response(description: &str, schema: Value) -> Value {
+    json!({"description": description, "content": {JSON: {"schema": schema}}})
 }
 
 fn text_response(media_type: &str, description: &str) -> Value {
     json!({"description": description, "content": {media_type: {"schema": {"type": "string"}}}})
+}
+
+fn query(name: &str, description: &str) -> Value {
+    parameter("query", name, description)
+}
+
+fn header(name: &str, description: &str) -> Value {
+    parameter("header", name, description)
 }
 
 fn parameter(location: &str, name: &str, description: &str) -> Value {
