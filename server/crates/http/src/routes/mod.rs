@@ -554,11 +554,7 @@ impl HttpSession {
 
     /// Returns the server's statistics, if the caller is permitted to read them.
     async fn stats(&mut self) -> Result<StatsReply, HttpError> {
-        let command = Command {
-            spec: Op::Stats.spec(),
-            id: None,
-            values: [None; MAX_ARGS],
-        };
+        let command = build_command(Op::Stats, None, &[]);
         self.run_turn(|Self { shared, caller, .. }, turn| {
             match hubbub_core::run(Call {
                 server: &shared.server,
@@ -790,7 +786,12 @@ impl HttpSession {
                 format!("send a POST request to change the {}", spec.name),
             ));
         }
-        self.execute(None, |server, caller, turn| match spec.op {
+        self.execute_command(command).await
+    }
+
+    /// Runs a command as the caller, and returns its reply in the JSON encoding.
+    async fn execute_command(&mut self, command: &Command<'_>) -> Result<Response, HttpError> {
+        self.execute(None, |server, caller, turn| match command.spec.op {
             Op::Publish => {
                 hubbub_core::publish_one(server, caller, command, DeliveryScope::Cluster, turn)
             }

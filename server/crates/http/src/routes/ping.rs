@@ -7,7 +7,7 @@ use crate::error::HttpError;
 use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
-use hubbub_core::{Call, MAX_PING_BYTES, PingSignal, RequestContext, reply_done, spawn_then};
+use hubbub_core::{MAX_PING_BYTES, PingSignal, RequestContext, reply_done, spawn_then};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
@@ -177,14 +177,7 @@ impl HttpSession {
             .map(|(name, value)| (name, Some(Value::Text(value))))
             .collect();
         let command = &build_command(Op::Monitor, None, &arguments);
-        let created = self.execute(None, |server, caller, turn| {
-            hubbub_core::run(Call {
-                server,
-                caller,
-                command,
-                turn,
-            })
-        });
+        let created = self.execute_command(command);
         response::into_result(created.await?).await.map(drop)
     }
 }
