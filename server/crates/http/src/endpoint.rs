@@ -57,6 +57,11 @@ pub(super) enum Endpoint<'r> {
 impl<'r> Endpoint<'r> {
     /// Returns the endpoint that a request addresses, or `None` for any other request.
     pub(super) fn parse(request: &'r HttpRequest<'_>) -> Option<Endpoint<'r>> {
+        let without_channel = |format, token| Endpoint::Webhook {
+            format,
+            channel: None,
+            token,
+        };
         let (prefix, rest) = request.path.split_first()?;
         // Without a token's prefix, this is ntfy's path for a sequence id in the channel `hooks`. A
         // truncated token must fail, and not be published as that id.
@@ -64,18 +69,10 @@ impl<'r> Endpoint<'r> {
             && request.method != "OPTIONS"
             && token.starts_with(TOKEN_PREFIX)
         {
-            return Some(Endpoint::Webhook {
-                format: WebhookFormat::Slack,
-                channel: None,
-                token: Some(token),
-            });
+            return Some(without_channel(WebhookFormat::Slack, Some(token)));
         }
         if is_gotify_message(request) {
-            return Some(Endpoint::Webhook {
-                format: WebhookFormat::Gotify,
-                channel: None,
-                token: None,
-            });
+            return Some(without_channel(WebhookFormat::Gotify, None));
         }
         if prefix != "v1" || rest.len() < 2 || !matches!(request.method, "GET" | "POST" | "PUT") {
             return None;
@@ -98,11 +95,7 @@ impl<'r> Endpoint<'r> {
         Some(match path[..] {
             ["alertmanager", channel] => webhook(WebhookFormat::Alertmanager, channel, None),
             // The sender has appended its path to `/v1/gotify`.
-            ["gotify", "message"] => Endpoint::Webhook {
-                format: WebhookFormat::Gotify,
-                channel: None,
-                token: None,
-            },
+            ["gotify", "message"] => without_channel(WebhookFormat::Gotify, None),
             ["gotify", channel] | ["gotify", channel, "message"] => {
                 webhook(WebhookFormat::Gotify, channel, None)
             }

@@ -28,7 +28,7 @@ static FILTERS: RwLock<BTreeMap<u64, (MessageFilter, usize)>> = RwLock::new(BTre
 const MAX_VALUES: usize = 16;
 
 /// The conditions that a message must meet. Fields that are `None` or empty match any message.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct MessageFilter {
     id: Option<String>,
     message: Option<String>,
@@ -72,9 +72,7 @@ impl FilterHandle {
                 .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
         };
         let filter = MessageFilter {
-            id: request
-                .parameter(&["x-id", "id"])
-                .map(|text| text.into_owned()),
+            id: request.parameter(&["x-id", "id"]).map(Cow::into_owned),
             message: parameter("message"),
             title: parameter("title"),
             priorities: split_list(request.priority())
@@ -89,12 +87,7 @@ impl FilterHandle {
             return Err(HttpError::new(40000, message));
         }
 
-        let is_empty = filter.id.is_none()
-            && filter.message.is_none()
-            && filter.title.is_none()
-            && filter.priorities.is_empty()
-            && filter.tags.is_empty();
-        if is_empty {
+        if filter == MessageFilter::default() {
             return Ok(FilterHandle::default());
         }
 

@@ -844,15 +844,12 @@ async fn credentials_for(
 /// Returns the error format that the users of `endpoint` expect.
 fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
     match endpoint {
-        Endpoint::Webhook {
-            format: WebhookFormat::PagerDuty,
-            ..
-        } => pagerduty::error_response,
-        Endpoint::Webhook {
-            format: WebhookFormat::Gotify,
-            ..
-        } => gotify::error_response,
-        Endpoint::Webhook { .. } | Endpoint::Calendar { .. } => response::error,
+        Endpoint::Webhook { format, .. } => match format {
+            WebhookFormat::PagerDuty => pagerduty::error_response,
+            WebhookFormat::Gotify => gotify::error_response,
+            _ => response::error,
+        },
+        Endpoint::Calendar { .. } => response::error,
         Endpoint::Ping { .. } => ping::error_response,
         Endpoint::Ack { .. } => ack::error_response,
     }
