@@ -15,9 +15,10 @@ use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::{format_millis, format_seconds};
-use serde_json::{Value, json};
+use serde::Serialize;
 
-#[derive(Debug, Subcommand)]
+#[derive(Debug, Subcommand, Serialize)]
+#[serde(tag = "action", rename_all = "lowercase")]
 pub(crate) enum MonitorCommand {
     /// Add a monitor and print its ping URL, or replace the schedule of an existing one
     Add(AddMonitorArgs),
@@ -37,7 +38,7 @@ pub(crate) enum MonitorCommand {
     },
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, Serialize)]
 #[command(group(ArgGroup::new("schedule").required(true)))]
 #[command(after_help = "\
 Examples:
@@ -72,38 +73,31 @@ pub(crate) struct AddMonitorArgs {
     priority: Option<String>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, Serialize)]
 #[command(after_help = "\
 Examples:
   hubbub monitor list 'backups.>'
   hubbub monitor list backups.db      (also shows the latest runs)")]
 pub(crate) struct MonitorsArgs {
     /// List only channels that match this pattern
+    #[serde(rename = "match")]
     pattern: Option<String>,
 }
 
 /// Runs `hubbub monitor`.
 pub(crate) async fn monitor(globals: &Globals, command: MonitorCommand) -> Result<(), Failure> {
-    match command {
-        MonitorCommand::Add(args) => add(globals, args).await,
-        MonitorCommand::List(args) => {
-            let hub = Runner::connect(globals, TokenUse::User).await?;
-            let params = json!({ "match": args.pattern });
-            hub.print(Op::Monitors, params, print_monitors).await
-        }
-        MonitorCommand::Regenerate { channel } => {
-            put(
-                globals,
-                json!({ "action": "regenerate", "channel": channel }),
-            )
-            .await
-        }
+    let token_use = match command {
+        MonitorCommand::List(_) => TokenUse::User,
+        _ => TokenUse::Author,
+    };
+    let hub = Runner::connect(globals, token_use).await?;
+    match &command {
+        MonitorCommand::List(args) => hub.print(Op::Monitors, args, print_monitors).await,
         MonitorCommand::Delete { channel } => {
-            let hub = Runner::connect(globals, TokenUse::Author).await?;
-            let params = json!({ "action": "delete", "channel": channel });
             let message = format!("deleted the monitor of {channel}");
-            hub.confirm(Op::Monitor, params, &message).await
+            hub.confirm(Op::Monitor, &command, &message).await
         }
+        MonitorCommand::Add(_) | MonitorCommand::Regenerate { .. } => put(hub, &command).await,
     }
 }
 
@@ -133,25 +127,10 @@ fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure>
     Ok(())
 }
 
-async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
-    let params = json!({
-        "action": "add",
-        "channel": args.channel,
-        "kind": args.kind,
-        "every": args.every,
-        "cron": args.cron,
-        "tz": args.tz,
-        "grace": args.grace,
-        "priority": args.priority,
-    });
-    put(globals, params).await
-}
-
 /// Runs the `monitor` command, and prints the monitor with its ping URL.
-async fn put(globals: &Globals, params: Value) -> Result<(), Failure> {
-    let is_regenerated = params["action"] == "regenerate";
-    let hub = Runner::connect(globals, TokenUse::Author).await?;
-    hub.print(Op::Monitor, params, |reply: &MonitorReply, out| {
+async fn put(hub: Runner<'_>, command: &MonitorCommand) -> Result<(), Failure> {
+    let is_regenerated = matches!(command, MonitorCommand::Regenerate { .. });
+    hub.print(Op::Monitor, command, |reply: &MonitorReply, out| {
         let monitor = &reply.monitor;
         let channel = &monitor.channel;
         out.line(&match (reply.created, is_regenerated) {

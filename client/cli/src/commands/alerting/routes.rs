@@ -11,9 +11,10 @@ use hubbub_console::output::{Output, print_warning};
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::format_conditions;
-use serde_json::json;
+use serde::Serialize;
 
-#[derive(Debug, Subcommand)]
+#[derive(Debug, Subcommand, Serialize)]
+#[serde(tag = "action", rename_all = "lowercase")]
 pub(crate) enum RouteCommand {
     /// Add a route, or replace the conditions of an existing one
     Add(Box<AddRouteArgs>),
@@ -36,22 +37,24 @@ Exits with 1 unless the target accepted the notification.")]
     Retry(RouteIdArg),
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, Serialize)]
 pub(crate) struct DeleteRouteArgs {
     /// Route ID, as shown by hubbub route list, or the route's source
     #[arg(value_name = "ID|SOURCE")]
+    #[serde(rename = "source")]
     route: String,
     /// With a source: the target
     target: Option<String>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, Serialize)]
 pub(crate) struct RouteIdArg {
     /// Route ID, as shown by hubbub route list
+    #[serde(rename = "route_id")]
     id: u64,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, Serialize)]
 #[command(after_help = "\
 Targets:
   https://HOST/PATH            a signed webhook; its secret is printed once
@@ -75,78 +78,54 @@ pub(crate) struct AddRouteArgs {
     /// out of the shell's history
     target: String,
     #[command(flatten)]
+    #[serde(flatten)]
     conditions: ConditionArgs,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, Serialize)]
 #[command(after_help = "\
 Examples:
   hubbub route list 'ops.>'
   hubbub route list --json | jq '.routes[] | select(.state != \"ok\")'")]
 pub(crate) struct RoutesArgs {
     /// List only routes whose source matches this pattern
+    #[serde(rename = "match")]
     pattern: Option<String>,
 }
 
 /// Runs `hubbub route`.
-pub(crate) async fn route(globals: &Globals, command: RouteCommand) -> Result<(), Failure> {
-    let (params, confirmation) = match command {
-        RouteCommand::Add(args) => return add(globals, *args).await,
-        RouteCommand::List(args) => return list(globals, args).await,
-        RouteCommand::Test(RouteIdArg { id }) => {
-            let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
-            let params = json!({ "action": "test", "route_id": id });
-            return targets::test(globals, hub, Op::Route, params).await;
-        }
-        RouteCommand::Delete(DeleteRouteArgs { route, target }) => {
-            // The target may contain a secret, so it is not printed.
-            let confirmation = match target {
-                Some(_) => format!("deleted the route from {route}"),
-                None => format!("deleted route {route}"),
-            };
-            let params = json!({ "action": "delete", "source": route, "target": target });
-            (params, confirmation)
-        }
-        RouteCommand::Retry(RouteIdArg { id }) => (
-            json!({ "action": "retry", "route_id": id }),
-            format!("retrying route {id}"),
-        ),
+pub(crate) async fn route(globals: &Globals, mut command: RouteCommand) -> Result<(), Failure> {
+    if let RouteCommand::Add(args) = &mut command {
+        args.target = read_target(&args.target)?;
+    }
+
+    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
+    let message = match &command {
+        RouteCommand::Add(_) => return hub.print(Op::Route, &command, print_route).await,
+        RouteCommand::List(args) => return hub.print(Op::Routes, args, print_routes).await,
+        RouteCommand::Test(_) => return targets::test(globals, hub, Op::Route, &command).await,
+        // The target may contain a secret, so it is not printed.
+        RouteCommand::Delete(DeleteRouteArgs { route, target }) => match target {
+            Some(_) => format!("deleted the route from {route}"),
+            None => format!("deleted route {route}"),
+        },
+        RouteCommand::Retry(RouteIdArg { id }) => format!("retrying route {id}"),
     };
-    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
-    hub.confirm(Op::Route, params, &confirmation).await
+    hub.confirm(Op::Route, &command, &message).await
 }
 
-async fn list(globals: &Globals, args: RoutesArgs) -> Result<(), Failure> {
-    let params = json!({ "match": args.pattern });
-    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
-    hub.print(Op::Routes, params, print_routes).await
-}
-
-async fn add(globals: &Globals, args: AddRouteArgs) -> Result<(), Failure> {
-    let mut params = json!(args.conditions);
-    params["action"] = "add".into();
-    params["source"] = args.source.into();
-    params["target"] = read_target(&args.target)?.into();
-
-    let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
-    hub.print(Op::Route, params, |reply: &RouteReply, out| {
-        out.line(&confirmation(reply))?;
-        print_secret(out, reply.secret.as_deref())?;
-        print_warning(out, reply.warning.as_deref())
-    })
-    .await
-}
-
-fn confirmation(reply: &RouteReply) -> String {
+fn print_route(reply: &RouteReply, out: &mut Output) -> Result<(), Failure> {
     let RouteInfo {
         id, source, target, ..
     } = &reply.route;
     let verb = if reply.created { "added" } else { "updated" };
     let line = format!("{verb} route {id} from {source} to {target}");
     match format_conditions(&reply.route.conditions).as_str() {
-        "" => line,
-        conditions => format!("{line} ({conditions})"),
+        "" => out.line(&line)?,
+        conditions => out.line(&format!("{line} ({conditions})"))?,
     }
+    print_secret(out, reply.secret.as_deref())?;
+    print_warning(out, reply.warning.as_deref())
 }
 
 fn print_routes(list: &RoutesReply, out: &mut Output) -> Result<(), Failure> {
