@@ -238,6 +238,13 @@ impl HttpSession {
         Ok(bytes)
     }
 
+    /// Checks that the caller has `permission` for `channel`.
+    fn authorize(&self, permission: Permission, channel: &str) -> Result<(), ProtocolError> {
+        let access = &self.shared.server.access;
+        self.caller
+            .authorize(permission, SubjectKind::Channel, channel, access)
+    }
+
     /// Checks write permission for the channel in the request path or, for a subscription, the
     /// number of channels. Runs before the body is buffered or parsed.
     fn authorize_path(&self, request: &HttpRequest<'_>) -> Result<(), HttpError> {
@@ -249,12 +256,7 @@ impl HttpSession {
             (_, Some("_matrix"), _) if request.path.len() == 4 => {}
             ("PUT" | "POST" | "DELETE", Some(topic), _)
             | ("GET", Some(topic), Some("publish" | "send" | "trigger")) => {
-                self.caller.authorize(
-                    Permission::Write,
-                    SubjectKind::Channel,
-                    validate_channel_name(topic)?,
-                    &server.access,
-                )?;
+                self.authorize(Permission::Write, validate_channel_name(topic)?)?;
             }
             (_, Some(topics), _) => {
                 hubbub_core::check_channel_count(
@@ -472,12 +474,7 @@ impl HttpSession {
             }
             [topics, "auth"] => {
                 for topic in topics.split(',') {
-                    self.caller.authorize(
-                        Permission::Read,
-                        SubjectKind::Channel,
-                        topic,
-                        &server.access,
-                    )?;
+                    self.authorize(Permission::Read, topic)?;
                 }
                 response::json(&account::Authorized { success: true })
             }
@@ -575,14 +572,8 @@ impl HttpSession {
         mut draft: PublishDraft<'_, 'a>,
     ) -> Result<Publication<'a>, HttpError> {
         if let Some(job) = draft.take_template() {
-            let server = &self.shared.server;
             // A JSON body specifies its own channel, which `authorize_path` has not checked.
-            self.caller.authorize(
-                Permission::Write,
-                SubjectKind::Channel,
-                validate_channel_name(&draft.channel)?,
-                &server.access,
-            )?;
+            self.authorize(Permission::Write, validate_channel_name(&draft.channel)?)?;
             draft.set_rendered(self.render(move || job.render()).await?);
         }
         draft.finish()

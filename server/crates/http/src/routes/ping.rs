@@ -11,7 +11,7 @@ use hubbub_core::{MAX_PING_BYTES, PingSignal, RequestContext, reply_done, spawn_
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::{Op, clock};
 use hyper::{StatusCode, header};
@@ -162,9 +162,7 @@ impl HttpSession {
     /// Checks that the caller may write to `channel`. An anonymous caller has sent an invalid
     /// token, which gets the same error as a wrong key.
     fn authorize_ping(&self, channel: &str) -> Result<(), HttpError> {
-        let caller = &self.caller;
-        let access = &self.shared.server.access;
-        match caller.authorize(Permission::Write, SubjectKind::Channel, channel, access) {
+        match self.authorize(Permission::Write, channel) {
             Err(_) if !self.is_authenticated() => Err(not_found()),
             result => Ok(result?),
         }

@@ -27,7 +27,7 @@ use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use hubbub_shared::names::validate_channel_name;
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::DenialReason;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -142,9 +142,7 @@ impl HttpSession {
                 .token_channel(self.caller.login.as_deref())
                 .unwrap_or_else(|| format.clone()),
         };
-        let result =
-            self.caller
-                .authorize(Permission::Write, SubjectKind::Channel, &channel, access);
+        let result = self.authorize(Permission::Write, &channel);
         result.map_err(|mut denial| {
             if denial.reason == Some(DenialReason::LoginRequired) {
                 // The usual advice is to log in, which a webhook cannot do.
