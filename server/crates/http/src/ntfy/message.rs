@@ -176,7 +176,9 @@ impl<'a> NtfyEvent<'a> {
             message: self.warning.map(Into::into),
             ..Content::default()
         };
-        push_with_current_time(self.cursor.unwrap_or_default(), content, out);
+        let id = self.cursor.unwrap_or_default();
+        let time = clock::unix_ms() / 1000;
+        push_json(&JsonEvent { id, time, content }, out);
     }
 }
 
@@ -202,17 +204,6 @@ pub(crate) fn push_remaining_fields(
     content.warning = warning;
     push_json(&content, out);
     out[opening_brace] = b',';
-}
-
-fn push_with_current_time(id: MessageId, content: Content<'_>, out: &mut Vec<u8>) {
-    push_json(
-        &JsonEvent {
-            id,
-            time: clock::unix_ms() / 1000,
-            content,
-        },
-        out,
-    );
 }
 
 fn push_json(value: &impl Serialize, out: &mut Vec<u8>) {

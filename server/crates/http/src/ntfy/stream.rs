@@ -182,19 +182,13 @@ pub(crate) struct NtfyStream {
     caller: Caller,
     /// The subscribe or replay command, while it is in progress.
     command_slot: CommandSlot,
-    kind: &'static StreamKind,
-    topics: String,
-    _filter: FilterHandle,
-    /// Whether the stream ends after the stored messages.
-    is_poll: bool,
+    request: StreamRequest,
     decoder: websocket::WsDecoder,
     /// The time of the last keepalive sent or WebSocket frame received.
     last_activity: Instant,
     awaits_pong: bool,
     is_done: bool,
-    /// The encoded scheduled messages that are still to be sent after the replay.
-    scheduled: Vec<u8>,
-    /// The charge for `scheduled` against the tenant's memory quota.
+    /// The charge for the request's scheduled messages against the tenant's memory quota.
     scheduled_lease: QuotaLease,
 }
 
@@ -204,9 +198,10 @@ pub(crate) struct StreamRequest {
     topics: String,
     subscriptions: Vec<ClientSubscription>,
     filter: FilterHandle,
+    /// Whether the stream ends after the stored messages.
     is_poll: bool,
     since: NtfySince,
-    /// The encoded scheduled messages, which follow the history.
+    /// The encoded scheduled messages that are still to be sent after the history.
     scheduled: Vec<u8>,
 }
 
@@ -297,34 +292,24 @@ impl StreamRequest {
     /// Starts the subscription. The client's output switches to the stream format even if this
     /// fails.
     pub(crate) fn start(
-        self,
+        mut self,
         server: &Arc<Server>,
         client: &Arc<Client>,
         turn: &mut TurnContext,
     ) -> Result<NtfyStream, HttpError> {
-        let StreamRequest {
-            kind,
-            topics,
-            subscriptions,
-            filter,
-            is_poll,
-            since,
-            scheduled,
-        } = self;
-        let start = match since {
+        let start = match self.since {
             NtfySince::Replay(start) => Some(start),
             NtfySince::Now => None,
             NtfySince::Latest => Some(ReplayStart::At(turn.now.unix_ms)),
         };
-        client.begin_stream(&kind.format);
-        let scheduled_lease = client.lease_memory(scheduled.capacity())?;
+        client.begin_stream(&self.kind.format);
+        let scheduled_lease = client.lease_memory(self.scheduled.capacity())?;
         if let Some(start) = start
-            && !is_poll
+            && !self.is_poll
         {
             // A browser that disconnects before the first message resumes from this cursor.
-            turn.write(client, 0, |out| {
-                (kind.push_event)(NtfyEvent::with_cursor(start.id(), "open", &topics), out)
-            });
+            let event = NtfyEvent::with_cursor(start.id(), "open", &self.topics);
+            turn.write(client, 0, |out| (self.kind.push_event)(event, out));
         }
 
         // Without a replay, the reply to the subscribe command is encoded as the `open` event. That
@@ -332,7 +317,7 @@ impl StreamRequest {
         let id = start.is_none().then_some("open");
         let caller = Caller::new(client.clone());
         let mut command_slot = CommandSlot::default();
-        let mode = if is_poll {
+        let mode = if self.is_poll {
             ReplayMode::Poll
         } else {
             ReplayMode::Follow
@@ -343,8 +328,9 @@ impl StreamRequest {
             id,
             turn,
         };
-        let outcome = match since {
-            NtfySince::Now if is_poll => Outcome::Deferred,
+        let subscriptions = std::mem::take(&mut self.subscriptions);
+        let outcome = match self.since {
+            NtfySince::Now if self.is_poll => Outcome::Deferred,
             NtfySince::Now => server.subscribe_and_reply(&caller, id, subscriptions, None, turn)?,
             NtfySince::Replay(start) => {
                 run_bulk_read(context, move |ctx| replay(ctx, subscriptions, start, mode))?
@@ -359,16 +345,12 @@ impl StreamRequest {
             server: server.clone(),
             client: client.clone(),
             caller,
-            is_done: is_poll && command_slot.is_empty(),
+            is_done: self.is_poll && command_slot.is_empty(),
             command_slot,
-            kind,
-            topics,
-            _filter: filter,
-            is_poll,
+            request: self,
             decoder: websocket::WsDecoder::default(),
             last_activity: turn.now.instant,
             awaits_pong: false,
-            scheduled,
             scheduled_lease,
         };
         stream.send_scheduled(turn);
@@ -379,8 +361,8 @@ impl StreamRequest {
 impl NtfyStream {
     /// Sends the scheduled messages once the replay has ended.
     fn send_scheduled(&mut self, turn: &mut TurnContext) {
-        if self.command_slot.is_empty() && !self.scheduled.is_empty() {
-            let scheduled = std::mem::take(&mut self.scheduled);
+        if self.command_slot.is_empty() && !self.request.scheduled.is_empty() {
+            let scheduled = std::mem::take(&mut self.request.scheduled);
             self.scheduled_lease = QuotaLease::default();
             turn.write(&self.client, 0, |out| out.extend(scheduled));
         }
@@ -451,11 +433,11 @@ impl Protocol for NtfyStream {
             self.send_scheduled(turn);
             // A failed replay leaves no subscription.
             self.is_done |= self.command_slot.is_empty()
-                && (self.is_poll || self.client.subscription_count() == 0);
+                && (self.request.is_poll || self.client.subscription_count() == 0);
         }
 
         let unread = input.unread();
-        if self.kind.name != "ws" {
+        if self.request.kind.name != "ws" {
             return unread.len();
         }
 
@@ -482,7 +464,7 @@ impl Protocol for NtfyStream {
 
     /// A poll is finished only once its entire response has been sent.
     fn is_finished(&self) -> bool {
-        self.is_done && (!self.is_poll || self.client.is_drained())
+        self.is_done && (!self.request.is_poll || self.client.is_drained())
     }
 
     fn is_blocked(&self) -> bool {
@@ -507,23 +489,27 @@ impl Protocol for NtfyStream {
             return;
         }
 
-        self.awaits_pong = self.kind.name == "ws";
+        self.awaits_pong = self.request.kind.name == "ws";
         let id = self
             .server
             .hub
             .channels
             .history
             .next_id(turn.now.unix_ms, 1);
-        turn.write(&self.client, 0, |out| {
-            (self.kind.push_event)(NtfyEvent::with_cursor(id, "keepalive", &self.topics), out)
-        });
+        let StreamRequest { kind, topics, .. } = &self.request;
+        let event = NtfyEvent::with_cursor(id, "keepalive", topics);
+        turn.write(&self.client, 0, |out| (kind.push_event)(event, out));
         self.last_activity = turn.now.instant;
     }
 
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
         // Initiate a close handshake only after a completed poll, because ntfy's Android app does
         // not reconnect after a close frame.
-        if self.kind.name == "ws" && self.is_poll && self.is_done && !self.decoder.is_closed() {
+        if self.request.kind.name == "ws"
+            && self.request.is_poll
+            && self.is_done
+            && !self.decoder.is_closed()
+        {
             websocket::Close::NORMAL.send_on_close(&self.client);
         }
         let reason = if self.is_done {
