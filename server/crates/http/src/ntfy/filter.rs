@@ -4,7 +4,7 @@
 //! field of its subscriptions, which the hub passes to the message encoder. Streams with equal
 //! filters therefore share encoded messages, and the hub itself needs no filter support.
 
-use super::publication::parameter_names;
+use super::publication::{parameter_names, parse_priority};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
 use hubbub_hub::Client;
@@ -12,7 +12,7 @@ use hubbub_hub::quota::{QuotaLease, Resource};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::notification::{self, DEFAULT_PRIORITY, Notification};
+use hubbub_shared::message::notification::{DEFAULT_PRIORITY, Notification};
 use hubbub_shared::protocol::limits::MAX_STREAM_FILTERS;
 use parking_lot::RwLock;
 use std::borrow::Cow;
@@ -67,17 +67,13 @@ impl FilterHandle {
                 .filter(|text| !text.is_empty());
             texts.map(str::to_owned).collect::<Vec<_>>()
         };
-        let priority = |text: &String| {
-            notification::parse_priority(text)
-                .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
-        };
         let filter = MessageFilter {
             id: request.parameter(&["x-id", "id"]).map(Cow::into_owned),
             message: parameter("message"),
             title: parameter("title"),
             priorities: split_list(request.priority())
                 .iter()
-                .map(priority)
+                .map(|text| parse_priority(text))
                 .collect::<Result<_, _>>()?,
             tags: split_list(parameter("tags").map(Cow::Owned)),
         };

@@ -551,13 +551,10 @@ pub(crate) fn control_message(
     let mut headers = Headers::default();
     headers.set(message::EVENT, event);
     headers.set("sequence", sequence_id);
-    let text = if event == "message_delete" {
-        "deleted "
-    } else {
-        "read "
-    }
-    .to_owned()
-        + sequence_id;
+    let text = match event {
+        "message_delete" => format!("deleted {sequence_id}"),
+        _ => format!("read {sequence_id}"),
+    };
     Ok(Publication {
         channel: topic.to_owned().into(),
         text: text.into(),
