@@ -60,13 +60,12 @@ pub(crate) async fn run(globals: &Globals, args: HistoryArgs) -> Result<(), Fail
 
     let hub = Runner::connect(globals, TokenUse::User).await?;
     let channel = target::resolve(&hub.client, &args.channel).await?;
-    let mut params = json!({ "channel": channel, "limit": args.limit });
-    if let Some(since) = &args.since {
-        params["since"] = json!(since);
-    }
-    if let Some(before) = &args.before {
-        params["before"] = json!(before);
-    }
+    let params = json!({
+        "channel": channel,
+        "limit": args.limit,
+        "since": args.since,
+        "before": args.before,
+    });
 
     let format = globals.output_format(args.raw);
     let print = |list: &HistoryReply, out: &mut Output| print_page(out, list, format, args.ids);

@@ -137,16 +137,12 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
     let read_error = |source: &str, error: std::io::Error| {
         Failure::usage(format!("cannot read {source}: {error}"))
     };
-    let args = ImportArgs {
-        file: args.file.filter(|file| file.as_os_str() != "-"),
+    let path = args.file.filter(|file| file.as_os_str() != "-");
+    let name = match &path {
+        Some(path) => escape_text(&path.to_string_lossy()),
+        None => "standard input".to_owned(),
     };
-    let name = args
-        .file
-        .as_ref()
-        .map_or("standard input".to_owned(), |path| {
-            escape_text(&path.to_string_lossy())
-        });
-    let (mut input, length): (Box<dyn BufRead>, _) = match &args.file {
+    let (mut input, length): (Box<dyn BufRead>, _) = match &path {
         None => (Box::new(stdin().lock()), None),
         Some(path) => {
             let file = File::open(path).map_err(|error| read_error(&name, error))?;
