@@ -364,16 +364,14 @@ fn is_disconnect(error: &ureq::Error) -> bool {
 
 /// Parses a `Retry-After` header: a number of seconds, or a date (RFC 9110, section 10.2.3).
 fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
-    let seconds = text
-        .trim()
-        .parse::<f64>()
-        .ok()
-        .filter(|seconds| seconds.is_finite())
-        .or_else(|| {
+    let seconds = match text.trim().parse::<f64>() {
+        Ok(seconds) if seconds.is_finite() => seconds,
+        _ => {
             let date = DateTimeParser::new().parse_timestamp(text.trim()).ok()?;
-            Some(date.duration_since(now).as_secs_f64())
-        });
-    seconds.map(bounded_delay)
+            date.duration_since(now).as_secs_f64()
+        }
+    };
+    Some(bounded_delay(seconds))
 }
 
 fn bounded_delay(seconds: f64) -> Duration {

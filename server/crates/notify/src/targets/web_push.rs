@@ -96,11 +96,8 @@ impl Notifier for Device {
             return Err(SendOutcome::retry("the hub's VAPID key is not available"));
         };
 
-        let payload = payload(
-            notification,
-            self.origin.as_deref().unwrap_or(sender.hub_url()),
-        )
-        .ok_or_else(|| {
+        let hub_url = self.origin.as_deref().unwrap_or(sender.hub_url());
+        let payload = payload(notification, hub_url).ok_or_else(|| {
             SendOutcome::rejected("the title and the links exceed the size of a push message")
         })?;
         let body = PrivateKey::generate(&ECDH_P256)
@@ -108,12 +105,9 @@ impl Notifier for Device {
             .map_err(|_| SendOutcome::rejected("could not encrypt the push message"))?;
 
         let subject = subject(&sender.settings, context.providers, self.origin.as_deref());
-        let jwt = sender.jwt_cache.get(
-            vapid,
-            self.endpoint.origin(),
-            subject,
-            clock::unix_ms() / 1000,
-        );
+        let audience = self.endpoint.origin();
+        let now = clock::unix_ms() / 1000;
+        let jwt = sender.jwt_cache.get(vapid, audience, subject, now);
         let credentials = format!("t={jwt}, k={}", vapid.public_key());
         let endpoint = self
             .endpoint
