@@ -241,7 +241,7 @@ fn failed_relay_is_probed_without_a_mail() {
 
     wait::allow_long_operations();
     wait::until("the address to recover", || {
-        let reply = operator.call("contacts person=ann");
+        let reply = operator.call("contacts ann");
         (reply.json()["contacts"][0]["state"] == "untested").then_some(())
     });
     assert_eq!(session.join().unwrap(), ["EHLO", "MAIL", "QUIT"]);
