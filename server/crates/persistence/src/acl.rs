@@ -11,7 +11,7 @@ use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{self, destinations, feed, inbox, lock_hub, monitors, queue};
-use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, ToParam};
+use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, SqlExt, ToParam};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -101,10 +101,8 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
         rows.names.entry(grantee.clone()).or_default();
     }
 
-    let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
-    let flag = |index| state.as_ref().map_or(Ok(false), |row| row.get(index));
-    let had_acl: bool = flag(0)?;
-    let had_account: bool = flag(1)?;
+    let state = sql.query_opt_as("SELECT had_acl, had_account FROM acl_state", &[])?;
+    let (had_acl, had_account) = state.unwrap_or((false, false));
     if had_account && rows.names.is_empty() {
         return Err(Error::new(
             ErrorKind::Corrupt,
@@ -234,10 +232,8 @@ pub fn write_authors(
 /// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`. These names are not
 /// cached.
 pub fn authors(sql: &mut dyn Sql) -> Result<BTreeMap<String, String>, Error> {
-    let rows = sql.query("SELECT object, author FROM acl_author", &[])?;
-    rows.iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect()
+    let rows = sql.query_as("SELECT object, author FROM acl_author", &[])?;
+    Ok(rows.into_iter().collect())
 }
 
 /// Returns each `account/NAME`, `change/NAME` (of a role or a password), `rule/GRANTEE/SUBJECT` and
@@ -250,8 +246,7 @@ pub fn authored_by(
 ) -> Result<Vec<String>, Error> {
     let select = "SELECT object FROM acl_author
         WHERE author = $1 AND coalesce(token, '') = coalesce($2, token, '') ORDER BY object";
-    let rows = sql.query(select, &[&account, &token])?;
-    rows.iter().map(|row| row.get(0)).collect()
+    sql.query_as(select, &[&account, &token])
 }
 
 /// Sets the flags that record whether the database has ever had access control or an account, and
@@ -493,10 +488,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
             changes.rules.insert(key, Some(access));
         }
     }
-    changes.welcome = sql
-        .query_opt("SELECT welcome FROM acl_state", &[])?
-        .map(|row| row.get(0))
-        .transpose()?;
+    changes.welcome = sql.query_opt_as("SELECT welcome FROM acl_state", &[])?;
     Ok(changes)
 }
 

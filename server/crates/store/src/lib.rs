@@ -45,7 +45,7 @@ pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
 pub use postgres::{Postgres, PostgresUrl};
 pub use repository::retention::{Budget, ChannelPredicate, Expiry};
-pub use sql::{Param, Row, Sql, SqlValue, ToParam};
+pub use sql::{FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check};
 pub use traits::{
     BatchSize, Database, DiskSpace, Durability, HlcRange, Reader, Replication, Transaction,

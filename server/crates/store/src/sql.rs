@@ -22,7 +22,7 @@
 
 use crate::{Error, ErrorKind};
 use hubbub_shared::message::Seq;
-use hubbub_shared::message::id::{Hlc, Position};
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 
 /// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can
 /// only be rolled back.
@@ -85,6 +85,30 @@ pub trait Sql {
         })
     }
 }
+
+/// The queries of [`Sql`] that decode their rows. They are generic, so a trait object cannot have them.
+pub trait SqlExt: Sql {
+    /// Runs a statement and decodes its rows.
+    fn query_as<T: FromRow>(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<T>, Error> {
+        self.query(sql, params)?.iter().map(T::from_row).collect()
+    }
+
+    /// Runs a statement and decodes its first row, if any.
+    fn query_opt_as<T: FromRow>(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Option<T>, Error> {
+        let row = self.query_opt(sql, params)?;
+        row.as_ref().map(T::from_row).transpose()
+    }
+}
+
+impl<S: Sql + ?Sized> SqlExt for S {}
 
 fn as_dyn<'a>(params: &'a [Param<'_>]) -> Vec<&'a dyn ToParam> {
     params.iter().map(|param| param as &dyn ToParam).collect()
@@ -208,6 +232,33 @@ impl Row {
             );
             Error::new(ErrorKind::Corrupt, message)
         })
+    }
+
+    /// Returns the id whose HLC value is the column at `index`, and whose server is the next one.
+    /// Fails like [`Row::get`].
+    pub fn message_id(&self, index: usize) -> Result<MessageId, Error> {
+        Ok(MessageId {
+            hlc: self.get(index)?,
+            server: self.get(index + 1)?,
+        })
+    }
+}
+
+/// A type that can be decoded from the leading columns of a row: one value, a pair, or a record.
+pub trait FromRow: Sized {
+    /// Fails like [`Row::get`].
+    fn from_row(row: &Row) -> Result<Self, Error>;
+}
+
+impl<T: for<'a> FromValue<'a>> FromRow for T {
+    fn from_row(row: &Row) -> Result<T, Error> {
+        row.get(0)
+    }
+}
+
+impl<A: for<'a> FromValue<'a>, B: for<'a> FromValue<'a>> FromRow for (A, B) {
+    fn from_row(row: &Row) -> Result<(A, B), Error> {
+        Ok((row.get(0)?, row.get(1)?))
     }
 }
 

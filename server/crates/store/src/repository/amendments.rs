@@ -6,7 +6,7 @@
 
 use super::{FeedCursor, feed, search};
 use crate::page::{is_live, select_messages, to_columns};
-use crate::{Error, Expiry, Page, Reader, Record, Sql, Transaction};
+use crate::{Error, Expiry, Page, Reader, Record, Row, Sql, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use std::collections::BTreeMap;
 
@@ -71,14 +71,8 @@ pub fn find_by_header(
     );
     let header = format!(r#"{name}":{}"#, serde_json::Value::from(value));
     let rows = sql.query(select, &[&after, &header, &channel])?;
-    let found = rows.iter().map(|row| {
-        let id = MessageId {
-            hlc: row.get(1)?,
-            server: row.get(2)?,
-        };
-        Ok((row.get(0)?, id))
-    });
-    found.collect()
+    let decode = |row: &Row| Ok((row.get(0)?, row.message_id(1)?));
+    rows.iter().map(decode).collect()
 }
 
 /// Replaces the payload, headers and reply channel of the message `old` with those of `new`. The
@@ -139,10 +133,7 @@ pub fn after(sql: &mut dyn Sql, version: i64, limit: usize) -> Result<Vec<Amendm
     let amendments = rows.iter().map(|row| {
         Ok(Amendment {
             channel: row.get(0)?,
-            id: MessageId {
-                hlc: row.get(1)?,
-                server: row.get(2)?,
-            },
+            id: row.message_id(1)?,
             version: row.get(3)?,
         })
     });

@@ -6,7 +6,7 @@
 //!
 //! The `state` column is 0 during the upload, 1 once it is complete, and 2 after deletion.
 
-use crate::{Error, Param, Row, Sql};
+use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
 use std::collections::BTreeMap;
 
 /// The maximum size of a chunk in bytes.
@@ -63,11 +63,8 @@ pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
 
 /// Returns an owner's quota usage, in bytes.
 pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
-    sql.query_opt(
-        "SELECT bytes FROM attachment_usage WHERE owner = $1",
-        &[&owner],
-    )?
-    .map_or(Ok(0), |row| row.get(0))
+    let select = "SELECT bytes FROM attachment_usage WHERE owner = $1";
+    Ok(sql.query_opt_as(select, &[&owner])?.unwrap_or(0))
 }
 
 /// Like [`lock_usage`], but without taking the lock.
@@ -143,9 +140,7 @@ pub fn complete(sql: &mut dyn Sql, id: i64, size: usize) -> Result<Option<i64>, 
         WHERE id = $1 AND state = 0
             AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $3
         RETURNING created_ms";
-    sql.query_opt(update, &[&id, &size, &size.div_ceil(CHUNK_BYTES)])?
-        .map(|row| row.get(0))
-        .transpose()
+    sql.query_opt_as(update, &[&id, &size, &size.div_ceil(CHUNK_BYTES)])
 }
 
 /// Charges `bytes` to the owner of a complete attachment, without checking quotas. Returns `false`
@@ -183,9 +178,7 @@ pub fn find(
 /// Returns the chunk that starts at an offset, unless it was purged.
 pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Vec<u8>>, Error> {
     let select = "SELECT data FROM attachment_chunk WHERE attachment = $1 AND start = $2";
-    sql.query_opt(select, &[&id, &offset])?
-        .map(|row| row.get(0))
-        .transpose()
+    sql.query_opt_as(select, &[&id, &offset])
 }
 
 /// Returns the next page of `owner`'s attachments that count toward its quota, oldest first.
@@ -198,10 +191,7 @@ pub fn oldest_by_owner(
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner, &after.0, &after.1])?
-        .iter()
-        .map(decode_candidate)
-        .collect()
+    sql.query_as(select, &[&owner, &after.0, &after.1])
 }
 
 /// Like [`oldest_by_owner`], but returns the complete attachments of all other owners.
@@ -214,10 +204,7 @@ pub fn oldest_by_other_owners(
         FROM attachment
         WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner, &after.0, &after.1])?
-        .iter()
-        .map(decode_candidate)
-        .collect()
+    sql.query_as(select, &[&owner, &after.0, &after.1])
 }
 
 /// Returns the ids of up to 500 attachments that are older than `max_age_ms`, or are incomplete and
@@ -226,7 +213,7 @@ pub fn expired(sql: &mut dyn Sql, max_age_ms: i64, max_upload_ms: i64) -> Result
     let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
         UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1
         LIMIT 500";
-    decode_ids(sql.query(select, &[&max_age_ms, &max_upload_ms])?)
+    sql.query_as(select, &[&max_age_ms, &max_upload_ms])
 }
 
 /// Deletes attachments, and releases their quota.
@@ -266,7 +253,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
 
 /// Deletes the attachment with this name, if there is one.
 pub fn delete_by_name(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
-    let ids = decode_ids(sql.query("SELECT id FROM attachment WHERE name = $1", &[&name])?)?;
+    let ids = sql.query_as("SELECT id FROM attachment WHERE name = $1", &[&name])?;
     delete(sql, &ids)
 }
 
@@ -280,15 +267,13 @@ pub fn delete_upload(
 ) -> Result<(), Error> {
     let select = "SELECT id FROM attachment
         WHERE name = $1 AND coalesce(channel, '') = $2 AND owner = coalesce($3, owner)";
-    let ids = decode_ids(sql.query(select, &[&name, &channel.unwrap_or_default(), &owner])?)?;
+    let ids = sql.query_as(select, &[&name, &channel.unwrap_or_default(), &owner])?;
     delete(sql, &ids)
 }
 
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
-    let ids = decode_ids(sql.query(
-        "SELECT id FROM attachment WHERE channel = $1 AND state < 2",
-        &[&channel],
-    )?)?;
+    let select = "SELECT id FROM attachment WHERE channel = $1 AND state < 2";
+    let ids = sql.query_as(select, &[&channel])?;
     delete(sql, &ids)
 }
 
@@ -306,7 +291,7 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
         FROM attachment
         WHERE state = 2
         ORDER BY created_ms, id LIMIT 16 FOR UPDATE SKIP LOCKED";
-    let ids = decode_ids(sql.query(select, &[])?)?;
+    let ids: Vec<i64> = sql.query_as(select, &[])?;
     if ids.is_empty() {
         return Ok(false);
     }
@@ -322,13 +307,11 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     Ok(true)
 }
 
-fn decode_ids(rows: Vec<Row>) -> Result<Vec<i64>, Error> {
-    rows.iter().map(|row| row.get(0)).collect()
-}
-
-fn decode_candidate(row: &Row) -> Result<EvictionCandidate, Error> {
-    Ok(EvictionCandidate {
-        cursor: (row.get(0)?, row.get(1)?),
-        charged: row.get(2)?,
-    })
+impl FromRow for EvictionCandidate {
+    fn from_row(row: &Row) -> Result<EvictionCandidate, Error> {
+        Ok(EvictionCandidate {
+            cursor: (row.get(0)?, row.get(1)?),
+            charged: row.get(2)?,
+        })
+    }
 }

@@ -1,6 +1,6 @@
 //! The secrets of calendar feeds. An account, identified by its case-folded name, has at most one.
 
-use crate::{Error, Sql};
+use crate::{Error, Sql, SqlExt};
 
 /// Stores `secret` with its `digest`, unless the account already has one. Returns the account's secret.
 pub fn ensure(
@@ -21,8 +21,7 @@ pub fn ensure(
 
 /// Returns the account whose secret has this digest.
 pub fn account(sql: &mut dyn Sql, digest: &str) -> Result<Option<String>, Error> {
-    let row = sql.query_opt("SELECT account FROM calendar WHERE digest = $1", &[&digest])?;
-    row.map(|row| row.get(0)).transpose()
+    sql.query_opt_as("SELECT account FROM calendar WHERE digest = $1", &[&digest])
 }
 
 /// Deletes an account's secret. Returns `false` if it has none.

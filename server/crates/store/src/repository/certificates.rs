@@ -5,7 +5,7 @@
 
 use super::queue::{self, ClaimLimits, Lease, NewJob};
 use super::{lock_hub, now_ms};
-use crate::{Error, Sql};
+use crate::{Error, Sql, SqlExt};
 use std::time::Duration;
 
 const TIMER_KEY: &str = "renewal";
@@ -139,9 +139,7 @@ pub fn set_challenge(
 /// Returns the response to the HTTP-01 challenge with this token.
 pub fn challenge_response(sql: &mut dyn Sql, token: &str) -> Result<Option<String>, Error> {
     let select = "SELECT key_authorization FROM certificate WHERE token = $1";
-    sql.query_opt(select, &[&token])?
-        .map(|row| row.get(0))
-        .transpose()
+    sql.query_opt_as(select, &[&token])
 }
 
 /// Stores a new key and chain, and makes their renewal due after `delay`. Needs no lease, because a
@@ -179,9 +177,7 @@ pub fn record_failure(
 pub fn current_error(sql: &mut dyn Sql) -> Result<Option<String>, Error> {
     let select = "SELECT error FROM certificate
         WHERE error IS NOT NULL AND retry_ms > now_ms() - $1 ORDER BY name LIMIT 1";
-    sql.query_opt(select, &[&ABANDONED_MS])?
-        .map(|row| row.get(0))
-        .transpose()
+    sql.query_opt_as(select, &[&ABANDONED_MS])
 }
 
 fn time_until(sql: &mut dyn Sql, at_ms: i64) -> Result<Duration, Error> {

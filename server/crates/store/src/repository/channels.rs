@@ -8,7 +8,9 @@
 use super::mqtt::{retained, session_queue};
 use super::{FeedCursor, alerts, attachment, feed, monitors, queue};
 use crate::sql::SqlDialect;
-use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transaction};
+use crate::{
+    Error, FromRow, Param, Reader, RetentionLimits, Row, Sql, SqlExt, ToParam, Transaction,
+};
 use hubbub_shared::Topic;
 use hubbub_shared::message::Seq;
 
@@ -99,7 +101,7 @@ pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
 /// Returns a channel, with default settings if it has no row.
 pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
     match sql.query_opt(select!("name = $1"), &[&name])? {
-        Some(row) => decode(&row),
+        Some(row) => StoredChannel::from_row(&row),
         None => Ok(StoredChannel {
             name: name.to_owned(),
             ..StoredChannel::default()
@@ -146,10 +148,7 @@ pub fn with_messages(
 pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<StoredChannel>, Error> {
     // `<> 0` matches the partial index. With `> 0`, SQLite would scan from 0 instead of from
     // `version`.
-    sql.query(select!("version <> 0 AND version > $1"), &[&version])?
-        .iter()
-        .map(decode)
-        .collect()
+    sql.query_as(select!("version <> 0 AND version > $1"), &[&version])
 }
 
 /// Calls `visit` for every permanent, durable or deleted channel.
@@ -168,7 +167,7 @@ pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Resu
         };
         after = last.get(12)?;
         for row in &rows {
-            visit(decode(row)?);
+            visit(StoredChannel::from_row(row)?);
         }
     }
 }
@@ -194,11 +193,7 @@ pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
     // Every channel with an owner also has a tenant, and only `tenant` is indexed.
     let select =
         "SELECT name FROM channel WHERE tenant IS NOT NULL AND owner = $1 AND name IS NOT NULL";
-    let mut names: Vec<String> = sql
-        .query(select, &[&owner])?
-        .iter()
-        .map(|row| row.get(0))
-        .collect::<Result<_, _>>()?;
+    let mut names: Vec<String> = sql.query_as(select, &[&owner])?;
     names.sort_unstable();
     Ok(names)
 }
@@ -321,11 +316,7 @@ pub(super) fn release_abandoned(
             AND last_hlc >> 13 < $1 AND created_ms < $1
             AND NOT EXISTS (SELECT 1 FROM alert WHERE alert.channel = channel.name)
         LIMIT $2 FOR UPDATE SKIP LOCKED";
-    let rows = sql.query(select, &[&(now_ms - idle_ms), &limit])?;
-    let ids: Vec<i64> = rows
-        .iter()
-        .map(|row| row.get(0))
-        .collect::<Result<_, _>>()?;
+    let ids: Vec<i64> = sql.query_as(select, &[&(now_ms - idle_ms), &limit])?;
     if ids.is_empty() {
         return Ok(false);
     }
@@ -427,30 +418,32 @@ fn retention_params(
         .map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
 }
 
-fn decode(row: &Row) -> Result<StoredChannel, Error> {
-    let topic = match row.get(2)? {
-        Some(text) => Some(Topic {
-            text,
-            by: row.get(3)?,
-            at_ms: row.get(4)?,
-        }),
-        None => None,
-    };
-    let retention = row.get::<bool>(5)?.then_some(RetentionLimits {
-        max_age_ms: row.get(6)?,
-        max_bytes: row.get(7)?,
-    });
-    Ok(StoredChannel {
-        name: row.get(0)?,
-        metadata: StoredMetadata {
-            is_permanent: row.get(1)?,
-            topic,
-            retention,
-            owner: row.get(8)?,
-            tenant: row.get(9)?,
-            disk_share: row.get(13)?,
-        },
-        has_messages: row.get(10)?,
-        deleted_version: row.get(11)?,
-    })
+impl FromRow for StoredChannel {
+    fn from_row(row: &Row) -> Result<StoredChannel, Error> {
+        let topic = match row.get(2)? {
+            Some(text) => Some(Topic {
+                text,
+                by: row.get(3)?,
+                at_ms: row.get(4)?,
+            }),
+            None => None,
+        };
+        let retention = row.get::<bool>(5)?.then_some(RetentionLimits {
+            max_age_ms: row.get(6)?,
+            max_bytes: row.get(7)?,
+        });
+        Ok(StoredChannel {
+            name: row.get(0)?,
+            metadata: StoredMetadata {
+                is_permanent: row.get(1)?,
+                topic,
+                retention,
+                owner: row.get(8)?,
+                tenant: row.get(9)?,
+                disk_share: row.get(13)?,
+            },
+            has_messages: row.get(10)?,
+            deleted_version: row.get(11)?,
+        })
+    }
 }

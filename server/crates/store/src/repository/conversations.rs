@@ -4,7 +4,7 @@
 //! Accounts are identified by their case-folded names. Deleting an account deletes its rows.
 
 use super::{destinations, lock_hub, now_ms, unread};
-use crate::{Error, Row, Sql};
+use crate::{Error, FromRow, Row, Sql, SqlExt};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{is_direct_channel, key_name, participants};
 use hubbub_shared::protocol::conversation::NotifyLevel;
@@ -32,8 +32,7 @@ macro_rules! select {
 
 /// Returns an account's conversations, in no particular order.
 pub fn list(sql: &mut dyn Sql, account: &str) -> Result<Vec<ConversationRow>, Error> {
-    let rows = sql.query(select!("AND is_listed"), &[&account])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select!("AND is_listed"), &[&account])
 }
 
 /// Returns those of an account's conversations that are `channel` or any pattern.
@@ -44,8 +43,7 @@ pub fn channel_and_patterns(
 ) -> Result<Vec<ConversationRow>, Error> {
     let select =
         select!("AND is_listed AND (channel = $2 OR channel LIKE '%*%' OR channel LIKE '%>')");
-    let rows = sql.query(select, &[&account, &channel])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select, &[&account, &channel])
 }
 
 /// Returns a closed direct conversation to an account's list. Returns `false` if the account has no
@@ -176,8 +174,7 @@ pub fn mark_read(
 pub fn followers(sql: &mut dyn Sql, channel: &str) -> Result<Vec<String>, Error> {
     let select = r#"SELECT account FROM conversation WHERE channel = $1 AND is_listed
         ORDER BY account COLLATE "C""#;
-    let rows = sql.query(select, &[&channel])?;
-    rows.iter().map(|row| row.get(0)).collect()
+    sql.query_as(select, &[&channel])
 }
 
 /// Returns the number of [`followers`] of the first `limit` channels that pass `accept`.
@@ -193,8 +190,7 @@ pub fn follower_counts(
         let after = last.map_or(Ok(""), |row| row.get(0))?;
         sql.query(select, &[&after, &super::PAGE_ROWS])
     })?;
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
-    rows.iter().map(decode).collect()
+    rows.iter().map(FromRow::from_row).collect()
 }
 
 /// Lets the messages expire of every direct conversation whose last participant is `account`. Call
@@ -207,13 +203,12 @@ pub fn expire_abandoned(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
     sql.execute(update, &[&account]).map(drop)
 }
 
-fn decode(row: &Row) -> Result<ConversationRow, Error> {
-    Ok(ConversationRow {
-        channel: row.get(0)?,
-        read: MessageId {
-            hlc: row.get(1)?,
-            server: row.get(2)?,
-        },
-        notify: NotifyLevel::parse(row.get(3)?).unwrap_or_default(),
-    })
+impl FromRow for ConversationRow {
+    fn from_row(row: &Row) -> Result<ConversationRow, Error> {
+        Ok(ConversationRow {
+            channel: row.get(0)?,
+            read: row.message_id(1)?,
+            notify: NotifyLevel::parse(row.get(3)?).unwrap_or_default(),
+        })
+    }
 }

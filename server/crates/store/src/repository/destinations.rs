@@ -10,7 +10,7 @@
 
 use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
-use crate::{Error, Param, Row, Sql};
+use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -143,13 +143,12 @@ pub fn changed_between(
 
 /// Returns all destinations.
 pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
-    sql.query(select!(""), &[])?.iter().map(decode).collect()
+    sql.query_as(select!(""), &[])
 }
 
 /// Returns the destinations with these ids, oldest first.
 pub fn load(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<Vec<StoredDestination>, Error> {
-    let rows = sql.query(select!("WHERE queue = ANY($1) ORDER BY queue"), &[&ids])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select!("WHERE queue = ANY($1) ORDER BY queue"), &[&ids])
 }
 
 /// Returns the destinations that lead to one address.
@@ -157,30 +156,24 @@ pub fn with_fingerprint(
     sql: &mut dyn Sql,
     fingerprint: &str,
 ) -> Result<Vec<StoredDestination>, Error> {
-    let rows = sql.query(select!("WHERE fingerprint = $1"), &[&fingerprint])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select!("WHERE fingerprint = $1"), &[&fingerprint])
 }
 
 /// Returns the destinations that the principal `author` has added, oldest first.
 pub fn added_by(sql: &mut dyn Sql, author: &str) -> Result<Vec<StoredDestination>, Error> {
-    let rows = sql.query(select!("WHERE author = $1 ORDER BY queue"), &[&author])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select!("WHERE author = $1 ORDER BY queue"), &[&author])
 }
 
 /// Returns the ids of the contact methods of the account with this case-folded name.
 pub fn contacts_of(sql: &mut dyn Sql, account: &str) -> Result<Vec<DestinationId>, Error> {
-    ids(&sql.query(
-        "SELECT queue FROM destination WHERE person = $1",
-        &[&account],
-    )?)
+    let select = "SELECT queue FROM destination WHERE person = $1";
+    sql.query_as(select, &[&account])
 }
 
 /// Returns the destinations whose latest attempt has failed, each with that error.
 pub fn all_failing(sql: &mut dyn Sql) -> Result<HashMap<DestinationId, Option<String>>, Error> {
-    let rows = sql.query("SELECT queue, error FROM destination WHERE is_failing", &[])?;
-    rows.iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect()
+    let select = "SELECT queue, error FROM destination WHERE is_failing";
+    sql.query_as(select, &[]).map(HashMap::from_iter)
 }
 
 /// Returns those of `destinations` whose latest attempt has failed, at `since_ms` or later, in
@@ -192,7 +185,7 @@ pub fn failing(
 ) -> Result<Vec<DestinationId>, Error> {
     let select =
         "SELECT queue FROM destination WHERE queue = ANY($1) AND is_failing AND error_ms >= $2";
-    ids(&sql.query(select, &[&destinations, &since_ms])?)
+    sql.query_as(select, &[&destinations, &since_ms])
 }
 
 /// Returns the number of destinations that are unverified, untested, working, failing and ended.
@@ -296,8 +289,7 @@ pub fn attempt_code(
 ) -> Result<Option<String>, Error> {
     let update = "UPDATE destination SET code_attempts = code_attempts + 1
         WHERE queue = $1 AND code_expires_ms > now_ms() AND code_attempts < $2 RETURNING code";
-    let row = sql.query_opt(update, &[&id, &max_attempts])?;
-    row.map(|row| row.get(0)).transpose()
+    sql.query_opt_as(update, &[&id, &max_attempts])
 }
 
 /// Deletes destinations. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
@@ -331,7 +323,7 @@ pub fn remove_account(
     delete(sql, &contacts)?;
 
     let update = "UPDATE destination SET author = $2 WHERE author = $1 RETURNING queue";
-    let transferred = ids(&sql.query(update, &[&author, &new_author])?)?;
+    let transferred: Vec<DestinationId> = sql.query_as(update, &[&author, &new_author])?;
     if !transferred.is_empty() {
         bump_version(sql, &transferred)?;
     }
@@ -348,10 +340,7 @@ pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, bool)>, Er
         WHERE (SELECT min(due_ms) FROM job WHERE job.queue = destination.queue) <= now_ms() AND ",
         may_send!()
     );
-    let rows = sql.query(select, &[&MAX_PAGE_PAUSE_MS])?;
-    rows.iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect()
+    sql.query_as(select, &[&MAX_PAGE_PAUSE_MS])
 }
 
 /// Returns the subset of `destinations` that exist and are not paused.
@@ -363,7 +352,7 @@ pub fn active(
         "SELECT queue FROM destination WHERE queue = ANY($2) AND ",
         may_send!()
     );
-    ids(&sql.query(select, &[&MAX_PAGE_PAUSE_MS, &destinations])?)
+    sql.query_as(select, &[&MAX_PAGE_PAUSE_MS, &destinations])
 }
 
 /// Returns the number of a destination's due pages that have exactly this priority, and of their owners.
@@ -430,14 +419,9 @@ pub fn set_bucket_full_ms(
 /// milliseconds since the Unix epoch.
 pub fn paid_pages(sql: &mut dyn Sql, destination: DestinationId) -> Result<Vec<i64>, Error> {
     let select = "SELECT paid_pages FROM destination WHERE queue = $1";
-    let Some(row) = sql.query_opt(select, &[&destination])? else {
-        return Ok(Vec::new());
-    };
-    Ok(row
-        .get::<&str>(0)?
-        .split(' ')
-        .flat_map(str::parse)
-        .collect())
+    let times: Option<String> = sql.query_opt_as(select, &[&destination])?;
+    let times = times.unwrap_or_default();
+    Ok(times.split(' ').flat_map(str::parse).collect())
 }
 
 /// Sets [`paid_pages`].
@@ -469,14 +453,7 @@ pub fn hold_pages(
         due_pages!("$1"),
         " RETURNING id, fence"
     );
-    let decode = |row: &Row| {
-        Ok(Lease {
-            job: row.get(0)?,
-            fence: row.get(1)?,
-        })
-    };
-    let rows = sql.query(update, &[&destination, &priority, &until_ms, &owner])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(update, &[&destination, &priority, &until_ms, &owner])
 }
 
 /// Returns the number of a destination's deliveries. The cost is linear in their number.
@@ -495,7 +472,7 @@ pub fn excess_jobs(
     let select = "SELECT id FROM (
             SELECT id, sum(bytes) OVER (ORDER BY id DESC) AS total FROM job WHERE queue = $1
         ) AS newer WHERE total > CAST($2 AS BIGINT) ORDER BY id";
-    ids(&sql.query(select, &[&destination, &max_bytes])?)
+    sql.query_as(select, &[&destination, &max_bytes])
 }
 
 /// Records that the targets of `destinations` have accepted a delivery. If one had been failing, the
@@ -541,8 +518,7 @@ pub fn record_failed_page(
 pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, u8)>, Error> {
     let select =
         "SELECT queue, failed_priority FROM destination WHERE failed_priority > 0 ORDER BY queue";
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
-    sql.query(select, &[])?.iter().map(decode).collect()
+    sql.query_as(select, &[])
 }
 
 /// Records a failed attempt, and stops the destination's deliveries for `pause`. Unless it has also
@@ -587,7 +563,7 @@ pub fn in_outage(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
         "WHERE is_failing AND is_outage AND NOT EXISTS (SELECT 1 FROM job
             WHERE priority > 0 AND job.queue = destination.queue AND key LIKE 'page-%')"
     );
-    sql.query(select, &[])?.iter().map(decode).collect()
+    sql.query_as(select, &[])
 }
 
 /// Records that the outage of `destinations` had ended at `at_ms`, in
@@ -623,9 +599,7 @@ pub fn retry_now(sql: &mut dyn Sql, destination: DestinationId) -> Result<(), Er
 
 /// Returns the signing key with this name, if it has been generated.
 pub fn signing_key(sql: &mut dyn Sql, name: &str) -> Result<Option<String>, Error> {
-    sql.query_opt("SELECT secret FROM signing_key WHERE name = $1", &[&name])?
-        .map(|row| row.get(0))
-        .transpose()
+    sql.query_opt_as("SELECT secret FROM signing_key WHERE name = $1", &[&name])
 }
 
 /// Stores `secret` as the signing key with this name, unless there already is one.
@@ -643,41 +617,39 @@ pub(super) fn bump_version(sql: &mut dyn Sql, changed: &[DestinationId]) -> Resu
     feed::record(sql, FEED, Some(serde_json::json!(changed).to_string())).map(drop)
 }
 
-fn ids(rows: &[Row]) -> Result<Vec<i64>, Error> {
-    rows.iter().map(|row| row.get(0)).collect()
-}
-
-fn decode(row: &Row) -> Result<StoredDestination, Error> {
-    let followed: Option<&str> = row.get(20)?;
-    let followed = followed.unwrap_or_default().lines().filter_map(|line| {
-        let (level, channel) = line.split_once(' ')?;
-        Some((channel.to_owned(), NotifyLevel::parse(level)?))
-    });
-    Ok(StoredDestination {
-        followed: followed.collect(),
-        id: row.get(0)?,
-        definition: Definition {
-            author: row.get(1)?,
-            after_s: row.get(16)?,
-            label: row.get(17)?,
-            is_trusted: row.get(18)?,
-            is_verified: row.get(19)?,
-            source: row.get(2)?,
-            target: row.get(3)?,
-            fingerprint: row.get(4)?,
-            person: row.get(5)?,
-            conditions: row.get(6)?,
-            secret: row.get(7)?,
-            is_device: row.get(8)?,
-            token: row.get(9)?,
-            is_ended: row.get(10)?,
-        },
-        status: DestinationStatus {
-            is_failing: row.get(11)?,
-            success_ms: row.get(12)?,
-            error: row.get(13)?,
-            error_ms: row.get(14)?,
-        },
-        created_ms: row.get(15)?,
-    })
+impl FromRow for StoredDestination {
+    fn from_row(row: &Row) -> Result<StoredDestination, Error> {
+        let followed: Option<&str> = row.get(20)?;
+        let followed = followed.unwrap_or_default().lines().filter_map(|line| {
+            let (level, channel) = line.split_once(' ')?;
+            Some((channel.to_owned(), NotifyLevel::parse(level)?))
+        });
+        Ok(StoredDestination {
+            followed: followed.collect(),
+            id: row.get(0)?,
+            definition: Definition {
+                author: row.get(1)?,
+                after_s: row.get(16)?,
+                label: row.get(17)?,
+                is_trusted: row.get(18)?,
+                is_verified: row.get(19)?,
+                source: row.get(2)?,
+                target: row.get(3)?,
+                fingerprint: row.get(4)?,
+                person: row.get(5)?,
+                conditions: row.get(6)?,
+                secret: row.get(7)?,
+                is_device: row.get(8)?,
+                token: row.get(9)?,
+                is_ended: row.get(10)?,
+            },
+            status: DestinationStatus {
+                is_failing: row.get(11)?,
+                success_ms: row.get(12)?,
+                error: row.get(13)?,
+                error_ms: row.get(14)?,
+            },
+            created_ms: row.get(15)?,
+        })
+    }
 }

@@ -11,7 +11,7 @@
 //! A cache from which the feed does not continue, as after a long outage or a restore, is reloaded.
 
 use super::lock_hub;
-use crate::{Error, Param, Reader, Sql};
+use crate::{Error, Param, Reader, Sql, SqlExt};
 use serde::de::DeserializeOwned;
 
 /// The number of recent versions whose deletions stay in the log. On a busy hub, that is estimated
@@ -207,12 +207,10 @@ pub(super) fn changes<T>(
 
     if cursor.is_reachable_from(since) && horizon <= since.version {
         let select = "SELECT key FROM feed_tombstone WHERE feed = $1 AND version > $2";
-        let keys = sql.query(select, &[&feed, &since.version])?;
+        let keys = sql.query_as(select, &[&feed, &since.version])?;
         // Check the horizon again, because the log may have been pruned in the meantime.
         if version_and_horizon(sql, feed)?.1 <= since.version {
-            for row in keys {
-                changes.deleted.push(row.get(0)?);
-            }
+            changes.deleted = keys;
             changes.rows = rows_after(sql, since.version)?;
             return Ok(changes);
         }
@@ -237,9 +235,6 @@ pub(super) fn cursor(sql: &mut dyn Reader, feed: &str) -> Result<(FeedCursor, i6
 /// Returns a feed's latest version and its horizon, the version up to which the deletion log has
 /// been pruned.
 pub(super) fn version_and_horizon(sql: &mut dyn Sql, feed: &str) -> Result<(i64, i64), Error> {
-    let row = sql.query_opt(
-        "SELECT version, horizon FROM feed WHERE name = $1",
-        &[&feed],
-    )?;
-    row.map_or(Ok((0, 0)), |row| Ok((row.get(0)?, row.get(1)?)))
+    let select = "SELECT version, horizon FROM feed WHERE name = $1";
+    Ok(sql.query_opt_as(select, &[&feed])?.unwrap_or((0, 0)))
 }

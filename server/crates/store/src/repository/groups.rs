@@ -8,7 +8,7 @@
 
 use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
-use crate::{Error, Row, Sql};
+use crate::{Error, FromRow, Row, Sql, SqlExt};
 use hubbub_shared::message::id::Hlc;
 use std::time::Duration;
 
@@ -72,24 +72,21 @@ pub fn status(sql: &mut dyn Sql) -> Result<GroupsStatus, Error> {
 /// Returns all groups.
 pub fn all(sql: &mut dyn Sql) -> Result<Vec<GroupRow>, Error> {
     let select = "SELECT queue, name, pattern, owner FROM consumer_group WHERE name IS NOT NULL";
-    sql.query(select, &[])?.iter().map(decode).collect()
+    sql.query_as(select, &[])
 }
 
 /// Returns the groups that might match a channel: exact matches and all wildcard groups.
 pub fn candidates(sql: &mut dyn Sql, channel: &str) -> Result<Vec<GroupRow>, Error> {
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
         WHERE name IS NOT NULL AND (pattern = $1 OR pattern LIKE '%*%' OR pattern LIKE '%>')";
-    sql.query(select, &[&channel])?.iter().map(decode).collect()
+    sql.query_as(select, &[&channel])
 }
 
 /// Returns the group with this name and pattern.
 pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<GroupRow>, Error> {
     let select =
         "SELECT queue, name, pattern, owner FROM consumer_group WHERE name = $1 AND pattern = $2";
-    sql.query_opt(select, &[&name, &pattern])?
-        .as_ref()
-        .map(decode)
-        .transpose()
+    sql.query_opt_as(select, &[&name, &pattern])
 }
 
 /// Returns the total number of groups and the number owned by `owner`.
@@ -183,11 +180,7 @@ pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<GroupRow>, Er
 
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
         WHERE name IS NOT NULL AND used_ms < now_ms() - $1 FOR UPDATE";
-    let expired = sql
-        .query(select, &[&lifetime])?
-        .iter()
-        .map(decode)
-        .collect::<Result<Vec<_>, _>>()?;
+    let expired: Vec<GroupRow> = sql.query_as(select, &[&lifetime])?;
     for group in &expired {
         delete(sql, group.queue)?;
     }
@@ -237,15 +230,7 @@ pub fn lock_waiting(
         ORDER BY due_ms, id LIMIT $4 FOR UPDATE SKIP LOCKED";
     let rows = sql.query(select, &[&group, &until.0, &until.1, &limit])?;
     rows.iter()
-        .map(|row| {
-            Ok((
-                Lease {
-                    job: row.get(0)?,
-                    fence: row.get(1)?,
-                },
-                row.get(2)?,
-            ))
-        })
+        .map(|row| Ok((Lease::from_row(row)?, row.get(2)?)))
         .collect()
 }
 
@@ -255,10 +240,7 @@ pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueI
         FROM queue
         WHERE id = ANY($1)
             AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
-    sql.query(select, &[&groups])?
-        .iter()
-        .map(|row| row.get(0))
-        .collect()
+    sql.query_as(select, &[&groups])
 }
 
 /// Adds `jobs` to each group, skipping any job whose key is already in that group's queue. See
@@ -293,8 +275,7 @@ pub fn shorten_leases(sql: &mut dyn Sql, amount: Duration) -> Result<(), Error> 
 /// is invalid.
 pub fn lock_job(sql: &mut dyn Sql, lease: Lease) -> Result<Option<(String, u64)>, Error> {
     let select = "SELECT metadata, bytes FROM job WHERE id = $1 AND fence = $2 FOR UPDATE";
-    let row = sql.query_opt(select, &[&lease.job, &lease.fence])?;
-    row.map(|row| Ok((row.get(0)?, row.get(1)?))).transpose()
+    sql.query_opt_as(select, &[&lease.job, &lease.fence])
 }
 
 /// Moves a locked job to [`DEAD_LETTER_QUEUE`], with new metadata.
@@ -327,9 +308,7 @@ pub fn charge_dead_letter(
 /// group was deleted.
 pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<Hlc>, Error> {
     let select = "SELECT retried_hlc FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
-    sql.query_opt(select, &[&group])?
-        .map(|row| row.get(0))
-        .transpose()
+    sql.query_opt_as(select, &[&group])
 }
 
 /// Sets [`retried_hlc`] to `to` if it still equals `from`. Returns whether it was updated.
@@ -400,11 +379,13 @@ pub fn advance_backfill(
     Ok(changed? > 0)
 }
 
-fn decode(row: &Row) -> Result<GroupRow, Error> {
-    Ok(GroupRow {
-        queue: row.get(0)?,
-        name: row.get(1)?,
-        pattern: row.get(2)?,
-        owner: row.get(3)?,
-    })
+impl FromRow for GroupRow {
+    fn from_row(row: &Row) -> Result<GroupRow, Error> {
+        Ok(GroupRow {
+            queue: row.get(0)?,
+            name: row.get(1)?,
+            pattern: row.get(2)?,
+            owner: row.get(3)?,
+        })
+    }
 }

@@ -12,7 +12,7 @@
 
 use super::matching_channels::MatchingChannels;
 use crate::page::{is_live, select_messages};
-use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, ToParam, Transaction};
+use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, SqlExt, ToParam, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::HashSet;
 
@@ -131,11 +131,8 @@ pub fn record_evicted_channels(
         .iter()
         .map(|(name, ..)| (*name).to_owned())
         .collect();
-    let rows = sql.query("SELECT name FROM channel WHERE name = ANY($1)", &[&names])?;
-    let names_with_row: HashSet<&str> = rows
-        .iter()
-        .map(|row| row.get(0))
-        .collect::<Result<_, _>>()?;
+    let select = "SELECT name FROM channel WHERE name = ANY($1)";
+    let names_with_row = HashSet::<String>::from_iter(sql.query_as(select, &[&names])?);
 
     let mut watermark = Hlc::ZERO;
     for &(name, unsaved, stored) in channels {
@@ -175,15 +172,12 @@ pub fn possible_evictions<'a>(
     patterns: impl Iterator<Item = &'a str>,
     after: Hlc,
 ) -> Result<Vec<(String, MessageId)>, Error> {
-    let Some(row) = sql.query_opt(
-        "SELECT hlc FROM eviction_watermark WHERE hlc > $1",
-        &[&after],
-    )?
-    else {
+    let select = "SELECT hlc FROM eviction_watermark WHERE hlc > $1";
+    let Some(hlc) = sql.query_opt_as(select, &[&after])? else {
         return Ok(Vec::new());
     };
     let id = MessageId {
-        hlc: row.get(0)?,
+        hlc,
         server: u16::MAX,
     };
 
@@ -193,22 +187,16 @@ pub fn possible_evictions<'a>(
             AND created_ms < $3
         OR (SELECT min(hlc) FROM message WHERE message.channel = channel.id) <= $2)";
     // Add one, because `after` may lie just before the message at which the client resumes.
-    let rows = sql.query(select, &[&patterns, &(after + 1), &after.unix_ms()])?;
-    let intact: HashSet<&str> = rows
-        .iter()
-        .map(|row| row.get(0))
-        .collect::<Result<_, _>>()?;
+    let intact = sql.query_as(select, &[&patterns, &(after + 1), &after.unix_ms()])?;
+    let intact = HashSet::<String>::from_iter(intact);
     patterns.retain(|pattern| !intact.contains(pattern.as_str()));
     Ok(patterns.into_iter().map(|pattern| (pattern, id)).collect())
 }
 
 /// Returns the HLC value up to which a channel has lost messages, or 0.
 pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<Hlc, Error> {
-    sql.query_opt(
-        "SELECT evicted_hlc FROM channel WHERE name = $1",
-        &[&channel],
-    )?
-    .map_or(Ok(Hlc::ZERO), |row| row.get(0))
+    let select = "SELECT evicted_hlc FROM channel WHERE name = $1";
+    Ok(sql.query_opt_as(select, &[&channel])?.unwrap_or(Hlc::ZERO))
 }
 
 /// Returns `true` if a channel has had messages before the HLC value `before`, whether or not they

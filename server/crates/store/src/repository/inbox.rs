@@ -5,7 +5,7 @@
 
 use super::queue::{self, NewJob, QueueId};
 use super::{destinations, envelope};
-use crate::{Error, Sql};
+use crate::{Error, Sql, SqlExt};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::event::StoredDirect;
 use serde::{Deserialize, Serialize};
@@ -45,9 +45,7 @@ pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
     let select = "SELECT queue
         FROM inbox JOIN account ON key = inbox.account
         WHERE key = $1 AND serial = $2";
-    sql.query_opt(select, &[&account, &(serial as i64)])?
-        .map(|row| row.get(0))
-        .transpose()
+    sql.query_opt_as(select, &[&account, &(serial as i64)])
 }
 
 /// Like [`find`], but creates the inbox if necessary. Returns `None` if the account does not exist.

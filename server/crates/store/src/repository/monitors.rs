@@ -3,7 +3,7 @@
 //! Functions that write require [`super::lock_hub`].
 
 use super::queue::{self, NewJob};
-use crate::{Error, ErrorKind, Row, Sql, Transaction};
+use crate::{Error, ErrorKind, FromRow, Row, Sql, SqlExt, Transaction};
 use hubbub_shared::protocol::delivery::RunStatus;
 use serde::{Deserialize, Serialize};
 
@@ -77,22 +77,19 @@ macro_rules! select {
 
 /// Returns a channel's monitor.
 pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Monitor>, Error> {
-    let row = sql.query_opt(select!("channel = $1"), &[&channel])?;
-    row.as_ref().map(decode).transpose()
+    sql.query_opt_as(select!("channel = $1"), &[&channel])
 }
 
 /// Returns the monitors of these channels, in no particular order.
 pub fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Monitor>, Error> {
-    let rows = sql.query(select!("channel = ANY($1)"), &[&channels])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select!("channel = ANY($1)"), &[&channels])
 }
 
 /// Returns the channels of all monitors: first those that are down, then the others, each in byte
 /// order.
 pub fn channels(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     let select = r#"SELECT channel FROM monitor ORDER BY is_down DESC, channel COLLATE "C""#;
-    let rows = sql.query(select, &[])?;
-    rows.iter().map(|row| row.get(0)).collect()
+    sql.query_as(select, &[])
 }
 
 /// Returns the number of monitors that are not down, and the number that are.
@@ -199,27 +196,29 @@ fn mark_channel(sql: &mut dyn Transaction, channel: &str, is_monitored: bool) ->
     sql.execute(update, &[&channel, &is_monitored]).map(drop)
 }
 
-fn decode(row: &Row) -> Result<Monitor, Error> {
-    Ok(Monitor {
-        channel: row.get(0)?,
-        owner: row.get(1)?,
-        token: row.get(18)?,
-        tenant: row.get(2)?,
-        ping_key: row.get(3)?,
-        every_s: row.get(4)?,
-        cron: row.get(5)?,
-        tz: row.get(6)?,
-        grace_s: row.get(7)?,
-        priority: row.get(8)?,
-        created_ms: row.get(9)?,
-        armed_ms: row.get(10)?,
-        success_ms: row.get(11)?,
-        excused_ms: row.get(12)?,
-        failure: row.get(13)?,
-        is_passing: row.get(14)?,
-        is_down: row.get(15)?,
-        counts_activity: row.get(16)?,
-        runs: serde_json::from_str(row.get(17)?)
-            .map_err(|error| Error::new(ErrorKind::Other, format!("invalid runs: {error}")))?,
-    })
+impl FromRow for Monitor {
+    fn from_row(row: &Row) -> Result<Monitor, Error> {
+        Ok(Monitor {
+            channel: row.get(0)?,
+            owner: row.get(1)?,
+            token: row.get(18)?,
+            tenant: row.get(2)?,
+            ping_key: row.get(3)?,
+            every_s: row.get(4)?,
+            cron: row.get(5)?,
+            tz: row.get(6)?,
+            grace_s: row.get(7)?,
+            priority: row.get(8)?,
+            created_ms: row.get(9)?,
+            armed_ms: row.get(10)?,
+            success_ms: row.get(11)?,
+            excused_ms: row.get(12)?,
+            failure: row.get(13)?,
+            is_passing: row.get(14)?,
+            is_down: row.get(15)?,
+            counts_activity: row.get(16)?,
+            runs: serde_json::from_str(row.get(17)?)
+                .map_err(|error| Error::new(ErrorKind::Other, format!("invalid runs: {error}")))?,
+        })
+    }
 }

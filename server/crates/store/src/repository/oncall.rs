@@ -4,12 +4,11 @@
 //! write require [`super::lock_hub`].
 
 use super::destinations;
-use crate::{Error, Sql};
+use crate::{Error, Sql, SqlExt};
 
 /// Returns the definitions of all escalation policies.
 pub fn policies(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
-    let rows = sql.query("SELECT definition FROM escalation_policy", &[])?;
-    rows.iter().map(|row| row.get(0)).collect()
+    sql.query_as("SELECT definition FROM escalation_policy", &[])
 }
 
 /// Creates or replaces an escalation policy, or deletes it if `definition` is `None`.
@@ -25,8 +24,7 @@ pub fn set_policy(sql: &mut dyn Sql, name: &str, definition: Option<&str>) -> Re
 
 /// Returns the definitions of all rotations.
 pub fn rotations(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
-    let rows = sql.query("SELECT definition FROM rotation", &[])?;
-    rows.iter().map(|row| row.get(0)).collect()
+    sql.query_as("SELECT definition FROM rotation", &[])
 }
 
 /// Creates or replaces a rotation, or deletes it if `definition` is `None`.

@@ -4,7 +4,7 @@
 //! admit a server only if they find that ID in their own database. A server that uses a restored
 //! copy of the database therefore cannot join, even though it has the secret.
 
-use crate::{Error, Sql};
+use crate::{Error, Sql, SqlExt};
 use std::time::Duration;
 
 /// How long a server's row remains if the server does not renew it.
@@ -73,10 +73,7 @@ pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
             WHERE active_ms <= now_ms() - $1)
         ORDER BY active_ms <= now_ms() DESC, active_ms DESC";
     let overlap = ROTATION_OVERLAP.as_millis() as i64;
-    sql.query(select, &[&overlap])?
-        .iter()
-        .map(|row| row.get(0))
-        .collect()
+    sql.query_as(select, &[&overlap])
 }
 
 /// Starts rotating to a new secret, which completes after [`ROTATION_DELAY`] plus

@@ -6,7 +6,7 @@
 //! invalidates all earlier leases. A timer is a job with a key and a due time. All times come from
 //! the database clock.
 
-use crate::{Error, Param, Row, Sql, ToParam};
+use crate::{Error, FromRow, Param, Row, Sql, SqlExt, ToParam};
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ pub struct QueueUsage {
     pub bytes: usize,
 }
 
-/// The columns that [`decode`] expects.
+/// The columns from which a [`Job`] is decoded.
 macro_rules! columns {
     () => {
         "id, fence, key, owner, channel, created_ms, due_ms, attempts, metadata, payload, is_leased"
@@ -135,9 +135,7 @@ pub fn open(sql: &mut dyn Sql, name: &str) -> Result<QueueId, Error> {
 
 /// Returns the queue with this name, if it exists.
 pub fn find(sql: &mut dyn Sql, name: &str) -> Result<Option<QueueId>, Error> {
-    sql.query_opt("SELECT id FROM queue WHERE name = $1", &[&name])?
-        .map(|row| row.get(0))
-        .transpose()
+    sql.query_opt_as("SELECT id FROM queue WHERE name = $1", &[&name])
 }
 
 /// Deletes a queue with its jobs. Returns whether it existed.
@@ -255,7 +253,7 @@ pub fn claim_many(
     let mut leased = HashMap::new();
     if !ids.is_empty() {
         for row in sql.query(update, &[&ids, &millis(lease_duration)])? {
-            let job = decode(&row)?;
+            let job = Job::from_row(&row)?;
             leased.insert(job.lease.job, job);
         }
     }
@@ -364,10 +362,7 @@ pub fn get(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<Option<Job>, 
         columns!(),
         " FROM job WHERE queue = $1 AND key = $2"
     );
-    sql.query_opt(select, &[&queue, &key])?
-        .as_ref()
-        .map(decode)
-        .transpose()
+    sql.query_opt_as(select, &[&queue, &key])
 }
 
 /// Deletes the job with this key, even if it is leased. Returns whether it existed.
@@ -394,15 +389,14 @@ pub fn load(sql: &mut dyn Sql, ids: &[i64]) -> Result<Vec<Job>, Error> {
         columns!(),
         " FROM job WHERE id = ANY($1) ORDER BY due_ms, id"
     );
-    sql.query(select, &[&ids])?.iter().map(decode).collect()
+    sql.query_as(select, &[&ids])
 }
 
 /// Returns the keys of the jobs that these leases are for, without reading their content.
 pub fn keys(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<String>, Error> {
     let ids: Vec<_> = leases.iter().map(|lease| lease.job).collect();
     let select = "SELECT key FROM job WHERE id = ANY($1) AND key IS NOT NULL ORDER BY id";
-    let rows = sql.query(select, &[&ids.as_slice()])?;
-    rows.iter().map(|row| row.get(0)).collect()
+    sql.query_as(select, &[&ids.as_slice()])
 }
 
 /// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_ms, id)`.
@@ -417,10 +411,7 @@ pub fn list(
         columns!(),
         " FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3) ORDER BY due_ms, id LIMIT $4"
     );
-    sql.query(select, &[&queue, &after.0, &after.1, &limit])?
-        .iter()
-        .map(decode)
-        .collect()
+    sql.query_as(select, &[&queue, &after.0, &after.1, &limit])
 }
 
 /// Returns at most `limit` jobs that have neither a priority nor an attempt, in the order of
@@ -435,10 +426,7 @@ pub fn list_unattempted(
         columns!(),
         " FROM job WHERE queue = $1 AND priority = 0 AND attempts = 0 ORDER BY due_ms, id LIMIT $2"
     );
-    sql.query(select, &[&queue, &limit])?
-        .iter()
-        .map(decode)
-        .collect()
+    sql.query_as(select, &[&queue, &limit])
 }
 
 /// Returns the time until the next job is due: zero if one is due now, and `None` if the queue is
@@ -491,8 +479,7 @@ pub fn find_by_keys(sql: &mut dyn Sql, channel: &str, keys: &[String]) -> Result
         // `groups::dead_letter` prefixes a key with a number and a space.
         " FROM job WHERE channel = $1 AND substr(key, strpos(key, ' ') + 1) = ANY($2) FOR UPDATE"
     );
-    let rows = sql.query(select, &[&channel, &keys])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select, &[&channel, &keys])
 }
 
 /// Replaces the metadata and the payload of a job, without affecting its lease or due time.
@@ -548,20 +535,28 @@ fn millis(duration: Duration) -> i64 {
     duration.as_millis().min(1 << 60) as i64
 }
 
-fn decode(row: &Row) -> Result<Job, Error> {
-    Ok(Job {
-        lease: Lease {
+impl FromRow for Lease {
+    fn from_row(row: &Row) -> Result<Lease, Error> {
+        Ok(Lease {
             job: row.get(0)?,
             fence: row.get(1)?,
-        },
-        key: row.get(2)?,
-        owner: row.get(3)?,
-        channel: row.get(4)?,
-        created_ms: row.get(5)?,
-        due_ms: row.get(6)?,
-        is_leased: row.get(10)?,
-        attempts: row.get(7)?,
-        metadata: row.get(8)?,
-        payload: row.get(9)?,
-    })
+        })
+    }
+}
+
+impl FromRow for Job {
+    fn from_row(row: &Row) -> Result<Job, Error> {
+        Ok(Job {
+            lease: Lease::from_row(row)?,
+            key: row.get(2)?,
+            owner: row.get(3)?,
+            channel: row.get(4)?,
+            created_ms: row.get(5)?,
+            due_ms: row.get(6)?,
+            is_leased: row.get(10)?,
+            attempts: row.get(7)?,
+            metadata: row.get(8)?,
+            payload: row.get(9)?,
+        })
+    }
 }

@@ -1,7 +1,7 @@
 //! Scheduled messages, stored as timers in the durable [`queue`] and indexed by id and by sender.
 
 use super::queue::{self, Job, NewJob, QueueId};
-use crate::{Error, Row, Sql};
+use crate::{Error, Row, Sql, SqlExt};
 
 /// The name of the queue.
 pub const QUEUE: &str = "schedules";
@@ -84,10 +84,7 @@ pub fn senders(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
             UNION ALL SELECT (SELECT min(sender) FROM schedule WHERE sender > name)
             FROM found WHERE name IS NOT NULL
         ) SELECT name FROM found WHERE name IS NOT NULL";
-    sql.query(select, &[])?
-        .iter()
-        .map(|row| row.get(0))
-        .collect()
+    sql.query_as(select, &[])
 }
 
 /// Deletes the schedules of these senders, and returns their number.

@@ -4,7 +4,7 @@
 //! quota check takes constant time. [`crate::copy()`] need not copy that table, because the triggers
 //! of the target fill it.
 
-use crate::{Error, Sql};
+use crate::{Error, Sql, SqlExt};
 
 /// Something that is counted for each tenant.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +55,5 @@ pub fn get(
 pub fn tenants_with_alerts(sql: &mut dyn Sql, count: usize) -> Result<Vec<String>, Error> {
     let select = "SELECT tenant FROM quota_usage
         WHERE resource = 'alerts' AND tenant <> '*' AND used >= $1 ORDER BY tenant";
-    let rows = sql.query(select, &[&count])?;
-    rows.iter().map(|row| row.get(0)).collect()
+    sql.query_as(select, &[&count])
 }

@@ -5,7 +5,7 @@
 
 use crate::repository::feed::{self, FeedChanges, FeedCursor};
 use crate::repository::lock_hub;
-use crate::{Error, Param, Reader, Row, Sql, ToParam};
+use crate::{Error, FromRow, Param, Reader, Row, Sql, SqlExt, ToParam};
 use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, ItemBuf};
 use std::collections::HashMap;
@@ -107,11 +107,8 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
     let select =
         "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
     let stored_message = |update: &Update<'_>| {
-        let row = sql.query_opt(select, &[&update.channel])?;
-        Ok((
-            update.channel.to_owned(),
-            row.as_ref().map(decode).transpose()?,
-        ))
+        let stored = sql.query_opt_as(select, &[&update.channel])?;
+        Ok((update.channel.to_owned(), stored))
     };
     Ok(SaveOutcome {
         versions: version.number - 1..version.number,
@@ -154,8 +151,7 @@ pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
 pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Retained>, Error> {
     let select = "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained
         WHERE channel = $1 AND (expires_ms IS NULL OR expires_ms > now_ms())";
-    let row = sql.query_opt(select, &[&channel])?;
-    row.as_ref().map(decode).transpose()
+    sql.query_opt_as(select, &[&channel])
 }
 
 /// Deletes expired messages. Each deletion is logged with the message's publish time, so that it
@@ -185,7 +181,7 @@ pub fn changes(
             WHERE version > $1";
         sql.query(select, &[&after])?
             .into_iter()
-            .map(|row| Ok((row.get(5)?, decode(&row)?)))
+            .map(|row| Ok((row.get(5)?, Retained::from_row(&row)?)))
             .collect()
     })
 }
@@ -218,10 +214,8 @@ pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<RetainedS
 fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
     let select = "SELECT key, deleted_ms FROM feed_tombstone WHERE feed = $2 AND key = ANY($1)
         UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";
-    sql.query(select, &[&channels, &FEED])?
-        .iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect()
+    let rows = sql.query_as(select, &[&channels, &FEED])?;
+    Ok(rows.into_iter().collect())
 }
 
 fn write(
@@ -274,17 +268,19 @@ fn write(
     version.log_deletions(sql, &deleted)
 }
 
-fn decode(row: &Row) -> Result<Retained, Error> {
-    let headers: Option<&str> = row.get(2)?;
-    let reply: Option<&str> = row.get(3)?;
-    let message = ItemBuf::from_bytes(
-        row.get(4)?,
-        Headers::trusted(headers),
-        reply.map(Into::into),
-    );
-    Ok(Retained {
-        owner: row.get(0)?,
-        expires_ms: row.get(1)?,
-        message: message.into_owned(),
-    })
+impl FromRow for Retained {
+    fn from_row(row: &Row) -> Result<Retained, Error> {
+        let headers: Option<&str> = row.get(2)?;
+        let reply: Option<&str> = row.get(3)?;
+        let message = ItemBuf::from_bytes(
+            row.get(4)?,
+            Headers::trusted(headers),
+            reply.map(Into::into),
+        );
+        Ok(Retained {
+            owner: row.get(0)?,
+            expires_ms: row.get(1)?,
+            message: message.into_owned(),
+        })
+    }
 }

@@ -7,7 +7,7 @@ use super::{redeliveries, session_queue};
 use crate::repository::feed::{self, FeedChanges, FeedCursor, FeedVersion};
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, NewJob, QueueId};
-use crate::{Error, Param, Reader, Row, Sql};
+use crate::{Error, FromRow, Param, Reader, Row, Sql, SqlExt};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -183,7 +183,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
     let select = "SELECT id, token, coalesce(disconnected_ms + 1000 * expiry_s <= now_ms(), false)
         FROM mqtt_session WHERE key = $1";
     let row = sql.query_opt(select, &[&identity.key])?;
-    let stored = row.as_ref().map(decode_fence).transpose()?;
+    let stored = row.as_ref().map(Fence::from_row).transpose()?;
     if stored.is_some() && stored != request.expected {
         return Ok(None);
     }
@@ -207,19 +207,9 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
             let select =
                 "SELECT number, filter, options, identifier, retained_pending FROM mqtt_subscription
                 WHERE session = $1 ORDER BY number";
-            outcome.subscriptions = sql
-                .query(select, &[&session])?
-                .iter()
-                .map(decode_subscription)
-                .collect::<Result<_, _>>()?;
-            let received = sql.query(
-                "SELECT packet FROM mqtt_received WHERE session = $1",
-                &[&session],
-            )?;
-            outcome.received = received
-                .iter()
-                .map(|row| row.get(0))
-                .collect::<Result<_, _>>()?;
+            outcome.subscriptions = sql.query_as(select, &[&session])?;
+            let select = "SELECT packet FROM mqtt_received WHERE session = $1";
+            outcome.received = sql.query_as(select, &[&session])?;
             outcome.is_resumed = true;
             session_queue::recount(sql, session, &identity.owner)?;
             session
@@ -383,14 +373,8 @@ pub fn apply_packet_ids(
     }
     lock_hub(sql)?;
     let ids: Vec<_> = changes.iter().map(|(fence, _)| fence.session).collect();
-    let rows = sql.query(
-        "SELECT id, token FROM mqtt_session WHERE id = ANY($1)",
-        &[&ids],
-    )?;
-    let current = rows
-        .iter()
-        .map(decode_fence)
-        .collect::<Result<HashSet<_>, _>>()?;
+    let select = "SELECT id, token FROM mqtt_session WHERE id = ANY($1)";
+    let current = HashSet::<Fence>::from_iter(sql.query_as(select, &[&ids])?);
 
     let (valid, stale): (Vec<_>, Vec<_>) = changes
         .iter()
@@ -426,7 +410,7 @@ pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>
         "SELECT id, token, disconnected_ms FROM mqtt_session WHERE key = $1",
         &[&key],
     )?;
-    row.map(|row| Ok((decode_fence(&row)?, row.get(2)?)))
+    row.map(|row| Ok((Fence::from_row(&row)?, row.get(2)?)))
         .transpose()
 }
 
@@ -455,7 +439,7 @@ pub fn changes(
         let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
         let (updated, reattached): (Vec<_>, Vec<_>) = rows
             .into_iter()
-            .partition(|row| decode_fence(row).is_ok_and(|fence| fence.token <= after));
+            .partition(|row| Fence::from_row(row).is_ok_and(|fence| fence.token <= after));
         let partial = load_sessions(sql, &updated, after)?
             .into_iter()
             .map(|session| (session, Some(Vec::new())));
@@ -606,7 +590,7 @@ fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Sess
         subscriptions
             .entry(row.get(5)?)
             .or_default()
-            .push(decode_subscription(&row)?);
+            .push(SubscriptionRow::from_row(&row)?);
     }
     // Sort here, because `ORDER BY` could make the planner choose the primary key and read every
     // subscription.
@@ -616,7 +600,7 @@ fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Sess
 
     let session = |row: &Row| {
         Ok(SessionRow {
-            fence: decode_fence(row)?,
+            fence: Fence::from_row(row)?,
             version: row.get(2)?,
             identity: MqttIdentity {
                 key: row.get(3)?,
@@ -638,21 +622,25 @@ fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Sess
     rows.iter().map(session).collect()
 }
 
-fn decode_fence(row: &Row) -> Result<Fence, Error> {
-    Ok(Fence {
-        session: row.get(0)?,
-        token: row.get(1)?,
-    })
+impl FromRow for Fence {
+    fn from_row(row: &Row) -> Result<Fence, Error> {
+        Ok(Fence {
+            session: row.get(0)?,
+            token: row.get(1)?,
+        })
+    }
 }
 
-fn decode_subscription(row: &Row) -> Result<SubscriptionRow, Error> {
-    Ok(SubscriptionRow {
-        number: row.get(0)?,
-        filter: row.get(1)?,
-        options: row.get(2)?,
-        identifier: row.get(3)?,
-        retained_pending: row.get(4)?,
-    })
+impl FromRow for SubscriptionRow {
+    fn from_row(row: &Row) -> Result<SubscriptionRow, Error> {
+        Ok(SubscriptionRow {
+            number: row.get(0)?,
+            filter: row.get(1)?,
+            options: row.get(2)?,
+            identifier: row.get(3)?,
+            retained_pending: row.get(4)?,
+        })
+    }
 }
 
 fn expiry_key(session: SessionId) -> String {

@@ -13,7 +13,7 @@ use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
 use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
-use crate::{BatchSize, ChannelState, Error, Row, Sql, Transaction, WriteIntent};
+use crate::{BatchSize, ChannelState, Error, Row, Sql, SqlExt, Transaction, WriteIntent};
 use hubbub_shared::message::id::Hlc;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -277,12 +277,8 @@ impl Cleaner {
             .take(MAX_CHANNELS)
             .collect();
         let oversized_count = ids.len();
-        for row in sql.query(
-            select_due,
-            &[&expiry.now_ms, &default_cutoff, &(MAX_CHANNELS - ids.len())],
-        )? {
-            ids.push(row.get(0)?);
-        }
+        let room = MAX_CHANNELS - ids.len();
+        ids.extend(sql.query_as::<i64>(select_due, &[&expiry.now_ms, &default_cutoff, &room])?);
         ids.truncate(MAX_CHANNELS);
         if ids.is_empty() {
             return Ok(false);
@@ -423,11 +419,7 @@ fn largest_share_channels(sql: &mut dyn Sql, excess: i64) -> Result<(Vec<(i64, i
         FROM channel
         WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL AND messages > 0
         GROUP BY disk_share ORDER BY size DESC";
-    let shares: Vec<(String, i64)> = sql
-        .query(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?
-        .iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect::<Result<_, Error>>()?;
+    let shares: Vec<(String, i64)> = sql.query_as(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?;
     let Some((share, share_excess)) = largest_share(&shares, excess) else {
         return Ok((Vec::new(), 0));
     };

@@ -34,10 +34,7 @@ pub(super) type DocumentKey = (MessageId, i64);
 
 /// Decodes the first three columns of a row: `hlc`, `server` and `channel`.
 pub(super) fn decode_key(row: &Row) -> Result<DocumentKey, Error> {
-    let id = MessageId {
-        hlc: row.get(0)?,
-        server: row.get(1)?,
-    };
+    let id = row.message_id(0)?;
     Ok((id, row.get(2)?))
 }
 

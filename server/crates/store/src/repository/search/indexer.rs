@@ -8,7 +8,7 @@ use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, decode_key};
 use super::inverted_index;
 use super::terms::Term;
 use crate::sql::SqlDialect;
-use crate::{BatchSize, Database, Durability, Error, Param, Row, Sql, Transaction};
+use crate::{BatchSize, Database, Durability, Error, Param, Row, Sql, SqlExt, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::collections::{BTreeMap, HashSet};
@@ -88,11 +88,7 @@ pub(crate) fn forget(sql: &mut dyn Sql, mut hlcs: Vec<i64>) -> Result<(), Error>
 
     let select_shared = "SELECT hlc FROM message WHERE server = 0 AND hlc = ANY($1)
         UNION ALL SELECT hlc FROM message WHERE server <> 0 AND hlc = ANY($1)";
-    let rows = sql.query(select_shared, &[&hlcs])?;
-    let shared: HashSet<i64> = rows
-        .iter()
-        .map(|row| row.get(0))
-        .collect::<Result<_, _>>()?;
+    let shared = HashSet::<i64>::from_iter(sql.query_as(select_shared, &[&hlcs])?);
     hlcs.retain(|hlc| !shared.contains(hlc));
     inverted_index::remove(sql, &hlcs)
 }

@@ -385,10 +385,7 @@ impl IndexSearch<'_> {
             .sql
             .query(select, &[&hlcs, &now_ms, &max_age_ms, &oldest])?
         {
-            let id = MessageId {
-                hlc: row.get(2)?,
-                server: row.get(3)?,
-            };
+            let id = row.message_id(2)?;
             // Messages of other channels, which the caller may not read, can have the same id.
             if keys.contains(&(id, row.get(13)?)) {
                 page.push(row)?;
