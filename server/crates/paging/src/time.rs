@@ -50,7 +50,26 @@ impl Zone {
     /// # Errors
     /// `bad-argument` if there is no such zone.
     pub fn get(name: Option<&str>) -> Result<Zone, ProtocolError> {
-        time_zone(name).map(|(rules, name)| Zone { name, rules })
+        let rules = match name {
+            None => Some(TimeZone::system()),
+            Some(name) => TimeZone::get(name).ok(),
+        };
+        if let Some(rules) = rules
+            && let Some(name) = rules.iana_name().map(str::to_owned)
+        {
+            return Ok(Zone { name, rules });
+        }
+        match name {
+            // Other servers could not load a zone without a name.
+            None => Ok(Zone {
+                name: "UTC".to_owned(),
+                rules: TimeZone::UTC,
+            }),
+            Some(name) => Err(ProtocolError::bad_argument(format!(
+                "unknown time zone {}; expected a name such as Europe/Berlin or UTC",
+                quote(name)
+            ))),
+        }
     }
 
     /// Returns the canonical name, such as `Europe/Berlin`.
@@ -58,10 +77,15 @@ impl Zone {
         &self.name
     }
 
+    /// Returns a Unix time as a date and time in this zone, or `None` after the year 9999.
+    pub(crate) fn at(&self, unix_ms: i64) -> Option<ZonedDateTime> {
+        let at = Timestamp::from_millisecond(unix_ms).ok()?;
+        Some(at.to_zoned_datetime(self.rules.clone()))
+    }
+
     /// Formats a Unix time for people, as in `Tue 2 Jan at 09:00 CET`.
     pub fn readable(&self, unix_ms: i64) -> String {
-        let at = Timestamp::from_millisecond(unix_ms).unwrap_or_default();
-        let local = at.to_zoned_datetime(self.rules.clone());
+        let local = self.at(unix_ms).unwrap_or_default();
         local.strftime("%a %-d %b at %H:%M %Z").to_string()
     }
 
@@ -86,7 +110,7 @@ impl Zone {
             Some(months) => Span::new().try_months(months as i64),
             None => length.parse(),
         };
-        match (local_time(start_ms, &self.rules), span) {
+        match (self.at(start_ms), span) {
             (Some(start), Ok(span)) if let Ok(end) = start.checked_add(span) => {
                 end.timestamp().as_millisecond()
             }
@@ -389,14 +413,8 @@ impl TryFrom<Conditions> for Filter {
     type Error = ProtocolError;
 
     /// Fails with `bad-argument`. This may read files.
-    fn try_from(
-        Conditions {
-            priority,
-            hours,
-            tz,
-        }: Conditions,
-    ) -> Result<Filter, ProtocolError> {
-        let hours = match (hours, tz) {
+    fn try_from(conditions: Conditions) -> Result<Filter, ProtocolError> {
+        let hours = match (conditions.hours, conditions.tz) {
             (Some(hours), tz) => Some((Hours::parse(&hours)?, Zone::get(tz.as_deref())?)),
             (None, None) => None,
             (None, Some(_)) => {
@@ -404,7 +422,7 @@ impl TryFrom<Conditions> for Filter {
                 return Err(ProtocolError::bad_argument(message));
             }
         };
-        let priority = priority.filter(|priority| *priority > 1);
+        let priority = conditions.priority.filter(|priority| *priority > 1);
         Ok(Filter { priority, hours })
     }
 }
@@ -413,41 +431,6 @@ impl From<Filter> for Conditions {
     fn from(filter: Filter) -> Conditions {
         filter.conditions()
     }
-}
-
-/// Looks up an IANA time zone, or this server's zone if `name` is `None`. Returns the zone and its
-/// canonical name. This may read files.
-///
-/// # Errors
-/// `bad-argument` if there is no such zone.
-pub fn time_zone(name: Option<&str>) -> Result<(TimeZone, String), ProtocolError> {
-    let zone = match name {
-        None => Some(TimeZone::system()),
-        Some(name) => TimeZone::get(name).ok(),
-    };
-    let canonical = zone
-        .as_ref()
-        .and_then(TimeZone::iana_name)
-        .map(str::to_owned);
-
-    match (zone.zip(canonical), name) {
-        (Some(found), _) => Ok(found),
-        // Other servers could not load a zone without a name.
-        (None, None) => Ok((TimeZone::UTC, "UTC".to_owned())),
-        (None, Some(name)) => Err(ProtocolError::bad_argument(format!(
-            "unknown time zone {}; expected a name such as Europe/Berlin or UTC",
-            quote(name)
-        ))),
-    }
-}
-
-/// Converts milliseconds since the Unix epoch to local time. Returns `None` after the year 9999.
-pub(crate) fn local_time(unix_ms: i64, zone: &TimeZone) -> Option<ZonedDateTime> {
-    Some(
-        Timestamp::from_millisecond(unix_ms)
-            .ok()?
-            .to_zoned_datetime(zone.clone()),
-    )
 }
 
 /// Parses `H` or `H:MM` into the minute of the day, up to and including `24:00`.
@@ -575,7 +558,7 @@ mod tests {
             assert!(error.message.contains("8-22"), "{text}");
         }
         for name in ["Mars/Olympus", "", "../../etc/passwd", "Etc/Unknown"] {
-            let error = time_zone(Some(name)).expect_err(name);
+            let error = Zone::get(Some(name)).expect_err(name);
             assert!(error.message.contains("Europe/Berlin"), "{name}");
         }
         for text in [

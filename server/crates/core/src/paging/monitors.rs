@@ -11,7 +11,7 @@ use hubbub_hub::{Login, Principal};
 use hubbub_paging::alerts::schedule::CronSchedule;
 use hubbub_paging::alerts::{make_durable, monitor};
 use hubbub_paging::delivery::coverage::Coverage;
-use hubbub_paging::time::time_zone;
+use hubbub_paging::time::Zone;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
@@ -273,17 +273,12 @@ fn parse_schedule(command: &Command<'_>) -> Result<Monitor> {
 }
 
 /// Validates a monitor's cron expression, and normalizes its time zone. This can block.
-fn resolve_cron(monitor: Monitor) -> Result<Monitor> {
-    let (zone, name) = time_zone(monitor.tz.as_deref())?;
-    CronSchedule::validate(
-        monitor.cron.as_deref().unwrap_or_default(),
-        zone,
-        clock::unix_ms(),
-    )?;
-    Ok(Monitor {
-        tz: Some(name),
-        ..monitor
-    })
+fn resolve_cron(mut monitor: Monitor) -> Result<Monitor> {
+    let zone = Zone::get(monitor.tz.as_deref())?;
+    monitor.tz = Some(zone.name().to_owned());
+    let expression = monitor.cron.as_deref().unwrap_or_default();
+    CronSchedule::validate(expression, zone, clock::unix_ms())?;
+    Ok(monitor)
 }
 
 /// Creates a monitor, or replaces the schedule of the channel's existing one. Without

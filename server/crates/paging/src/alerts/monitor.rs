@@ -7,7 +7,7 @@
 
 use super::schedule::CronSchedule;
 use crate::delivery::Wakeups;
-use crate::time::time_zone;
+use crate::time::Zone;
 use hubbub_hub::Item;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
@@ -282,7 +282,7 @@ fn due_after(monitor: &Monitor, after_ms: i64) -> Option<i64> {
         let every_ms = monitor.every_s? as i64 * 1000;
         return Some(after_ms + every_ms - (after_ms - since_ms(monitor)).rem_euclid(every_ms));
     };
-    let (zone, _) = time_zone(monitor.tz.as_deref()).ok()?;
+    let zone = Zone::get(monitor.tz.as_deref()).ok()?;
     CronSchedule::parse(cron, zone).ok()?.next_after(after_ms)
 }
 

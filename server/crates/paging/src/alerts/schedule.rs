@@ -1,11 +1,10 @@
 //! Cron expressions, as Vixie cron interprets them.
 
-use crate::time::local_time;
+use crate::time::Zone;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::ProtocolError;
-use jiff::tz::TimeZone;
 
 /// The maximum length of an expression, in bytes. Listing every minute takes 169.
 const MAX_EXPRESSION_BYTES: usize = 256;
@@ -13,12 +12,12 @@ const MAX_EXPRESSION_BYTES: usize = 256;
 /// A cron expression in a time zone.
 pub struct CronSchedule {
     cron: Cron,
-    zone: TimeZone,
+    zone: Zone,
 }
 
 impl CronSchedule {
     /// Parses five fields, or a nickname such as `@daily`. Fails with `bad-argument`.
-    pub(crate) fn parse(expression: &str, zone: TimeZone) -> Result<CronSchedule, ProtocolError> {
+    pub(crate) fn parse(expression: &str, zone: Zone) -> Result<CronSchedule, ProtocolError> {
         if expression.len() > MAX_EXPRESSION_BYTES {
             return Err(invalid(expression, "it is too long"));
         }
@@ -49,7 +48,7 @@ impl CronSchedule {
 
     /// Like [`CronSchedule::parse`], but also rejects an expression that never matches, such as the
     /// 31st of February. That can take a large fraction of a second.
-    pub fn validate(expression: &str, zone: TimeZone, now_ms: i64) -> Result<(), ProtocolError> {
+    pub fn validate(expression: &str, zone: Zone, now_ms: i64) -> Result<(), ProtocolError> {
         match CronSchedule::parse(expression, zone)?.next_after(now_ms) {
             Some(_) => Ok(()),
             None => Err(invalid(expression, "no date matches it")),
@@ -58,7 +57,7 @@ impl CronSchedule {
 
     /// Returns the first matching time after `unix_ms`, in milliseconds since the Unix epoch.
     pub(crate) fn next_after(&self, unix_ms: i64) -> Option<i64> {
-        let start = local_time(unix_ms - unix_ms.rem_euclid(1000), &self.zone)?;
+        let start = self.zone.at(unix_ms - unix_ms.rem_euclid(1000))?;
         let next = self.cron.find_next_occurrence(&start, false).ok()?;
         Some(next.timestamp().as_millisecond())
     }
@@ -80,7 +79,7 @@ mod tests {
 
     #[test]
     fn next_time_agrees_with_vixie_cron() {
-        let zone = TimeZone::get("Europe/Berlin").expect("a known zone");
+        let zone = Zone::get(Some("Europe/Berlin")).expect("a known zone");
         for (expression, after, expected) in [
             (
                 "30 2 * * *",
@@ -139,7 +138,8 @@ mod tests {
     fn invalid_expressions_are_rejected_with_an_example() {
         for expression in ["", "daily", "61 * * * *", "* * * * * *", "0 0 31 2 *"] {
             let error =
-                CronSchedule::validate(expression, TimeZone::UTC, 1 << 40).expect_err(expression);
+                CronSchedule::validate(expression, Zone::get(Some("UTC")).unwrap(), 1 << 40)
+                    .expect_err(expression);
             assert!(error.message.contains("30 2 * * *"), "{expression}");
         }
     }
