@@ -29,7 +29,6 @@ use hubbub_store::repository::monitors::{self, Monitor, Run, TIMER_QUEUE};
 use hubbub_store::repository::usage::{self, StoredResource, StoredUsage};
 use hubbub_store::repository::{self, alerts, liveness, lock_hub};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -85,16 +84,11 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
             .collect();
         let outages = liveness::outages(sql)?;
         let now_ms = repository::now_ms(sql)?;
-        let mut by_channel: HashMap<_, _> = monitors::load(sql, &channels)?
-            .into_iter()
-            .map(|monitor| (monitor.channel.clone(), monitor))
-            .collect();
+        let mut listed = monitors::load(sql, &channels)?;
+        listed.sort_by_cached_key(|monitor| (!monitor.is_down, monitor.channel.clone()));
 
-        let mut monitors = channels
-            .iter()
-            .filter_map(|name| by_channel.remove(name))
-            .map(|monitor| describe(monitor, &outages, has_runs, now_ms))
-            .collect();
+        let describe = |monitor| describe(monitor, &outages, has_runs, now_ms);
+        let mut monitors = listed.into_iter().map(describe).collect();
         let truncated = lists::truncate(&mut monitors, max_bytes);
         Ok(MonitorsReply {
             monitors,
@@ -102,20 +96,6 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
         })
     });
     read.await.map(Reply::Monitors)
-}
-
-/// Returns the channel of the `channel` argument if that is written as an MQTT topic. Fails with
-/// `bad-channel` if the topic is invalid or has wildcards.
-fn topic_channel(command: &Command<'_>) -> Result<Option<String>> {
-    let topic = command.required("channel")?;
-    if !topic.contains('/') {
-        return Ok(None);
-    }
-    if TOPICS.pattern(&topic)?.has_wildcards() {
-        let message = "a monitor watches one MQTT topic, so the topic cannot contain + or #";
-        return Err(ProtocolError::new(Code::BadChannel, message));
-    }
-    arguments::ordinary_channel(&TOPICS.channel(&topic)).map(Some)
 }
 
 /// Returns `monitor` with a new ping key, which the caller creates.
@@ -199,7 +179,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
         _ => monitored_channel(&call).await?,
     };
     let counts_activity = kind.map(|kind| kind == "activity");
-    let is_topic = call.command().required("channel")?.contains('/');
+    let is_topic = name.contains('/');
     call.authorize(Permission::Write, &channel)?;
     server.check_private_owner(caller, &channel)?;
     let requested = Monitor {
@@ -413,20 +393,27 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 /// Returns the channel that a `monitor` command names. A name with a slash is an MQTT topic, unless a
-/// channel with that very name has a monitor.
+/// channel with that very name has a monitor. Fails with `bad-channel` if a topic is invalid or has
+/// wildcards.
 async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<String> {
-    let literal = arguments::channel(&call.command());
-    if let Ok(name) = literal.clone()
-        && name.contains('/')
-        && call.may(Permission::Write, &name)
-        && call
-            .query(move |sql, _| monitors::get(sql, &name))
-            .await?
-            .is_some()
-    {
+    let text = call.command().required("channel")?.into_owned();
+    let literal = arguments::ordinary_channel(&text);
+    if !text.contains('/') {
         return literal;
     }
-    topic_channel(&call.command())?.map_or(literal, Ok)
+    if let Ok(name) = literal.clone()
+        && call.may(Permission::Write, &name)
+    {
+        let monitor = call.query(move |sql, _| monitors::get(sql, &name)).await?;
+        if monitor.is_some() {
+            return literal;
+        }
+    }
+    if TOPICS.pattern(&text)?.has_wildcards() {
+        let message = "a monitor watches one MQTT topic, so the topic cannot contain + or #";
+        return Err(ProtocolError::new(Code::BadChannel, message));
+    }
+    arguments::ordinary_channel(&TOPICS.channel(&text))
 }
 
 fn describe(
