@@ -8,7 +8,7 @@ use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::{QuotaLease, Resource, Tenant};
 use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
-use hubbub_paging::delivery::{self, DeliveryTable, Destination};
+use hubbub_paging::delivery::{DeliveryTable, Destination};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -192,12 +192,7 @@ pub(super) async fn send_now(
         let thread = (tenant.clone(), lease.clone());
         rt::unblock(move || {
             let _thread = thread;
-            let outcome = delivery::send(
-                &service.sender,
-                &service.table(),
-                &destination,
-                &notification,
-            );
+            let outcome = service.send(&destination, &notification);
             let result = TestResult {
                 id: destination.id as u64,
                 target: destination.target.masked(),

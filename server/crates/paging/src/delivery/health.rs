@@ -1,7 +1,7 @@
 //! Whether the hub can page, and the notice that it sends when its database is down.
 
 use super::coverage::Coverage;
-use super::{DeliveryService, DeliveryTable, send};
+use super::{DeliveryService, DeliveryTable};
 use crate::alerts::quota;
 use futures::{StreamExt, stream};
 use hubbub_auth::AccessControl;
@@ -99,8 +99,7 @@ pub async fn send_notice(service: &Arc<DeliveryService>, message: ItemBuf<'stati
         let service = service.clone();
         let notice = notice.clone();
         rt::unblock(move || {
-            let table = service.table();
-            let outcome = send(&service.sender, &table, &destination, &notice);
+            let outcome = service.send(&destination, &notice);
             if outcome.verdict != Verdict::Accepted {
                 log::warn!(destination = destination.id; "cannot send a notice: {}", outcome.response);
             }

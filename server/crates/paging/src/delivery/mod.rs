@@ -17,7 +17,6 @@ pub mod job;
 pub mod metrics;
 pub mod reminder;
 mod responders;
-mod sending;
 mod table;
 mod wakeups;
 pub mod watchdog;
@@ -28,7 +27,6 @@ pub use enqueue::{
     fit_payload,
 };
 pub use responders::{Skip, authorize_ack, respond_permission};
-pub use sending::send;
 pub use table::{DeliveryTable, SigningKeys};
 pub use wakeups::Wakeups;
 
@@ -39,7 +37,8 @@ use hubbub_engine::{Engine, Follower};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Channel, Hub, Item};
 use hubbub_net::writer::Writer;
-use hubbub_notify::{Sender, SenderConfig};
+use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, SenderConfig};
+use hubbub_runtime::supervisor;
 use hubbub_shared::clock;
 use hubbub_shared::message::mentions;
 use hubbub_shared::protocol::conversation::PageEvent;
@@ -201,6 +200,24 @@ impl DeliveryService {
         usize::from(
             self.has_people.load(Ordering::Relaxed) && self.mentions_anyone(&channel.name, items),
         )
+    }
+
+    /// Makes one attempt to send a notification. Blocks for up to [`hubbub_notify::SEND_TIMEOUT`].
+    pub fn send(&self, destination: &Destination, notification: &OutboundMessage) -> SendOutcome {
+        let table = self.table();
+        let context = Context {
+            network: destination.network(),
+            signing_secret: destination.definition.secret.as_deref(),
+            vapid: table.vapid_key.as_deref(),
+            providers: &table.providers,
+        };
+
+        let started = clock::now();
+        let target = &destination.target;
+        let outcome = supervisor::isolate(|| self.sender.send(target, notification, context))
+            .unwrap_or_else(|| SendOutcome::rejected("internal error; see the server's log"));
+        metrics::record(target.kind(), outcome.verdict, clock::since(started));
+        outcome
     }
 
     /// Wakes the tasks for which a transaction has created work. Call it after the commit.

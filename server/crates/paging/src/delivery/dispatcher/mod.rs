@@ -13,7 +13,7 @@ use self::claim::{Claim, Claimed};
 use self::collapse::Buckets;
 use self::recorder::{Attempt, Recorder};
 use self::scheduler::{PARALLEL_AFTER, Pool, Profile, Scheduler, Start};
-use super::{DeliveryService, Destination, Wakeups, send};
+use super::{DeliveryService, Destination, Wakeups};
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -304,14 +304,9 @@ impl Dispatcher {
 
         let cache = self.service.clone();
         self.add_event(rt::unblock(move || {
-            let table = cache.table();
             let started = clock::now();
-            let Claimed {
-                attempt,
-                notification,
-            } = job;
-            let outcome = send(&cache.sender, &table, &attempt.destination, &notification);
-            DispatchEvent::Sent(attempt, pool, outcome, clock::since(started))
+            let outcome = cache.send(&job.attempt.destination, &job.notification);
+            DispatchEvent::Sent(job.attempt, pool, outcome, clock::since(started))
         }));
     }
 
