@@ -7,6 +7,7 @@
 //!
 //! The bundled pages stay in the queue until the page that counts them is accepted.
 
+use super::recorder::Recorder;
 use crate::delivery::destination::Destination;
 use crate::delivery::job::paged_alert;
 use hubbub_shared::protocol::limits::{
@@ -39,12 +40,13 @@ const RESERVED_PRIORITY: u8 = 5;
 /// Returns `None` if there is no token. The page then waits in the queue, with the pages that it
 /// would count.
 pub(super) fn admit(
-    sql: &mut dyn Sql,
+    recorder: &mut Recorder<'_>,
     destination: &Destination,
     job: &Job,
     priority: u8,
-    now_ms: i64,
 ) -> Result<Option<Vec<Lease>>, Error> {
+    let now_ms = recorder.now_ms;
+    let sql = &mut *recorder.sql;
     if destination.target.is_paid() {
         return admit_paid(sql, destination, job, priority, now_ms);
     }

@@ -7,7 +7,7 @@ use super::scheduler::MAX_WAIT;
 use crate::delivery::coverage::Coverage;
 use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job_key};
-use crate::delivery::{DeliveryService, Destination, authorize_ack, hand_over, watchdog};
+use crate::delivery::{Destination, authorize_ack, hand_over, watchdog};
 use hubbub_auth::digest;
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
 use hubbub_shared::encoding::Payload;
@@ -64,7 +64,6 @@ enum Decision {
 /// that should be sent now, with the new state of the destination's buckets.
 pub(super) fn claim(
     recorder: &mut Recorder<'_>,
-    service: &DeliveryService,
     requests: &[(DestinationId, usize, Buckets)],
 ) -> Result<Vec<(DestinationId, Claim, Buckets)>, Error> {
     if requests.is_empty() {
@@ -99,7 +98,7 @@ pub(super) fn claim(
 
     let leased = lease(recorder, &queues)?;
     for ((destination, mut buckets), due) in ready.into_iter().zip(leased) {
-        let claim = check_jobs(recorder, service, destination, &due, &mut buckets)?;
+        let claim = check_jobs(recorder, destination, &due, &mut buckets)?;
         claims.push((destination.id, claim, buckets));
     }
     Ok(claims)
@@ -146,11 +145,12 @@ fn lease(
 /// Returns the leased jobs of a destination that should be sent now, and disposes of the others.
 fn check_jobs(
     recorder: &mut Recorder<'_>,
-    service: &DeliveryService,
     destination: &Arc<Destination>,
     due: &[Job],
     buckets: &mut Buckets,
 ) -> Result<Claim, Error> {
+    let table = recorder.table;
+    let access = &recorder.service.access;
     let mut jobs = Vec::new();
     for job in due {
         let (mut delivery, message) = match envelope::decode::<DeliveryJob>(job) {
@@ -167,20 +167,12 @@ fn check_jobs(
         }
 
         let priority = job::priority(&message.headers);
-        let decision =
-            match check_conversation(recorder, service, destination, job, &delivery, priority)? {
-                Decision::Send => decide(recorder, destination, job, &delivery, &message)?,
-                decision => decision,
-            };
+        let decision = match check_conversation(recorder, destination, job, &delivery, priority)? {
+            Decision::Send => decide(recorder, destination, job, &delivery, &message)?,
+            decision => decision,
+        };
         if matches!(decision, Decision::Send) && attempt.is_page() && destination.can_bundle() {
-            let Some(bundled) = bundle::admit(
-                recorder.sql,
-                destination,
-                job,
-                attempt.priority,
-                recorder.now_ms,
-            )?
-            else {
+            let Some(bundled) = bundle::admit(recorder, destination, job, attempt.priority)? else {
                 continue;
             };
             delivery.more = bundled.len() as u64;
@@ -195,12 +187,9 @@ fn check_jobs(
                 if destination.person().is_some() && job.attempts == 1 {
                     buckets.charge(&delivery.subject, recorder.now_ms);
                 }
-                let is_withheld = (job.channel.as_deref()).is_some_and(|channel| {
-                    recorder
-                        .table
-                        .withholds(destination, channel, recorder.access)
-                });
-                let mut notification = if is_withheld {
+                let mut notification = if let Some(channel) = &job.channel
+                    && table.withholds(destination, channel, access)
+                {
                     withhold(to_notification(job, delivery, message, None))
                 } else {
                     let token = ack_token(recorder, &attempt)?;
@@ -224,7 +213,6 @@ fn check_jobs(
 /// it. If the person has a client open, it first waits for [`READ_GRACE_MS`]. Pages are not affected.
 fn check_conversation(
     recorder: &mut Recorder<'_>,
-    service: &DeliveryService,
     destination: &Destination,
     job: &Job,
     delivery: &DeliveryJob,
@@ -240,10 +228,11 @@ fn check_conversation(
     else {
         return Ok(Decision::Send);
     };
+    let access = &recorder.service.access;
     let mut containing = conversations::channel_and_patterns(recorder.sql, person, channel)?;
     containing.retain(|conversation| {
         let is_match = overlap(&conversation.channel, channel).is_some();
-        conversation.channel == *channel || is_match && !recorder.access.is_private(channel)
+        conversation.channel == *channel || is_match && !access.is_private(channel)
     });
 
     // The level of the channel itself takes precedence over those of patterns.
@@ -266,7 +255,7 @@ fn check_conversation(
         return Ok(Decision::Send);
     }
     let remaining_ms = job.created_ms + READ_GRACE_MS - recorder.now_ms;
-    if (1..=READ_GRACE_MS).contains(&remaining_ms) && service.is_present(person) {
+    if (1..=READ_GRACE_MS).contains(&remaining_ms) && recorder.service.is_present(person) {
         let remaining = Duration::from_millis(remaining_ms as u64);
         return Ok(Decision::Postpone(remaining));
     }
@@ -281,6 +270,7 @@ fn decide(
     message: &ItemBuf<'_>,
 ) -> Result<Decision, Error> {
     let table = recorder.table;
+    let access = &recorder.service.access;
     let channel = delivery.source(job);
     let now_ms = recorder.now_ms;
     let age_ms = now_ms - job.created_ms;
@@ -293,7 +283,7 @@ fn decide(
         return Ok(Decision::Cancel(None));
     }
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
-    if let Err(obstacle) = destination.authorize(channel, recorder.access, now_ms) {
+    if let Err(obstacle) = destination.authorize(channel, access, now_ms) {
         let recipient = destination.person().unwrap_or("the route");
         return Ok(Decision::Cancel(Some(format!(
             "{recipient} {}",
@@ -324,23 +314,18 @@ fn decide(
             return Ok(Decision::Cancel(None));
         }
         // Whoever has received a page also learns how the alert ended, even after a hand-over.
-        if let Some(Alert {
-            channel, priority, ..
-        }) = &alert
+        if let Some(alert) = &alert
             && notice.reason.is_page()
             && !notice.is_forwarded
-            && let paged = Coverage::new(table, recorder.access).paged(channel, *priority, now_ms)
+            && let paged =
+                Coverage::new(table, access).paged(&alert.channel, alert.priority, now_ms)
             && !paged.iter().any(|other| other.id == destination.id)
         {
             let reason = "the escalation policy no longer pages this target";
             return Ok(Decision::Cancel(Some(reason.to_owned())));
         }
-        if await_predecessor(
-            recorder,
-            destination,
-            notice,
-            delivery.priority(&message.headers),
-        )? {
+        let job_priority = delivery.priority(&message.headers);
+        if await_predecessor(recorder, destination, notice, job_priority)? {
             return Ok(Decision::Postpone(RECHECK_INTERVAL));
         }
         if follow_up.is_some()
@@ -417,7 +402,7 @@ fn await_predecessor(
 /// Returns the token of an acknowledgment link, if an attempt pages one person who may acknowledge
 /// its alert, or one of those that it counts. The token stands for exactly these alerts.
 fn ack_token(recorder: &mut Recorder<'_>, attempt: &Attempt) -> Result<Option<String>, Error> {
-    let access = recorder.access;
+    let access = &recorder.service.access;
     let destination = &attempt.destination;
     if let Some(notice) = &attempt.alert
         && notice.reason.is_page()

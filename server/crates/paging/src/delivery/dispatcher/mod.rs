@@ -100,10 +100,10 @@ impl Batch {
         queue::extend(sql, &self.renewed, LEASE_DURATION)?;
 
         let table = cache.current_table(sql)?;
-        let mut recorder = Recorder::new(sql, &table, &cache.access)?;
+        let mut recorder = Recorder::new(sql, &table, cache)?;
         recorder.record(&self.attempts)?;
 
-        let claims = claim::claim(&mut recorder, cache, &self.claims)?;
+        let claims = claim::claim(&mut recorder, &self.claims)?;
         Ok(BatchOutput {
             claims,
             wakeups: recorder.wakeups,
@@ -452,7 +452,7 @@ async fn trim_backlog(
         store.transact_without_fsync(move |sql| {
             lock_hub(sql)?;
             let table = cache.table();
-            let mut recorder = Recorder::new(sql, &table, &cache.access)?;
+            let mut recorder = Recorder::new(sql, &table, &cache)?;
             recorder.evict(&destination, &jobs)?;
             Ok(recorder.wakeups)
         })

@@ -5,13 +5,10 @@ use super::bundle;
 use crate::delivery::destination::{Destination, Purpose};
 use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::enqueue::enqueue_report;
-use crate::delivery::hand_over;
 use crate::delivery::job::{
     self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
-use crate::delivery::table::DeliveryTable;
-use crate::delivery::wakeups::Wakeups;
-use hubbub_auth::AccessControl;
+use crate::delivery::{DeliveryService, DeliveryTable, Wakeups, hand_over};
 use hubbub_auth::records::{Account, Role};
 use hubbub_engine::{Envelope, JobFailure};
 use hubbub_notify::{SendOutcome, Target, Verdict};
@@ -111,7 +108,7 @@ impl Attempt {
 pub(super) struct Recorder<'a> {
     pub sql: &'a mut dyn Transaction,
     pub table: &'a DeliveryTable,
-    pub access: &'a AccessControl,
+    pub service: &'a DeliveryService,
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     pub wakeups: Wakeups,
@@ -122,13 +119,13 @@ impl<'a> Recorder<'a> {
     pub(super) fn new(
         sql: &'a mut dyn Transaction,
         table: &'a DeliveryTable,
-        access: &'a AccessControl,
+        service: &'a DeliveryService,
     ) -> Result<Recorder<'a>, Error> {
         Ok(Recorder {
             now_ms: repository::now_ms(sql)?,
             sql,
             table,
-            access,
+            service,
             wakeups: Wakeups::default(),
         })
     }
@@ -485,7 +482,7 @@ impl<'a> Recorder<'a> {
             Some(person) => account.name.eq_ignore_ascii_case(person),
             None => account.role == Role::Admin,
         };
-        let cache = self.access.cache();
+        let cache = self.service.access.cache();
         let recipients: Vec<_> = cache.accounts().filter(is_owner).map(Account::id).collect();
         drop(cache);
 
