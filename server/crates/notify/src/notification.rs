@@ -367,7 +367,7 @@ pub(crate) fn single_line(text: &str) -> String {
         .join(" ")
 }
 
-pub fn first_line(text: &str) -> String {
+fn first_line(text: &str) -> String {
     let plain = strip_sequences(text);
     let line = plain.trim().lines().next().unwrap_or_default();
     let line = single_line(&truncate(line, MAX_HEADLINE_BYTES));

@@ -7,12 +7,11 @@
 use super::destination::authorize_person;
 use super::enqueue::{enqueue_report, enqueue_test};
 use super::{DeliveryTable, Destination, Wakeups};
+use crate::alerts::transition;
 use crate::oncall::rotation::Rotation;
 use crate::time::DAY_MS;
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_hub::AccountId;
-use hubbub_notify::first_line;
-use hubbub_shared::message::Headers;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::names::{display_name, fold_case};
 use hubbub_store::repository::alerts::{self, Alert, TIMER_QUEUE};
@@ -256,12 +255,7 @@ pub(super) fn is_tested(contact: &Destination, at_ms: i64) -> bool {
 
 /// Describes an unresolved alert in one line, such as `disk full (ops), acknowledged`.
 fn describe(alert: &Alert) -> String {
-    let headers = Headers::trusted(alert.headers.as_deref());
-    let title = headers.get("title");
-    let mut headline = first_line(title.as_deref().unwrap_or(&alert.payload));
-    if headline.is_empty() {
-        headline = first_line(&alert.key);
-    }
+    let headline = transition::headline(alert);
     let state = if alert.acked_ms.is_some() {
         "acknowledged"
     } else {
