@@ -2,10 +2,10 @@
 //!
 //! Only committed changes are applied to it, through [`super::AccessControl`].
 
-use super::records::{Account, AclChanges, Ban, EVERYONE, Invitation, PrivateChannel, Token};
+use super::records::{Account, AclChanges, Ban, EVERYONE, Invitation, PrivateChannel, Role, Token};
 use super::reserved_names::ReservedNames;
 use super::rules;
-use hubbub_hub::Principal;
+use hubbub_hub::{AccountId, Principal};
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -132,6 +132,17 @@ impl AclCache {
     /// Iterates over all accounts, sorted by name.
     pub fn accounts(&self) -> impl Iterator<Item = &Account> {
         self.accounts.values()
+    }
+
+    /// Returns the admins, sorted by name.
+    pub fn admin_ids(&self) -> Vec<AccountId> {
+        let admins = self.accounts().filter(|it| it.role == Role::Admin);
+        admins.map(Account::id).collect()
+    }
+
+    /// Returns the principal with which the account of this name logs in with its password.
+    pub fn password_principal(&self, name: &str) -> Option<Principal> {
+        self.account(name).map(Account::password_principal)
     }
 
     /// Returns the first account whose name sorts after `name`, ignoring case.

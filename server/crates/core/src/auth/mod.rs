@@ -332,8 +332,7 @@ fn authorize_token_management(call: &OwnedCall, account: &str) -> Result<()> {
     if call.is_own_account(account) {
         return Ok(());
     }
-    let access = &call.server.access;
-    access.require_admin(call.login(), "managing another account's tokens")
+    call.require_admin("managing another account's tokens")
 }
 
 async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
@@ -546,9 +545,9 @@ async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>) -> Result<Reply>
 /// Sets the welcome message that new clients receive on all servers.
 pub(super) async fn set_server_welcome(call: Arc<OwnedCall>, text: String) -> Result<()> {
     let action = "setting the server's welcome message";
-    call.server.access.require_admin(call.login(), action)?;
+    call.require_admin(action)?;
     let commit = call.change_acl(move |call, _, changes| {
-        call.server.access.require_admin(call.login(), action)?;
+        call.require_admin(action)?;
         changes.welcome = Some(text.clone());
         Ok(())
     });

@@ -7,7 +7,7 @@
 use super::report::{Report, abbreviate, to_message};
 use crate::paging::change::to_json;
 use crate::paging::oncall::reduction_warning;
-use hubbub_auth::records::{Account, AclChanges, Role};
+use hubbub_auth::records::{AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
@@ -85,9 +85,7 @@ pub(super) fn write(
         enqueue_report(sql, &table, &[person], &text, None, wakeups)?;
     }
     if !report.for_admins.is_empty() {
-        let cache = comparison.after().cache();
-        let admins = cache.accounts().filter(|it| it.role == Role::Admin);
-        let admins = Vec::from_iter(admins.map(Account::id));
+        let admins = comparison.after().cache().admin_ids();
         let text = to_message(report.headline, &report.for_admins);
         enqueue_report(sql, &table, &admins, &text, None, wakeups)?;
     }

@@ -229,6 +229,11 @@ impl OwnedCall {
         self.server.writer.run_turn(turn, work).0
     }
 
+    /// Fails with `not-allowed` unless the caller is an admin. The error names the `action`.
+    pub(crate) fn require_admin(&self, action: &str) -> Result<()> {
+        self.server.access.require_admin(self.login(), action)
+    }
+
     /// Awaits `future`, and then authorizes the caller again.
     pub(crate) async fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T> {
         let output = future.await;

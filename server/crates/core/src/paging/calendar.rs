@@ -93,12 +93,8 @@ impl Server {
         let access = self.access.clone();
         self.store.query(tenant, move |sql| {
             let now_ms = repository::now_ms(sql)?;
-            let viewer = calendars::account(sql, &digest)?.and_then(|key| {
-                access
-                    .cache()
-                    .account(&key)
-                    .map(Account::password_principal)
-            });
+            let account = calendars::account(sql, &digest)?;
+            let viewer = account.and_then(|key| access.cache().password_principal(&key));
             Ok(viewer.map(|viewer| CalendarFeed {
                 table,
                 access,

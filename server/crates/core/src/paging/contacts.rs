@@ -139,8 +139,7 @@ pub(super) fn require_account(call: &OwnedCall) -> Result<()> {
 fn person(call: &OwnedCall) -> Result<(Box<str>, u64)> {
     let account = match call.command().text("person")? {
         Some(name) if !call.is_own_account(&name) => {
-            let access = &call.server.access;
-            access.require_admin(call.login(), "managing the contact methods of others")?;
+            call.require_admin("managing the contact methods of others")?;
             Some(arguments::account(call, &name)?)
         }
         _ => call.caller.principal().account().cloned(),

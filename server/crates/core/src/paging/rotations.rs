@@ -39,8 +39,7 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     let is_dry_run = arguments::dry_run(command, true)?;
     require_account(&call)?;
     if matches!(action, Some("set" | "delete")) {
-        let access = &call.server.access;
-        access.require_admin(call.login(), "changing a rotation")?;
+        call.require_admin("changing a rotation")?;
     }
     let work = match action {
         Some("set") => set,
@@ -149,9 +148,7 @@ fn time_text(unix_ms: i64) -> String {
 /// Creates a rotation, or changes the people and the options that the command gives.
 fn set(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
     let call = draft.call;
-    call.server
-        .access
-        .require_admin(call.login(), "changing a rotation")?;
+    call.require_admin("changing a rotation")?;
     let command = &call.command();
     let name = command.required("name")?;
     let old = draft.table.rotation(validate_name(&name)?);
@@ -363,9 +360,7 @@ fn cancel_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
 
 fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
     let call = draft.call;
-    call.server
-        .access
-        .require_admin(call.login(), "deleting a rotation")?;
+    call.require_admin("deleting a rotation")?;
     let name = call.command().required("name")?;
     if let Err(missing) = find_rotation(&draft.table, &name) {
         return Ok(lists::nothing_deleted(missing));

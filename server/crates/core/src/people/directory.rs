@@ -80,7 +80,7 @@ pub(crate) async fn profile(call: Arc<OwnedCall>) -> Result<Reply> {
     let commit = call.change_acl(move |call, cache, changes| {
         if !call.is_own_account(&name) {
             let action = "changing another account's profile";
-            call.server.access.require_admin(call.login(), action)?;
+            call.require_admin(action)?;
         }
         let account = Account {
             display_name: display_name.clone(),

@@ -61,8 +61,7 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
     if action == Some("create") && is_push_topic(&channel) {
-        let access = &call.server.access;
-        access.require_admin(call.login(), "making a UnifiedPush topic private")?;
+        call.require_admin("making a UnifiedPush topic private")?;
     }
     let names = command.words("members")?;
     if names.len() > MAX_PRIVATE_MEMBERS {

@@ -7,7 +7,6 @@ use super::DeliveryTable;
 use super::destination::{Destination, authorize_person};
 use crate::oncall::policy::{Policy, PolicyStep, Recipient};
 use hubbub_auth::AccessControl;
-use hubbub_auth::records::{Account, Role};
 use hubbub_hub::AccountId;
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::oncall::Obstacle;
@@ -262,12 +261,6 @@ impl<'a> Coverage<'a> {
     }
 
     fn admins(&self) -> &[AccountId] {
-        self.admins.get_or_init(|| {
-            let cache = self.access.cache();
-            let admins = cache
-                .accounts()
-                .filter(|account| account.role == Role::Admin);
-            admins.map(Account::id).collect()
-        })
+        self.admins.get_or_init(|| self.access.cache().admin_ids())
     }
 }

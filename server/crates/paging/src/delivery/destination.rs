@@ -204,7 +204,7 @@ impl Destination {
     /// Returns `None` if that person's account was deleted.
     pub fn link_login(&self, access: &AccessControl) -> Option<Login> {
         let principal = match self.person() {
-            Some(name) => access.cache().account(name)?.password_principal(),
+            Some(name) => access.cache().password_principal(name)?,
             None => Principal::Operator,
         };
         Some(access.login(principal.without_credential()))

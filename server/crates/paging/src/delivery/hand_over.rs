@@ -208,11 +208,7 @@ impl Announcer<'_> {
 
     /// Returns the name of `other`, unless it is hidden from `reader`.
     fn name_for(&self, reader: &AccountId, other: &AccountId) -> String {
-        let principal = self
-            .access
-            .cache()
-            .account(&reader.name)
-            .map(|it| it.password_principal());
+        let principal = self.access.cache().password_principal(&reader.name);
         let mut name = other.name.to_string();
         Visibility::remote(self.access, principal.unwrap_or_default()).redact_names([&mut name]);
         name

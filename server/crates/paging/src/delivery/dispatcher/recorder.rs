@@ -9,7 +9,7 @@ use crate::delivery::job::{
     self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
 use crate::delivery::{DeliveryService, DeliveryTable, Wakeups, hand_over};
-use hubbub_auth::records::{Account, Role};
+use hubbub_auth::records::Account;
 use hubbub_engine::{Envelope, JobFailure};
 use hubbub_notify::{SendOutcome, Target, Verdict};
 use hubbub_shared::message::ItemBuf;
@@ -478,12 +478,11 @@ impl<'a> Recorder<'a> {
              You can check it under \"{section}\".",
             destination.describe()
         );
-        let is_owner = |account: &&Account| match destination.person() {
-            Some(person) => account.name.eq_ignore_ascii_case(person),
-            None => account.role == Role::Admin,
-        };
         let cache = self.service.access.cache();
-        let recipients: Vec<_> = cache.accounts().filter(is_owner).map(Account::id).collect();
+        let recipients = match destination.person() {
+            Some(person) => Vec::from_iter(cache.account(person).map(Account::id)),
+            None => cache.admin_ids(),
+        };
         drop(cache);
 
         enqueue_report(
