@@ -3,7 +3,7 @@
 use super::{arguments, lists};
 use crate::context::{OwnedCall, Result, optional_pattern};
 use hubbub_auth::{AccessControl, Visibility};
-use hubbub_hub::{AccountId, Login, Principal};
+use hubbub_hub::{AccountId, Login};
 use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::coverage::{Coverage, Reach};
 use hubbub_paging::delivery::forecast::{Forecast, Observations, example_channel, is_shadowed};
@@ -27,135 +27,102 @@ const MAX_WARNINGS: usize = 5;
 
 pub(crate) async fn policies(call: Arc<OwnedCall>) -> Result<Reply> {
     let max_bytes = lists::max_bytes(&call.caller)?;
-    let read = call.query(move |sql, call| {
-        let table = call.server.delivery.current_table(sql)?;
-        let observations = Observations::load(sql, &call.server.access)?;
-        let now_ms = clock::unix_ms();
-        Ok(
-            Viewer::new(call, &table, &observations, now_ms).map(|viewer| {
-                let visible = table.policies.iter().filter(|it| viewer.may_see_policy(it));
-                let describe = |policy| {
-                    let channel = viewer.sample_channel(policy);
-                    viewer.policy(policy, &channel, policy.typical_priority(), now_ms)
-                };
-                let mut policies = visible.map(describe).collect();
-                Reply::Policies(PoliciesReply {
-                    truncated: lists::truncate(&mut policies, max_bytes),
-                    policies,
-                })
-            }),
-        )
+    let list = view(&call, move |viewer| {
+        let all = viewer.coverage.table.policies.iter();
+        let describe = |policy| viewer.policy(policy, None, None, viewer.now_ms);
+        let mut policies = all
+            .filter(|it| viewer.may_see_policy(it))
+            .map(describe)
+            .collect();
+        Ok(PoliciesReply {
+            truncated: lists::truncate(&mut policies, max_bytes),
+            policies,
+        })
     });
-    read.await?
+    list.await.map(Reply::Policies)
 }
 
 pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
-    let channel = optional_pattern(command, "channel")?;
-    if let Some(channel) = &channel {
-        call.authorize(Permission::Read, channel.as_str())?;
+    let pattern = optional_pattern(command, "channel")?;
+    if let Some(pattern) = &pattern {
+        call.authorize(Permission::Read, pattern.as_str())?;
     }
+    let channel = pattern.map(|pattern| example_channel(pattern.as_str()));
     let priority = arguments::priority(command)?;
-    Ok(Reply::Oncall(Box::new(
-        describe(&call, channel, priority).await?,
-    )))
+    let max_bytes = lists::max_bytes(&call.caller)? / 3;
+
+    let mut reply = view(&call, move |viewer| {
+        describe(viewer, channel.as_deref(), priority)
+    })
+    .await?;
+    reply.truncated = lists::truncate(&mut reply.policies, max_bytes)
+        | lists::truncate(&mut reply.rotations, max_bytes)
+        | lists::truncate(&mut reply.problems, max_bytes);
+    Ok(Reply::Oncall(Box::new(reply)))
+}
+
+/// Runs `work` with the caller's view of the current table. The reader thread keeps a long list from
+/// delaying other clients.
+pub(super) async fn view<T: Send + 'static>(
+    call: &Arc<OwnedCall>,
+    work: impl FnOnce(&Viewer<'_>) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let read = call.query(move |sql, call| {
+        let table = call.server.delivery.current_table(sql)?;
+        let observations = Observations::load(sql, &call.server.access)?;
+        let viewer = Viewer::new(call, &table, &observations, clock::unix_ms());
+        Ok(viewer.and_then(|viewer| work(&viewer)))
+    });
+    read.await?
 }
 
 /// Describes the policy of an alert in `channel`, or else all policies.
-async fn describe(
-    call: &Arc<OwnedCall>,
-    channel: Option<Pattern>,
+fn describe(
+    viewer: &Viewer<'_>,
+    channel: Option<&str>,
     priority: Option<u8>,
 ) -> Result<OncallReply> {
-    let max_bytes = lists::max_bytes(&call.caller)? / 3;
-    let read = call.query(move |sql, call| {
-        let table = call.server.delivery.current_table(sql)?;
-        let now_ms = clock::unix_ms();
-        let observations = Observations::load(sql, &call.server.access)?;
-        let parse = || {
-            let at_ms = arguments::time(&call.command(), "at", &Zone::get(None)?, now_ms)?;
-            Ok((Viewer::new(call, &table, &observations, now_ms)?, at_ms))
-        };
-        let (viewer, at_ms) = match parse() {
-            Ok(parsed) => parsed,
-            Err(error) => return Ok(Err(error)),
-        };
+    let Viewer { call, now_ms, .. } = *viewer;
+    let table = viewer.coverage.table;
+    let at_ms = arguments::time(&call.command(), "at", &Zone::get(None)?, now_ms)?;
 
-        let channel = channel.map(|pattern| example_channel(pattern.as_str()));
-        let policies: Vec<_> = match &channel {
-            Some(channel) => Vec::from_iter(table.policies.select(
-                channel,
-                priority.unwrap_or(DEFAULT_ALERT_PRIORITY),
-                at_ms,
-            )),
-            None => table
-                .policies
-                .iter()
-                .filter(|policy| viewer.may_see_policy(policy))
-                .collect(),
-        };
-        let is_shown = |rotation: &&Rotation| {
-            channel.is_none()
-                || policies
-                    .iter()
-                    .any(|policy| policy.uses_rotation(&rotation.name))
-        };
-        let rotation = |rotation: &Rotation| {
-            let current = rotation.shifts(at_ms..at_ms);
-            viewer.rotation(rotation, current.chain(rotation.next_shift(at_ms)))
-        };
-        let policy = |policy: &&Policy| {
-            let channel = channel
-                .clone()
-                .unwrap_or_else(|| viewer.sample_channel(policy));
-            viewer.policy(
-                policy,
-                &channel,
-                priority.unwrap_or(policy.typical_priority()),
-                at_ms,
-            )
-        };
-        let silenced_ms = channel
-            .as_ref()
-            .and_then(|channel| table.silenced_until(channel, at_ms));
+    let mut policies = Vec::from_iter(table.policies.iter());
+    let mut relevant = policies.clone();
+    let mut rotations = Vec::from_iter(table.rotations.values());
+    if let Some(channel) = channel {
+        let priority = priority.unwrap_or(DEFAULT_ALERT_PRIORITY);
+        let selected = table.policies.select(channel, priority, at_ms);
+        policies = Vec::from_iter(selected);
+        rotations.retain(|rotation| selected.is_some_and(|it| it.uses_rotation(&rotation.name)));
+
         // At other times or priorities, the channel follows other policies.
-        let matches = |policy: &Policy| {
-            channel
-                .as_ref()
-                .is_some_and(|name| policy.matching_pattern(name).is_some())
-        };
-        let has_default = !table
-            .policies
-            .iter()
-            .any(|it| matches(it) && it.filter == Filter::default());
-        let is_relevant = |policy: &&Policy| {
-            policies.contains(policy)
-                || matches(policy)
-                || has_default && policy.channels.is_empty()
-        };
-        let relevant: Vec<_> = table.policies.iter().filter(is_relevant).collect();
-        let mut reply = OncallReply {
-            at: lists::time(at_ms),
-            policies: policies.iter().map(policy).collect(),
-            rotations: table
-                .rotations
-                .values()
-                .filter(is_shown)
-                .map(rotation)
-                .collect(),
-            problems: viewer.problems(
-                &Forecast::new(&table, &call.server.access, &observations, now_ms),
-                &relevant,
-            ),
-            silenced_until: silenced_ms.map(lists::time),
-            truncated: false,
-        };
-        reply.truncated = lists::truncate(&mut reply.policies, max_bytes)
-            | lists::truncate(&mut reply.rotations, max_bytes)
-            | lists::truncate(&mut reply.problems, max_bytes);
-        Ok(Ok(reply))
-    });
-    read.await?
+        let matches = |policy: &Policy| policy.matching_pattern(channel).is_some();
+        let takes_all = |policy: &Policy| matches(policy) && policy.filter == Filter::default();
+        let has_default = !table.policies.iter().any(takes_all);
+        relevant.retain(|it| {
+            selected == Some(it) || matches(it) || has_default && it.channels.is_empty()
+        });
+    } else {
+        policies.retain(|policy| viewer.may_see_policy(policy));
+        relevant.clone_from(&policies);
+    }
+
+    let describe_policy = |policy| viewer.policy(policy, channel, priority, at_ms);
+    let describe_rotation = |rotation: &Rotation| {
+        let current = rotation.shifts(at_ms..at_ms);
+        viewer.rotation(rotation, current.chain(rotation.next_shift(at_ms)))
+    };
+    let forecast = Forecast::new(table, &call.server.access, viewer.observations, now_ms);
+    let silenced_ms = channel.and_then(|channel| table.silenced_until(channel, at_ms));
+    Ok(OncallReply {
+        at: lists::time(at_ms),
+        policies: policies.into_iter().map(describe_policy).collect(),
+        rotations: rotations.into_iter().map(describe_rotation).collect(),
+        problems: viewer.problems(&forecast, &relevant),
+        silenced_until: silenced_ms.map(lists::time),
+        truncated: false,
+    })
 }
 
 /// Returns the warning for somebody whose change has reduced coverage from `before` to `after`.
@@ -201,11 +168,11 @@ fn redact(mut problem: CoverageProblem, visibility: &Visibility) -> CoverageProb
 /// Describes policies and rotations for one caller. Only admins see addresses, and nobody sees the
 /// names of channels or people that are hidden from them.
 pub(super) struct Viewer<'a> {
-    call: &'a OwnedCall,
+    pub call: &'a OwnedCall,
     visibility: Visibility,
-    coverage: Coverage<'a>,
+    pub coverage: Coverage<'a>,
     observations: &'a Observations,
-    now_ms: i64,
+    pub now_ms: i64,
 }
 
 impl<'a> Viewer<'a> {
@@ -217,7 +184,7 @@ impl<'a> Viewer<'a> {
         now_ms: i64,
     ) -> Result<Viewer<'a>> {
         let access = &call.server.access;
-        if *call.caller.principal() == Principal::Anonymous && access.has_accounts() {
+        if !call.caller.is_authenticated() && access.has_accounts() {
             let message = "log in to see who is on call";
             return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
         }
@@ -237,19 +204,19 @@ impl<'a> Viewer<'a> {
         example_channel(self.channels(policy).next().unwrap_or(">"))
     }
 
-    /// Describes whom `policy` would page for an alert at the Unix time `at_ms`.
+    /// Describes whom `policy` would page for an alert at the Unix time `at_ms`. The channel and the
+    /// priority default to ones that are typical of the policy.
     pub(super) fn policy(
         &self,
         policy: &'a Policy,
-        channel: &str,
-        priority: u8,
+        channel: Option<&str>,
+        priority: Option<u8>,
         at_ms: i64,
     ) -> PolicyInfo {
-        let steps = self
-            .coverage
-            .steps(policy, channel, priority, at_ms)
-            .into_iter();
-        let steps = steps.map(|step| StepInfo {
+        let channel = channel.map_or_else(|| self.sample_channel(policy), str::to_owned);
+        let priority = priority.unwrap_or(policy.typical_priority());
+        let steps = self.coverage.steps(policy, &channel, priority, at_ms);
+        let steps = steps.iter().map(|step| StepInfo {
             after_s: step.after_s,
             starts_s: step.starts_s,
             recipients: step
@@ -359,19 +326,12 @@ impl<'a> Viewer<'a> {
 
     /// Returns the distinct types of an account's working contact methods, in the order of their use.
     fn method_kinds(&self, account: &AccountId) -> Vec<String> {
+        let cache = self.coverage.access.cache();
+        let exists = cache.account(&account.name).map(|it| it.serial) == Some(account.serial);
         let mut kinds = Vec::new();
-        let current = self
-            .coverage
-            .access
-            .cache()
-            .account(&account.name)
-            .map(|it| it.serial);
         for contact in self.coverage.table.contacts_of(&fold_case(&account.name)) {
             let kind = contact.target.kind().to_owned();
-            if current == Some(account.serial)
-                && !self.coverage.is_failing(contact)
-                && !kinds.contains(&kind)
-            {
+            if exists && !self.coverage.is_failing(contact) && !kinds.contains(&kind) {
                 kinds.push(kind);
             }
         }

@@ -94,7 +94,7 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
     let followed = table.policies.select(&channel, priority, at_ms);
     let (changes, secrets) = changed.value;
     Ok(Reply::Policy(Box::new(PolicyReply {
-        policy: viewer.policy(policy, &channel, priority, at_ms),
+        policy: viewer.policy(policy, Some(&channel), Some(priority), at_ms),
         changes,
         dry_run: is_dry_run,
         follows: followed.map(|policy| policy.name.clone()),

@@ -2,16 +2,15 @@
 
 use super::change::{ChangeResult, Draft, change, describe_changes};
 use super::contacts::require_account;
-use super::oncall::Viewer;
+use super::oncall::{Viewer, view};
 use super::{arguments, lists};
 use crate::context::{OwnedCall, Result};
 use hubbub_paging::delivery::DeliveryTable;
-use hubbub_paging::delivery::forecast::{HORIZON_MS, Observations};
+use hubbub_paging::delivery::forecast::HORIZON_MS;
 use hubbub_paging::oncall::policy::DEFAULT_POLICY;
 use hubbub_paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shift};
 use hubbub_paging::oncall::validate_name;
 use hubbub_paging::time::{Hours, LocalTime, TimeSpec, Zone};
-use hubbub_shared::clock;
 use hubbub_shared::duration::whole_months;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::encoding::text::oncall::{format_shift_length, unused_rotation};
@@ -73,13 +72,11 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
 
 pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
     let max_bytes = lists::max_bytes(&call.caller)?;
-    let list = move |call: &OwnedCall, observations: Observations| {
-        let command = &call.command();
-        let table = call.server.delivery.table();
-        let now_ms = clock::unix_ms();
-        let viewer = Viewer::new(call, &table, &observations, now_ms)?;
+    let list = view(&call, move |viewer| {
+        let command = &viewer.call.command();
+        let table = viewer.coverage.table;
         let listed = match command.text("name")? {
-            Some(name) => vec![find_rotation(&table, &name)?],
+            Some(name) => vec![find_rotation(table, &name)?],
             None => table.rotations.values().collect(),
         };
 
@@ -87,7 +84,7 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
         let mut is_cut = false;
         for rotation in listed {
             let zone = &rotation.schedule().0.zone;
-            let from_ms = arguments::time(command, "from", zone, now_ms)?;
+            let from_ms = arguments::time(command, "from", zone, viewer.now_ms)?;
             let end_ms = arguments::end_ms(command, zone, from_ms)?.unwrap_or(from_ms + HORIZON_MS);
             let mut shifts = rotation.shifts(from_ms..end_ms);
             rotations.push(viewer.rotation(rotation, shifts.by_ref().take(MAX_LISTED_SHIFTS)));
@@ -98,10 +95,8 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
             rotations,
             truncated,
         }))
-    };
-    // The reader thread keeps a long list from delaying other clients.
-    call.query(move |sql, call| Ok(list(call, Observations::load(sql, &call.server.access)?)))
-        .await?
+    });
+    list.await
 }
 
 pub(super) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Rotation> {
