@@ -61,6 +61,8 @@ pub(super) struct Draft<'a> {
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     pub is_dry_run: bool,
+    /// The signing secrets of the new webhooks, each with its masked target. Only the reply shows them.
+    pub new_secrets: Vec<(String, String)>,
     /// The queues to wake after the commit.
     pub wakeups: Wakeups,
     keys: &'a SigningKeys,
@@ -109,6 +111,7 @@ pub(super) async fn change<T: Send + 'static>(
             table: DeliveryTable::clone(&table),
             now_ms,
             is_dry_run,
+            new_secrets: Vec::new(),
             wakeups: Wakeups::default(),
             keys: &keys,
             audit_entries: Vec::new(),
@@ -200,7 +203,7 @@ impl Draft<'_> {
         definition: Definition,
     ) -> ChangeResult<DestinationId> {
         let old = id.and_then(|id| self.table.get(id));
-        let verb = if old.is_some() { "set" } else { "added" };
+        let is_new = old.is_none();
         let id = match old {
             Some(old) if old.definition == definition => return Ok(old.id),
             Some(old) if self.is_dry_run => old.id,
@@ -220,9 +223,20 @@ impl Draft<'_> {
             definition,
             ..StoredDestination::default()
         })?;
-        self.audit_destination(verb, &destination);
+        self.audit_destination(if is_new { "added" } else { "set" }, &destination);
+        if is_new && let Some(secret) = destination.definition.secret.clone() {
+            self.new_secrets.push((destination.target.masked(), secret));
+        }
         self.table.insert(destination);
         Ok(id)
+    }
+
+    /// Enables a destination again if it has ended.
+    pub(super) fn enable(&mut self, destination: &Destination) -> ChangeResult<()> {
+        let mut definition = destination.definition.clone();
+        definition.is_ended = false;
+        self.put_destination(Some(destination.id), definition)
+            .map(drop)
     }
 
     /// Deletes a destination with its waiting deliveries.
@@ -260,12 +274,7 @@ impl Draft<'_> {
             self.table.policies.insert(policy);
         }
         for id in targets {
-            let is_used = self
-                .table
-                .policies
-                .iter()
-                .flat_map(Policy::targets)
-                .any(|used| used == id);
+            let is_used = self.table.policies.iter().any(|it| it.uses_target(id));
             if !is_used && let Some(target) = self.table.get(id).cloned() {
                 self.delete_destination(&target)?;
             }
@@ -303,21 +312,17 @@ impl Draft<'_> {
     /// Like [`Draft::audit`], for a change that `verb` describes.
     pub(super) fn audit_destination(&mut self, verb: &str, destination: &Destination) {
         let Definition {
-            source,
-            person,
             conditions,
             after_s,
             ..
         } = &destination.definition;
-        let (noun, origin) = match (source, person) {
+        let (noun, origin) = match (destination.source(), destination.person()) {
             (Some(source), _) => ("route", format!(" from {source}")),
             (None, Some(person)) => ("contact", format!(" for {person} after {after_s}s")),
             (None, None) => ("target", String::new()),
         };
-        let change = format!(
-            "{verb}{origin} to {} {conditions}",
-            destination.target.masked()
-        );
+        let target = destination.target.masked();
+        let change = format!("{verb}{origin} to {target} {conditions}");
         self.audit(format!("{noun}/{}", destination.id), change);
     }
 }

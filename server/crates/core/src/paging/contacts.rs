@@ -262,18 +262,13 @@ fn add(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
             draft.delete_destination(&other)?;
         }
     }
-    let secret = if old.is_none() {
-        definition.secret.clone()
-    } else {
-        None
-    };
     let id = draft.put_destination(old.as_ref().map(|old| old.id), definition)?;
     if old.is_none() {
         announce(draft, id, &person)?;
     }
     Ok(ContactReply {
         created: old.is_none(),
-        secret,
+        secret: draft.new_secrets.pop().map(|(_, secret)| secret),
         ..reply(draft, id)?
     })
 }
@@ -288,20 +283,15 @@ fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> ChangeRes
         contact.describe(),
         by_other(draft.call.caller.principal(), &account)
     );
-    let Draft {
-        sql,
-        table,
-        wakeups,
-        ..
-    } = draft;
-    Ok(enqueue_report(
-        *sql,
-        table,
+    enqueue_report(
+        draft.sql,
+        &draft.table,
         &[account],
         &text,
         Some(id),
-        wakeups,
-    )?)
+        &mut draft.wakeups,
+    )?;
+    Ok(())
 }
 
 /// Checks that the caller may add the command's target, and returns its definition.

@@ -224,9 +224,7 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<(Vec<String>, Vec<String>)> {
     check(&policy)?;
     draft.reserve(new_targets.len())?;
 
-    let mut secrets = Vec::new();
     for (index, definition) in (1..).zip(new_targets) {
-        let secret = definition.secret.clone();
         let id = draft.put_destination(None, definition)?;
         let recipients = policy
             .steps
@@ -235,12 +233,6 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<(Vec<String>, Vec<String>)> {
         for placeholder in recipients.filter(|it| **it == Recipient::Target(-index)) {
             *placeholder = Recipient::Target(id);
         }
-        let masked = draft.table.get(id).map(|it| it.target.masked());
-        secrets.extend(
-            masked
-                .zip(secret)
-                .map(|(masked, secret)| format!("{masked} {secret}")),
-        );
     }
 
     let mut changes = match &old {
@@ -254,18 +246,11 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<(Vec<String>, Vec<String>)> {
         changes.push("replaced recipients with new ones of the same names".to_owned());
     }
     for id in policy.targets() {
-        if let Some(ended) = draft
-            .table
-            .get(id)
-            .filter(|it| it.definition.is_ended)
-            .cloned()
+        if let Some(stored) = draft.table.get(id).cloned()
+            && stored.definition.is_ended
         {
-            let definition = Definition {
-                is_ended: false,
-                ..ended.definition.clone()
-            };
-            draft.put_destination(Some(id), definition)?;
-            changes.push(format!("enabled {} again", ended.target.masked()));
+            draft.enable(&stored)?;
+            changes.push(format!("enabled {} again", stored.target.masked()));
         }
     }
     if !changes.is_empty() {
@@ -278,7 +263,8 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<(Vec<String>, Vec<String>)> {
         );
         draft.put_policy(&name, Some(policy), &entry)?;
     }
-    Ok((changes, secrets))
+    let describe = |(target, secret): &(String, String)| format!("{target} {secret}");
+    Ok((changes, draft.new_secrets.iter().map(describe).collect()))
 }
 
 /// Applies the command's channels, conditions and intervals to `policy`.
@@ -503,9 +489,7 @@ fn test(call: Arc<OwnedCall>) -> Result<Stage> {
     let name = call.command().required("name")?;
     let table = call.server.delivery.table();
     let policy = find_policy(&table, &name)?;
-    let used = table
-        .destinations()
-        .filter(|it| policy.targets().any(|id| id == it.id));
+    let used = table.destinations().filter(|it| policy.uses_target(it.id));
     let used: Vec<_> = used.cloned().collect();
     if used.is_empty() {
         let message =

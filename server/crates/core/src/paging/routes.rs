@@ -143,11 +143,6 @@ fn add(draft: &mut Draft<'_>) -> ChangeResult<RouteReply> {
     let old = find_by_address(&draft.table, &source, &target.fingerprint());
     draft.reserve(usize::from(old.is_none()))?;
     let new = draft.define(&text, &target);
-    let secret = if old.is_none() {
-        new.secret.clone()
-    } else {
-        None
-    };
     let definition = Definition {
         source: Some(source.to_string()),
         target: text.to_string(),
@@ -181,7 +176,7 @@ fn add(draft: &mut Draft<'_>) -> ChangeResult<RouteReply> {
     Ok(RouteReply {
         route: describe(draft.sql, &draft.table, &[id])?.swap_remove(0),
         created: old.is_none(),
-        secret,
+        secret: draft.new_secrets.pop().map(|(_, secret)| secret),
         warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
     })
 }

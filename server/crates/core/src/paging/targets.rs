@@ -16,7 +16,7 @@ use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, Te
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_HUB_PAID_TESTS_PER_DAY, MAX_PAID_TESTS_PER_DAY};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
+use hubbub_store::repository::destinations::{self, DestinationId, StoredDestination};
 use hubbub_store::repository::{alerts, lock_hub, providers};
 use hubbub_store::{Sql, Transaction};
 use std::sync::{Arc, Weak};
@@ -237,11 +237,7 @@ pub(super) async fn resend(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) -> Re
         let mut waiting = 0;
         for &id in &ids {
             if let Some(current) = draft.table.get(id).cloned() {
-                let definition = Definition {
-                    is_ended: false,
-                    ..current.definition.clone()
-                };
-                draft.put_destination(Some(id), definition)?;
+                draft.enable(&current)?;
                 draft.audit_destination("retried", &current);
             }
             draft.wakeups.add_destination(id, 0, false);

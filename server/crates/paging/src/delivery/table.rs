@@ -5,7 +5,7 @@
 //! previous one.
 
 use super::destination::{Destination, Purpose, is_hidden};
-use crate::oncall::policy::Policies;
+use crate::oncall::policy::{Policies, Policy};
 use crate::oncall::rotation::Rotation;
 use crate::time::Zone;
 use hubbub_auth::AccessControl;
@@ -314,16 +314,13 @@ impl DeliveryTable {
         channel: &str,
         access: &AccessControl,
     ) -> bool {
-        let mut policies = self.policies.iter();
+        let names_both = |policy: &Policy| {
+            policy.uses_target(destination.id)
+                && policy.channels.iter().any(|it| it.as_str() == channel)
+        };
         destination.purpose == Purpose::PolicyTarget
             && access.is_private(channel)
-            && !policies.any(|policy| {
-                policy
-                    .channels
-                    .iter()
-                    .any(|pattern| pattern.as_str() == channel)
-                    && policy.targets().any(|id| id == destination.id)
-            })
+            && !self.policies.iter().any(names_both)
     }
 
     /// Iterates over the silences that are in effect at `now_ms`, or planned for later.

@@ -97,6 +97,11 @@ impl Policy {
         DEFAULT_ALERT_PRIORITY.max(self.filter.min_priority())
     }
 
+    /// Returns `true` if a step names the outside target with this id.
+    pub fn uses_target(&self, id: DestinationId) -> bool {
+        self.targets().any(|other| other == id)
+    }
+
     /// Returns `true` if a step names the rotation with this name.
     pub fn uses_rotation(&self, name: &str) -> bool {
         let mut names = self.recipients().filter_map(Recipient::rotation);
