@@ -39,6 +39,8 @@ const MAX_DELAY: Duration = Duration::from_secs(86_400);
 const GROWING: &str = "auto";
 /// The value of `ack_timeout` for acknowledgments that do not expire.
 const NO_TIMEOUT: &str = "off";
+/// The bounds of a fixed interval of repeats.
+const REPEATS: RangeInclusive<Duration> = MIN_ALERT_REPEAT..=MAX_DELAY;
 /// The bounds of an acknowledgment timeout.
 const ACK_TIMEOUTS: RangeInclusive<Duration> = MIN_ALERT_REPEAT..=Duration::from_secs(30 * 86_400);
 
@@ -254,13 +256,8 @@ fn set(draft: &mut Draft<'_>) -> ChangeResult<(Vec<String>, Vec<String>)> {
         }
     }
     if !changes.is_empty() {
-        let [channels, .., steps] = summarize(&policy, &draft.table);
-        let entry = format!(
-            "{}; pages {} for {}",
-            changes.join("; "),
-            steps.1,
-            channels.1
-        );
+        let [(_, channels), .., (_, steps)] = summarize(&policy, &draft.table);
+        let entry = format!("{}; pages {steps} for {channels}", changes.join("; "));
         draft.put_policy(&name, Some(policy), &entry)?;
     }
     let describe = |(target, secret): &(String, String)| format!("{target} {secret}");
@@ -277,25 +274,16 @@ fn parse_options(command: &Command<'_>, policy: &mut Policy) -> Result<()> {
             .collect::<Result<_>>()?;
     }
     policy.filter = arguments::filter(command, &policy.filter)?;
-    match command.text("repeat")?.as_deref() {
-        None => {}
-        Some(GROWING) => policy.repeat_s = None,
-        Some(text) => {
-            policy.repeat_s = Some(arguments::parse_seconds(
-                "repeat",
-                text,
-                MIN_ALERT_REPEAT..=MAX_DELAY,
-            )?)
-        }
-    }
-    match command.text("ack_timeout")?.as_deref() {
-        None => {}
-        Some(NO_TIMEOUT) => policy.ack_timeout_s = None,
-        Some(text) => {
-            policy.ack_timeout_s =
-                Some(arguments::parse_seconds("ack_timeout", text, ACK_TIMEOUTS)?)
-        }
-    }
+    policy.repeat_s = match command.text("repeat")?.as_deref() {
+        None => policy.repeat_s,
+        Some(GROWING) => None,
+        Some(text) => Some(arguments::parse_seconds("repeat", text, REPEATS)?),
+    };
+    policy.ack_timeout_s = match command.text("ack_timeout")?.as_deref() {
+        None => policy.ack_timeout_s,
+        Some(NO_TIMEOUT) => None,
+        Some(text) => Some(arguments::parse_seconds("ack_timeout", text, ACK_TIMEOUTS)?),
+    };
     Ok(())
 }
 
@@ -448,29 +436,18 @@ fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String);
             after_s => format!("{}={recipients}", format_seconds(after_s)),
         }
     };
+    let channels = Vec::from_iter(policy.channels.iter().map(Pattern::as_str)).join(",");
+    let conditions = format_conditions(&policy.filter.conditions());
+    let interval =
+        |seconds: Option<u64>, none: &str| seconds.map_or(none.to_owned(), format_seconds);
+    let ack_timeout = interval(policy.ack_timeout_s, NO_TIMEOUT);
+    let steps = Vec::from_iter(policy.steps.iter().map(step)).join(" ");
     [
-        (
-            "channels",
-            or_none(Vec::from_iter(policy.channels.iter().map(Pattern::as_str)).join(",")),
-        ),
-        (
-            "conditions",
-            or_none(format_conditions(&policy.filter.conditions())),
-        ),
-        (
-            "repeat",
-            policy.repeat_s.map_or(GROWING.to_owned(), format_seconds),
-        ),
-        (
-            "acknowledgment timeout",
-            policy
-                .ack_timeout_s
-                .map_or(NO_TIMEOUT.to_owned(), format_seconds),
-        ),
-        (
-            "steps",
-            Vec::from_iter(policy.steps.iter().map(step)).join(" "),
-        ),
+        ("channels", or_none(channels)),
+        ("conditions", or_none(conditions)),
+        ("repeat", interval(policy.repeat_s, GROWING)),
+        ("acknowledgment timeout", ack_timeout),
+        ("steps", steps),
     ]
 }
 
