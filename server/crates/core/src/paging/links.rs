@@ -22,6 +22,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The number of acknowledgments that are published in one turn.
 const BATCH: usize = 50;
+/// For how long after a resolution its link leads to the next occurrence without a login. A leaked
+/// link must not stand for all future ones.
+const SUCCESSION_MS: i64 = 900_000;
 
 /// What a valid link leads to.
 pub struct AckLink {
@@ -37,7 +40,7 @@ pub struct AckLink {
 pub struct LinkedAlert {
     /// The alert, without its timeline.
     pub info: AlertInfo,
-    /// The token of a link to the open occurrence, if this one is resolved and has fired again.
+    /// The path of a page with the open occurrence, if this one is resolved and has fired again.
     pub successor: Option<String>,
     row: Alert,
     /// Whether the recipient may acknowledge it.
@@ -89,8 +92,11 @@ impl Server {
                     continue;
                 }
                 let successor = alerts::successor(sql, &row)?.map(|next| {
+                    if row.resolved_ms < Some(clock::unix_ms() - SUCCESSION_MS) {
+                        return format!("/?alerts={}", next.id);
+                    }
                     let context = destination.link_context(next.opened_ms, &[]);
-                    key.sign(next.id, destination.id, &context)
+                    format!("/v1/ack/{}", key.sign(next.id, destination.id, &context))
                 });
                 linked.push(LinkedAlert {
                     info: describe(&row, &table, &HashMap::new(), usize::MAX),

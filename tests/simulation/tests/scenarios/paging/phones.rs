@@ -636,6 +636,13 @@ fn response_during_a_flap_says_that_a_new_alert_is_open(world: &World) {
     let page = f.hub.http(&format!("GET {}", link_in(&sms)), &[], "").body;
     assert_eq!(press_button(&f, &page), "Acknowledged.");
     assert_eq!(alert(&mut f, "db")["acked_by"], "ann");
+
+    // An old link does not lead to all future occurrences.
+    f.run("alert resolve ops db");
+    world.fast_forward(HOUR);
+    open(&mut f, "db", 5);
+    let page = f.hub.http(&format!("GET {}", link_in(&sms)), &[], "").body;
+    assert!(page.contains("a new one is open") && !page.contains("/v1/ack/"));
 }
 
 fn warnings_leave_a_call_for_a_critical_alert(world: &World) {

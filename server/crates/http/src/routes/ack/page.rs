@@ -132,7 +132,7 @@ fn row(alert: &LinkedAlert) -> String {
 }
 
 fn successor_link(alert: &LinkedAlert) -> String {
-    let link = |token| format!("<a href=\"/v1/ack/{token}\">Show the new alert</a>\n");
+    let link = |path| format!("<a href=\"{path}\">Show the new alert</a>\n");
     alert.successor.as_ref().map(link).unwrap_or_default()
 }
 
