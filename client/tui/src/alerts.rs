@@ -47,17 +47,26 @@ pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
 /// Acknowledges the occurrences with these `ids`, and says what that has done.
 pub(crate) async fn acknowledge(client: &Client, ids: BTreeSet<u64>) -> Result<String, Error> {
     let mut count = 0;
+    let mut refused = 0;
     let mut successors = BTreeSet::new();
     for &id in &ids {
         if let Some(alert) = client.alert_by_id(id).await? {
             let args = json!({ "action": "ack", "channel": alert.channel, "alert_id": id });
-            let reply: AlertReply = client.command("alert", args).await?;
-            count += u64::from(!reply.duplicate);
-            successors.extend(reply.alert.successor_id);
+            match client.command::<AlertReply>("alert", args).await {
+                Ok(reply) => {
+                    count += u64::from(!reply.duplicate);
+                    successors.extend(reply.alert.successor_id);
+                }
+                Err(Error::Rejected(_)) => refused += 1,
+                Err(error) => return Err(error),
+            }
         }
     }
 
     let mut outcome = format!("acknowledged {}", pluralize(count, "alert"));
+    if refused > 0 {
+        outcome += &format!("; the hub refused {refused}, see /alerts");
+    }
     if let new @ 1.. = successors.difference(&ids).count() {
         outcome += &format!("; {} fired again, see /alerts", pluralize(new, "alert"));
     }
