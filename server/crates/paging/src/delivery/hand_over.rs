@@ -170,9 +170,16 @@ impl Announcer<'_> {
         rotation: &Rotation,
         reader: &AccountId,
     ) -> Result<String, Error> {
+        let policies = &self.table.policies;
         let uses_rotation = |channel: &str, priority| {
-            let policy = self.table.policies.select(channel, priority, self.now_ms);
-            policy.is_some_and(|policy| policy.uses_rotation(&rotation.name))
+            // A policy with hours may take an alert over during the shift.
+            let later = policies.iter().filter(|policy| {
+                policy.filter.has_hours()
+                    && policy.filter.min_priority() <= priority
+                    && policy.matching_pattern(channel).is_some()
+            });
+            let mut followed = later.chain(policies.select(channel, priority, self.now_ms));
+            followed.any(|policy| policy.uses_rotation(&rotation.name))
         };
         let ids = alerts::newest(self.sql, false, MAX_EXAMINED_ALERTS, |channel| {
             (1..=5).any(|priority| uses_rotation(channel, priority))

@@ -215,6 +215,8 @@ fn notice_lists_the_unresolved_alerts_that_its_reader_takes_over(world: &World) 
     let list = "Unresolved alerts:\n- disk full (ops.db), acknowledged\n- Slow (ops.web), open";
     assert!(notice.ends_with(list), "{notice}");
 
+    // The policy need not apply at the time of the hand-over.
+    f.run("policy set ops hours=18-20 tz=UTC");
     for key in 0..10 {
         f.run(&format!("alert open ops.many key={key} one of many"));
         f.run(&format!("alert ack ops.many key={key}"));
