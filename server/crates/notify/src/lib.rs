@@ -24,7 +24,7 @@ mod transport;
 pub use address::Network;
 pub use http::{HttpOverride, http_agent};
 pub use keys::{LinkKey, VapidKey, new_signing_secret};
-pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage};
+pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage, first_line};
 pub use outcome::{SendOutcome, Verdict};
 pub use provider::{Provider, Providers};
 pub use sender::{Context, SEND_TIMEOUT, Sender, SenderConfig};

@@ -367,7 +367,8 @@ pub(crate) fn single_line(text: &str) -> String {
         .join(" ")
 }
 
-fn first_line(text: &str) -> String {
+/// Returns the start of the first line of `text`, without escape sequences and control characters.
+pub fn first_line(text: &str) -> String {
     let plain = strip_sequences(text);
     let line = plain.trim().lines().next().unwrap_or_default();
     let line = single_line(&truncate(line, MAX_HEADLINE_BYTES));

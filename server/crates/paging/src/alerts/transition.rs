@@ -8,6 +8,7 @@ use crate::delivery::job;
 use hubbub_auth::digest;
 use hubbub_hub::quota::{Tenant, Tier};
 use hubbub_hub::{Item, Principal};
+use hubbub_notify::first_line;
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
@@ -198,8 +199,11 @@ pub fn headline(alert: &Alert) -> String {
     let headers = Headers::trusted(alert.headers.as_deref());
     let title = headers.get("title");
     let text = title.unwrap_or_else(|| payload(alert).to_text());
-    let line = text.trim().lines().next().unwrap_or(&alert.key);
-    line[..line.floor_char_boundary(MAX_HEADLINE_BYTES)].to_owned()
+    first_line(if text.trim().is_empty() {
+        &alert.key
+    } else {
+        &text
+    })
 }
 
 /// Returns a function that tells whether a name is that of a firing member of an alert's group.

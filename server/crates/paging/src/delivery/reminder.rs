@@ -6,7 +6,6 @@ use super::{DeliveryTable, Wakeups};
 use crate::alerts::transition;
 use crate::time::DAY_MS;
 use hubbub_auth::AccessControl;
-use hubbub_auth::records::{Account, Role};
 use hubbub_hub::{AccountId, Principal};
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::names::{HUB_ALERTS, display_name};
@@ -77,10 +76,7 @@ fn recipients(alert: &Alert, table: &DeliveryTable, access: &AccessControl) -> V
     let cache = access.cache();
     match principal.account().and_then(|id| cache.account(&id.name)) {
         Some(account) if !table.is_program(account) => vec![account.id()],
-        _ => {
-            let admins = cache.accounts().filter(|it| it.role == Role::Admin);
-            admins.map(Account::id).collect()
-        }
+        _ => cache.admin_ids(),
     }
 }
 
