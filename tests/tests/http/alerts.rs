@@ -214,6 +214,16 @@ fn following_a_channel_gives_reader_no_acknowledgment_link() {
 
 #[test]
 fn failed_relay_is_probed_without_a_mail() {
+    check_probe("contact test person=ann");
+}
+
+#[test]
+fn relay_whose_test_has_failed_is_probed() {
+    check_probe("provider test mail mailto:bob@example.org");
+}
+
+/// Lets the relay fail once, during `command`, and waits until nothing shows a failure.
+fn check_probe(command: &str) {
     let relay = TcpListener::bind("127.0.0.1:0").unwrap();
     let hub = Hub::start();
     set_relay(&hub, &relay);
@@ -236,13 +246,15 @@ fn failed_relay_is_probed_without_a_mail() {
         }
         verbs
     });
-    let test = operator.call("contact test person=ann");
+    let test = operator.call(command);
     assert_eq!(test.json()["results"][0]["accepted"], false);
 
     wait::allow_long_operations();
     wait::until("the address to recover", || {
         let reply = operator.call("contacts ann");
-        (reply.json()["contacts"][0]["state"] == "untested").then_some(())
+        let is_cleared = reply.json()["contacts"][0]["state"] == "untested";
+        let reply = operator.call("providers");
+        (is_cleared && reply.json()["providers"][0]["state"] == "ok").then_some(())
     });
     assert_eq!(session.join().unwrap(), ["EHLO", "MAIL", "QUIT"]);
 }

@@ -49,6 +49,7 @@ ALTER TABLE alert ADD COLUMN reminded_ms BIGINT;
 
 -- Whether the latest attempt has failed because the service was down.
 ALTER TABLE destination ADD COLUMN is_outage BOOLEAN NOT NULL DEFAULT false;
+ALTER TABLE provider ADD COLUMN is_outage BOOLEAN NOT NULL DEFAULT false;
 
 -- Rotations follow the calendar from their next hand-over on. See `Rotation::upgrade`.
 UPDATE rotation SET definition = '{"upgraded_ms":' || now_ms() || ',' || substr(definition, 2);

@@ -379,8 +379,8 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
         code: code.clone(),
     };
     let results = targets::send_now(call, vec![contact.clone()], kind, &text).await?;
-    match results.into_iter().find(|result| !result.accepted) {
-        Some(failure) => Err(ProtocolError::bad_argument(format!(
+    match results.into_iter().find(|(result, _)| !result.accepted) {
+        Some((failure, _)) => Err(ProtocolError::bad_argument(format!(
             "the code could not be sent: {}; check the address, or try again with contact verify {id}",
             failure.response
         ))),

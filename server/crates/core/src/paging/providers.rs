@@ -128,7 +128,7 @@ pub(super) fn with_failed_test(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlR
     Ok(kinds)
 }
 
-/// The destinations whose deliveries have failed because one provider was down.
+/// A provider that was down during its latest test, or the latest deliveries of some destinations.
 struct Outage {
     provider: StoredProvider,
     destinations: Vec<DestinationId>,
@@ -157,6 +157,9 @@ pub(super) async fn watch(server: Arc<Server>) {
             let pause_ms =
                 ((now_ms - outage.failed_ms) / 4).clamp(MIN_PROBE_PAUSE_MS, MAX_PROBE_PAUSE_MS);
             if let Some(at_ms) = outage.worked_ms {
+                if outage.destinations.is_empty() {
+                    continue;
+                }
                 let _ = store
                     .transact_without_fsync(move |sql| {
                         lock_hub(sql)?;
@@ -177,7 +180,9 @@ fn outages(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlResult<Vec<Outage>> {
     for provider in providers::all(sql)? {
         let ids = dependents(table, &provider.kind);
         let affected = Vec::from_iter(failed.iter().filter(|it| ids.contains(&it.id)));
-        if let Some(failed_ms) = affected.iter().filter_map(|it| it.status.error_ms).max() {
+        let errors = affected.iter().filter_map(|it| it.status.error_ms);
+        let test = provider.is_outage.then_some(provider.updated_ms);
+        if let Some(failed_ms) = errors.chain(test).max() {
             let attempt = latest_attempt(sql, table, &provider)?;
             outages.push(Outage {
                 provider,
@@ -194,7 +199,8 @@ fn outages(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlResult<Vec<Outage>> {
 async fn probe_mail(server: &Server, stored: StoredProvider) {
     let service = server.delivery.clone();
     if rt::unblock(move || service.sender.probe_mail(&service.table().providers)).await {
-        let record = move |sql: &mut dyn Transaction| providers::record_test(sql, &stored, None);
+        let record =
+            move |sql: &mut dyn Transaction| providers::record_test(sql, &stored, None, false);
         // If this fails, the next probe is recorded.
         let _ = server.store.transact_without_fsync(record).await;
     }
@@ -294,17 +300,18 @@ async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Stage> {
         let name = &call.caller.name;
         let provider = display_name(kind);
         let text = format!("It works: Hubbub can send by {provider}. This test is from {name}.");
-        let results =
-            targets::send_now(&call, vec![destination.into()], OutboundKind::Test, &text).await?;
+        let sent = targets::send_now(&call, vec![destination.into()], OutboundKind::Test, &text);
+        let (result, is_outage) = sent.await?.remove(0);
 
-        let failure = results.iter().find(|result| !result.accepted);
-        let error = failure.map(|result| result.response.clone());
+        let error = (!result.accepted).then(|| result.response.clone());
         let store = &call.server.store;
-        let record =
-            store.transact(move |sql| providers::record_test(sql, &stored, error.as_deref()));
+        let record = store
+            .transact(move |sql| providers::record_test(sql, &stored, error.as_deref(), is_outage));
         // The response is of use even if it cannot be stored.
         let _ = record.await;
-        Ok(Reply::Test(TestReply { results }))
+        Ok(Reply::Test(TestReply {
+            results: vec![result],
+        }))
     })))
 }
 

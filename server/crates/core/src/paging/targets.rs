@@ -101,6 +101,7 @@ pub(super) fn test(call: Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Stag
         let name = &call.caller.name;
         let text = format!("It works: Hubbub can reach you here. This test is from {name}.");
         let results = send_now(&call, targets, OutboundKind::Test, &text).await?;
+        let results = results.into_iter().map(|(result, _)| result).collect();
         Ok(Reply::Test(TestReply { results }))
     }))
 }
@@ -158,7 +159,8 @@ async fn charge_paid(call: &OwnedCall, targets: &[Arc<Destination>]) -> Result<(
     Err(ProtocolError::new(Code::RateLimited, message))
 }
 
-/// Makes one attempt to send a notification to each of `targets`, and records the responses.
+/// Makes one attempt to send a notification to each of `targets`, and records the responses. Returns
+/// each with whether it shows an outage of the target's service.
 ///
 /// # Errors
 /// `too-many` if the caller, or all callers together, occupy too many threads. Otherwise like
@@ -168,7 +170,7 @@ pub(super) async fn send_now(
     targets: Vec<Arc<Destination>>,
     kind: OutboundKind,
     text: &str,
-) -> Result<Vec<TestResult>> {
+) -> Result<Vec<(TestResult, bool)>> {
     let OwnedCall { server, caller, .. } = call;
     let (tenant, lease) = reserve_threads(call, targets.len())?;
     let lease = Arc::new(lease);
@@ -202,10 +204,10 @@ pub(super) async fn send_now(
             (result, outcome.is_outage)
         })
     };
-    let stored = join_all(targets.into_iter().map(send)).await;
+    let results = join_all(targets.into_iter().map(send)).await;
     drop((tenant, lease));
 
-    let results = stored.iter().map(|(result, _)| result.clone()).collect();
+    let stored = results.clone();
     let record = server.store.transact_without_fsync(move |sql| {
         lock_hub(sql)?;
         stored.iter().try_for_each(|(result, is_outage)| {

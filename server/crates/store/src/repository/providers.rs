@@ -20,12 +20,13 @@ pub struct StoredProvider {
     pub is_tested: bool,
     /// The error of the latest test, if that failed.
     pub error: Option<String>,
+    /// Whether that test has failed because the service was down.
+    pub is_outage: bool,
 }
 
 /// Returns all providers, by kind.
 pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredProvider>, Error> {
-    let select =
-        "SELECT kind, url, sender, updated_ms, is_tested, error FROM provider ORDER BY kind";
+    let select = "SELECT kind, url, sender, updated_ms, is_tested, error, is_outage FROM provider ORDER BY kind";
     let decode = |row: &Row| {
         Ok(StoredProvider {
             kind: row.get(0)?,
@@ -34,6 +35,7 @@ pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredProvider>, Error> {
             updated_ms: row.get(3)?,
             is_tested: row.get(4)?,
             error: row.get(5)?,
+            is_outage: row.get(6)?,
         })
     };
     sql.query(select, &[])?.iter().map(decode).collect()
@@ -65,12 +67,17 @@ pub fn record_test(
     sql: &mut dyn Sql,
     tested: &StoredProvider,
     error: Option<&str>,
+    is_outage: bool,
 ) -> Result<(), Error> {
-    let update = "UPDATE provider SET updated_ms = now_ms(), is_tested = true, error = $4
+    let update = "UPDATE provider SET updated_ms = now_ms(), is_tested = true, error = $4,
+            is_outage = $5
         WHERE kind = $1 AND url = $2 AND coalesce(sender, '') = $3";
     let sender = tested.sender.as_deref().unwrap_or_default();
-    sql.execute(update, &[&tested.kind, &tested.url, &sender, &error])
-        .map(drop)
+    sql.execute(
+        update,
+        &[&tested.kind, &tested.url, &sender, &error, &is_outage],
+    )
+    .map(drop)
 }
 
 /// Counts `count` paid tests toward the current day (UTC). Returns `false`, and counts nothing, if
