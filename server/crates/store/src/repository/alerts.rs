@@ -563,6 +563,13 @@ pub fn carry_over_forwards(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error
         .map(drop)
 }
 
+/// Returns `true` if the notification with this id belongs to the current round of its alert.
+pub fn is_in_current_round(sql: &mut dyn Sql, record: i64) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery JOIN alert ON alert.id = alert
+        WHERE alert_delivery.id = $1 AND alert_delivery.round = alert.round)";
+    sql.query_one(select, &[&record])?.get(0)
+}
+
 /// Returns `true` if `policy` has paged about an alert after `since_ms`, in milliseconds since the
 /// Unix epoch.
 pub fn has_followed(

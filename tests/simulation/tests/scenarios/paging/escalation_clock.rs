@@ -2,6 +2,7 @@
 
 use crate::fixture::{Fixture, NOTHING, Webhook, text};
 use hubbub_simulation::{DAY, DatabaseFault, HOUR, MINUTE, Receiver, SECOND, World, simulate};
+use hubbub_tests::environment::receiver::Response;
 use serde_json::{Value, json};
 
 simulate!(
@@ -11,6 +12,7 @@ simulate!(
     clock_pauses_while_nobody_may_be_paged,
     wait_for_the_first_step_passes_during_quiet_hours,
     other_policy_or_other_steps_begin_at_the_first_step,
+    failed_page_of_a_later_step_is_not_retried_under_other_steps,
     outage_of_the_hub_starts_only_the_step_that_it_has_delayed,
     clock_that_is_corrected_after_the_opening_postpones_nothing,
     escalate_starts_the_next_step_which_gets_its_full_time,
@@ -133,6 +135,18 @@ fn other_policy_or_other_steps_begin_at_the_first_step(world: &World) {
         .run("policy set day person:ann 10m=person:bob 30m=person:eve 1h=admins");
     team.assert_full_escalation(world);
     assert_eq!(team.f.sent(&route), ["alert.opened fire"]);
+}
+
+fn failed_page_of_a_later_step_is_not_retried_under_other_steps(world: &World) {
+    let mut team = Team::start(world, "");
+    Receiver.respond("bob", Response::Status(503));
+    team.f.run("policy set ops person:bob");
+    team.f.run("alert open ops key=a fire");
+    Receiver.next("bob");
+    world.advance(SECOND);
+    team.f.run(&format!("policy set ops {STEPS}"));
+    world.advance(MINUTE);
+    assert_eq!(team.paged_after(world, 0), "ann");
 }
 
 fn outage_of_the_hub_starts_only_the_step_that_it_has_delayed(world: &World) {

@@ -319,7 +319,8 @@ fn decide(
             && !notice.is_forwarded
             && let paged =
                 Coverage::new(table, access).paged(&alert.channel, alert.priority, now_ms)
-            && !paged.iter().any(|other| other.id == destination.id)
+            && !(paged.iter().any(|other| other.id == destination.id)
+                && alerts::is_in_current_round(recorder.sql, notice.record)?)
         {
             let reason = "the escalation policy no longer pages this target";
             return Ok(Decision::Cancel(Some(reason.to_owned())));
