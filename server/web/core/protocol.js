@@ -292,6 +292,8 @@
  * @property {number} count
  * @property {string} opened_by
  * @property {string} opened_at
+ * @property {string} [escalated_by]
+ * @property {string} [escalated_at]
  * @property {string} [acked_by]
  * @property {string} [acked_at]
  * @property {string} [acked_until]

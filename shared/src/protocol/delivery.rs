@@ -206,6 +206,12 @@ pub struct AlertInfo {
     pub opened_by: String,
     /// When the alert was opened (RFC 3339).
     pub opened_at: String,
+    /// Who has last started the next step by hand, as in `opened_by`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub escalated_by: Option<String>,
+    /// When that was (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub escalated_at: Option<String>,
     /// The author of the acknowledgment, as in `opened_by`, or the address that an e-mail was sent to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acked_by: Option<String>,

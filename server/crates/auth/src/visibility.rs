@@ -147,6 +147,7 @@ fn people_of(alert: &mut AlertInfo) -> impl Iterator<Item = &mut String> {
     recipients
         .chain(alert.skipped.iter_mut().map(|row| &mut row.recipient))
         .chain([&mut alert.opened_by])
+        .chain(&mut alert.escalated_by)
         .chain(&mut alert.acked_by)
         .chain(&mut alert.resolved_by)
 }

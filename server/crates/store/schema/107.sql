@@ -44,6 +44,10 @@ UPDATE alert SET paused_after_ms = paging_status_ms - paging_since_ms, paging_si
 UPDATE alert SET paging_since_ms = NULL
     WHERE paging_status IN ('below-priority', 'quiet-hours', 'nobody');
 
+-- Who has last started the next step by hand, and when.
+ALTER TABLE alert ADD COLUMN escalated_by TEXT;
+ALTER TABLE alert ADD COLUMN escalated_ms BIGINT;
+
 -- When somebody was last reminded of an acknowledged alert.
 ALTER TABLE alert ADD COLUMN reminded_ms BIGINT;
 

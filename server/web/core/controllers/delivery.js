@@ -315,7 +315,7 @@ export class DeliveryController {
    */
   async escalate({ id, channel }) {
     await this.changeAlert({ action: "escalate", channel, alert_id: id });
-    const text = "Escalated. The next step is being paged.";
+    const text = "The next step is being paged. The alert is open until somebody acknowledges it.";
     this.#showOutcome({ text, isExpected: true, successors: [] });
   }
 

@@ -144,6 +144,9 @@ export function timelineOf(state, alert) {
   const by = (name = "") => `by ${displayName(state, name)}`;
   /** @type {Step[]} */
   const steps = [{ at: opened_at, text: `Opened ${by(alert.opened_by)}` }];
+  if (alert.escalated_at) {
+    steps.push({ at: alert.escalated_at, text: `Escalated ${by(alert.escalated_by)}` });
+  }
   if (acked_at) {
     const detail = acked_until && `Reopens at ${formatDateTime(acked_until)}`;
     steps.push({ at: acked_at, text: `Acknowledged ${by(alert.acked_by)}`, detail });

@@ -64,7 +64,7 @@ a person has seen it.")]
     Show(AlertKeyArgs),
     /// Acknowledge alerts, which stops their repeats and escalation
     Ack(AckArgs),
-    /// Start the next step of an alert's escalation policy now
+    /// Start the next step of an alert's escalation policy now, which undoes an acknowledgment
     #[command(after_help = "Example:\n  hubbub alerts escalate ops db1-disk")]
     Escalate(Selection),
     /// Resolve alerts
@@ -350,6 +350,10 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
             event(Some(&alert.opened_at), Some(&alert.opened_by)),
         ),
         (
+            "escalated",
+            event(alert.escalated_at.as_ref(), alert.escalated_by.as_ref()),
+        ),
+        (
             "acked",
             event(alert.acked_at.as_ref(), alert.acked_by.as_ref()),
         ),
@@ -428,7 +432,7 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
 fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     let alert = &reply.alert;
     let (state, by) = match alert.state {
-        AlertState::Open => ("escalated", None),
+        AlertState::Open => ("escalated, and open until somebody acknowledges it", None),
         _ => last_change(alert),
     };
     let already = if reply.duplicate { "was already " } else { "" };

@@ -153,6 +153,8 @@ pub(super) fn describe(
         count: alert.open_count,
         opened_by: alert.opened_by.clone(),
         opened_at: lists::time(alert.opened_ms),
+        escalated_by: alert.escalated_by.clone(),
+        escalated_at: alert.escalated_ms.map(lists::time),
         acked_by: alert.acked_by.clone(),
         acked_at: alert.acked_ms.map(lists::time),
         acked_until: reopening_ms.map(lists::time),
@@ -357,58 +359,42 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         return Err(ProtocolError::bad_argument("for applies only to alert ack"));
     }
     let alert = find_authorized(&call, channel, AlertState::Acked).await?;
-    let id = alert.id;
-    let refusal = match alert.state() {
-        AlertState::Resolved => "the alert has been resolved",
-        _ => "no later step of the alert's policy can reach anybody",
-    };
     let table = call.server.delivery.table();
     if table.silence(&alert.channel, clock::unix_ms()).is_some() {
         let message = "the alert's channel is silenced; lift the silence first";
         return Err(ProtocolError::bad_argument(message));
     }
-    let step_ms = with_pager(&call, id, |pager, alert| pager.next_step_ms(alert)).await?;
-    let step_ms = step_ms
-        .flatten()
-        .ok_or_else(|| ProtocolError::bad_argument(refusal))?;
-
     if alert.state() == AlertState::Acked {
         charge_snooze(&call, &alert)?;
-        with_pager(&call, id, move |pager, _| {
-            alerts::expire_acknowledgment(pager.sql, id)
-        })
-        .await?;
-        let reopening = timers::reopening(&alert);
-        let published = call.turn(|turn| call.server.publish_timer_message(reopening, turn))?;
-        call.commit(published).await?;
     }
-    with_pager(&call, id, move |pager, alert| {
-        pager.escalate(alert, step_ms)
-    })
-    .await?;
-    call.audit(&format!("alert/{}/{id}", alert.channel), "escalated");
-    reply_with(&call, AlertRef::Id(id), 0, |_| true).await
-}
 
-/// Commits `work` on an alert. Returns `None` if the alert is no longer unresolved.
-async fn with_pager<T: Send + 'static>(
-    call: &Arc<OwnedCall>,
-    id: AlertId,
-    work: impl Fn(&mut Pager<'_>, &mut Alert) -> SqlResult<T> + Send + 'static,
-) -> Result<Option<T>> {
+    let seen = alert.clone();
     let write = call.transact(move |sql, call| {
         lock_hub(sql)?;
         let delivery = &call.server.delivery;
         let table = delivery.current_table(sql)?;
         let mut wakeups = Wakeups::default();
-        let alert = alerts::get(sql, id)?.filter(|alert| alert.resolved_ms.is_none());
         let mut pager = Pager::new(sql, delivery, &table, &mut wakeups)?;
-        let value = alert.map(|mut alert| work(&mut pager, &mut alert));
-        Ok((value.transpose()?, wakeups))
+        Ok((pager.escalate(&seen, &call.caller.actor().name)?, wakeups))
     });
-    let (value, wakeups) = write.await?;
+    let (is_escalated, wakeups) = write.await?;
+    if !is_escalated {
+        return Err(ProtocolError::bad_argument(match alert.state() {
+            AlertState::Resolved => "the alert has been resolved",
+            _ => "no later step of the alert's policy can reach anybody",
+        }));
+    }
     call.server.delivery.wake(wakeups);
-    Ok(value)
+    call.audit(
+        &format!("alert/{}/{}", alert.channel, alert.id),
+        "escalated",
+    );
+
+    // Its timer would reopen an acknowledged alert too, but not in time for the reply.
+    let reopening = timers::reopening(&alert);
+    let published = call.turn(|turn| call.server.publish_timer_message(reopening, turn))?;
+    call.commit(published).await?;
+    reply_with(&call, AlertRef::Id(alert.id), 0, |_| true).await
 }
 
 /// Resolves the alerts with these `ids` on behalf of a caller who may delete their channel.

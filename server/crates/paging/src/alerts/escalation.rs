@@ -177,7 +177,7 @@ impl<'a> Pager<'a> {
 
     /// Returns the reading of an alert's [`clock`] at which its next step starts, among those that
     /// reach somebody.
-    pub fn next_step_ms(&mut self, alert: &Alert) -> Result<Option<i64>, Error> {
+    fn next_step_ms(&mut self, alert: &Alert) -> Result<Option<i64>, Error> {
         let policies = &self.table.policies;
         let Some(policy) = policies.select(&alert.channel, alert.priority, self.now_ms) else {
             return Ok(None);
@@ -195,15 +195,25 @@ impl<'a> Pager<'a> {
         Ok(starts.filter(|start_ms| *start_ms > elapsed_ms).min())
     }
 
-    /// Puts the [`clock`] of an open alert forward to the reading `step_ms`, and creates the pages that
-    /// are then due.
-    pub fn escalate(&mut self, alert: &mut Alert, step_ms: i64) -> Result<(), Error> {
-        let is_open = alert.state() == AlertState::Open;
-        if is_open && clock::elapsed_ms(alert, self.now_ms) < Some(step_ms) {
-            clock::set(alert, step_ms, self.now_ms);
-            alerts::update(self.sql, alert)?;
+    /// Starts the step that follows those which had started when `seen` was read, on behalf of `by`.
+    /// Returns `false` if there is none, or the alert has been resolved or deleted.
+    ///
+    /// An acknowledgment expires, so the step starts once the alert has been reopened.
+    pub fn escalate(&mut self, seen: &Alert, by: &str) -> Result<bool, Error> {
+        let current = alerts::get(self.sql, seen.id)?.filter(|alert| alert.resolved_ms.is_none());
+        let (Some(mut alert), Some(step_ms)) = (current, self.next_step_ms(seen)?) else {
+            return Ok(false);
+        };
+        let elapsed_ms = clock::elapsed_ms(&alert, self.now_ms).unwrap_or(0);
+        clock::set(&mut alert, step_ms.max(elapsed_ms), self.now_ms);
+        alert.escalated_by = Some(by.to_owned());
+        alert.escalated_ms = Some(self.now_ms);
+        if alert.state() == AlertState::Acked {
+            alert.acked_until_ms = alert.escalated_ms;
         }
-        self.advance(alert)
+        alerts::update(self.sql, &alert)?;
+        self.advance(&mut alert)?;
+        Ok(true)
     }
 
     /// Makes the steps of an alert that have started page again. The caller must store the alert.
@@ -459,7 +469,14 @@ impl<'a> Pager<'a> {
         let mut is_news = false;
         for (destination, starts_s) in &reach.methods {
             let fingerprint = &destination.definition.fingerprint;
-            let due_ms = start_ms + *starts_s as i64 * 1000;
+            let mut due_ms = start_ms + *starts_s as i64 * 1000;
+            // Whoever escalates by hand asks for the next step, and not for the earlier ones again.
+            if let Some(at_ms) = alert.escalated_ms
+                && (start_ms + 1..=now_ms).contains(&at_ms)
+                && !round.pages.contains_key(fingerprint)
+            {
+                due_ms = due_ms.max(at_ms + MIN_REPEAT_MS);
+            }
             let delay_s = (step.after_s + destination.definition.after_s) as i64;
             let page = new_page(alert, destination, Some(policy), delay_s);
             if due_ms > now_ms {

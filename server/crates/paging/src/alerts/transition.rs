@@ -426,10 +426,12 @@ fn open(
     }
 
     if pages && !is_new {
+        let is_escalated =
+            alert.acked_until_ms.is_some() && alert.acked_until_ms == alert.escalated_ms;
         (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
         pager.start_round(alert)?;
         // Other news repeats the pages that were due, without postponing the later ones.
-        if is_acked || is_awakening {
+        if is_acked && !is_escalated || is_awakening {
             clock::reset(alert);
         }
     }

@@ -63,6 +63,9 @@ pub struct Alert {
     pub paging: Option<(PagingStatus, i64)>,
     /// The recipients that could not be paged, as JSON. Empty if there are none.
     pub skipped: String,
+    /// Who has last started the next step by hand.
+    pub escalated_by: Option<String>,
+    pub escalated_ms: Option<i64>,
     pub acked_by: Option<String>,
     /// The principal behind the latest acknowledgment, as JSON.
     pub acked_principal: Option<String>,
@@ -144,7 +147,8 @@ macro_rules! select {
                 headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
                 acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal,
                 paging_status, paging_status_ms, announced_priority, next_news_ms,
-                has_deferred_news, skipped, paused_after_ms, policy_digest, reminded_ms
+                has_deferred_news, skipped, paused_after_ms, policy_digest, reminded_ms,
+                escalated_by, escalated_ms
             FROM alert WHERE ",
             $condition
         )
@@ -379,7 +383,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
             resolved_ms = $15, sender = $16, reporters = $17, acked_principal = $18,
             announced_priority = $19, next_news_ms = $20, has_deferred_news = $21,
-            paused_after_ms = $22, policy_digest = $23
+            paused_after_ms = $22, policy_digest = $23, escalated_by = $24, escalated_ms = $25
         WHERE id = $1";
     sql.execute(
         update,
@@ -407,6 +411,8 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.has_deferred_news,
             &alert.paused_after_ms,
             &alert.policy_digest,
+            &alert.escalated_by,
+            &alert.escalated_ms,
         ],
     )
     .map(drop)
@@ -846,6 +852,8 @@ fn decode(row: &Row) -> Result<Alert, Error> {
         paused_after_ms: row.get(29)?,
         policy_digest: row.get(30)?,
         reminded_ms: row.get(31)?,
+        escalated_by: row.get(32)?,
+        escalated_ms: row.get(33)?,
         paging: status.transpose()?.zip(row.get(24)?),
         acked_by: row.get(15)?,
         acked_principal: row.get(22)?,

@@ -215,11 +215,17 @@ fn escalate_reopens_an_acknowledged_alert_at_the_next_step(world: &World) {
     team.f.run("alert ack ops");
     assert_eq!(team.paged_after(world, 60), "");
 
-    assert_eq!(team.f.run("alert escalate ops")["alert"]["state"], "open");
-    assert_eq!(team.paged_after(world, 1), "ann bob");
+    let alert = team.f.run("alert escalate ops")["alert"].clone();
+    assert_eq!(
+        [&alert["state"], &alert["escalated_by"]],
+        ["open", "the operator"]
+    );
+    assert_eq!(team.paged_after(world, 1), "bob");
     team.f.run("alert ack ops");
     team.f.run("alert escalate ops");
-    assert_eq!(team.paged_after(world, 0), "ann bob eve");
+    // The earlier steps follow only if Eve does not respond.
+    let paged = [0, 4, 1].map(|minutes| team.paged_after(world, minutes));
+    assert_eq!(paged, ["eve", "", "ann bob"]);
 
     team.f.run("alert ack ops");
     assert_eq!(
