@@ -110,9 +110,11 @@ def admin_builds_policy(ann, bob):
     go_to(ann, "On call")
     ann.get_by_role("link", name="Edit policy ops").click()
     ann.get_by_label("Delay of step 3").select_option("30 min")
+    ann.get_by_label("Acknowledgment timeout").select_option("4 h")
     expect(region(ann, "Preview")).to_contain_text("Step 3 will page, after 30 min: Webhook")
     click(ann, "Save policy")
     expect(region(ann, "Escalation policies")).to_contain_text("After 30 minWebhook")
+    expect(region(ann, "Escalation policies")).to_contain_text("An acknowledgment lasts 4 h.")
     policy = command("policies")["policies"][0]
     assert (policy["channels"], [step["after_s"] for step in policy["steps"]]) == (["ops", "ops.>"], [0, 600, 1800]), policy
 
@@ -226,6 +228,12 @@ def alert_skips_unreachable_person_and_key_press_acknowledges(ann, bob):
     urllib.request.urlopen(local_url(calls.get(timeout=30)["Twiml"], '/v1/ack/[^"]+'), b"Digits=1").close()
     expect(bob.locator(".timeline")).to_contain_text("Acknowledged by Bob Okafor")
     expect(bob.locator("#paged")).to_be_empty()
+
+    click(bob, "Escalate now")
+    expect(bob.locator(".timeline")).to_contain_text(re.compile("Escalated by Bob Okafor.*Escalation .*webhook", re.I))
+    expect(bob.get_by_role("button", name="Escalate now")).to_have_count(0)
+    audit(bob, "escalated")
+    command("alert", action="ack", channel="ops.db", key="disk")
 
 
 def member_subscribes_to_calendar(ann, bob):
