@@ -261,7 +261,7 @@ export function oncallPage(context, redraw) {
     });
     if (isKnown) rows.unshift(...renderUnused());
 
-    let summary = status("good", "Every step reaches somebody for the next two weeks.");
+    let summary = status("good", "Somebody can be paged at all times in the next two weeks.");
     if (!isLoaded && !error) summary = soft("Loading…");
     else if (!isKnown)
       summary = status("warn", `Coverage is unknown: ${error ?? "you are offline"}`);

@@ -542,7 +542,7 @@ class PolicyEditor {
     if (warning) outcomes.unshift(status("warn", rephrase(warning)));
     else if (policy.unused) outcomes.unshift(status("warn", HINTS.policy.unused));
     if (!outcomes.length) {
-      outcomes.push(status("good", "Every step reaches somebody for the next two weeks."));
+      outcomes.push(status("good", "Somebody can be paged at all times in the next two weeks."));
     }
     const summary = this.#saved
       ? edits.join(" ") || "Nothing changes."
