@@ -484,7 +484,10 @@ impl<'a> Week<'a> {
                 } else if clock::since(self.changed_at) >= patience {
                     assert!(
                         !is_overdue,
-                        "{method:?} is not paged: {actual}: {:?}",
+                        "{method:?} is not paged: {}: {:?}",
+                        self.client()
+                            .call(&format!("alerts {} {key}", alert.channel))
+                            .json(),
                         self.model
                     );
                 }
