@@ -83,7 +83,7 @@ pub struct Shift<'a> {
 }
 
 impl RotationSchedule {
-    /// Returns `true` if a shift may lie wholly outside the hours.
+    /// Returns `true` if a shift of full length may lie wholly outside the hours.
     fn may_skip(&self) -> bool {
         self.hours.is_some() && self.every_s as i64 * 1000 < WEEK_MS
     }
@@ -147,8 +147,11 @@ impl Version {
 
     /// Counts the turns among the shifts before the one with this number.
     fn turns_before(&self, number: i64) -> usize {
-        if number == 0 || !self.schedule.may_skip() {
-            return number as usize;
+        if number == 0 {
+            return 0;
+        }
+        if !self.schedule.may_skip() {
+            return number as usize - usize::from(!self.is_turn(0));
         }
         // After shift 0, the pattern repeats when a shift starts at the same time of the week again.
         let every_ms = self.schedule.every_s as i64 * 1000;
@@ -170,7 +173,8 @@ impl Version {
 }
 
 impl Rotation {
-    /// Creates a rotation. If its hand-over time recurs, the first person is on call now.
+    /// Creates a rotation. If its hand-over time recurs, the first person is on call now, or else
+    /// when its hours next begin.
     pub fn new(name: String, schedule: RotationSchedule, now_ms: i64) -> Rotation {
         let mut rotation = Rotation {
             name,
@@ -196,8 +200,16 @@ impl Rotation {
                 LocalTime(now.0 - elapsed_ms % (schedule.every_s as i64 * 1000))
             }
         };
+        let mut applies_ms = schedule.zone.to_unix_ms(start);
+        // Hours that are already over must not use up the first turn.
+        if !matches!(schedule.from, TimeSpec::Once(_))
+            && let Some(hours) = schedule.hours
+            && let (false, pause) = hours.period_at(&schedule.zone, now_ms)
+        {
+            applies_ms = applies_ms.max(pause.start);
+        }
         self.versions = vec![Version {
-            applies_ms: schedule.zone.to_unix_ms(start),
+            applies_ms,
             schedule,
             start,
             first: 0,
@@ -220,7 +232,7 @@ impl Rotation {
             self.edit(current.schedule, at_ms);
         }
         for mut version in pending {
-            version.follows_calendar = true;
+            version.follows_calendar |= version.is_outdated();
             self.versions
                 .retain(|it| it.applies_ms < version.applies_ms);
             self.versions.push(version);

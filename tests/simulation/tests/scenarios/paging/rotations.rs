@@ -11,6 +11,7 @@ simulate!(
     pending_page_moves_to_the_next_person,
     edit_applies_from_the_next_hand_over,
     shift_outside_the_hours_uses_no_turn,
+    first_person_is_the_first_on_call,
     months_are_those_of_the_calendar,
     days_of_an_override_are_those_of_the_calendar,
     override_keeps_the_hours_unless_it_would_do_nothing,
@@ -162,6 +163,31 @@ fn shift_outside_the_hours_uses_no_turn(world: &World) {
     );
 }
 
+fn first_person_is_the_first_on_call(world: &World) {
+    let mut f = team(world);
+    // Saturday, before the time of the hand-over.
+    world.suspend(5 * DAY + 2 * HOUR);
+    let options = r#"from="Mon 09:00" hours="Mon-Fri 9-17" tz=UTC"#;
+    for every in ["12h", "1d", "1w"] {
+        f.run(&format!(
+            "rotation set ops every={every} {options} ann bob cat"
+        ));
+        assert_eq!(shifts(&mut f, "ops for=3d"), "ann 01-08T09:00", "{every}");
+        f.run("rotation set ops ann bob cat dan");
+        assert_eq!(shifts(&mut f, "ops for=3d"), "ann 01-08T09:00", "{every}");
+        f.run("rotation set ops cat bob immediately=on");
+        assert_eq!(shifts(&mut f, "ops for=3d"), "cat 01-08T09:00", "{every}");
+        f.run("rotation delete ops");
+    }
+
+    // What remains of a shift is a turn.
+    f.run(r#"rotation set ops from="Tue 09:00" hours="Mon-Fri 9-17" tz=UTC ann bob"#);
+    assert_eq!(
+        shifts(&mut f, "ops for=4d"),
+        "ann 01-08T09:00, bob 01-09T09:00"
+    );
+}
+
 fn months_are_those_of_the_calendar(world: &World) {
     let mut f = team(world);
     for (options, expected) in [
@@ -291,6 +317,9 @@ fn upgrade_keeps_who_is_on_call_and_the_order(world: &World) {
     };
     let weekdays = version("a b c d e f g", 86_400, at(1, 9));
     let monthly = version("a b c", 2_630_016, at(1, 9));
+    let mut late_edit = version("x y", 604_800, at(8, 9));
+    late_edit["applies_ms"] = at(13, 9).into();
+    late_edit["schedule"]["hours"] = weekdays["schedule"]["hours"].clone();
     let weekend = json!({
         "id": 1, "person": {"name": "z", "serial": 1}, "period": {"start": at(12, 16), "end": at(13, 16)},
     });
@@ -325,6 +354,14 @@ fn upgrade_keeps_who_is_on_call_and_the_order(world: &World) {
             at(12, 12),
             "from=2035-01-12T00:00 for=5d",
             "e 01-12T09:00, f 01-15T09:00, x 01-16T09:00",
+        ),
+        // The first shift of this weekly edit has no hours, but remains a turn.
+        (
+            json!([version("a b", 604_800, at(6, 9)), late_edit]),
+            json!([]),
+            at(12, 12),
+            "from=2035-01-15T00:00 for=1d",
+            "y 01-15T09:00",
         ),
         // By the calendar, the shift of b would have ended the day before.
         (
