@@ -295,6 +295,11 @@ impl Hours {
         })
     }
 
+    /// Returns the time of day at which the hours begin.
+    pub fn start(&self) -> TimeSpec {
+        TimeSpec::Daily(self.start * MINUTE_MS)
+    }
+
     /// Returns whether `at_ms` is inside the hours, and the Unix times between which that stays so.
     pub fn period_at(&self, zone: &Zone, at_ms: i64) -> (bool, Range<i64>) {
         let today = zone.to_local(at_ms).0.div_euclid(DAY_MS);

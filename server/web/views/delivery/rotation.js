@@ -38,6 +38,7 @@ import { checkName, editorView, nameLine, noticeView } from "./editor.js";
 import { offerPeople, Picker, personItem } from "./pickers.js";
 import { FieldError, freshness, Query, Task } from "./requests.js";
 
+const DEFAULT_TIME = "09:00";
 const WEEK_S = 7 * 86_400;
 const SHIFT_MINUTES = [8, 12, 24, 7 * 24, 14 * 24, 28 * 24].map((hours) => hours * 60);
 
@@ -46,7 +47,8 @@ const SHIFT_MINUTES = [8, 12, 24, 7 * 24, 14 * 24, 28 * 24].map((hours) => hours
  * @param {DeepReadonly<RotationInfo> | undefined} saved
  */
 function createDraft(saved) {
-  const [, day = "", time = ""] = /^(?:(.+)[ T])?(.+)$/.exec(saved?.from ?? "Mon 09:00") ?? [];
+  const from = saved?.from ?? `Mon ${DEFAULT_TIME}`;
+  const [, day = "", time = ""] = /^(?:(.+)[ T])?(.+)$/.exec(from) ?? [];
   return {
     name: saved?.name ?? "",
     people: [...(saved?.people ?? [])],
@@ -71,6 +73,8 @@ export function rotationPage({ state, actions }, redraw) {
   let loaded;
   /** The day of the hand-over, kept while the length of a shift has none. */
   let lastDay = "Mon";
+  /** Until the user sets it, the time of a new rotation's hand-over is the start of its hours. */
+  let isTimeSet = Boolean(name);
   const leave = () => actions.navigation.navigate("/?oncall");
   const nameError = () =>
     name ? undefined : checkName(loaded?.name ?? "", state.delivery.rotations.items);
@@ -110,6 +114,11 @@ export function rotationPage({ state, actions }, redraw) {
     const onchange = () => {
       lastDay = draft.day || lastDay;
       draft.day = Number(draft.every) % WEEK_S ? "" : lastDay;
+    };
+    /** @param {Event} event */
+    const oninput = ({ target }) => {
+      draft.time = /** @type {HTMLInputElement} */ (target).value;
+      isTimeSet = true;
     };
     const lengths = durations([...SHIFT_MINUTES, MONTH_S / 60], draft.every, describeShiftLength);
     const isMonthly = monthsOf(Number(draft.every)) > 0;
@@ -153,7 +162,11 @@ export function rotationPage({ state, actions }, redraw) {
               select(draft, "every", "Length of a shift", lengths, { onchange }),
               (draft.day || isMonthly) && select(draft, "day", "Day of the hand-over", days),
               "at",
-              input(draft, "time", "Time of the hand-over", { type: "time", required: true }),
+              input(draft, "time", "Time of the hand-over", {
+                type: "time",
+                required: true,
+                oninput,
+              }),
               zoneSelect(draft),
             ),
           ),
@@ -215,6 +228,8 @@ export function rotationPage({ state, actions }, redraw) {
     if (name && !saved && !loaded) return noticeView(`There is no rotation named ${name}.`);
     loaded ??= createDraft(saved);
     const draft = loaded;
+    if (!isTimeSet)
+      draft.time = (draft.hours.mode === "weekly" && draft.hours.start) || DEFAULT_TIME;
 
     const { value, error } = preview.follow([draft, freshness(state)], async () =>
       draft.name && draft.people.length ? set(draft, true) : null,

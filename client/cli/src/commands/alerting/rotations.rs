@@ -83,7 +83,8 @@ pub(crate) struct SetArgs {
     /// Length of a shift, such as 12h, 1d or 1month [default: 1w]
     #[arg(long, value_name = "DURATION", value_parser = parse_shift_length)]
     every: Option<String>,
-    /// Time of a hand-over, such as 09:00 or 2027-01-04T09:00 [default: Mon 09:00]
+    /// Time of a hand-over, such as 09:00 or 2027-01-04T09:00 [default: Mon 09:00, or Monday at the
+    /// start of --hours]
     #[arg(long, value_name = "TIME")]
     from: Option<String>,
     /// Time zone of --from and --hours, such as Europe/Berlin [default: the server's]

@@ -23,9 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_EVERY_S: u64 = 7 * 86_400;
-const DEFAULT_FROM: &str = "Mon 09:00";
-/// Monthly shifts begin on the first day of the month.
-const DEFAULT_MONTHLY_FROM: &str = "09:00";
+/// The time of day of a hand-over in a rotation without hours.
+const DEFAULT_TIME: &str = "09:00";
 const MIN_SHIFT: Duration = Duration::from_secs(3_600);
 /// How long a rotation is paged alone if it is put first in the default policy, in seconds.
 const HEAD_START_S: u64 = 15 * 60;
@@ -216,16 +215,18 @@ fn parse_schedule(call: &OwnedCall, old: Option<&RotationSchedule>) -> Result<Ro
     };
     let every_s = arguments::seconds(command, "every", MIN_SHIFT)?.or(old.map(|old| old.every_s));
     let every_s = every_s.unwrap_or(DEFAULT_EVERY_S);
-    let from = match (command.text("from")?, old) {
-        (Some(text), _) => TimeSpec::parse(&text, &zone)?,
-        (None, Some(old)) => old.from,
-        _ if whole_months(every_s).is_some() => TimeSpec::parse(DEFAULT_MONTHLY_FROM, &zone)?,
-        _ => TimeSpec::parse(DEFAULT_FROM, &zone)?,
-    };
     let hours = match command.text("hours")?.as_deref() {
         None => old.and_then(|old| old.hours),
         Some(arguments::OFF) => None,
         Some(text) => Some(Hours::parse(text)?),
+    };
+    let time = hours.map_or(DEFAULT_TIME.to_owned(), |hours| hours.start().to_string());
+    let from = match (command.text("from")?, old) {
+        (Some(text), _) => TimeSpec::parse(&text, &zone)?,
+        (None, Some(old)) => old.from,
+        // Monthly shifts begin on the first day of the month.
+        _ if whole_months(every_s).is_some() => TimeSpec::parse(&time, &zone)?,
+        _ => TimeSpec::parse(&format!("Mon {time}"), &zone)?,
     };
     Ok(RotationSchedule {
         people,

@@ -12,6 +12,7 @@ simulate!(
     edit_applies_from_the_next_hand_over,
     shift_outside_the_hours_uses_no_turn,
     first_person_is_the_first_on_call,
+    default_hand_over_is_at_the_start_of_the_hours,
     months_are_those_of_the_calendar,
     days_of_an_override_are_those_of_the_calendar,
     override_keeps_the_hours_unless_it_would_do_nothing,
@@ -186,6 +187,28 @@ fn first_person_is_the_first_on_call(world: &World) {
         shifts(&mut f, "ops for=4d"),
         "ann 01-08T09:00, bob 01-09T09:00"
     );
+}
+
+fn default_hand_over_is_at_the_start_of_the_hours(world: &World) {
+    let mut f = team(world);
+    for (every, from) in [
+        ("1w", "Mon 08:00"),
+        ("1month", "08:00"),
+        ("1d", "Mon 08:00"),
+    ] {
+        f.run("rotation delete ops");
+        let reply = f.run(&format!(
+            "rotation set ops every={every} hours=8-20 tz=UTC ann bob"
+        ));
+        assert_eq!(reply["rotation"]["from"], from);
+    }
+    assert_eq!(
+        shifts(&mut f, "ops for=2d"),
+        "ann 01-01T08:00, bob 01-02T08:00"
+    );
+
+    let edited = f.run("rotation set ops hours=7-20");
+    assert_eq!(edited["rotation"]["from"], "Mon 08:00");
 }
 
 fn months_are_those_of_the_calendar(world: &World) {
