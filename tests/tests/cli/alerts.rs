@@ -159,7 +159,9 @@ fn several_alerts_are_acknowledged_and_resolved() {
     // An unknown key does not stop the others.
     run(&hub, "alerts resolve ops x a b").failed(EXIT_REJECTED);
     assert_eq!(changed("alerts resolve ops --all"), "c in ops");
-    run(&hub, "alerts resolve --all").failed(EXIT_USAGE);
+    run(&hub, "alerts resolve").failed(EXIT_USAGE);
+    let refused = run(&hub, "alerts resolve --all");
+    assert!(refused.failed(EXIT_USAGE).contains("resolve '>' --all"));
     assert_eq!(changed("alerts resolve 4 5"), "c in dev, ops in dev");
 
     run(&hub, "alert dev --key c down").ok();

@@ -69,7 +69,7 @@ a person has seen it.")]
     Escalate(Selection),
     /// Resolve alerts
     #[command(
-        mut_arg("names", |names| names.required(true)),
+        mut_arg("names", |names| names.required_unless_present("all")),
         after_help = "\
 Examples:
   hubbub alerts resolve ops db1-disk db2-disk
@@ -130,6 +130,13 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
     if args.action.is_some() && args.list != ListArgs::default() {
         return Err(Failure::usage(
             "the action must come first, as in hubbub alerts ack ops db1-disk",
+        ));
+    }
+    if let Some(AlertsCommand::Resolve(selection)) = &args.action
+        && selection.names.is_empty()
+    {
+        return Err(Failure::usage(
+            "--all needs a channel or a pattern; for all channels, run hubbub alerts resolve '>' --all",
         ));
     }
 
