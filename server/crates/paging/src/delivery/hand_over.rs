@@ -142,7 +142,8 @@ impl Announcer<'_> {
         if let Some(person) = outgoing {
             let mut text = format!("You are no longer on call for {name}.");
             if let Some(other) = incoming {
-                text += &format!(" It is now the turn of {}.", self.name_for(person, other));
+                let other = self.name_for(person, &other.name);
+                text += &format!(" It is now the turn of {other}.");
             }
             self.report(person, &text)?;
         }
@@ -194,12 +195,22 @@ impl Announcer<'_> {
         unresolved.sort_by_key(|alert| Reverse(alert.priority));
         let mut text = "\n\nUnresolved alerts:".to_owned();
         for alert in unresolved.iter().take(MAX_LISTED_ALERTS) {
-            text += &format!("\n- {}", describe(alert));
+            text += &format!("\n- {}", self.describe(alert, reader));
         }
         if unresolved.len() > MAX_LISTED_ALERTS {
             text += "\n\nThere are more under \"Alerts\".";
         }
         Ok(text)
+    }
+
+    /// Describes an unresolved alert in one line, such as `disk full (ops), acknowledged by ann`.
+    fn describe(&self, alert: &Alert, reader: &AccountId) -> String {
+        let headline = transition::headline(alert);
+        let state = match (alert.acked_ms, &alert.acked_by) {
+            (Some(_), Some(name)) => format!("acknowledged by {}", self.name_for(reader, name)),
+            _ => "open".to_owned(),
+        };
+        format!("{headline} ({}), {state}", display_name(&alert.channel))
     }
 
     fn report(&mut self, person: &AccountId, text: &str) -> Result<(), Error> {
@@ -214,11 +225,11 @@ impl Announcer<'_> {
     }
 
     /// Returns the name of `other`, unless it is hidden from `reader`.
-    fn name_for(&self, reader: &AccountId, other: &AccountId) -> String {
+    fn name_for(&self, reader: &AccountId, other: &str) -> String {
         let principal = self.access.cache().password_principal(&reader.name);
-        let mut name = other.name.to_string();
+        let mut name = other.to_owned();
         Visibility::remote(self.access, principal.unwrap_or_default()).redact_names([&mut name]);
-        name
+        display_name(&name).to_owned()
     }
 
     /// Queues a test for the contact methods of the `person` whose shift begins at `start_ms`.
@@ -254,17 +265,6 @@ pub(super) fn is_tested(contact: &Destination, at_ms: i64) -> bool {
             .filter
             .quiet_until(DEFAULT_PRIORITY, at_ms)
             .is_none()
-}
-
-/// Describes an unresolved alert in one line, such as `disk full (ops), acknowledged`.
-fn describe(alert: &Alert) -> String {
-    let headline = transition::headline(alert);
-    let state = if alert.acked_ms.is_some() {
-        "acknowledged"
-    } else {
-        "open"
-    };
-    format!("{headline} ({}), {state}", display_name(&alert.channel))
 }
 
 fn load(sql: &mut dyn Sql, name: &str) -> Result<Announced, Error> {

@@ -203,7 +203,8 @@ fn notice_lists_the_unresolved_alerts_that_its_reader_takes_over(world: &World) 
     ] {
         f.run(&format!("alert open {alert}"));
     }
-    f.run("alert ack ops.db");
+    let token = f.token("root");
+    f.login(&token).call("alert ack ops.db").ok();
     f.run("alert resolve ops.old");
     let next_notice = |path: &str| {
         Receiver.take(path);
@@ -212,7 +213,8 @@ fn notice_lists_the_unresolved_alerts_that_its_reader_takes_over(world: &World) 
         sent.find(|text| text.starts_with(INCOMING)).unwrap()
     };
     let notice = next_notice("bob");
-    let list = "Unresolved alerts:\n- disk full (ops.db), acknowledged\n- Slow (ops.web), open";
+    let list =
+        "Unresolved alerts:\n- disk full (ops.db), acknowledged by root\n- Slow (ops.web), open";
     assert!(notice.ends_with(list), "{notice}");
 
     // The policy need not apply at the time of the hand-over.
@@ -221,7 +223,9 @@ fn notice_lists_the_unresolved_alerts_that_its_reader_takes_over(world: &World) 
         f.run(&format!("alert open ops.many key={key} one of many"));
         f.run(&format!("alert ack ops.many key={key}"));
     }
+    f.run("deny ann person:root");
     let notice = next_notice("ann");
+    assert!(!notice.contains("root"), "{notice}");
     assert_eq!(notice.matches("\n- ").count(), 10, "{notice}");
     assert!(notice.contains("disk full") && notice.contains("There are more"));
 }
