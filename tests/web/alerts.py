@@ -155,8 +155,13 @@ def responses_apply_to_the_alerts_shown(page):
     assert set(states().values()) == {"acked"}
     tab.context.close()
 
+    command("alert", action="open", channel="plant", key="boiler", title="boiler", text="Too hot:\n- top\n- side\n\n-5 outside", priority="5")
     fire("saw", "drill")
     page.goto(f"{HUB}/?alerts")
+    expect(page.locator(".record .text").first).to_have_text("Too hot: top · side · -5 outside")
+    expect(page.locator(".record .title").first).to_contain_text("boiler")
+    command("alert", action="resolve", channel="plant", key="boiler")
+    expect(page.get_by_label("Select boiler")).to_have_count(0)
     page.get_by_label("Select saw stopped").press("Space")
     page.get_by_label("Select drill stopped").check()
     audit(page, "selection")

@@ -152,3 +152,16 @@ function rankIn(text, query) {
   }
   return Rank.SUBSEQUENCE;
 }
+
+/**
+ * Joins the lines of a text so that they stay apart, without the dashes of a list.
+ * @param {string} text
+ */
+export const joinLines = (text) =>
+  text
+    .split("\n")
+    .map((line) => line.trim().replace(/^[-*] +/, ""))
+    .filter(Boolean)
+    .map((line) => (line.endsWith(":") ? line : `${line} ·`))
+    .join(" ")
+    .replace(/ ·$/, "");

@@ -18,7 +18,7 @@ import {
   pluralize,
 } from "../../lib/format.js";
 import { MAX_PAYLOAD_LENGTH } from "../../lib/sanitize.js";
-import { singleLine, truncate } from "../../lib/text.js";
+import { joinLines, singleLine, truncate } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
 import { button, textButton } from "./controls.js";
@@ -62,11 +62,11 @@ function actionsFor(alert, delivery) {
   ];
 }
 
-/**
- * Shortens a text to one line, in which its own lines stay apart.
- * @param {string} text
- */
-const preview = (text) => singleLine(text.trim().replace(/\n\s*/g, " · "), MAX_PREVIEW_LENGTH);
+/** @param {Alert} alert */
+const urgencyOf = ({ state, priority }) => (state === "open" ? priority : 0);
+
+/** @param {string} text */
+const preview = (text) => singleLine(joinLines(text), MAX_PREVIEW_LENGTH);
 
 /**
  * @param {ReadonlyState} state
@@ -217,9 +217,7 @@ export function alertListPage(context, redraw) {
     ]);
 
     const listing = showsResolved ? state.delivery.resolved : state.delivery.unresolved;
-    const items = listing.items.toSorted(
-      (a, b) => Number(b.state === "open") - Number(a.state === "open"),
-    );
+    const items = listing.items.toSorted((a, b) => urgencyOf(b) - urgencyOf(a));
     const emptyContent = showsResolved
       ? ["No alerts have been resolved recently."]
       : renderEmpty(
