@@ -1,6 +1,7 @@
 // Tests for the logic behind alerts, on-call duty and devices.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { DISCONNECTED, ProtocolError } from "../../server/web/core/connection.js";
 import {
@@ -11,6 +12,10 @@ import { Conversations } from "../../server/web/core/conversations.js";
 import { pageFromQuery } from "../../server/web/core/names.js";
 import { isSilent, pushTag } from "../../server/web/core/notifications.js";
 import { deviceName, deviceTarget } from "../../server/web/core/push.js";
+import {
+  restoreConversations,
+  serializeConversations,
+} from "../../server/web/core/saved-conversations.js";
 import {
   groupChannels,
   hoursArguments,
@@ -45,6 +50,29 @@ test("only messages that open an alert ring", () => {
   ]) {
     assert.equal(isSilent(message(headers)), true);
   }
+});
+
+test("the hub's daily reminder does not ring", () => {
+  const snapshot = new URL("../simulation/tests/scenarios/texts.txt", import.meta.url);
+  const [data] = /Acknowledged by .*\n +- .*/.exec(readFileSync(snapshot, "utf8"));
+  const direct = (from, data) => ({ from, ...sanitize({ data }) });
+  assert.equal(isSilent(direct("$hub", data)), true);
+  assert.equal(isSilent(direct("eve", data)), false);
+  assert.equal(isSilent(direct("$hub", "You are now on call for ops.")), false);
+});
+
+test("a notice that the hub sends again after a reload appears once", () => {
+  const notice = { event: "direct", from: "$hub", origin: "a-1", at: at(5), data: "Hello" };
+  const before = new Conversations({ name: "dave" });
+  before.receive(notice, 10, 6000);
+  const after = new Conversations({ name: "dave" });
+  restoreConversations(after, JSON.parse(JSON.stringify(serializeConversations(before))));
+  assert.deepEqual(after.receive({ ...notice, origin: "b-1" }, 10, 7000), []);
+  assert.equal(after.get("@$hub").unreadCount, 1);
+
+  after.receive({ ...notice, data: "Another" }, 10, 7000);
+  after.receive({ ...notice, at: at(6) }, 10, 7000);
+  assert.equal(after.get("@$hub").unreadCount, 3);
 });
 
 test("tags match those of pushes", () => {

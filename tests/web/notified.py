@@ -96,10 +96,28 @@ def only_what_she_has_typed_is_not_news_to_ann(context):
     assert laptop.evaluate("shown") == ["from her script"]
 
 
+def reload_does_not_repeat_a_notice(context):
+    command("account", action="add", name="dave", role="member", password="correct-horse")
+    command("contact", action="add", person="dave", target="http://127.0.0.1:9/dave")
+    page = context.new_page()
+    log_in(page, f"{HUB}/?oncall", "dave")
+    notices = page.locator(".navigation a", has_text="Hubbub")
+    for _ in range(3):
+        expect(notices).to_contain_text("1 unread")
+        page.reload()
+        wait_until_online(page)
+
+    # The hub delivers this after any notice that it repeats.
+    command("contact", action="add", person="dave", target="http://127.0.0.2:9/dave")
+    notices.click()
+    expect(page.locator(".log .message")).to_contain_text(["127.0.0.2"])
+    expect(page.locator(".log .message")).to_have_count(2)
+
+
 command("account", action="add", name="ann", role="admin", password="correct-horse")
 expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:
     browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])
-    for step in (second_opening_needs_few_requests, only_what_she_has_typed_is_not_news_to_ann):
+    for step in (second_opening_needs_few_requests, only_what_she_has_typed_is_not_news_to_ann, reload_does_not_repeat_a_notice):
         step(browser.new_context(viewport=DESKTOP))
         print("ok", step.__name__)

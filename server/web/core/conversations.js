@@ -24,7 +24,7 @@ import {
   NOTICES_KEY,
   nameOf,
 } from "./names.js";
-import { discardStored, find, insert, remove, setRange, trim } from "./timeline.js";
+import { discardStored, find, insert, messagesOf, remove, setRange, trim } from "./timeline.js";
 import { countMessage, mentions, notePriority, recount, uncountReplaced } from "./unread.js";
 
 /**
@@ -193,6 +193,18 @@ export const latestIdOfAlert = ({ latestIdBySequence }, alertId) =>
 /** @param {Conversation} conversation */
 const maxSizeOf = ({ channel }) => (channel ? MAX_CHANNEL_SIZE : MAX_UNSTORED_SIZE);
 
+/**
+ * Whether a direct message without an ID has arrived before. The hub sends it again if the
+ * connection breaks soon afterwards, as it does when the page is reloaded.
+ * @param {Conversation} conversation
+ * @param {Message} message
+ */
+const isRedelivered = (conversation, { from, at, data }) =>
+  messagesOf(conversation, idAt(at)).some(
+    (other) =>
+      other.at === at && other.from === from && JSON.stringify(other.data) === JSON.stringify(data),
+  );
+
 export class Conversations {
   /** @type {Map<string, Conversation>} */
   byKey = new Map();
@@ -317,6 +329,7 @@ export class Conversations {
   #receiveIn(conversation, event, size, now) {
     const id = event.id ?? this.#localId(conversation, now, idAt(event.at));
     const message = this.toMessage({ ...event, id }, size);
+    if (!event.id && isRedelivered(conversation, message)) return null;
     // Transient messages have no sequence number.
     message.isStored = event.event === "direct" ? Boolean(event.id) : event.seq > 0;
     if (kindOf(conversation.key) === "direct") message.isMention = true;

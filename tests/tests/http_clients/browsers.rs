@@ -120,7 +120,7 @@ fn web_client_opens_from_its_cache_and_notifies_of_own_scripts() {
     let hub = Hub::start();
     let mut chromium = browser_script(&script("../web/notified.py"));
     chromium.args([url(&hub, ""), hub.token()]);
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 2);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 3);
 }
 
 #[test]
