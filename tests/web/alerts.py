@@ -336,7 +336,7 @@ def worker_shows_push_until_it_is_read(page):
     push(title="second", tag=second, navigate=f"{HUB}/dev")
     expect_shown("disk full,Acknowledge", "first", "second")
     command("conversation", token, action="add", channel="dev", read=marker)
-    expect(page.locator(".navigation a", has_text="dev")).to_contain_text("2 unread")
+    expect(page.locator('.navigation a[href="/dev"]')).to_contain_text("2 unread")
     command("read", token, channel="dev", message_id=first)
     expect_shown("disk full,Acknowledge", "second")
 
