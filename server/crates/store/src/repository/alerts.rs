@@ -633,7 +633,15 @@ pub fn cancel_delivery(
     let update = "UPDATE alert_delivery SET state = 'canceled',
             is_unconfirmed = is_unconfirmed OR attempts < $2, error = $3, updated_ms = now_ms()
         WHERE id = $1 AND state <> 'accepted'";
-    sql.execute(update, &[&id, &attempts, &error]).map(drop)
+    sql.execute(update, &[&id, &attempts, &error])?;
+    if error.is_some() {
+        // The pages that this one has replaced must also be sent once the obstacle is gone.
+        let replaced = "UPDATE alert_delivery SET error = $2
+            WHERE state = 'canceled' AND error IS NULL AND step >= 0 AND (alert, round, destination)
+                = (SELECT alert, round, destination FROM alert_delivery WHERE id = $1)";
+        sql.execute(replaced, &[&id, &error])?;
+    }
+    Ok(())
 }
 
 /// Records that the pending pages about `alerts` on a destination were counted in another page.

@@ -1,6 +1,6 @@
 //! When an alert escalates: the clock of its steps, "Escalate now", and what follows an acknowledgment.
 
-use crate::fixture::{Fixture, NOTHING, Webhook, text};
+use crate::fixture::{Fixture, NOTHING, Webhook, summary, text};
 use hubbub_simulation::{DAY, DatabaseFault, HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::environment::receiver::Response;
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ simulate!(
     wait_for_the_first_step_passes_during_quiet_hours,
     other_policy_or_other_steps_begin_at_the_first_step,
     failed_page_of_a_later_step_is_not_retried_under_other_steps,
+    person_whose_page_never_arrived_is_paged_when_back_on_call,
     outage_of_the_hub_starts_only_the_step_that_it_has_delayed,
     clock_that_is_corrected_after_the_opening_postpones_nothing,
     escalate_starts_the_next_step_which_gets_its_full_time,
@@ -147,6 +148,24 @@ fn failed_page_of_a_later_step_is_not_retried_under_other_steps(world: &World) {
     team.f.run(&format!("policy set ops {STEPS}"));
     world.advance(MINUTE);
     assert_eq!(team.paged_after(world, 0), "ann");
+}
+
+fn person_whose_page_never_arrived_is_paged_when_back_on_call(world: &World) {
+    let mut team = Team::start(world, "");
+    team.f.run("rotation set ops ann tz=UTC");
+    team.f.run("policy set ops rotation:ops 1h=rotation:ops");
+    Receiver.respond("ann", Response::Status(503));
+    // Her page of the second step replaces the first, and is dropped when Bob takes over.
+    team.f.run("alert open ops key=a fire");
+    world.advance(10 * SECOND);
+    team.f.run("rotation override ops bob for=5m");
+    world.advance(MINUTE);
+    Receiver.respond("ann", Response::OK);
+    team.f.run("contact test person=ann");
+    Receiver.take("ann");
+    world.fast_forward(5 * MINUTE);
+    let sent = Vec::from_iter(Receiver.take("ann").iter().map(summary));
+    assert!(sent.contains(&"alert.opened fire".to_owned()), "{sent:?}");
 }
 
 fn outage_of_the_hub_starts_only_the_step_that_it_has_delayed(world: &World) {
