@@ -198,11 +198,6 @@ impl Week<'_> {
         ));
         self.model.order = names.map(|name| self.model.account(name)).into();
         self.model.shift_s = hours * HOUR_S;
-        // This cancels the overrides of deleted accounts.
-        let order = &self.model.order;
-        self.model
-            .overrides
-            .retain(|_, (account, _)| order.contains(account));
     }
 
     fn add_override(&mut self, name: &'static str) {
@@ -302,6 +297,9 @@ impl Week<'_> {
         person.is_admin = false;
         person.is_denied = false;
         self.model.methods.retain(|(owner, _), _| *owner != name);
+        self.model
+            .overrides
+            .retain(|_, ((owner, _), _)| *owner != name);
         self.observe();
         self.add_account(name);
     }
