@@ -358,6 +358,8 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     if call.command().value("for").is_some() {
         return Err(ProtocolError::bad_argument("for applies only to alert ack"));
     }
+    // A sender's token must not skip the steps' delays.
+    call.authorize(Permission::Read, &channel)?;
     let alert = find_authorized(&call, channel, AlertState::Acked).await?;
     let table = call.server.delivery.table();
     if table.silence(&alert.channel, clock::unix_ms()).is_some() {
