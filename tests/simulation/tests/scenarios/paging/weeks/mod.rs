@@ -266,8 +266,10 @@ impl<'a> Week<'a> {
         // A page may belong to the time before the latest change, or after it.
         let step = clock::since(self.observed_at);
         self.observed_at = clock::now();
+        self.record_unreached();
         self.update_plans(step);
-        self.update_reasons(step);
+        self.record_unreached();
+        self.record_gaps(step);
         for report in self.collect_notifications() {
             self.assert_justified(&report, step);
         }

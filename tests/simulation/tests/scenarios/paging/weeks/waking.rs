@@ -87,19 +87,23 @@ impl Escalation {
 }
 
 impl Week<'_> {
-    /// Records with which priorities the hub's own alerts may page the admin now.
-    pub(super) fn update_reasons(&mut self, step: Duration) {
+    /// Records the gaps about which the hub may wake the admin, during the last `step` or now.
+    pub(super) fn record_gaps(&mut self, step: Duration) {
         let period = now_s() - (step + REACTION).as_secs() as i64..now_s() + DAY_S + 1;
-        let mut reasons = Vec::new();
         if self.model.has_gap(period.clone(), |_| false) {
-            reasons.push(("coverage-gaps", 4));
+            self.reasons.insert(("coverage-gaps", 4), clock::now());
         }
         if self
             .model
             .has_gap(period, |it| self.addresses[&it].may_fail())
         {
-            reasons.push(("failing-targets", 4));
+            self.reasons.insert(("failing-targets", 4), clock::now());
         }
+    }
+
+    /// Records the alerts about which the hub may wake the admin, according to their current plans.
+    pub(super) fn record_unreached(&mut self) {
+        let mut reasons = Vec::new();
         for alert in self.alerts.values() {
             let Some(plan) = &alert.plan else {
                 continue;
