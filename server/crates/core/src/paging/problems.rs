@@ -32,7 +32,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
 use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
-use hubbub_store::repository::alerts::{self, Alert, AlertId};
+use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::{certificates, destinations, liveness, peers, usage};
 use hubbub_store::{DiskSpace, Sql};
 use std::collections::HashSet;
@@ -41,6 +41,8 @@ use std::time::{Duration, SystemTime};
 
 /// The header that identifies the state of a problem that was last published.
 const REVISION: &str = "revision";
+/// The header with the priority of a problem's worst member, when it was last published.
+const WORST: &str = "worst-priority";
 /// The header with the ID of a rejected secret.
 const SECRET: &str = "secret-id";
 /// How long an alert may page nobody, so that a connected subscriber can acknowledge it first.
@@ -179,7 +181,7 @@ impl Inspection<'_> {
         if !failed.is_empty() {
             let since_ms = self.now_ms - UNPAGED_GRACE_MS;
             let undelivered = alerts::undelivered(sql, since_ms, MAX_ALERT_MEMBERS / 2)?;
-            members.extend(undelivered.into_iter().map(Affected::alert));
+            members.extend(undelivered.iter().map(Affected::alert));
             let gaps = self.imminent_failures(sql)?;
             for (id, priority) in failed {
                 let Some(destination) = self.table.get(id) else {
@@ -344,7 +346,7 @@ impl Inspection<'_> {
             "Take care of them under \"Alerts\", which also says why. Then check under \"On call\" who \
              is paged.",
             &Vec::from_iter(names.map(str::to_owned)),
-            unpaged.into_iter().map(Affected::alert).collect(),
+            unpaged.iter().map(Affected::alert).collect(),
         ))
     }
 
@@ -575,10 +577,16 @@ fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
 
 impl Affected {
     /// Each alert that reaches nobody is news, even if the admins have heard of the cause.
-    fn alert((id, priority): (AlertId, u8)) -> Affected {
+    fn alert(alert: &Alert) -> Affected {
+        // One that is caught in a routing loop has paged at an earlier hub, and anybody can claim that.
+        let consequence = if transition::is_looping(alert) {
+            Consequence::Imminent(alert.priority)
+        } else {
+            Consequence::Lost(alert.priority)
+        };
         Affected {
-            id: id.to_string(),
-            consequence: Consequence::Lost(priority),
+            id: alert.id.to_string(),
+            consequence,
         }
     }
 
@@ -632,12 +640,14 @@ impl Problem {
             names.push(known.unwrap_or_else(|| name(priority)));
         }
         let worst = self.consequence.priority();
-        let priority = match (alert, news) {
+        let was_as_bad = |alert: &&Alert| {
+            let headers = Headers::trusted(alert.headers.as_deref());
+            headers.get(WORST).and_then(|text| text.parse().ok()) >= Some(worst)
+        };
+        let priority = match (alert.filter(was_as_bad), news) {
             (Some(alert), Some(news)) if alert.state() == AlertState::Acked => news,
-            (Some(alert), _) if !names.is_empty() => {
-                worst.min(alert.priority).max(news.unwrap_or(0))
-            }
-            _ => worst,
+            (Some(alert), _) => worst.min(alert.priority).max(news.unwrap_or(0)),
+            (None, _) => worst,
         };
 
         let members = names.join(",");
@@ -645,6 +655,7 @@ impl Problem {
         let mut item = item(AlertState::Open, priority, &self.text);
         item.headers.set("title", &self.title);
         item.headers.set(REVISION, &revision[..12]);
+        item.headers.set(WORST, &worst.to_string());
         if !members.is_empty() {
             item.headers.set(header::MEMBERS, &members);
         }

@@ -7,7 +7,7 @@
 use super::{clock, transition};
 use crate::delivery::coverage::{Coverage, Reach, StepCoverage, paged_destinations};
 use crate::delivery::job::{
-    self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
+    AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
 use crate::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups, reminder};
 use crate::oncall::policy::Policy;
@@ -19,7 +19,7 @@ use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
-use hubbub_shared::protocol::limits::{MAX_HOPS, MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
+use hubbub_shared::protocol::limits::{MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::repository::alerts::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
 use hubbub_store::repository::destinations::{self, MAX_PAGE_PAUSE};
@@ -294,7 +294,7 @@ impl<'a> Pager<'a> {
         let table = self.table;
         let now_ms = self.now_ms;
         let mut plan = Plan::default();
-        if job::hops(&Headers::trusted(alert.headers.as_deref())) >= MAX_HOPS {
+        if transition::is_looping(alert) {
             return Ok(plan);
         }
         if let Some(until_ms) = self.apply_silence(alert)? {
@@ -374,13 +374,24 @@ impl<'a> Pager<'a> {
         if Some(&previous) == alert.policy_digest.as_ref() {
             return Ok(false);
         }
-        // A priority that flaps between two policies must not keep an alert at their first steps.
-        let is_return = previous.split(' ').next() != Some(&policy.name)
-            && alerts::has_followed(self.sql, alert.id, &policy.name, self.now_ms - FLAPPING_MS)?;
-        if alert.paging_since_ms.is_some() && !is_return {
-            self.start_round(alert)?;
-            alerts::carry_over_forwards(self.sql, alert)?;
-            clock::reset(alert);
+        let Some(elapsed_ms) = clock::elapsed_ms(alert, self.now_ms) else {
+            return Ok(true);
+        };
+        let is_edit = previous.split(' ').next() == Some(&policy.name);
+        let since_ms = self.now_ms - FLAPPING_MS;
+        match alerts::last_step(self.sql, alert.id, &policy.name, since_ms)? {
+            // A priority that flaps between two policies must not keep an alert at their first steps.
+            // Each return starts at most one further step.
+            Some(reached_s) if !is_edit => {
+                let next = policy.steps.iter().find(|step| step.after_s > reached_s);
+                let next_ms = next.map_or(i64::MAX, |step| step.after_s as i64 * 1000);
+                clock::set(alert, elapsed_ms.min(next_ms), self.now_ms);
+            }
+            _ => {
+                self.start_round(alert)?;
+                alerts::carry_over_forwards(self.sql, alert)?;
+                clock::reset(alert);
+            }
         }
         Ok(true)
     }

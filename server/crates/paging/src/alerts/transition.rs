@@ -3,7 +3,7 @@
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
 use super::{clock, monitor};
-use crate::delivery::coverage::Coverage;
+use crate::delivery::coverage::{Coverage, paged_destinations};
 use crate::delivery::job;
 use hubbub_auth::digest;
 use hubbub_hub::quota::{Tenant, Tier};
@@ -18,7 +18,7 @@ use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::HUB_ALERTS;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_shared::protocol::limits::{
-    MAX_ALERT_TIME, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
+    MAX_ALERT_TIME, MAX_HOPS, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
 };
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::monitors;
@@ -210,6 +210,11 @@ pub fn headline(alert: &Alert) -> String {
 pub fn membership(alert: Option<&Alert>) -> impl Fn(&str) -> bool + use<> {
     let group = Group::decode(alert.map_or("", |alert| &alert.members));
     move |name| group.contains(name)
+}
+
+/// Returns `true` if an alert has passed through so many hubs that it pages nobody.
+pub fn is_looping(alert: &Alert) -> bool {
+    job::hops(&Headers::trusted(alert.headers.as_deref())) >= MAX_HOPS
 }
 
 /// Returns the approximate size in bytes of a message in which the hub repeats an alert.
@@ -448,10 +453,20 @@ fn open(
 }
 
 /// Returns `true` if an alert's priority has risen so that its earlier pages may have woken nobody: it
-/// has become urgent, or now reaches further destinations.
+/// has become urgent, or its first step now reaches further destinations.
 fn is_awakening(pager: &Pager<'_>, alert: &Alert) -> bool {
     let coverage = Coverage::new(pager.table, pager.access);
-    let count = |priority| coverage.paged(&alert.channel, priority, pager.now_ms).len();
+    let Some(policy) = pager
+        .table
+        .policies
+        .select(&alert.channel, alert.priority, pager.now_ms)
+    else {
+        return false;
+    };
+    let count = |priority| {
+        let steps = coverage.steps(policy, &alert.channel, priority, pager.now_ms);
+        paged_destinations(&steps[..1]).count()
+    };
     let earlier = alert.announced_priority;
     alert.priority > earlier
         && alert.priority >= URGENT_PRIORITY

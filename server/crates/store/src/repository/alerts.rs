@@ -318,40 +318,31 @@ pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String,
     rows.iter().map(decode).collect()
 }
 
-/// Returns the id and the priority of the `limit` most urgent alerts that [`unpaged_channels`]
+/// Returns the `limit` most urgent alerts that [`unpaged_channels`]
 /// counts, newest first within each priority.
-pub fn unpaged(
-    sql: &mut dyn Sql,
-    since_ms: i64,
-    limit: usize,
-) -> Result<Vec<(AlertId, u8)>, Error> {
+pub fn unpaged(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec<Alert>, Error> {
     let select = concat!(
-        "SELECT id, priority FROM alert WHERE ",
+        select!(""),
         is_unpaged!(),
         " ORDER BY priority DESC, id DESC LIMIT $3"
     );
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
     let rows = sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])?;
     rows.iter().map(decode).collect()
 }
 
 /// Like [`unpaged`], for the alerts of which no page of this round has arrived, because their
 /// destinations have been failing since `since_ms`.
-pub fn undelivered(
-    sql: &mut dyn Sql,
-    since_ms: i64,
-    limit: usize,
-) -> Result<Vec<(AlertId, u8)>, Error> {
-    let select = "SELECT id, priority FROM alert
-        WHERE resolved_ms IS NULL AND paging_status = 'active' AND channel <> $2
+pub fn undelivered(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec<Alert>, Error> {
+    let select = select!(
+        "resolved_ms IS NULL AND paging_status = 'active' AND channel <> $2
             AND EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON queue = destination
                 WHERE alert = alert.id AND round = alert.round AND policy IS NOT NULL
                     AND state IN ('queued', 'retrying') AND queued_ms <= $1 AND failed_priority > 0)
             AND NOT EXISTS (SELECT 1 FROM alert_delivery
                 WHERE alert = alert.id AND round = alert.round AND policy IS NOT NULL
                     AND (state IN ('accepted', 'bundled') OR state = 'queued' AND queued_ms > $1))
-        ORDER BY priority DESC, id DESC LIMIT $3";
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
+        ORDER BY priority DESC, id DESC LIMIT $3"
+    );
     let rows = sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])?;
     rows.iter().map(decode).collect()
 }
@@ -576,16 +567,16 @@ pub fn is_in_current_round(sql: &mut dyn Sql, record: i64) -> Result<bool, Error
     sql.query_one(select, &[&record])?.get(0)
 }
 
-/// Returns `true` if `policy` has paged about an alert after `since_ms`, in milliseconds since the
-/// Unix epoch.
-pub fn has_followed(
+/// Returns the highest step of the pages that `policy` has sent about an alert after `since_ms`, in
+/// milliseconds since the Unix epoch.
+pub fn last_step(
     sql: &mut dyn Sql,
     alert: AlertId,
     policy: &str,
     since_ms: i64,
-) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
-        WHERE alert = $1 AND policy = $2 AND queued_ms > $3)";
+) -> Result<Option<u64>, Error> {
+    let select = "SELECT max(step) FROM alert_delivery
+        WHERE alert = $1 AND policy = $2 AND queued_ms > $3 AND step >= 0";
     sql.query_one(select, &[&alert, &policy, &since_ms])?.get(0)
 }
 

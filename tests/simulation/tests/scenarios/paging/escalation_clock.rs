@@ -97,6 +97,17 @@ fn priority_that_flaps_between_two_policies_still_escalates(world: &World) {
         paged.push(team.paged_after(world, 3));
     }
     assert_eq!(paged, ["ann", "ann", "", "", "bob", "", "", ""]);
+    team.f.run("alert resolve ops");
+
+    // The time under the other policy starts only one step.
+    for (priority, minutes) in [(5, 2), (3, 40)] {
+        team.f
+            .run(&format!("alert open ops key=b priority={priority} fire"));
+        team.paged_after(world, minutes);
+    }
+    team.f.run("alert open ops key=b priority=5 fire");
+    let paged = [0, 19, 1].map(|minutes| team.paged_after(world, minutes));
+    assert_eq!(paged, ["bob", "", "eve"]);
 }
 
 fn clock_pauses_while_nobody_may_be_paged(world: &World) {
@@ -207,7 +218,10 @@ fn escalate_starts_the_next_step_which_gets_its_full_time(world: &World) {
     let reply = team.f.run("alert open ops key=a fire");
     assert_eq!(reply["alert"]["can_escalate"], true);
     assert_eq!(team.paged_after(world, 1), "ann");
-    assert_eq!(stranger.call("alert escalate ops").code(), "not-allowed");
+    let mut sender = team.f.account("sender", "can=write=ops");
+    for client in [&mut stranger, &mut sender] {
+        assert_eq!(client.call("alert escalate ops").code(), "not-allowed");
+    }
 
     team.f.run("silence ops 1h");
     assert_eq!(

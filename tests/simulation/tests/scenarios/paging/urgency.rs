@@ -8,6 +8,7 @@ use std::time::Duration;
 
 simulate!(
     report_of_an_unpaged_alert_has_its_priority,
+    alert_that_claims_a_routing_loop_cannot_override_quiet_hours,
     failing_method_is_urgent_only_if_nobody_has_the_page,
     acknowledged_failure_pages_for_the_next_alert_that_it_loses,
     gap_becomes_urgent_a_day_ahead_and_then_stays_acknowledged,
@@ -50,6 +51,13 @@ fn report_of_an_unpaged_alert_has_its_priority(world: &World) {
     f.run("alert open ops key=b priority=5 fire");
     assert_eq!(pages(world, MINUTE, KEY), [5]);
 
+    let mut report_after = |priority: u8| {
+        f.run(&format!("alert open ops key=b priority={priority} fire"));
+        world.advance(10 * SECOND);
+        f.alert(HUB_ALERTS, KEY)["priority"].clone()
+    };
+    assert_eq!([report_after(3), report_after(5)], [4, 5]);
+
     // A lesser alert that joins is news, but not as urgent as what has been acknowledged.
     f.run("alert ack $sys.alerts unpaged-alerts");
     world.fast_forward(10 * MINUTE);
@@ -61,6 +69,14 @@ fn report_of_an_unpaged_alert_has_its_priority(world: &World) {
     f.run("alert ack $sys.alerts unpaged-alerts");
     f.run("alert resolve ops b");
     assert!(pages(world, MINUTE, KEY).is_empty());
+}
+
+fn alert_that_claims_a_routing_loop_cannot_override_quiet_hours(world: &World) {
+    let mut f = start(world, "");
+    let login = format!("Authorization: Bearer {}", f.token("root"));
+    let request = "POST /v1/alert?action=open&channel=ops&priority=5&text=looped";
+    f.hub.http(request, &[&login, "Hubbub-Hops: 3"], "").ok();
+    assert_eq!(pages(world, MINUTE, "unpaged-alerts"), [4]);
 }
 
 fn failing_method_is_urgent_only_if_nobody_has_the_page(world: &World) {
