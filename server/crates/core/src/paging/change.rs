@@ -5,7 +5,7 @@
 //! say how it reduces coverage, and a dry run needs to write nothing.
 
 use super::oncall::reduction_warning;
-use super::policies::policy_warnings;
+use super::policy_warnings::policy_warnings;
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_notify::{Target, new_signing_secret};
 use hubbub_paging::delivery::coverage::Coverage;

@@ -19,6 +19,7 @@ mod arguments;
 pub(crate) mod change;
 mod emergencies;
 mod lists;
+mod policy_warnings;
 mod problems;
 mod targets;
 mod timers;

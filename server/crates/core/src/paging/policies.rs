@@ -5,10 +5,7 @@ use super::oncall::Viewer;
 use super::rotations::find_rotation;
 use super::{arguments, lists, targets};
 use crate::context::{OwnedCall, Result, Stage};
-use hubbub_paging::delivery::coverage::Coverage;
-use hubbub_paging::delivery::forecast::{
-    Forecast, example_channel, followed_policies, is_shadowed,
-};
+use hubbub_paging::delivery::forecast::example_channel;
 use hubbub_paging::delivery::{DeliveryTable, Purpose};
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy, PolicyStep, Recipient};
 use hubbub_paging::oncall::validate_name;
@@ -16,7 +13,6 @@ use hubbub_paging::time::{Zone, parse_next_time};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
-use hubbub_shared::encoding::text::oncall::{unused_policy, unused_rotation};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, quote};
 use hubbub_shared::protocol::command::{Command, Value};
@@ -24,11 +20,10 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_FIRST_PAGE_DELAY, MAX_POLICIES, MAX_POLICY_ITEMS, MIN_ALERT_REPEAT,
 };
-use hubbub_shared::protocol::oncall::{Impact, PolicyReply};
+use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::repository::destinations::{Definition, DestinationId};
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,87 +99,6 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
         secrets: if is_dry_run { Vec::new() } else { secrets },
         warning: changed.warning,
     })))
-}
-
-/// Says where the alerts go that a changed policy no longer covers, and which policies and rotations
-/// the change leaves unused. `forecast` is that of `new`.
-pub(super) fn policy_warnings(
-    old: &Coverage<'_>,
-    new: &Coverage<'_>,
-    forecast: &Forecast,
-    now_ms: i64,
-) -> Vec<String> {
-    let [before, after] = [old, new].map(|it| &it.table.policies);
-    let mut warnings = Vec::new();
-    if before.iter().eq(after.iter()) {
-        return warnings;
-    }
-
-    for policy in before.iter().filter(|it| after.get(&it.name) != Some(it)) {
-        warnings.extend(describe_narrowing(old, new, policy, forecast, now_ms));
-    }
-    for policy in after.iter().filter(|it| is_shadowed(new, it, now_ms)) {
-        if before.get(&policy.name) != Some(policy) || !is_shadowed(old, policy, now_ms) {
-            warnings.push(unused_policy(&policy.name));
-        }
-    }
-    for name in new.table.rotations.values().map(|it| &it.name) {
-        if before.user_of(name).is_some() && after.user_of(name).is_none() {
-            warnings.push(unused_rotation(name));
-        }
-    }
-    warnings
-}
-
-/// Returns a sentence for each policy that takes over alerts from the `old` version of `policy`.
-fn describe_narrowing(
-    old: &Coverage<'_>,
-    new: &Coverage<'_>,
-    policy: &Policy,
-    forecast: &Forecast,
-    now_ms: i64,
-) -> Vec<String> {
-    let name = &policy.name;
-    let mut patterns = Vec::from_iter(policy.channels.iter().map(Pattern::as_str));
-    if patterns.is_empty() {
-        patterns.push(">");
-    }
-    let mut moved = BTreeMap::<_, BTreeSet<_>>::new();
-    for pattern in patterns {
-        for [before, after] in followed_policies([old, new], pattern, now_ms) {
-            let successor = after.map(|it| &it.name);
-            if before == Some(policy) && successor != Some(name) {
-                let place = if pattern == ">" {
-                    "any channel"
-                } else {
-                    pattern
-                };
-                moved.entry(successor).or_default().insert(place);
-            }
-        }
-    }
-
-    let mut sentences = Vec::new();
-    for (successor, places) in moved {
-        let places = Vec::from_iter(places).join(", ");
-        let alerts = format!("alerts in {places} that policy {name} no longer covers");
-        let Some(successor) = successor else {
-            sentences.push(format!("{alerts} now page nobody"));
-            continue;
-        };
-        let mut sentence = format!("{alerts} now follow policy {successor}");
-        // That problem need not be new, so comparing forecasts does not show it.
-        let mut problems = forecast.problems();
-        if let Some(gap) =
-            problems.find(|it| it.policy == *successor && it.impact == Impact::NobodyPaged)
-        {
-            sentence += &format!(", and {gap}");
-        } else if new.table.policies.get(successor) == Some(&Policy::default()) {
-            sentence += ", which pages the admins";
-        }
-        sentences.push(sentence);
-    }
-    sentences
 }
 
 fn find_policy<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Policy> {
