@@ -138,7 +138,7 @@ mod tests {
     fn invalid_expressions_are_rejected_with_an_example() {
         for expression in ["", "daily", "61 * * * *", "* * * * * *", "0 0 31 2 *"] {
             let error =
-                CronSchedule::validate(expression, Zone::get(Some("UTC")).unwrap(), 1 << 40)
+                CronSchedule::validate(expression, Zone::get(Some("UTC")).expect("UTC"), 1 << 40)
                     .expect_err(expression);
             assert!(error.message.contains("30 2 * * *"), "{expression}");
         }
