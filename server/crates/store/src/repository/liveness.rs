@@ -123,6 +123,8 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
             WHERE since_ms > $1 AND NOT is_planned",
         "UPDATE alert SET acked_ms = $1, acked_until_ms = acked_until_ms - acked_ms + $1
             WHERE resolved_ms IS NULL AND acked_ms > $1",
+        "UPDATE alert_delivery SET queued_ms = $1
+            WHERE state IN ('queued', 'retrying') AND queued_ms > $1",
         "UPDATE alert SET reminded_ms = $1 WHERE resolved_ms IS NULL AND reminded_ms > $1",
         "UPDATE alert SET next_news_ms = $1 WHERE resolved_ms IS NULL AND next_news_ms > $1",
     ] {
