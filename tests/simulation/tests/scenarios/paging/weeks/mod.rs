@@ -313,7 +313,9 @@ impl<'a> Week<'a> {
                 }
 
                 let until = address.allowed_until.get(key);
-                let is_allowed = until.is_some_and(|at| clock::since(*at) < REACTION);
+                let recently = now_s() - REACTION.as_secs() as i64..now_s() + 1;
+                let is_allowed = until.is_some_and(|at| clock::since(*at) < REACTION)
+                    || self.model.has_brief_override(recently);
                 assert!(
                     is_allowed,
                     "{method:?} must not get {event}: {:?}",

@@ -144,6 +144,14 @@ impl Model {
         plan
     }
 
+    /// Returns `true` if two overrides start at the same second in `period`. If both began "now", the
+    /// older one applies for a moment, which a clock that is set back passes again.
+    pub(super) fn has_brief_override(&self, period: Range<i64>) -> bool {
+        let starts = Vec::from_iter(self.overrides.values().map(|(_, it)| it.start));
+        let mut pairs = starts.windows(2);
+        pairs.any(|pair| pair[0] == pair[1] && period.contains(&pair[0]))
+    }
+
     /// Returns `true` if an urgent alert would reach nobody at some time in `period`.
     pub(super) fn has_gap(
         &self,

@@ -111,8 +111,10 @@ impl Week<'_> {
             if plan.delays_s.is_empty() && !plan.is_quiet {
                 reasons.push(("unpaged-alerts", alert.priority));
             }
-            let mut methods = plan.delays_s.keys();
-            if !plan.delays_s.is_empty() && methods.all(|it| self.addresses[it].may_fail()) {
+            let methods = plan.delays_s.keys();
+            let failing = methods.filter(|it| self.addresses[it].may_fail()).count();
+            let has_arrived = alert.paged_at.values().any(|at| *at > alert.round_at);
+            if failing > 0 && (failing == plan.delays_s.len() || !has_arrived) {
                 reasons.push(("failing-targets", alert.priority));
             }
         }
