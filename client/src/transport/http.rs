@@ -178,6 +178,8 @@ impl HttpResponse {
     fn into_error(self, addr: &str) -> Error {
         #[derive(Deserialize)]
         struct Problem {
+            #[serde(default)]
+            code: u32,
             error: String,
         }
 
@@ -186,11 +188,11 @@ impl HttpResponse {
             413 => Code::TooLarge,
             429 => Code::TooMany,
             503 => Code::Draining,
-            507 => Code::Storage,
             500.. => Code::Internal,
             _ => Code::BadArgument,
         };
         match serde_json::from_slice::<Problem>(&self.body) {
+            Ok(Problem { code: 50701, error }) => ProtocolError::new(Code::Storage, error).into(),
             Ok(problem) => ProtocolError::new(code, problem.error).into(),
             Err(_) if code == Code::TooLarge => {
                 ProtocolError::new(code, "a proxy rejected the file as too large").into()

@@ -31,7 +31,8 @@ impl Response {
     #[track_caller]
     pub fn code(&self) -> u64 {
         let code = self.json()["code"].as_u64().unwrap_or_default();
-        assert_eq!(u64::from(self.status), code / 100, "{self:?}");
+        let status = if code == 50701 { 503 } else { code / 100 };
+        assert_eq!(u64::from(self.status), status, "{self:?}");
         code
     }
 }

@@ -143,3 +143,17 @@ fn proc_net_addr(addr: std::net::SocketAddr) -> String {
         addr.port()
     )
 }
+
+#[test]
+fn full_server_tells_an_http_sender_to_retry() {
+    let hub = hub::builder().args(["--max-clients", "1"]).start();
+    let _operator = hub.operator();
+    // The server waits only briefly for a request before it answers in its own protocol.
+    let response = hubbub_tests::wait::until("an HTTP response", || {
+        let mut socket = hub.socket();
+        socket.send("POST /ops HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        let response = String::from_utf8(socket.read_to_end()).unwrap();
+        response.starts_with("HTTP/1.1 503").then_some(response)
+    });
+    assert!(response.contains("Retry-After: 5\r\n"), "{response}");
+}

@@ -501,6 +501,17 @@ fn storage_failure_makes_senders_retry() {
         ("pagerduty", event("ignored", "trigger", None)),
     ] {
         let response = hub.http(&format!("POST /v1/{format}/ops"), &[], body.to_string());
-        assert_eq!(response.status, 507, "{response:?}");
+        assert_eq!(response.status, 503, "{response:?}");
     }
+}
+
+#[test]
+fn alertmanager_over_its_rate_limit_gets_a_status_that_it_retries() {
+    let hub = Hub::with(["--user-messages", "1"]);
+    let token = format!("Authorization: Bearer {}", add_ann(&hub));
+    let refused = hubbub_tests::wait::until("a refusal", || {
+        let body = group("firing", &["a"]).to_string();
+        Some(hub.http("POST /v1/alertmanager/ops", &[&token], body)).filter(|it| it.status != 200)
+    });
+    assert_eq!(refused.status, 503, "{refused:?}");
 }

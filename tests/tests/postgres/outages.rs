@@ -65,7 +65,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
     for poll in ["json?poll=1", "raw?poll=1", "json?poll=1&since=latest"] {
         assert_eq!(
             hub.http(&format!("GET /chat/{poll}"), &[], "").status,
-            507,
+            503,
             "{poll}"
         );
     }

@@ -5,6 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
+/// The code of a database failure.
+const STORAGE: u32 = 50701;
+
 /// The body of an error response.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Error")]
@@ -47,7 +50,11 @@ impl HttpError {
 
     /// Returns the HTTP status code.
     pub(crate) fn status(&self) -> u32 {
-        self.code / 100
+        match self.code {
+            // Senders such as curl do not retry after 507.
+            STORAGE => 503,
+            code => code / 100,
+        }
     }
 
     /// Serializes the response body, with a trailing newline.
@@ -89,7 +96,7 @@ impl From<&ProtocolError> for HttpError {
             Code::Internal => 50001,
             Code::NoResponders | Code::Draining => 50301,
             Code::Timeout => 50401,
-            Code::Storage => 50701,
+            Code::Storage => STORAGE,
         };
         let retry_after_s = error.retry_ms.map(|ms| ms.div_ceil(1000));
         // A script has no login, so tell it what to send instead.

@@ -32,6 +32,9 @@ pub(super) static REPLY_FORMAT: Format = Format::replies_only("http", encode_rep
 /// value (or [`NO_RETRY_AFTER`]) and the body length.
 const REPLY_HEADER_LEN: usize = 2 + 8 + 8;
 const NO_RETRY_AFTER: u64 = u64::MAX;
+/// The default `Retry-After` of status 503. Three retries then outlast a restart of the database, or
+/// the checks of a load balancer.
+const RETRY_AFTER_S: u64 = 5;
 
 /// A response with a type-erased body.
 pub(super) type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
@@ -134,6 +137,10 @@ fn with_status_and_headers(
         (StatusCode::UPGRADE_REQUIRED, _) => response
             .with_header(header::UPGRADE, "websocket")
             .with_header(header::SEC_WEBSOCKET_VERSION, "13"),
+        // A new connection may lead to a server that is better off.
+        (StatusCode::SERVICE_UNAVAILABLE, seconds) => response
+            .with_header_value(header::RETRY_AFTER, seconds.unwrap_or(RETRY_AFTER_S))
+            .with_header(header::CONNECTION, "close"),
         (_, Some(seconds)) => response.with_header_value(header::RETRY_AFTER, seconds),
         _ => response,
     }

@@ -3,6 +3,7 @@
 
 use super::connection_handler::{self, Detection, Protocol};
 use super::proxy_protocol::ProxyProtocol;
+use super::request_line::{FirstLine, classify_first_line};
 use super::tcp::Tcp;
 use super::tls::TlsAcceptor;
 use super::writer::Writer;
@@ -37,6 +38,8 @@ const ACCEPTS_PER_YIELD: u64 = 16;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum number of rejected connections kept open so that their clients can read the error.
 const MAX_LINGERING: usize = 64;
+/// How long a rejection waits for the first bytes, which show whether the client speaks HTTP.
+const REQUEST_WAIT: Duration = Duration::from_millis(100);
 /// How long a rejected connection is kept open.
 const REJECTION_LINGER: Duration = Duration::from_secs(1);
 
@@ -179,25 +182,25 @@ impl Listener {
         } else {
             format!("this server is full (limit: {max_clients} clients); try again later")
         };
-        if !send_rejection(socket.get_ref(), port.format, reason) {
-            return;
+        let format = port.format;
+        if self.lingering.load(Ordering::Relaxed) >= MAX_LINGERING {
+            return send_rejection(socket.get_ref(), format, reason);
         }
 
-        if self.lingering.fetch_add(1, Ordering::Relaxed) < MAX_LINGERING {
-            let lingering = self.lingering.clone();
-            rt::spawn(async move {
-                let deadline = clock::now() + REJECTION_LINGER;
-                let mut discarded = [0; 512];
-                while rt::timeout_at(deadline, socket.readable()).await.is_some() {
-                    if matches!(socket.get_ref().read(&mut discarded), Ok(0)) {
-                        break;
-                    }
+        let lingering = self.lingering.clone();
+        lingering.fetch_add(1, Ordering::Relaxed);
+        rt::spawn(async move {
+            rt::timeout_at(clock::now() + REQUEST_WAIT, socket.readable()).await;
+            send_rejection(socket.get_ref(), format, reason);
+            let deadline = clock::now() + REJECTION_LINGER;
+            let mut discarded = [0; 512];
+            while rt::timeout_at(deadline, socket.readable()).await.is_some() {
+                if matches!(socket.get_ref().read(&mut discarded), Ok(0)) {
+                    break;
                 }
-                lingering.fetch_sub(1, Ordering::Relaxed);
-            });
-        } else {
-            self.lingering.fetch_sub(1, Ordering::Relaxed);
-        }
+            }
+            lingering.fetch_sub(1, Ordering::Relaxed);
+        });
     }
 
     /// Starts a handler for a connection from `proxy` once its PROXY protocol header has arrived.
@@ -285,20 +288,26 @@ fn open_spare_fd() -> Option<File> {
     File::open("/dev/null").ok()
 }
 
-/// Sends a `too-many` error and shuts down the write side. Returns `false` if the format cannot
-/// encode errors.
+/// Sends a `too-many` error, or status 503 if an HTTP request has arrived, and shuts down the write
+/// side.
 ///
 /// On the main client port, the error is a line of text, because the client's protocol is still
 /// unknown. JSON clients ignore that line.
-fn send_rejection(mut socket: &TcpStream, format: &Format, reason: String) -> bool {
+fn send_rejection(mut socket: &TcpStream, format: &Format, reason: String) {
+    let mut input = [0; 1024];
+    let peeked = socket
+        .set_nonblocking(true)
+        .and_then(|()| socket.peek(&mut input));
     let mut bytes = Vec::new();
-    (format.encode_output)(
-        &Outgoing::Closing(&ProtocolError::new(Code::TooMany, reason), 0, &[]),
-        &mut bytes,
-    );
+    if peeked.is_ok_and(|length| classify_first_line(&input[..length]) == FirstLine::Http) {
+        let head = "HTTP/1.1 503 Service Unavailable\r\nRetry-After: 5\r\nConnection: close";
+        bytes = format!("{head}\r\n\r\n{reason}\n").into_bytes();
+    } else {
+        let error = ProtocolError::new(Code::TooMany, reason);
+        (format.encode_output)(&Outgoing::Closing(&error, 0, &[]), &mut bytes);
+    }
     let _ = socket.write(&bytes);
     let _ = socket.shutdown(Shutdown::Write);
-    !bytes.is_empty()
 }
 
 /// Raises `TCP_USER_TIMEOUT` if it would expire before the stall timeout does.

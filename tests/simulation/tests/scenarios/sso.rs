@@ -554,7 +554,7 @@ fn unusable_provider_is_reported(world: &World) {
     Receiver.respond("userinfo", Status(200));
 
     world.set_database_fault(Some(DatabaseFault::RejectsCommits));
-    assert_eq!(provider.log_in(&hub, ann()).status, 507);
+    assert_eq!(provider.log_in(&hub, ann()).status, 503);
     world.set_database_fault(None);
     world.fast_forward(MINUTE);
     assert_eq!(provider.log_in(&hub, ann()).ok()["account"], "ann");

@@ -198,7 +198,7 @@ fn message_that_fails_to_enqueue_is_delivered_live_and_retryable() {
             "storage"
         );
     }
-    assert_eq!(hub.http("POST /jobs", &[], "by http").status, 507);
+    assert_eq!(hub.http("POST /jobs", &[], "by http").status, 503);
     assert_eq!(
         [0; 2].map(|_| subscriber.event().get("data").clone()),
         ["resize", "by http"]

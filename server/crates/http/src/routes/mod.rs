@@ -838,7 +838,10 @@ fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
         Endpoint::Webhook { format, .. } => match format {
             WebhookFormat::PagerDuty => pagerduty::error_response,
             WebhookFormat::Gotify => gotify::error_response,
-            _ => response::error,
+            WebhookFormat::Alertmanager | WebhookFormat::Grafana => {
+                |error| response::error(&error.clone().retryable())
+            }
+            WebhookFormat::Slack => response::error,
         },
         Endpoint::Calendar { .. } => response::error,
         Endpoint::Ping { .. } => ping::error_response,
