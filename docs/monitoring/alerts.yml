@@ -24,6 +24,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write to its database"
           description: "The database is down, has lost its synchronous replica, or its disk is full. The server's log has the cause."
+      - alert: HubbubRedundancyLost
+        expr: max by (job, kind) (hubbub_redundancy_lost) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The hub has lost a {{ $labels.kind }}"
+          description: "Another failure could stop the hub. Its own alert says what is missing. Resolve that alert if the loss is intended."
       - alert: HubbubStoreSlow
         expr: rate(hubbub_store_commit_seconds_sum[5m]) / rate(hubbub_store_commit_seconds_count[5m]) > 0.5
         for: 10m

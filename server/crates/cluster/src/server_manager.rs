@@ -153,7 +153,7 @@ impl ServerManager {
     /// [`leave`](Self::leave).
     pub fn unregister(&self) {
         if let Discovery::Database(store) = &self.discovery {
-            registry::unregister(store, self.view.id);
+            registry::unregister(store, self.view.id, self.view.name.clone());
         }
     }
 }

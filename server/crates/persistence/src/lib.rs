@@ -198,6 +198,8 @@ struct StoreShared {
     reads: Mutex<FairQueue<ReadOp>>,
     /// The replication state last reported by the database.
     replication: Mutex<Option<Replication>>,
+    /// See [`Store::take_saw_replica`].
+    saw_replica: AtomicBool,
     /// Whether the last transaction failed.
     is_failing: AtomicBool,
     /// Measures the rate of synchronous commits. This is the theoretical arrival time of
@@ -350,6 +352,16 @@ impl Store {
         })
     }
 
+    /// Returns `true` unless the database is known to reject commits.
+    pub fn is_writable(&self) -> bool {
+        self.health().is_none_or(|health| health.writable)
+    }
+
+    /// Returns `true` if PostgreSQL has had a replica at any time since the previous call.
+    pub fn take_saw_replica(&self) -> bool {
+        self.shared.saw_replica.swap(false, Ordering::Relaxed)
+    }
+
     /// Returns `true` while PostgreSQL waits for its replica. Only commits without an fsync succeed.
     pub fn is_replica_down(&self) -> bool {
         *self.shared.replication.lock() == Some(Replication::ReplicaDown)
@@ -357,6 +369,9 @@ impl Store {
 
     /// Records the replication state and logs it if it changed.
     pub fn set_replication(&self, replication: Replication) {
+        if matches!(replication, Replication::Sync | Replication::Async) {
+            self.shared.saw_replica.store(true, Ordering::Relaxed);
+        }
         let previous = self.shared.replication.lock().replace(replication);
         if let Some(info) = health::describe(replication)
             && previous != Some(replication)

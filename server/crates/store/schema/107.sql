@@ -66,3 +66,9 @@ CREATE TABLE alert_bundle (
     sent_ms BIGINT NOT NULL
 );
 CREATE INDEX alert_bundle_alert ON alert_bundle (alert, sent_ms);
+
+-- The servers and the database replica that the hub has had. See redundancy.rs.
+CREATE TABLE redundancy (
+    name TEXT PRIMARY KEY,
+    lost_ms BIGINT -- while it is absent, the time from which it counts as lost
+);

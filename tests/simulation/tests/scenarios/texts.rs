@@ -391,6 +391,9 @@ fn hub_health(world: &World, transcript: &mut Transcript) {
     Receiver.respond("dog", Response::Status(500));
     scene("The watchdog fails", 3 * MINUTE);
 
+    world.sql("INSERT INTO redundancy VALUES ('beta', 0), ('$replica', 0)");
+    scene("A server and the replica are lost", SECOND);
+
     let mut bob = f.login("bob correct-horse");
     bob.call("schedule news 5s Hello").ok();
     f.run("deny bob news");

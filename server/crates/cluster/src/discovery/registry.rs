@@ -11,7 +11,8 @@ use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::peers::{self, PeerRow};
+use hubbub_store::repository::peers::{self, PeerRow, RENEW_INTERVAL};
+use hubbub_store::repository::redundancy;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,9 +22,6 @@ use uuid::Uuid;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between reads, so that packets cannot trigger them too often.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval at which a server renews its row. A server without peers skips renewal, so an idle hub
-/// performs no writes.
-const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a server's packets are still accepted after its row disappears.
 ///
 /// This covers two cases. A stopping server sends its last packets after deleting its row. And a
@@ -103,6 +101,7 @@ impl PeerRegistry {
             if is_renewal_due {
                 next_renewal = clock::now() + RENEW_INTERVAL;
             }
+            // A server without peers skips renewal, so that an idle hub writes nothing.
             if !self.is_registered || is_renewal_due && !self.peers.is_empty() {
                 // The write may block for seconds. Do not wait for it, because this loop must keep
                 // admitting new servers.
@@ -187,6 +186,9 @@ impl PeerRegistry {
 }
 
 /// Queues the deletion of a server's registration. Call it after the server has left the cluster.
-pub(crate) fn unregister(store: &Store, run_id: Uuid) {
-    drop(store.transact_without_fsync(move |sql| peers::unregister(sql, &run_id.to_string())));
+pub(crate) fn unregister(store: &Store, run_id: Uuid, name: String) {
+    drop(store.transact_without_fsync(move |sql| {
+        redundancy::record_stop(sql, &name)?;
+        peers::unregister(sql, &run_id.to_string())
+    }));
 }

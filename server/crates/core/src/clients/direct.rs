@@ -88,7 +88,7 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
         .cache()
         .account(direct.account())
         .map(|to| to.id());
-    let is_writable = server.store.health().is_none_or(|health| health.writable);
+    let is_writable = server.store.is_writable();
     let (Some(from), Some(to), true) = (call.caller.principal().account(), recipient, is_writable)
     else {
         return send_to_recipient(call.into_context(), direct);

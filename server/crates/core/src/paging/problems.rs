@@ -33,7 +33,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
 use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::{certificates, destinations, liveness, peers, usage};
+use hubbub_store::repository::{certificates, destinations, liveness, peers, redundancy, usage};
 use hubbub_store::{DiskSpace, Sql};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -58,6 +58,7 @@ const REJECTED_SECRET: &str = "rejected-secret";
 const MAX_REJECTED_SECRETS: usize = 10;
 const MAX_PRIORITY: u8 = 5;
 const PRIVATE_CHANNEL: &str = "a private channel";
+pub(super) const REDUNDANCY_KEY: &str = "redundancy";
 const DISK_KEY: &str = "disk";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
 const LOW_DISK_BYTES: u64 = 2 << 30;
@@ -170,6 +171,7 @@ impl Inspection<'_> {
             self.low_disk(unresolved),
             self.expiring_certificate(),
             failing_renewal(sql)?,
+            lost_redundancy(sql)?,
         ];
         Ok(problems.into_iter().flatten().collect())
     }
@@ -545,6 +547,25 @@ fn failing_renewal(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         consequence: Consequence::Minor,
         members: Vec::new(),
     }))
+}
+
+fn lost_redundancy(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+    let lost = redundancy::lost(sql)?;
+    let lines = lost.iter().map(|name| match name.as_str() {
+        redundancy::REPLICA => "the database's replica".to_owned(),
+        name => format!("the server {name}, which is down or cannot reach the database"),
+    });
+    let members = lost
+        .iter()
+        .map(|name| Affected::new(name, Consequence::Minor));
+    Ok(Problem::group(
+        REDUNDANCY_KEY,
+        "The hub has lost redundancy",
+        "The hub still works, but another failure could stop it. It is missing:",
+        "This alert ends when that is back. If it is gone for good, resolve this alert.",
+        &Vec::from_iter(lines),
+        members.collect(),
+    ))
 }
 
 fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {

@@ -4,7 +4,7 @@
 //! can page. It writes nothing while nothing changes. If several checks in a row fail or hang, the
 //! server notifies the admins without the database.
 
-use super::problems::Inspection;
+use super::problems::{Inspection, REDUNDANCY_KEY};
 use super::providers;
 use crate::context::{Result, Server};
 use hubbub_hub::quota::{Tenant, memory};
@@ -16,6 +16,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::protocol::limits::MAX_PERMANENT_CHANNELS;
+use hubbub_store::repository::redundancy::{self, Sighting};
 use hubbub_store::repository::{self, alerts, lock_hub, queue};
 use hubbub_store::{DiskSpace, Transaction, Urgency};
 use std::pin::pin;
@@ -200,22 +201,31 @@ fn check_capacity(server: &Server) -> PagingHealth {
     }
 }
 
-/// Checks that the database would accept a critical alert, and measures its disk.
+/// Checks that the database would accept a critical alert, records which servers and replicas are
+/// present, and measures the disk.
 ///
 /// An idle hub should not wear out its disk, so the transaction changes nothing unless a write has
 /// failed. From then on, only a synced write counts as evidence.
 async fn probe(server: &Server, is_suspicious: bool) -> Result<Option<DiskSpace>> {
     let store = &server.store;
-    let must_write = is_suspicious || store.health().is_some_and(|health| !health.writable);
+    let must_write = is_suspicious || !store.is_writable();
+    let own_name = server.hub.name.clone();
+    let watched = store.clone();
     let work = move |sql: &mut dyn Transaction| {
         sql.set_urgency(Urgency::Critical)?;
         if must_write {
             lock_hub(sql)?;
             let id = queue::open(sql, "probe")?;
             queue::delete(sql, id)?;
-        } else {
-            repository::now_ms(sql)?;
         }
+        // By resolving the alert, an admin accepts the loss.
+        let alert = alerts::latest(sql, HUB_ALERTS, REDUNDANCY_KEY)?;
+        let sighting = Sighting {
+            own_name: &own_name,
+            has_replica: watched.take_saw_replica(),
+            accepted_ms: alert.and_then(|alert| alert.resolved_ms),
+        };
+        redundancy::update(sql, &sighting)?;
         sql.check_disk()
     };
     if must_write {

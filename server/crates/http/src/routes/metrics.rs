@@ -7,7 +7,7 @@ use hubbub_runtime::logging::audit;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::reply::StatsReply;
-use hubbub_store::repository::{alerts, destinations, monitors, queue, schedule};
+use hubbub_store::repository::{alerts, destinations, monitors, queue, redundancy, schedule};
 use hubbub_store::{Error, Sql};
 use parking_lot::Mutex;
 use prometheus_client::encoding::text;
@@ -195,9 +195,7 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
         "Bytes waiting to be committed",
         queued,
     );
-    let is_writable = ConstGauge::new(i64::from(
-        store.health().is_none_or(|health| health.writable),
-    ));
+    let is_writable = ConstGauge::new(i64::from(store.is_writable()));
     registry.register(
         "store_writable",
         "Whether the database accepts commits",
@@ -218,6 +216,8 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
         .unwrap_or_default();
     let help = "Jobs in the cluster's durable queues, counted up to 100,000 per kind";
     registry.register("queue_jobs", help, gauges("kind", counts.jobs));
+    let help = "Servers and database replicas that the hub has had, and is missing";
+    registry.register("redundancy_lost", help, gauges("kind", counts.lost));
     for (name, help, values) in [
         (
             "destinations",
@@ -238,6 +238,7 @@ struct StoredCounts {
     destinations: Vec<(&'static str, i64)>,
     alerts: Vec<(&'static str, i64)>,
     monitors: Vec<(&'static str, i64)>,
+    lost: Vec<(&'static str, i64)>,
 }
 
 impl StoredCounts {
@@ -253,7 +254,11 @@ impl StoredCounts {
         let counts = destinations::count_by_state(sql)?.map(|count| count as i64);
         let [open, acked] = alerts::count_unresolved(sql)?.map(|count| count as i64);
         let [up, down] = monitors::count_by_state(sql)?.map(|count| count as i64);
+        let lost = redundancy::lost(sql)?;
+        let replicas = i64::from(lost.iter().any(|name| name == redundancy::REPLICA));
+        let servers = lost.len() as i64 - replicas;
         Ok(StoredCounts {
+            lost: vec![("server", servers), ("replica", replicas)],
             jobs,
             destinations: states.into_iter().zip(counts).collect(),
             alerts: vec![("open", open), ("acked", acked)],

@@ -22,6 +22,7 @@ pub mod oncall;
 pub mod peers;
 pub mod providers;
 pub mod queue;
+pub mod redundancy;
 pub mod retention;
 pub mod schedule;
 pub mod search;

@@ -7,6 +7,8 @@
 use crate::{Error, Sql, SqlExt};
 use std::time::Duration;
 
+/// How often a server that has peers renews its row.
+pub const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a server's row remains if the server does not renew it.
 const EXPIRY_MS: i64 = 300_000;
 /// How long servers accept a new secret before they start authenticating with it themselves. All
@@ -25,6 +27,13 @@ pub struct PeerRow {
     pub address: String,
     /// The time of the last renewal, in milliseconds since the Unix epoch. Ignored by [`register`].
     pub renewed_ms: i64,
+}
+
+impl PeerRow {
+    /// Returns `true` if the server has not missed a renewal by `now_ms`.
+    pub(super) fn is_fresh(&self, now_ms: i64) -> bool {
+        now_ms - self.renewed_ms < RENEW_INTERVAL.as_millis() as i64 * 3 / 2
+    }
 }
 
 /// Adds or renews a server's row.

@@ -14,6 +14,7 @@ mod news;
 mod people;
 mod phones;
 mod policies;
+mod redundancy;
 mod retries;
 mod rotations;
 mod routes;

@@ -27,10 +27,11 @@ const VAPID_KEY: &str = "MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQgAAAAAAA
     nhYrzjNXazFezsu2QGg3v1H1";
 
 /// The tables that the recording may leave empty. All others must have rows.
-const MAY_BE_EMPTY: [&str; 6] = [
+const MAY_BE_EMPTY: [&str; 7] = [
     // These need sockets.
     "certificate",
     "peer",
+    "redundancy",
     // A server empties these within moments.
     "group_backfill",
     "incoming",
