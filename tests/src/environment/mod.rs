@@ -6,4 +6,5 @@ pub mod network;
 pub mod pebble;
 pub mod postgres;
 pub mod receiver;
+pub mod relay;
 pub mod storage;
