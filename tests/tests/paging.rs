@@ -5,13 +5,16 @@
 //! them.
 
 use hubbub_tests::client::http;
+use hubbub_tests::environment::postgres;
 use hubbub_tests::environment::receiver::Receiver;
+use hubbub_tests::environment::relay::{Cut, Relay};
 use hubbub_tests::process::third_party::{install_dir, program, python};
-use hubbub_tests::{Backend, Encoding, Hub, Program, Socket, hub, port, wait};
+use hubbub_tests::{Backend, Client, Cluster, Encoding, Hub, Program, Socket, hub, port, wait};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 #[test]
@@ -396,6 +399,146 @@ const FIRING: &str = "2200-01-01T00:00:00Z";
 
 /// Starts a hub that pages a receiver. Also returns the configuration with which Alertmanager
 /// notifies the hub.
+#[test]
+#[ignore = "system test"]
+fn alertmanager_gets_past_a_server_whose_database_resets_connections() {
+    page_past_a_cut_off_server(Cut::Reset);
+}
+
+#[test]
+#[ignore = "system test"]
+fn alertmanager_gets_past_a_server_whose_database_falls_silent() {
+    page_past_a_cut_off_server(Cut::Silence);
+}
+
+/// Cuts the first of three servers behind HAProxy off from PostgreSQL, while it has all the senders.
+fn page_past_a_cut_off_server(cut: Cut) {
+    wait::allow_long_operations();
+    let pg = postgres::shared();
+    let url = pg.create_database();
+    let relay = Relay::start(pg.port());
+    let relayed = url.replace(&format!(":{}/", pg.port()), &format!(":{}/", relay.port()));
+    let cluster = Cluster::with(3, move |n, hub| {
+        hub.args(["--store", if n == 0 { &relayed } else { &url }])
+            .args(["--proxy-protocol", PROXY_IP, "--tls", "self-signed"])
+    });
+    cluster.wait_joined();
+    let receiver = Receiver::start();
+    let mut operator = cluster.hub(1).operator();
+    for command in [
+        "account add ann role=admin correct-horse".to_owned(),
+        "account add prometheus can=write=ops".to_owned(),
+        format!("policy set ops channels=ops {}", receiver.url("pager")),
+        format!("policy set jobs channels=job {}", receiver.url("monitor")),
+        format!("route add $sys.alerts {}", receiver.url("admins")),
+    ] {
+        operator.call(&command).ok();
+    }
+    let token = operator.call("token create prometheus").json()["token"].clone();
+
+    // HAProxy prefers the server with the fewest connections.
+    let proxy = HaProxy::start(&cluster);
+    let mut bystanders = Vec::from_iter((0..12).map(|_| {
+        let mut client = Client::connect(proxy.addr, Encoding::Json);
+        let hello = client.call_json(json!({"op": "hello", "token": token}));
+        (hello.json()["server"].clone(), client)
+    }));
+    bystanders.retain(|(server, _)| server != "alpha");
+    assert_eq!(bystanders.len(), 8);
+    let alertmanager = Alertmanager::start(json!({
+        "webhook_configs": [{
+            "url": format!("http://{}/v1/alertmanager/ops", proxy.addr),
+            "http_config": {"authorization": {"credentials": token}},
+        }],
+    }));
+    alertmanager.fire();
+    assert_eq!(next_event(&receiver), "alert.opened");
+    alertmanager.resolve();
+    assert_eq!(next_event(&receiver), "alert.resolved");
+
+    let monitor = operator.call("monitor add job every=5s grace=30s");
+    let (_, key) = monitor.json()["ping_url"]
+        .as_str()
+        .unwrap()
+        .split_once("/v1/")
+        .unwrap();
+    let ping = || {
+        let mut curl = program("curl");
+        curl.args(["-fsS", "--noproxy", "*", "--retry", "5"]);
+        curl.arg(format!("http://{}/v1/{key}", proxy.addr));
+        Program::start(curl)
+    };
+    ping().finish().ok();
+
+    relay.set(Some(cut));
+    let started = Instant::now();
+    alertmanager.fire();
+    let first_ping = ping();
+    assert_eq!(next_event(&receiver), "alert.opened");
+    let delay = started.elapsed();
+    println!("the page arrived after {delay:?}");
+    assert!(delay < Duration::from_secs(30), "{delay:?}");
+    first_ping.finish().ok();
+
+    // The job keeps running until its monitor would have gone down, and the admins know of the loss.
+    let mut reports = Vec::new();
+    wait::until("the report of the lost server", || {
+        ping().finish().ok();
+        std::thread::sleep(Duration::from_secs(1));
+        reports.extend(receiver.take("admins").iter().map(|report| report.json()));
+        (!reports.is_empty() && started.elapsed() > Duration::from_secs(40)).then_some(())
+    });
+    let titles = Vec::from_iter(reports.iter().map(|report| &report["headers"]["title"]));
+    assert_eq!(titles, ["The hub has lost redundancy"]);
+    assert!(
+        reports[0]["data"].to_string().contains("the server alpha"),
+        "{reports:?}"
+    );
+    assert!(receiver.take("monitor").is_empty());
+
+    relay.set(None);
+    assert_eq!(receiver.next("admins").json()["type"], "alert.resolved");
+    assert!(receiver.take("pager").is_empty());
+}
+
+/// The address from which HAProxy connects to the servers.
+const PROXY_IP: &str = "127.0.0.2";
+
+/// HAProxy with the configuration of the Compose deployment. Only the addresses differ.
+struct HaProxy {
+    addr: SocketAddr,
+    _program: Program,
+    _dir: TempDir,
+}
+
+impl HaProxy {
+    fn start(cluster: &Cluster) -> HaProxy {
+        let addr = port::reserve();
+        let mut config = include_str!("../../packaging/compose/haproxy.cfg")
+            .replace("bind :7411", &format!("bind {addr}"))
+            .replace("bind :4222", &format!("bind {}", port::reserve()))
+            .replace("127.0.0.1:8404", &port::reserve().to_string())
+            .replace("parse-resolv-conf", "nameserver unused 127.0.0.1:53");
+        for (n, hub) in (1..).zip(cluster.hubs()) {
+            let server = format!("{} source {PROXY_IP}", hub.addr());
+            config = config.replace(&format!("hub{n}:7411"), &server);
+            config = config.replace(&format!("hub{n}:4222"), &server);
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("haproxy.cfg");
+        std::fs::write(&path, config).unwrap();
+        let mut command = program("haproxy/usr/sbin/haproxy");
+        command.args(["-db", "-n", "100", "-f"]).arg(path);
+        let program = Program::start(command);
+        wait::until("HAProxy to listen", || TcpStream::connect(addr).ok());
+        HaProxy {
+            addr,
+            _program: program,
+            _dir: dir,
+        }
+    }
+}
+
 fn paged_by_alertmanager() -> (Hub, Receiver, Value) {
     let hub = Hub::start();
     let receiver = Receiver::start();

@@ -533,7 +533,9 @@ async fn retry_loop(shared: &ClientShared) -> Disconnect {
         // that sends them runs in the same task.
         shared.send_buffer.retry_needed.listen().await;
         for round in 0.. {
-            rt::sleep(shared.options.backoff.delay(round, fastrand::f64())).await;
+            // If the server turns its senders away, the next attempt learns of that.
+            let delay = shared.options.backoff.delay(round, fastrand::f64());
+            rt::sleep(delay.min(Duration::from_secs(1))).await;
             let mut is_retrying = false;
             shared.send_buffer.send_now_or_adopt(|lines, unconfirmed| {
                 let mut session = shared.session.lock();

@@ -8,8 +8,10 @@ use crate::postgres::{
 };
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::environment::postgres::Postgres;
+use hubbub_tests::environment::receiver::Receiver;
+use hubbub_tests::environment::relay::{Cut, Relay};
 use hubbub_tests::process::Process;
-use hubbub_tests::{Encoding, hub, hubbub, wait};
+use hubbub_tests::{Cluster, Encoding, hub, hubbub, wait};
 use std::thread;
 
 /// The tests kill processes, not machines, so `fsync` is unnecessary. Disabling it keeps their
@@ -120,6 +122,118 @@ fn fail_over(messages_before_kill: u64, replica_lags: bool) {
         "postgres",
         "SELECT 1 FROM hubbub.history WHERE channel = 'chat'",
     );
+}
+
+#[test]
+#[ignore = "system test"]
+fn no_server_returns_to_the_old_primary() {
+    const REFUSAL: &str = "an old primary, on timeline 1 although the hub has used timeline 2";
+    let (mut old, mut new, url) = start_replicated();
+    let using = |pg: &Postgres| format!("using PostgreSQL at 127.0.0.1:{}", pg.port());
+    let dir = tempfile::tempdir().unwrap();
+    let server = |name: &str, url: &str| {
+        let builder = hub::builder().name(name).data_dir(&dir.path().join(name));
+        with_postgres(url, builder)
+    };
+    // A server that is refused retries for half a minute. Its log has the reason at once.
+    let assert_refused = |name: &str, url: &str| {
+        let builder = hub::builder();
+        let mut command = builder.command();
+        command.args([
+            "--name",
+            name,
+            "--store",
+            url,
+            "--run-dir",
+            "run",
+            "--data-dir",
+        ]);
+        command.arg(dir.path().join(name));
+        let mut refused = hubbub_tests::Program::start(command);
+        while !refused.expect_line().contains(REFUSAL) {}
+    };
+
+    let alpha = server("alpha", &url).start();
+    alpha.wait_for_log(&using(&old));
+    new.wait_for("postgres", "SELECT 1 FROM hubbub.peer");
+    old.kill();
+    new.promote();
+    alpha.wait_for_log(&using(&new));
+    publish_with_retry(&mut alpha.client(Encoding::Json), "after the failover");
+    old.restart();
+
+    // A new server compares the hosts. One that knows only the old primary asks its peers.
+    let beta = server("beta", &url).start();
+    assert_eq!(history(&beta, "logs.shop"), ["after the failover"]);
+    assert_refused("gamma", &old.url("postgres"));
+
+    // Each server remembers.
+    alpha.kill();
+    beta.kill();
+    new.stop();
+    assert_refused("alpha", &url);
+
+    std::fs::remove_file(dir.path().join("alpha/timeline")).unwrap();
+    let restored = server("alpha", &url).start();
+    restored.wait_for_log(&using(&old));
+    restored.kill();
+
+    // Another PostgreSQL cluster, as after `pg_upgrade`, begins at timeline 1 again.
+    let upgraded = Postgres::start(SETTINGS);
+    server("delta", &upgraded.url("postgres")).start();
+    server("beta", &upgraded.url("postgres")).start();
+}
+
+#[test]
+#[ignore = "system test"]
+fn server_leaves_a_running_old_primary_when_a_peer_has_failed_over() {
+    let (old, new, url) = start_replicated();
+    let relay = Relay::start(old.port());
+    let relayed = url.replace(&format!(":{},", old.port()), &format!(":{},", relay.port()));
+    let cluster = Cluster::with(2, move |n, hub| {
+        with_postgres(if n == 0 { &relayed } else { &url }, hub)
+    });
+    cluster.wait_joined();
+    new.wait_for("postgres", "SELECT 1 FROM hubbub.peer WHERE name = 'beta'");
+
+    new.promote();
+    relay.set(Some(Cut::Reset));
+    let moved = format!("using PostgreSQL at 127.0.0.1:{}", new.port());
+    cluster.hub(1).wait_for_log(&moved);
+    publish_with_retry(&mut cluster.client(1, Encoding::Json), "moved");
+    let count = "SELECT count(*) FROM hubbub.history WHERE channel = 'logs.shop'";
+    assert_eq!(
+        [old.sql("postgres", count), new.sql("postgres", count)],
+        ["0", "1"]
+    );
+}
+
+#[test]
+#[ignore = "system test"]
+fn admins_and_metrics_learn_of_a_lost_replica() {
+    wait::allow_long_operations();
+    let (_primary, mut replica, url) = start_replicated();
+    let hub = with_postgres(&url, hub::builder()).start();
+    let receiver = Receiver::start();
+    let route = format!("route add $sys.alerts {}", receiver.url("admins"));
+    hub.operator().call(&route).ok();
+    wait_for_durability(&hub, "two-machines-soon");
+
+    replica.stop();
+    let report = receiver.next("admins").json();
+    assert!(
+        report["data"]
+            .to_string()
+            .contains("the database's replica"),
+        "{report}"
+    );
+    let metrics = hub.http("GET /metrics", &[], "").body;
+    assert!(
+        metrics.contains("hubbub_redundancy_lost{kind=\"replica\"} 1"),
+        "{metrics}"
+    );
+    replica.restart();
+    assert_eq!(receiver.next("admins").json()["type"], "alert.resolved");
 }
 
 #[test]

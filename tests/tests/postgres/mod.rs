@@ -7,6 +7,7 @@ mod faults;
 mod migration;
 mod ordering;
 mod outages;
+mod readiness;
 mod shared_state;
 mod sql_publish;
 mod watchdog;

@@ -182,6 +182,13 @@ impl KeyRing {
         out
     }
 
+    /// Like [`KeyRing::seal_message`]. Returns `None` if the OS provides no randomness.
+    pub fn seal_with_random_nonce(&self, aad: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
+        let mut nonce = [0; 24];
+        getrandom::fill(&mut nonce).ok()?;
+        Some(self.seal_message(nonce, aad, plaintext))
+    }
+
     /// Decrypts a message, trying each key in turn.
     pub fn open_message(&self, aad: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (&version, rest) = sealed.split_first()?;

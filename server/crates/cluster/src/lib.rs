@@ -22,6 +22,7 @@ pub mod peer_port;
 pub mod peers;
 pub mod rpc;
 pub mod server_manager;
+pub mod timeline;
 pub mod view;
 
 pub use config::LocalServer;

@@ -62,6 +62,10 @@ impl ServerManager {
                 me,
                 cluster: config.name.clone(),
                 keys,
+                store: match &discovery {
+                    Discovery::Database(store) => Some(store.clone()),
+                    Discovery::RuntimeDir(_) => None,
+                },
                 tcp: peer_port.tcp,
                 udp: peer_port.udp,
             };

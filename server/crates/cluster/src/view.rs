@@ -16,13 +16,17 @@ use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use uuid::Uuid;
 
 /// If startup timed out waiting for links, this server assumes for this long after its start that
 /// there may be peers that it has not discovered yet.
 const DISCOVERY_GRACE: Duration = Duration::from_secs(60);
+
+/// For how many heartbeats a server must be worse off than its peers before it is not ready. When the
+/// database fails or recovers for all of them, they notice that sooner.
+const UNREADY_HEARTBEATS: u32 = 3;
 
 /// The gossiped state and load of another server.
 #[derive(Debug, Clone)]
@@ -63,6 +67,8 @@ pub struct ClusterView {
     gossip_traffic: Mutex<GossipTraffic>,
     /// Whether this server is shutting down and accepts no new clients.
     is_leaving: AtomicBool,
+    /// For how many heartbeats this server has been unable to store while others probably could.
+    heartbeats_behind: AtomicU32,
     /// Whether this server began serving clients before all expected links were established.
     pub(super) started_without_all_links: AtomicBool,
 }
@@ -94,6 +100,7 @@ impl ClusterView {
             load: Mutex::default(),
             gossip_traffic: Mutex::default(),
             is_leaving: AtomicBool::new(false),
+            heartbeats_behind: AtomicU32::new(0),
             started_without_all_links: AtomicBool::new(false),
         }
     }
@@ -139,10 +146,9 @@ impl ClusterView {
         if others.is_empty() {
             return None;
         }
-        let own_load = Load {
-            clients: clients as u32,
-            ..*self.load.lock()
-        };
+        let mut own_load = *self.load.lock();
+        own_load.clients = clients as u32;
+        own_load.draining |= !self.is_ready();
         self.balancer.lock().place(&own_load, &others)
     }
 
@@ -153,20 +159,51 @@ impl ClusterView {
             .drain_targets(&self.reachable_servers())
     }
 
-    /// Returns the other live servers that this server's clients can connect to.
+    /// Returns the other live and ready servers that this server's clients can connect to.
     fn reachable_servers(&self) -> Vec<PeerLoad> {
+        let mut shedding = self.peers.all();
+        shedding.retain(|peer| peer.store.lock().is_shedding);
         let members = self.members.lock();
         let own_addr = self.addrs.lock().peer;
-        let alive = members
+        members
             .iter()
-            .filter(|s| s.state == MemberState::Alive && is_reachable(&s.member, own_addr));
-        alive
+            .filter(|s| s.state == MemberState::Alive && is_reachable(&s.member, own_addr))
+            .filter(|s| !shedding.iter().any(|peer| peer.member.id == s.member.id))
             .map(|s| PeerLoad {
                 id: s.member.id,
                 addr: s.member.client_addr,
                 load: s.load,
             })
             .collect()
+    }
+
+    /// Returns `false` if senders should use another server, because this one cannot store their
+    /// messages. While no server can, all are ready, so that live traffic continues.
+    pub fn is_ready(&self) -> bool {
+        self.heartbeats_behind.load(Ordering::Relaxed) < UNREADY_HEARTBEATS
+    }
+
+    /// Returns `true` if a linked peer can write to the database.
+    pub fn has_writable_peer(&self) -> bool {
+        let peers = self.peers.all();
+        peers.iter().any(|peer| peer.store.lock().is_writable)
+    }
+
+    /// Updates [`ClusterView::is_ready`]. Call it once per heartbeat.
+    pub(crate) fn update_readiness(&self, hub: &Hub, is_writable: bool, now: Now) {
+        if is_writable || !(self.has_writable_peer() || self.is_in_minority(hub, now)) {
+            self.heartbeats_behind.store(0, Ordering::Relaxed);
+        } else if self.heartbeats_behind.fetch_add(1, Ordering::Relaxed) + 1 == UNREADY_HEARTBEATS {
+            log::warn!("not ready: this server has lost the database, so its senders must move on");
+        }
+    }
+
+    /// Returns `true` if most servers seem to have failed. More likely, this one is cut off from them.
+    fn is_in_minority(&self, hub: &Hub, now: Now) -> bool {
+        let servers = self.list(hub, now);
+        let count =
+            |state: MemberState| servers.iter().filter(|s| s.state == state.as_str()).count();
+        count(MemberState::Down) > count(MemberState::Alive)
     }
 
     /// Marks this server as shutting down.

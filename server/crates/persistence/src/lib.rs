@@ -40,7 +40,8 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{
-    Database, Durability, Error, ErrorKind, Reader, Replication, Transaction, WriteIntent,
+    Database, Durability, Error, ErrorKind, Reader, Replication, TimelineFence, Transaction,
+    WriteIntent,
 };
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -180,6 +181,8 @@ pub struct Store {
     pub is_in_memory: bool,
     /// The number that identifies this server in the IDs of stored messages.
     pub server: u16,
+    /// The newest PostgreSQL timeline that this server knows of.
+    pub fence: Arc<TimelineFence>,
     shared: Arc<StoreShared>,
     hub: Arc<Hub>,
     /// Wakes the reader thread, once per entry in [`StoreShared::reads`].
@@ -258,6 +261,7 @@ impl Store {
         let (read_signal, pending_reads) = async_channel::unbounded();
         let mut reader = database.reader()?;
         let server = database.server();
+        let fence = database.fence();
 
         let mut writer = Writer::new(database, hub, shared.clone(), marker, callbacks);
         if let Some(database) = writer.database.concurrent_writer()
@@ -295,6 +299,7 @@ impl Store {
         Ok(Store {
             is_in_memory,
             server,
+            fence,
             shared,
             hub: hub.clone(),
             read_signal,

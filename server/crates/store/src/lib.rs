@@ -43,7 +43,7 @@ pub use copy::{CopyStats, check_complete, copy};
 pub use error::{Error, ErrorKind};
 pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
-pub use postgres::{Postgres, PostgresUrl};
+pub use postgres::{Postgres, PostgresUrl, Timeline, TimelineFence};
 pub use repository::retention::{Budget, ChannelPredicate, Expiry};
 pub use sql::{FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check};

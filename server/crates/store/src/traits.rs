@@ -1,9 +1,12 @@
 //! The traits implemented by the [`crate::Sqlite`] and [`crate::Postgres`] backends.
 
 use crate::repository::queue::{NewJob, QueueId};
-use crate::{Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql};
+use crate::{
+    Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql, TimelineFence,
+};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The durability guarantee of a commit.
@@ -91,6 +94,10 @@ pub trait Database: Send {
     /// write transaction at a time.
     fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
         None
+    }
+    /// Returns the fence that keeps this database's connections away from an old primary.
+    fn fence(&self) -> Arc<TimelineFence> {
+        Arc::default()
     }
     /// Begins a transaction.
     fn begin<'a>(

@@ -6,6 +6,8 @@
 use super::locate::locate;
 use crate::config::{Config, StoreConfig};
 use anyhow::{Context, anyhow, bail};
+use hubbub_cluster::crypto::KeyRing;
+use hubbub_cluster::timeline;
 use hubbub_persistence::RetentionPolicy;
 use hubbub_runtime::files::data_dir::{
     Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
@@ -20,6 +22,8 @@ use std::time::Duration;
 /// How long to keep retrying while the database is unavailable or in use. It may be in use because
 /// this server's previous process is still exiting, or because another server is migrating it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The file in the data directory with the newest PostgreSQL timeline that the server has seen.
+const TIMELINE_FILE: &str = "timeline";
 /// An in-memory database may use `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 2;
 
@@ -69,7 +73,12 @@ pub(super) fn open(
         }
         StoreConfig::Postgres(url) => {
             let was_postgres = matches!(location, Some(Location::Postgres(_)));
+            let timeline_file = data_dir.join(TIMELINE_FILE);
+            url.fence
+                .load(timeline_file.clone())
+                .with_context(|| format!("cannot read {}", timeline_file.display()))?;
             let open = || {
+                ask_peers_for_timeline(url, &config.cluster.name)?;
                 if was_postgres {
                     Postgres::open_existing((**url).clone(), name)
                 } else {
@@ -133,6 +142,19 @@ pub(super) fn open(
         }
     }
     Ok(opened)
+}
+
+/// Learns of a failover from the servers that the database lists. It may be the old primary, and the
+/// only one that this server can reach.
+fn ask_peers_for_timeline(url: &PostgresUrl, cluster: &str) -> Result<(), Error> {
+    let (peers, secrets) = Postgres::read_peers(url)?;
+    let keys = KeyRing::new(cluster, &secrets);
+    for peer in peers.iter().filter_map(|peer| peer.address.parse().ok()) {
+        if let Some(timeline) = timeline::ask(&keys, peer) {
+            url.fence.observe(timeline);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the database location that the marker file of `directory` records. Fails if the marker

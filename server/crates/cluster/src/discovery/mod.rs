@@ -52,11 +52,9 @@ async fn send_beacons(driver: Arc<NodeDriver>, socket: Arc<DatagramSocket>, peer
     let beacon = beacon::encode(&driver.cluster, driver.view.id, peer_addr);
     for sent in 0.. {
         rt::sleep(multicast::beacon_delay(sent)).await;
-        let mut nonce = [0; 24];
-        if getrandom::fill(&mut nonce).is_err() {
+        let Some(sealed) = driver.keys.seal_with_random_nonce(BEACON_AAD, &beacon) else {
             continue;
-        }
-        let sealed = driver.keys.seal_message(nonce, BEACON_AAD, &beacon);
+        };
         if let Err(e) = socket
             .get_ref()
             .send_to(&sealed, SocketAddr::V4(multicast::GROUP))

@@ -3,7 +3,9 @@
 
 use super::{NodeDriver, member_statuses};
 use crate::Load;
+use crate::link::frame::{Control, StoreStatus};
 use hubbub_hub::{Now, TurnContext};
+use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use std::sync::Arc;
@@ -53,6 +55,9 @@ pub(super) async fn send_heartbeats(driver: Arc<NodeDriver>) {
             .view
             .peers
             .send_heartbeat(&driver.writer.hub, driver.view.clock_us(now), &mut turn);
+        if let Some(store) = &driver.store {
+            exchange_store_status(&driver, store, &mut turn);
+        }
         driver.writer.finish_turn(turn).await;
 
         let load = measure_load(&driver, cpu_per_mille as u16, now);
@@ -62,6 +67,24 @@ pub(super) async fn send_heartbeats(driver: Arc<NodeDriver>) {
             driver.view.set_members(member_statuses(node, now));
         });
     }
+}
+
+/// Compares the state of this server's database with that of the peers, and sends it to them.
+fn exchange_store_status(driver: &NodeDriver, store: &Store, turn: &mut TurnContext) {
+    let view = &driver.view;
+    for peer in view.peers.all() {
+        if let Some(timeline) = peer.store.lock().timeline {
+            store.fence.observe(timeline);
+        }
+    }
+    let is_writable = store.is_writable();
+    view.update_readiness(&driver.hub, is_writable, turn.now);
+    let status = StoreStatus {
+        is_writable,
+        is_shedding: !view.is_ready(),
+        timeline: store.fence.newest(),
+    };
+    view.peers.broadcast(&Control::Store(status), turn);
 }
 
 /// Returns the CPU time used by this process. This is the sum of the `utime` and `stime` fields in

@@ -22,6 +22,7 @@ use hubbub_hub::outbox::PushResult;
 use hubbub_hub::outbox::block::{Block, EncodedBlock};
 use hubbub_hub::{Hub, Now, Remote, SysEvent, TurnContext};
 use hubbub_net::writer::{PendingFlush, Writer};
+use hubbub_persistence::Store;
 use hubbub_runtime::rt::{self, Acceptor, DatagramSocket};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -50,6 +51,8 @@ pub struct DriverConfig {
     /// The cluster name.
     pub cluster: String,
     pub keys: KeyRing,
+    /// The database, if the servers share one.
+    pub store: Option<Arc<Store>>,
     /// The listener for incoming links.
     pub tcp: TcpListener,
     /// The gossip socket.
@@ -62,6 +65,8 @@ pub struct NodeDriver {
     pub view: Arc<ClusterView>,
     pub writer: Arc<Writer>,
     pub keys: KeyRing,
+    /// The database, if the servers share one.
+    pub store: Option<Arc<Store>>,
     /// The cluster name.
     pub cluster: String,
     /// Notified when a peer has the cluster secret but is missing from the cached list of
@@ -97,6 +102,7 @@ impl NodeDriver {
             me,
             cluster,
             keys,
+            store,
             tcp,
             udp,
         } = config;
@@ -110,6 +116,7 @@ impl NodeDriver {
             view: view.clone(),
             writer: writer.clone(),
             keys,
+            store,
             cluster,
             node: Mutex::new(Node::new(me, settings, now)),
             udp: DatagramSocket::new(udp)?,

@@ -1,7 +1,7 @@
 //! The driver's loops, which accept TCP links from other servers, receive gossip and fire timers.
 
 use super::{MAX_PACKET, NodeDriver};
-use crate::link;
+use crate::{link, timeline};
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use hubbub_runtime::rt::{self, Acceptor};
@@ -85,6 +85,11 @@ fn handle_datagram(
     match received {
         Ok((length, from)) => {
             let packet = &packet[..length];
+            if let Some(newest) = driver.store.as_ref().and_then(|store| store.fence.newest())
+                && let Some(answer) = timeline::answer(&driver.keys, packet, newest)
+            {
+                return drop(driver.udp.get_ref().send_to(&answer, from));
+            }
             driver.with_node(|node, now| {
                 if let Err(error) = node.handle_packet(now, from, packet) {
                     driver.log_rejected_packet(from, &error, now);

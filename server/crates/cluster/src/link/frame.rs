@@ -107,6 +107,16 @@ pub enum RowUpdate {
     Closed(String, ClosedRow),
 }
 
+/// Whether a server can use the database.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct StoreStatus {
+    pub is_writable: bool,
+    /// The opposite of [`ClusterView::is_ready`](crate::ClusterView::is_ready).
+    pub is_shedding: bool,
+    /// The newest PostgreSQL timeline that the server knows of.
+    pub timeline: Option<hubbub_store::Timeline>,
+}
+
 /// The body of a control frame.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Control {
@@ -136,6 +146,8 @@ pub enum Control {
         /// that the receiver could have missed.
         is_new: bool,
     },
+    /// The state of the sender's database, sent with each heartbeat.
+    Store(StoreStatus),
     /// Requests a new snapshot after a digest mismatch.
     Resync,
     /// Cache invalidation hints, which name the parts of the database that the sender has changed.

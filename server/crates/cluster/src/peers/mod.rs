@@ -393,7 +393,7 @@ impl Peers {
         }
     }
 
-    fn broadcast(&self, control: &Control, turn: &mut TurnContext) {
+    pub(crate) fn broadcast(&self, control: &Control, turn: &mut TurnContext) {
         let block = encode(control);
         for peer in self.list.read().iter() {
             enqueue(peer, &block, turn);
@@ -439,6 +439,7 @@ impl Peers {
                     self.hints.notify_local(hint);
                 }
             }
+            Frame::Control(Control::Store(status)) => *peer.store.lock() = status,
             Frame::Control(Control::NatsAddr(addr)) => {
                 let _ = peer.nats_addr.set(addr);
                 self.changed.notify(usize::MAX);

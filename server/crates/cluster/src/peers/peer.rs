@@ -3,7 +3,7 @@
 
 use super::snapshot::Snapshot;
 use super::tables::ReplicatedTable;
-use crate::link::frame;
+use crate::link::frame::{self, StoreStatus};
 use crate::membership::member::Member;
 use crate::rpc::responses::ResponseQueue;
 use futures::task::AtomicWaker;
@@ -50,6 +50,8 @@ pub struct Peer {
     pub unconfirmed: Mutex<BTreeMap<u64, (Arc<Client>, u64)>>,
     /// When data was last received, in milliseconds since this server started.
     pub last_received_ms: AtomicU64,
+    /// The state of the peer's database at its latest heartbeat.
+    pub store: Mutex<StoreStatus>,
     pub replicas: Mutex<Replicas>,
     /// Whether this is the active link to the peer. The lock is held while a frame is processed, so
     /// that a frame cannot add state after the link has been deactivated.
@@ -96,6 +98,7 @@ impl Peer {
             rtt_us: AtomicU32::new(u32::MAX),
             unconfirmed: Mutex::default(),
             last_received_ms: AtomicU64::new(0),
+            store: Mutex::default(),
             replicas: Mutex::default(),
             is_active: Mutex::new(false),
             snapshot: Mutex::default(),

@@ -262,6 +262,7 @@ impl Server {
                 ..hub.limits.clone()
             },
             effects: Arc::new(EffectContext {
+                cluster: cluster.clone(),
                 delivery: delivery.clone(),
                 channel_sync: channel_sync.clone(),
                 quotas: quotas.clone(),

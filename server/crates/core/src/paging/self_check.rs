@@ -277,7 +277,10 @@ impl OutageDetector {
             log::warn!("the hub cannot page: {reason}");
         }
 
-        if result.is_none() == self.is_down {
+        // If only this server is cut off, the others still page, and report that it is lost.
+        let is_outage =
+            result.is_none() && (self.is_down || !self.server.cluster.has_writable_peer());
+        if is_outage == self.is_down {
             self.streak = 0;
             return;
         }

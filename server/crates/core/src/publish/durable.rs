@@ -12,8 +12,8 @@ use hubbub_hub::channel::tail::LocalPublisher;
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::{
-    AcceptedBatch, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item, PendingCommand,
-    PublishOutcome, Publisher, TurnContext,
+    AcceptedBatch, CloseReason, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item,
+    PendingCommand, PublishOutcome, Publisher, TurnContext,
 };
 use hubbub_paging::alerts::monitor::Source;
 use hubbub_persistence::{WriteOp, to_stored_record, to_stored_retention};
@@ -361,10 +361,24 @@ impl WriteOp for DurableBatch {
         turn: &mut TurnContext,
     ) {
         let result = result.and_then(|()| self.fan_out(hub, turn));
-        if result.is_err() && self.batch.client().is_some() {
-            hub.channels.tail.lock().remove_publisher(self.first_id);
-        }
+        let (Err(error), Some(client)) = (&result, self.batch.client()) else {
+            return self.batch.finish(result, hub, turn);
+        };
+        let error = error.clone();
+        let client = client.clone();
+        hub.channels.tail.lock().remove_publisher(self.first_id);
         self.batch.finish(result, hub, turn);
+
+        // Otherwise the sender would retry here, although another server could store its message.
+        let cluster = &self.effects.context.cluster;
+        if error.code == Code::Storage && !cluster.is_ready() {
+            let mut alternatives = cluster.drain_targets();
+            if client.is_proxied() {
+                alternatives.clear();
+            }
+            let reason = CloseReason::Reconnect(error, fastrand::u64(0..200), alternatives);
+            hub.close(&client, reason, turn);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //! monitor, and deliveries on routes. All are written in the batch's transaction.
 
 use hubbub_auth::AccessControl;
+use hubbub_cluster::ClusterView;
 use hubbub_engine::Envelope;
 use hubbub_engine::channel_sync::ChannelSync;
 use hubbub_hub::quota::{Quotas, Tenant};
@@ -54,6 +55,7 @@ impl AlertAuthor {
 
 /// The components of a server that the effects of a batch involve.
 pub struct EffectContext {
+    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) delivery: Arc<DeliveryService>,
     pub(crate) channel_sync: Arc<ChannelSync>,
     pub(crate) quotas: Arc<Quotas>,
@@ -128,7 +130,7 @@ pub(super) enum EffectAdmission {
 /// The effects of one batch.
 #[derive(Clone)]
 pub(super) struct BatchEffects {
-    context: Arc<EffectContext>,
+    pub context: Arc<EffectContext>,
     pub source: monitor::Source,
     /// Whether a route may take one of the ordinary messages.
     is_routed: bool,

@@ -29,6 +29,13 @@ impl Health {
     }
 }
 
+/// Whether a load balancer should send clients to this server.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Readiness {
+    /// `false` if this server cannot store messages while another one can.
+    pub ready: bool,
+}
+
 /// Whether the hub can page.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct PagingHealth {

@@ -43,7 +43,7 @@ use hubbub_shared::message::Headers;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_BODY_BYTES;
 use hubbub_shared::protocol::reply::{Reply, StatsReply};
 use hubbub_shared::{Op, clock};
@@ -73,12 +73,16 @@ impl HttpSession {
             self.caller.hops = request.hops()?;
             let result = if let Some(endpoint) = Endpoint::parse(&request) {
                 error_response = error_format(endpoint);
+                self.require_ready()?;
                 secret = endpoint.secret(&request);
                 let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
                 self.admit(&request, credentials, endpoint.is_capability_url())
                     .await?;
                 Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
             } else {
+                if !parts.method.is_safe() {
+                    self.require_ready()?;
+                }
                 self.admit(&request, Credentials::from_request(&request), false)
                     .await?;
                 self.dispatch(&request, &mut body).await
@@ -125,6 +129,16 @@ impl HttpSession {
         response
             .with_header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
             .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+    }
+
+    /// Turns a sender away at once if it should use another server. If it waited for the database, the
+    /// load balancer might end its connection, after which curl does not retry.
+    fn require_ready(&self) -> Result<(), ProtocolError> {
+        if self.shared.server.cluster.is_ready() {
+            return Ok(());
+        }
+        let message = "not stored: this server has lost the database; try again or use another one";
+        Err(ProtocolError::new(Code::Storage, message))
     }
 
     /// Handles an inbound webhook, a ping, an acknowledgment link or a calendar feed.
@@ -378,6 +392,14 @@ impl HttpSession {
                 Ok(response)
             }
             ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
+            ("GET", ["health", "ready"]) => {
+                let ready = self.shared.server.cluster.is_ready();
+                let response = response::json(&account::Readiness { ready });
+                Ok(match ready {
+                    true => response,
+                    false => response.with_status(StatusCode::SERVICE_UNAVAILABLE),
+                })
+            }
             ("GET", ["health", "paging"]) => {
                 let reason = self.shared.server.paging_health().err();
                 let healthy = reason.is_none();

@@ -8,7 +8,7 @@ use super::commands::supported_commands;
 use super::inbound::{gotify, pagerduty};
 use crate::error::ErrorBody;
 use crate::ntfy::account::{
-    AccountResponse, Authorized, Health, PagingHealth, Stats, VersionResponse,
+    AccountResponse, Authorized, Health, PagingHealth, Readiness, Stats, VersionResponse,
 };
 use crate::ntfy::message::JsonEvent;
 use crate::ntfy::stream::{self, STREAM_KINDS};
@@ -179,6 +179,13 @@ impl Builder {
             "health",
             "check the server and its database",
         );
+        let responses = &mut self.add_json::<Readiness>(
+            "GET /v1/health/ready",
+            "health_ready",
+            "check that this server should get clients",
+        )["responses"];
+        responses["503"] = responses["200"].clone();
+        responses["503"]["description"] = "Another server should get them.".into();
         let responses = &mut self.add_json::<PagingHealth>(
             "GET /v1/health/paging",
             "health_paging",

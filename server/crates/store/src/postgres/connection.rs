@@ -5,6 +5,7 @@
 
 use super::dialect;
 use super::socket::PgSocket;
+use super::timeline::{Timeline, TimelineFence};
 use super::tls::Connector;
 use super::url::{Host, PostgresUrl};
 use crate::sql::SqlDialect;
@@ -16,6 +17,7 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio_postgres::config::SslMode;
@@ -53,6 +55,9 @@ pub(super) struct PgConnection {
     client: Client,
     driver: PgDriver,
     statements: HashMap<&'static str, Statement>,
+    /// `None` if the server does not reveal it.
+    timeline: Option<Timeline>,
+    fence: Arc<TimelineFence>,
     is_closed: bool,
 }
 
@@ -88,11 +93,18 @@ impl PgDriver {
 }
 
 impl PgConnection {
-    /// Connects to the first host that accepts writes, and applies [`SETTINGS`].
+    /// Connects to the first host that accepts writes and is not an old primary, and applies [`SETTINGS`].
     pub(super) fn open(url: &PostgresUrl) -> Result<PgConnection, Error> {
         let mut connection = Self::connect(url)?;
         connection.execute_batch(SETTINGS)?;
         Ok(connection)
+    }
+
+    /// Shows every host's timeline to the fence, because an old primary may come first in the URL.
+    pub(super) fn find_newest_timeline(url: &PostgresUrl) {
+        for host in url.hosts() {
+            drop(Self::connect_host(url, &host));
+        }
     }
 
     /// Fails if the URL points to a pooler in transaction mode, which does not forward
@@ -116,8 +128,16 @@ impl PgConnection {
         let mut errors = Vec::new();
         let mut kind = ErrorKind::Unavailable;
         for host in url.hosts() {
-            match Self::connect_host(url, &host) {
-                Ok(connection) => return Ok(connection),
+            let connected = Self::connect_host(url, &host);
+            url.fence.save();
+            match connected {
+                Ok(connection) => {
+                    if url.current_host.lock().replace(host.clone()).as_ref() != Some(&host) {
+                        let timeline = connection.timeline.map(|timeline| timeline.number);
+                        log::info!(timeline; "using PostgreSQL at {host}");
+                    }
+                    return Ok(connection);
+                }
                 Err(error) => {
                     errors.push(format!("{host}: {error}"));
                     if error.kind != ErrorKind::Unavailable {
@@ -178,39 +198,65 @@ impl PgConnection {
             client,
             driver,
             statements: HashMap::new(),
+            timeline: None,
+            fence: url.fence.clone(),
             is_closed: false,
         };
 
         let select =
             "SELECT current_setting('transaction_read_only'), current_setting('server_encoding')";
-        let response = connection.run(timeout, |client| client.simple_query(select))?;
-        let state = response.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => row.get(0).zip(row.get(1)),
+        let (read_only, encoding) = connection.fetch_pair(timeout, select)?;
+        if read_only != "off" {
+            let message = "the server is a replica or read-only";
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
+        if encoding != "UTF8" {
+            let message =
+                format!("the database has the encoding {encoding}; create it with ENCODING 'UTF8'");
+            return Err(Error::new(ErrorKind::Other, message));
+        }
+        connection.timeline = connection.read_timeline(timeout)?;
+        if let Some(timeline) = connection.timeline {
+            url.fence.admit(timeline)?;
+        }
+        Ok(connection)
+    }
+
+    fn read_timeline(&mut self, timeout: Duration) -> Result<Option<Timeline>, Error> {
+        // Unlike the latest checkpoint, the name of the WAL file changes at once on a promotion.
+        let select = "SELECT system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8)
+            FROM pg_control_system()";
+        let (system, number) = match self.fetch_pair(timeout, select) {
+            // Some managed services do not offer these functions.
+            Err(error) if error.kind == ErrorKind::Other => return Ok(None),
+            result => result?,
+        };
+        let parsed = system
+            .parse()
+            .ok()
+            .zip(u32::from_str_radix(&number, 16).ok());
+        Ok(parsed.map(|(system, number)| Timeline { system, number }))
+    }
+
+    /// Returns the text of a query's two columns. Prepares no statement, which a pooler might reject.
+    fn fetch_pair(&mut self, timeout: Duration, sql: &str) -> Result<(String, String), Error> {
+        let response = self.run(timeout, |client| client.simple_query(sql))?;
+        let pair = response.iter().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())),
             _ => None,
         });
-        match state {
-            Some(("off", "UTF8")) => Ok(connection),
-            Some(("off", encoding)) => {
-                let message = format!(
-                    "the database has the encoding {encoding}; create it with ENCODING 'UTF8'"
-                );
-                Err(Error::new(ErrorKind::Other, message))
-            }
-            _ => Err(Error::new(
-                ErrorKind::Unavailable,
-                "the server is a replica or read-only",
-            )),
-        }
+        Ok(pair.unwrap_or_default())
     }
 
     /// Returns `true` if the connection is usable. Detects whether the server closed it while it
-    /// was idle.
+    /// was idle, or has turned out to be an old primary.
     pub(super) fn is_open(&mut self) -> bool {
         let closed = poll_fn(|context| {
             while ready!(self.driver.poll(context)).is_ok() {}
             Poll::Ready(())
         });
         self.is_closed = self.is_closed || self.socket.block_on(Duration::ZERO, closed).is_some();
+        self.is_closed |= self.timeline.is_some_and(|it| self.fence.is_outdated(it));
         !self.is_closed
     }
 

@@ -14,13 +14,16 @@ mod dialect;
 mod reader;
 mod schema;
 mod socket;
+mod timeline;
 mod tls;
 mod transaction;
 mod url;
 mod watch;
 
+pub use timeline::{Timeline, TimelineFence};
 pub use url::PostgresUrl;
 
+use crate::repository::peers::{self, PeerRow};
 use crate::repository::retention::Cleaner;
 use crate::{
     BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch,
@@ -30,6 +33,7 @@ use connection::PgConnection;
 use hubbub_shared::message::id::Hlc;
 use reader::PostgresReader;
 use std::collections::HashMap;
+use std::sync::Arc;
 use transaction::PostgresTransaction;
 use watch::PostgresWatch;
 
@@ -60,6 +64,7 @@ struct PgSession {
 impl Postgres {
     /// Opens the database for the server called `name`, creating or migrating the schema as needed.
     pub fn open(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
+        PgConnection::find_newest_timeline(&url);
         PgConnection::check_listen_support(&url)?;
         let mut connection = PgConnection::open(&url)?;
         // A server must be able to start while the replica is down, so do not wait for replication.
@@ -120,7 +125,6 @@ impl Postgres {
     /// Like [`Postgres::open`], but fails with [`ErrorKind::Corrupt`] instead of creating the
     /// schema.
     pub fn open_existing(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
-        PgConnection::check_listen_support(&url)?;
         if !schema::exists(&mut PgConnection::open(&url)?)? {
             return Err(Error::new(
                 ErrorKind::Corrupt,
@@ -128,6 +132,14 @@ impl Postgres {
             ));
         }
         Postgres::open(url, name)
+    }
+
+    /// Returns the registered servers and the cluster secrets, without changing the database. An
+    /// empty database has none.
+    pub fn read_peers(url: &PostgresUrl) -> Result<(Vec<PeerRow>, Vec<String>), Error> {
+        let mut connection = PgConnection::open(url)?;
+        let rows = peers::list(&mut connection).unwrap_or_default();
+        Ok((rows, peers::secrets(&mut connection).unwrap_or_default()))
     }
 
     /// Returns the current session, reconnecting if necessary.
@@ -209,6 +221,10 @@ impl Database for Postgres {
 
     fn watch(&self) -> Result<Box<dyn Watch>, Error> {
         Ok(Box::new(PostgresWatch::new(self.url.clone())))
+    }
+
+    fn fence(&self) -> Arc<TimelineFence> {
+        self.url.fence.clone()
     }
 
     fn concurrent_writer(&self) -> Option<Box<dyn Database>> {

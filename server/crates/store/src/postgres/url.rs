@@ -1,7 +1,9 @@
 //! PostgreSQL connection URLs: `postgres://USER@HOST:PORT/DATABASE`, with the same parameters as
 //! `psql`.
 
+use super::timeline::TimelineFence;
 use super::tls::TlsOptions;
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -9,6 +11,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use tokio_postgres::Config;
 use tokio_postgres::config::Host as ConfigHost;
 
@@ -43,6 +46,10 @@ pub struct PostgresUrl {
     pub config: Config,
     pub(super) tls: TlsOptions,
     redacted: String,
+    /// Shared by the clones of this URL, and so by all connections of a server.
+    pub fence: Arc<TimelineFence>,
+    /// The host of the latest connection.
+    pub(super) current_host: Arc<Mutex<Option<Host>>>,
 }
 
 /// The address of a PostgreSQL server.
@@ -203,6 +210,8 @@ impl PostgresUrl {
             config,
             tls,
             redacted: redact_password(text),
+            fence: Arc::default(),
+            current_host: Arc::default(),
         })
     }
 }

@@ -1,0 +1,41 @@
+//! Lets a starting server ask its peers for the newest PostgreSQL timeline that they know of.
+//!
+//! A server on an old primary cannot link to the others, because it is not registered in their
+//! database. So any holder of the cluster secret may ask. The peer learns nothing from the question,
+//! so that a promoted copy of the database cannot fence the real one.
+
+use crate::crypto::{KeyRing, MAX_CLOCK_SKEW_MS};
+use hubbub_shared::clock;
+use hubbub_store::Timeline;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+/// The AEAD associated data of a question. That of an answer is its question.
+const QUESTION_AAD: &[u8] = b"hubbub timeline";
+/// How long a peer has to answer.
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Asks the server with the peer port `peer`. Blocks, and returns `None` if it does not answer.
+pub fn ask(keys: &KeyRing, peer: SocketAddr) -> Option<Timeline> {
+    let socket = match peer {
+        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    };
+    let socket = socket.ok()?;
+    socket.connect(peer).ok()?;
+    socket.set_read_timeout(Some(TIMEOUT)).ok()?;
+    let question = keys.seal_with_random_nonce(QUESTION_AAD, &clock::unix_ms().to_be_bytes())?;
+    socket.send(&question).ok()?;
+    let mut answer = [0; 256];
+    let length = socket.recv(&mut answer).ok()?;
+    serde_json::from_slice(&keys.open_message(&question, &answer[..length])?).ok()
+}
+
+/// Returns the answer to `packet`, if that is a recent question.
+pub(crate) fn answer(keys: &KeyRing, packet: &[u8], timeline: Timeline) -> Option<Vec<u8>> {
+    let asked_ms = i64::from_be_bytes(keys.open_message(QUESTION_AAD, packet)?.try_into().ok()?);
+    if asked_ms.abs_diff(clock::unix_ms()) > MAX_CLOCK_SKEW_MS as u64 {
+        return None;
+    }
+    keys.seal_with_random_nonce(packet, &serde_json::to_vec(&timeline).ok()?)
+}
