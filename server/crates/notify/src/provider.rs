@@ -61,9 +61,10 @@ impl Providers {
     }
 
     pub(crate) fn api(&self, kind: &str) -> Result<&Api, Invalid> {
-        match self.0.get(kind).map(|it| &it.service) {
-            Some(Service::Api(api)) => Ok(api),
-            _ => Err(not_set_up(kind)),
+        let provider = self.0.get(kind).ok_or_else(|| not_set_up(kind))?;
+        match &provider.service {
+            Service::Api(api) => provider.check().map(|()| api),
+            Service::Mail(..) => Err(not_set_up(kind)),
         }
     }
 }
@@ -107,6 +108,17 @@ impl Provider {
         }
     }
 
+    /// Fails if a Twilio API key stands in the place of the account, which 0.3.0 could store.
+    pub fn check(&self) -> Result<(), Invalid> {
+        match (&self.service, &self.user) {
+            (Service::Api(_), Some(account)) if account.starts_with("SK") => Err(Invalid::new(
+                "an API key also needs the Account SID, which starts with AC, as in \
+                 https://KEY_SID:SECRET@api.twilio.com/ACCOUNT_SID",
+            )),
+            _ => Ok(()),
+        }
+    }
+
     fn with_api(endpoint: PostUrl, sender: String) -> Provider {
         Provider {
             url: endpoint.origin(),
@@ -116,15 +128,21 @@ impl Provider {
     }
 }
 
+/// Parses a URL whose user name is the account, unless its path ends with one.
 fn twilio(text: &str, number: String) -> Option<Provider> {
     let url = Url::parse(text).ok()?;
+    let (api, account) = match text.trim_end_matches('/').rsplit_once('/') {
+        Some((api, last)) if last.starts_with("AC") && is_token(last) => (api, last),
+        _ => (text, url.username()),
+    };
     if !is_token(url.username()) || url.password().is_none() || url.query().is_some() {
         return None;
     }
-    let account = format!("2010-04-01/Accounts/{}", url.username());
+
+    let api = PostUrl::parse(api.trim_end_matches("/2010-04-01/Accounts")).ok()?;
     Some(Provider {
-        user: Some(url.username().to_owned()),
-        ..Provider::with_api(PostUrl::parse(text).ok()?.join(&account), number)
+        user: Some(account.to_owned()),
+        ..Provider::with_api(api.join(&format!("2010-04-01/Accounts/{account}")), number)
     })
 }
 

@@ -31,7 +31,7 @@ import { FieldError, freshness, Query, renderTestResults, Task } from "../delive
 import { HINTS } from "../hints.js";
 
 /** @typedef {ProviderInfo["kind"]} Kind */
-/** @typedef {"server" | "security" | "user" | "secret" | "from" | "to"} Field */
+/** @typedef {"server" | "security" | "user" | "key" | "secret" | "from" | "to"} Field */
 /** @typedef {Record<Field, string>} Draft */
 /** @typedef {{ label: string, pattern?: RegExp, advice?: string }} FieldSpec */
 /**
@@ -76,11 +76,16 @@ const SERVICES = {
     fields: {
       user: {
         label: "Account SID",
-        pattern: /^[a-z\d]+$/i,
+        pattern: /^AC[a-z\d]+$/i,
         advice: HINTS.provider.twilioAccount,
       },
+      key: {
+        label: "API key SID (optional)",
+        pattern: /^(SK[a-z\d]+)?$/i,
+        advice: HINTS.provider.twilioKey,
+      },
       secret: {
-        label: "Auth token",
+        label: "Auth token or key secret",
         pattern: /./,
         advice: HINTS.provider.twilioToken,
       },
@@ -144,7 +149,7 @@ function toDraft(stored) {
   const [, host = "", port, tls = "implicit"] =
     /^smtps?:\/\/(.+):(\d+)(?:\?tls=(\w+))?$/.exec(url) ?? [];
   const server = host && Number(port) !== SECURITY[tls]?.port ? `${host}:${port}` : host;
-  return { server, security: host ? tls : "required", user, secret: "", from, to: "" };
+  return { server, security: host ? tls : "required", user, key: "", secret: "", from, to: "" };
 }
 
 /** The form that saves and tests one provider. */
@@ -179,7 +184,7 @@ export class ProviderForm {
     const fields = (...names) => names.flatMap((name) => this.#renderField(name, draft, stored));
     return form(
       { submit, className: "form provider" },
-      inline(...fields("server", "security", "user", "secret")),
+      inline(...fields("server", "security", "user", "key", "secret")),
       inline(...fields("from", "to"), submitButton("Save and send a test"), ...controls),
       this.#task.render(),
     );
@@ -217,8 +222,8 @@ export class ProviderForm {
    * @param {Draft} draft
    * @param {ProviderInfo} [stored]
    */
-  #keepsSecret({ server, security, user, secret }, stored) {
-    if (!stored || secret || (this.#kind === "mail" && !stored.user)) return false;
+  #keepsSecret({ server, security, user, key, secret }, stored) {
+    if (!stored || key || secret || (this.#kind === "mail" && !stored.user)) return false;
     const old = toDraft(stored);
     return server.trim() === old.server && security === old.security && user.trim() === old.user;
   }
@@ -237,8 +242,9 @@ export class ProviderForm {
       const reason = stored?.user ? " again, because the server or the account has changed" : "";
       throw new FieldError("secret", `Enter the ${api ? "token" : "password"}${reason}.`);
     }
-    const login = [user, secret].filter(Boolean).map(encodeURIComponent).join(":");
-    if (api) return (stored?.url ?? api).replace("://", `://${login}@`);
+    const key = draft.key.trim();
+    const login = [key || user, secret].filter(Boolean).map(encodeURIComponent).join(":");
+    if (api) return (stored?.url ?? api).replace("://", `://${login}@`) + (key && `/${user}`);
 
     if (secret && !user) throw new FieldError("user", "A password needs a user name.");
     const address = `${login && `${login}@`}${draft.server.trim()}`;
@@ -271,6 +277,7 @@ export class ProviderForm {
       if (!/unencrypted/.test(error.message)) throw error;
       throw new FieldError("security", "A password needs TLS or STARTTLS.");
     });
+    draft.key = "";
     draft.secret = "";
 
     const { results } = await oncall.provider({ action: "test", kind, url: to });

@@ -21,7 +21,8 @@ pub(crate) enum ProviderCommand {
 URLs, with special characters percent-encoded:
   mail       smtp://USER:PASSWORD@HOST[:PORT], with STARTTLS
              (smtps:// for TLS, ?tls=none for neither)
-  twilio     https://SID:TOKEN@api.twilio.com
+  twilio     https://ACCOUNT_SID:TOKEN@api.twilio.com, or with an API key
+             https://KEY_SID:SECRET@api.twilio.com/ACCOUNT_SID
   pushover   https://APP_TOKEN@api.pushover.net
   telegram   https://BOT_TOKEN@api.telegram.org
 

@@ -14,6 +14,7 @@ simulate!(
     daily_limit_of_the_hub_stops_tests_but_no_page,
     stalled_tests_of_others_leave_room_for_a_code,
     missing_settings_are_named,
+    twilio_api_key_needs_its_account,
     provider_applies_on_every_server_and_after_a_restart,
     provider_is_as_healthy_as_its_latest_attempt,
     failed_test_of_a_needed_provider_opens_an_alert,
@@ -273,6 +274,32 @@ fn twilio(f: &mut Fixture) -> Value {
     rows.find(|row| row["kind"] == "twilio")
         .cloned()
         .unwrap_or_default()
+}
+
+fn twilio_api_key_needs_its_account(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let key = "http://SK1:secret@127.0.0.1:8080";
+    let set = |path| format!("provider set twilio {key}{path} from=+12025550100");
+    let test = format!("provider test twilio {SMS}");
+    let (_, error) = f.operator.call(&set("")).error();
+    assert!(error.contains("needs the Account SID"), "{error}");
+
+    for path in ["/AC1", "/2010-04-01/Accounts/AC1/"] {
+        f.run(&set(path));
+        assert_eq!(twilio(&mut f)["user"], "AC1");
+        f.run(&test);
+        let authorization = &Receiver.next(TEXTS).headers["authorization"];
+        assert_eq!(authorization, "Basic U0sxOnNlY3JldA==");
+    }
+
+    // 0.3.0 has accepted a key alone.
+    f.hub.kill();
+    world.sql(&format!("UPDATE provider SET url = '{key}'"));
+    let mut f = Fixture::start(world.hub());
+    assert_eq!(twilio(&mut f)["user"], "SK1");
+    let reply = f.operator.call(&test);
+    let reply = reply.raw_json().to_string();
+    assert!(reply.contains("needs the Account SID"), "{reply}");
 }
 
 fn provider_applies_on_every_server_and_after_a_restart(world: &World) {
