@@ -262,6 +262,26 @@ fn slack_accepts_what_scripts_send() {
 }
 
 #[test]
+fn gotify_version_and_health_need_no_token() {
+    let hub = Hub::start();
+    let check = || {
+        for base in ["", "/v1/gotify", "/v1/gotify/ops", "/v1/gotify/ops/tk_a"] {
+            let get = |name| hub.http(&format!("GET {base}/{name}"), &[FOREIGN_HOST], "");
+            assert_eq!(get("version").json()["version"], env!("CARGO_PKG_VERSION"));
+            assert_eq!(
+                get("health").json(),
+                json!({"health": "green", "database": "green"})
+            );
+        }
+    };
+    check();
+    let message = hub.http("POST /v1/gotify/health", &[], r#"{"message":"a"}"#);
+    assert_eq!(message.json()["message"], "a");
+    add_ann(&hub);
+    check();
+}
+
+#[test]
 fn gotify_fields_come_from_json_forms_or_the_query() {
     let hub = Hub::start();
     let extras = json!({"message": "a", "title": "t", "priority": 8, "extras": {

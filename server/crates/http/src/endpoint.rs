@@ -94,6 +94,7 @@ impl<'r> Endpoint<'r> {
         let path: Vec<&str> = rest.iter().map(|segment| &**segment).collect();
         Some(match path[..] {
             ["alertmanager", channel] => webhook(WebhookFormat::Alertmanager, channel, None),
+            ["gotify", .., "version" | "health"] if request.method == "GET" => return None,
             // The sender has appended its path to `/v1/gotify`.
             ["gotify", "message"] => without_channel(WebhookFormat::Gotify, None),
             ["gotify", channel] | ["gotify", channel, "message"] => {

@@ -407,6 +407,8 @@ impl HttpSession {
                 Ok(response::json(&account::PagingHealth { healthy, reason }).with_status(status))
             }
             ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
+            ("GET", ["gotify", .., "version"]) => Ok(gotify::version()),
+            ("GET", ["gotify", .., "health"]) => Ok(gotify::health(&self.shared.server)),
             ("GET", ["account"]) => Ok(response::json(&account::AccountResponse::new(
                 &self.caller,
                 &self.shared.server,
@@ -478,6 +480,8 @@ impl HttpSession {
             {
                 return Ok(web::respond("index.html", request).await);
             }
+            ["version"] => gotify::version(),
+            ["health"] => gotify::health(server),
             [] | [_] => response::ok(TEXT, format!("{PLAIN_TEXT_INDEX}{}\n", server.hub.name)),
             ["static", file @ ..] => return Ok(web::respond(&file.join("/"), request).await),
             ["_matrix", "push", "v1", "notify"] => {

@@ -116,6 +116,7 @@ pub(crate) fn is_public(request: &HttpRequest<'_>) -> bool {
             && match &request.path[..] {
                 [] => true,
                 [name] => name != "metrics",
+                [prefix, format, ..] if prefix == "v1" && format == "gotify" => true,
                 [prefix, _] => prefix == "static" || prefix == "file",
                 path @ [prefix, ..] => prefix == "static" || path == ["v1", "sso", "callback"],
             }

@@ -1,19 +1,22 @@
-//! Gotify's `POST /message`. The application token is a Hubbub token.
+//! Gotify's `POST /message`, and what senders ask before it. The application token is a Hubbub
+//! token.
 
 use super::lenient::{self, to_text};
 use super::{Converted, InboundMessage};
 use crate::error::HttpError;
+use crate::ntfy::account::Health;
 use crate::ntfy::template::webhooks::text;
 use crate::request::HttpRequest;
 use crate::response::{self, Response};
 use bytes::Bytes;
+use hubbub_core::Server;
 use hubbub_hub::Timestamp;
 use hubbub_shared::clock;
 use hubbub_shared::message::notification::is_markdown;
 use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The fields that a form or the query string can have.
 const FIELDS: [&str; 3] = ["message", "title", "priority"];
@@ -50,6 +53,18 @@ pub(crate) struct Failed<'a> {
     error_code: u32,
     /// A human-readable explanation.
     error_description: &'a str,
+}
+
+/// Answers `GET /version`.
+pub(crate) fn version() -> Response {
+    response::json(&json!({"version": env!("CARGO_PKG_VERSION"), "commit": "", "buildDate": ""}))
+}
+
+/// Answers `GET /health`.
+pub(crate) fn health(server: &Server) -> Response {
+    let is_healthy = Health::new(server).healthy;
+    let database = if is_healthy { "green" } else { "red" };
+    response::json(&json!({"health": "green", "database": database}))
 }
 
 /// Returns an error response with the fields that Gotify's clients expect.
