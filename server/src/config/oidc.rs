@@ -17,6 +17,7 @@ impl Resolver {
         let admin_group = self.oidc_text("oidc-admin-group", None);
         let member_group = self.oidc_text("oidc-member-group", None);
         let groups_claim = self.oidc_text("oidc-groups-claim", Some("groups"));
+        let scopes = self.oidc_text("oidc-scopes", None);
 
         let issuer = issuer?;
         if !self.is_set("oidc-client-id") || !self.is_set("oidc-client-secret") {
@@ -34,6 +35,7 @@ impl Resolver {
             admin_group,
             member_group,
             groups_claim: groups_claim?,
+            scopes: scopes.filter(|it| it != "none"),
         })
     }
 

@@ -128,7 +128,10 @@ options! {
     "oidc-member-group" "GROUP" ["none"]
         "Group that others need in order to log in, or * for everybody. Without it, only admins can";
     "oidc-groups-claim" "CLAIM" ["groups"]
-        "Claim that lists a person's groups";
+        "Claim that lists a person's groups, or a path such as realm_access.roles";
+    "oidc-scopes" "SCOPES" ["none"] (many)
+        "Scopes to ask for besides openid. Without it, those of profile, email and groups that the \
+         provider lists";
 
     # "TLS";
     "tls" "SETTINGS" ["none"] (many)

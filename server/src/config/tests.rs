@@ -253,6 +253,7 @@ fn invalid_value_error_names_its_source() {
         ("oidc-admin-group", "admins"),
         ("oidc-member-group", "staff"),
         ("oidc-groups-claim", "roles"),
+        ("oidc-scopes", "profile"),
         ("threads", "0"),
         ("workers", "0"),
         ("data-dir", "~/hub"),

@@ -19,6 +19,8 @@ pub struct Receiver;
 struct Endpoint {
     response: Option<Response>,
     body: String,
+    /// Responses with their bodies that come first, and are used once each.
+    queued: VecDeque<(Response, String)>,
     /// The requests that the test has not taken yet.
     requests: VecDeque<Request>,
 }
@@ -36,6 +38,13 @@ impl Receiver {
     /// Sets the response to future requests for `path`. A request that is held always times out.
     pub fn respond(&self, path: &str, response: Response) {
         with_endpoint(path, |endpoint| endpoint.response = Some(response));
+    }
+
+    /// Answers one request for `path` in this way, after those of earlier calls.
+    pub fn respond_once(&self, path: &str, response: Response, body: &str) {
+        with_endpoint(path, |endpoint| {
+            endpoint.queued.push_back((response, body.to_owned()));
+        });
     }
 
     /// Sets the body of future responses for `path`.
@@ -76,13 +85,15 @@ pub(crate) fn serve(
         )
     });
     let (response, body) = with_endpoint(&head.uri.path()[1..], |endpoint| {
-        let response = endpoint.response.unwrap_or(Response::OK);
+        let usual = endpoint.response.unwrap_or(Response::OK);
+        let queued = endpoint.queued.pop_front();
+        let (response, response_body) = queued.unwrap_or((usual, endpoint.body.clone()));
         endpoint.requests.push_back(Request {
             headers: headers.collect(),
             body,
             response,
         });
-        (response, endpoint.body.clone())
+        (response, response_body)
     });
     log::info!("{} {}: {response:?}", head.method, head.uri.path());
 

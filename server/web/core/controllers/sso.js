@@ -72,8 +72,12 @@ export class SsoController {
     if (!pending || pending.state !== query.get("state")) {
       throw new Error("this login was already used, or started in another tab; log in again");
     }
-    if (query.has("error"))
-      throw new Error(query.get("error_description") ?? query.get("error") ?? "");
+    const error = query.get("error");
+    const reason = query.get("error_description") ?? error;
+    if (error === "invalid_scope") {
+      throw new Error(`the provider rejects a scope (${reason}); an admin must set --oidc-scopes`);
+    }
+    if (reason !== null) throw new Error(reason);
     return requestJson("/v1/sso/finish", {
       code: query.get("code"),
       state: pending.state,

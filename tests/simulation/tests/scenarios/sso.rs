@@ -27,6 +27,13 @@ simulate!(
     people_are_matched_by_issuer_and_subject,
     credentials_expire_but_paging_needs_no_provider,
     unusable_provider_is_reported,
+    groups_come_in_many_shapes,
+    names_come_from_many_claims,
+    claims_may_be_in_signed_user_info_or_the_access_token,
+    failure_of_user_info_changes_no_role,
+    secret_is_sent_in_the_way_that_the_provider_accepts,
+    scopes_can_be_configured,
+    errors_name_their_cause,
 );
 
 const ISSUER: &str = "https://id.example.org";
@@ -111,6 +118,16 @@ impl Provider {
         let login = Login::start(hub);
         let token = self.sign(&self.claims(&login, &text(&user_info["sub"])));
         login.finish(hub, &token, &user_info)
+    }
+
+    /// Logs in a person whose ID token has the claims in `more`, and whose user info has none.
+    fn log_in_with_id_token(&self, hub: &Hub, subject: &str, more: Value) -> Response {
+        let login = Login::start(hub);
+        let mut claims = self.claims(&login, subject);
+        for (name, value) in more.as_object().unwrap() {
+            claims[name] = value.clone();
+        }
+        login.finish(hub, &self.sign(&claims), &json!({"sub": subject}))
     }
 }
 
@@ -543,7 +560,7 @@ fn unusable_provider_is_reported(world: &World) {
     let mut metadata = provider.metadata();
     metadata["token_endpoint_auth_methods_supported"] = json!(["client_secret_post"]);
     Receiver.set_body(DISCOVERY, &metadata.to_string());
-    // Without the user info, the groups would be unknown.
+    // Without the user info, the new account would have no name.
     Receiver.respond("userinfo", Status(500));
     // However often that happens, it starts no backoff.
     for _ in 0..40 {
@@ -558,4 +575,182 @@ fn unusable_provider_is_reported(world: &World) {
     world.set_database_fault(None);
     world.fast_forward(MINUTE);
     assert_eq!(provider.log_in(&hub, ann()).ok()["account"], "ann");
+}
+
+fn groups_come_in_many_shapes(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let start = |claim: &str| {
+        let claim = format!("--oidc-groups-claim={claim}");
+        provider.hub(world, "alpha", &["--oidc-member-group=staff", &claim])
+    };
+    let hub = start("groups");
+    add_admin(&hub);
+    for (groups, status) in [
+        (json!(["/staff"]), 200),
+        (json!("ops, staff"), 200),
+        (json!({"staff": {"1001": "example.org"}}), 200),
+        (json!([{"id": 7, "name": "staff"}]), 200),
+        (json!([{"value": "7", "display": "staff"}]), 200),
+        (json!(["/guests/staff", "ops,staff"]), 403),
+        (json!("former staff"), 403),
+        (json!({"staff": false, "guest": {"staff": "staff"}}), 403),
+        (json!([{"name": "guests", "description": "staff"}]), 403),
+    ] {
+        let response = provider.log_in(&hub, json!({"sub": "1", "groups": groups}));
+        assert_eq!(response.status, status, "{groups}: {response:?}");
+    }
+    hub.kill();
+
+    let claims = json!({
+        "realm_access": {"roles": ["staff"]},
+        "resource_access": {"hub.example.org": {"roles": ["staff"]}},
+        "https://example.org/groups": ["staff"],
+    });
+    for claim in [
+        "realm_access.roles",
+        "resource_access.hub.example.org.roles",
+        "https://example.org/groups",
+    ] {
+        let hub = start(claim);
+        provider
+            .log_in_with_id_token(&hub, "1", claims.clone())
+            .ok();
+        hub.kill();
+    }
+}
+
+fn names_come_from_many_claims(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let hub = provider.hub(world, "alpha", &[]);
+    add_admin(&hub);
+    for (claims, name) in [
+        (json!({"upn": "ann@corp.example", "name": "Ann Lee"}), "ann"),
+        (json!({"unique_name": "CORP\\bob"}), "bob"),
+        (json!({"cognito:username": "cat"}), "cat"),
+        (json!({"email": "", "nickname": "dan"}), "dan"),
+    ] {
+        let reply = provider.log_in_with_id_token(&hub, name, claims).ok();
+        assert_eq!(reply["account"], name);
+    }
+}
+
+fn claims_may_be_in_signed_user_info_or_the_access_token(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let hub = provider.hub(world, "alpha", &["--oidc-admin-group=ops"]);
+    let claims = json!({"sub": "1", "aud": "account", "name": "Ann", "groups": ["ops"]});
+    let signed = provider.sign(&claims);
+    let forged = provider.sign_with(Algorithm::ES256, &new_key(), &claims);
+
+    let with_user_info = |token: &str| {
+        Receiver.respond_once("userinfo", Status(200), token);
+        provider.log_in_with_id_token(&hub, "1", json!({}))
+    };
+    assert_fails(&with_user_info(&forged), 503, "user info: InvalidSignature");
+    assert_eq!(with_user_info(&signed).ok()["account"], "ann");
+
+    let with_access_token = |token: &str, user_info_status| {
+        let login = Login::start(&hub);
+        let id_token = provider.sign(&provider.claims(&login, "1"));
+        let tokens = json!({"id_token": id_token, "access_token": token});
+        Receiver.respond_once("token", Status(200), &tokens.to_string());
+        Receiver.respond("userinfo", Status(user_info_status));
+        login.finish(&hub, "", &json!({"sub": "1"}))
+    };
+    assert_fails(&with_access_token(&forged, 200), 403, "sent no claim");
+    with_access_token(&signed, 200).ok();
+    with_access_token(&signed, 401).ok();
+    assert_fails(&with_access_token(&signed, 500), 503, "user info: 500");
+}
+
+fn failure_of_user_info_changes_no_role(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let groups = ["--oidc-admin-group=ops", "--oidc-member-group=staff"];
+    let f = Fixture::new(provider.hub(world, "alpha", &groups));
+    let open = provider.hub(world, "beta", &[groups[0], "--oidc-member-group=*"]);
+    add_admin(&f.hub);
+    let admin = json!({"sub": "1", "name": "Ann", "groups": ["ops"]});
+    let token = text(&provider.log_in(&f.hub, admin.clone()).ok()["token"]);
+
+    for failure in [Status(401), Status(500), Hold] {
+        Receiver.respond("userinfo", failure);
+        for hub in [&f.hub, &open] {
+            let response = provider.log_in(hub, admin.clone());
+            assert!(response.body.contains("user info"), "{response:?}");
+        }
+        let member = json!({"name": "Bob", "groups": ["staff"]});
+        provider.log_in_with_id_token(&f.hub, "2", member).ok();
+        provider.log_in_with_id_token(&open, "2", json!({})).ok();
+    }
+    let admins = "SELECT key FROM account WHERE role = 'admin' ORDER BY key";
+    assert_eq!(world.sql(admins), ["ann", "root"]);
+    f.login(&token);
+}
+
+fn secret_is_sent_in_the_way_that_the_provider_accepts(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let hub = provider.hub(world, "alpha", &[]);
+    add_admin(&hub);
+    let log_in = |errors: &[&str]| {
+        for error in errors {
+            Receiver.respond_once("token", Status(400), &json!({"error": error}).to_string());
+        }
+        provider.log_in(&hub, ann())
+    };
+    let methods = || {
+        Vec::from_iter(Receiver.take("token").iter().map(|request| {
+            let is_basic = request.headers.contains_key("authorization");
+            let is_post = parse_form(&request.body).contains_key("client_secret");
+            assert_ne!(is_basic, is_post);
+            if is_basic { "basic" } else { "post" }
+        }))
+    };
+
+    log_in(&["invalid_client"]).ok();
+    log_in(&[]).ok();
+    assert_eq!(methods(), ["basic", "post", "post"]);
+
+    // Neither a bad code nor a wrong secret changes the method.
+    assert_fails(&log_in(&["invalid_grant"]), 403, "expired");
+    let rejected = log_in(&["invalid_client", "invalid_client"]);
+    assert_fails(&rejected, 503, "--oidc-client-secret");
+    assert_eq!(methods(), ["post", "post", "basic"]);
+
+    // The rejected request has used up the code.
+    let used_up = log_in(&["invalid_client", "invalid_grant"]);
+    assert_fails(&used_up, 503, "log in once more");
+    log_in(&[]).ok();
+    assert_eq!(methods(), ["post", "basic", "basic"]);
+}
+
+fn scopes_can_be_configured(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let args = [
+        "--oidc-member-group=*",
+        "--oidc-scopes=email openid",
+        "--oidc-scopes=roles",
+    ];
+    let hub = provider.hub(world, "alpha", &args);
+    assert_eq!(Login::start(&hub).query["scope"], "openid email roles");
+}
+
+fn errors_name_their_cause(world: &World) {
+    let provider = Provider::publish(ISSUER, "a");
+    let hub = provider.hub(world, "alpha", &["--oidc-member-group=staff"]);
+    for (claims, cause) in [
+        (json!({"_claim_names": {"groups": "a"}}), "too many groups"),
+        (json!({"hasgroups": true}), "too many groups"),
+        (json!({"roles": ["staff"]}), "--oidc-groups-claim"),
+        (json!({"groups": []}), "does not name it"),
+    ] {
+        let response = provider.log_in_with_id_token(&hub, "1", claims);
+        assert_fails(&response, 403, cause);
+    }
+
+    // Authentik without a signing key.
+    Receiver.set_body("keys", "{}");
+    let login = Login::start(&hub);
+    let key = EncodingKey::from_secret(b"a:b c").unwrap();
+    let token = provider.sign_with(Algorithm::HS256, &key, &provider.claims(&login, "1"));
+    let response = login.finish(&hub, &token, &ann());
+    assert_fails(&response, 403, "choose a signing key");
 }

@@ -20,6 +20,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use std::fmt::{self, Display};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use ureq::http::Response;
 use ureq::{Agent, Body, RequestBuilder};
@@ -37,8 +38,13 @@ const METADATA_FAILURE_TTL: Duration = Duration::from_secs(5);
 const CLOCK_SKEW_S: f64 = 60.0;
 /// Maximum length of a subject (OpenID Connect Core 1.0, section 2).
 const MAX_SUBJECT_BYTES: usize = 255;
+/// The error for a code that the provider does not accept from a client that it does accept.
+const CODE_EXPIRED: &str = "this login has expired or was used; log in again";
 
 type Result<T> = std::result::Result<T, ProtocolError>;
+/// A value, or why a token is invalid.
+type Checked<T> = std::result::Result<T, String>;
+type Fetched = std::result::Result<Response<Body>, ureq::Error>;
 type Claims = Map<String, Value>;
 
 /// The options of single sign-on.
@@ -53,8 +59,11 @@ pub struct OidcConfig {
     /// The group that anybody but an admin needs in order to log in, or `*` for everybody. Without
     /// one, only admins can.
     pub member_group: Option<String>,
-    /// The name of the claim that holds a group or a list of groups.
+    /// The name of the claim that holds the groups, or a path with dots.
     pub groups_claim: String,
+    /// The scopes to ask for, separated by commas or spaces. Without them, the provider's metadata
+    /// decides.
+    pub scopes: Option<String>,
 }
 
 impl fmt::Debug for OidcConfig {
@@ -90,26 +99,67 @@ pub struct AuthorizationResponse {
 pub(crate) struct Identity {
     /// `ISSUER#SUBJECT`. An issuer has no fragment, so this is unambiguous.
     pub id: String,
-    claims: Claims,
+    /// The claims of the ID token, the user info and the access token, of which the first counts.
+    sources: Vec<Claims>,
+    /// Why the user info is missing. A login that needs nothing from it still succeeds.
+    pub user_info_error: Option<ProtocolError>,
 }
 
 impl Identity {
     /// Returns the value of a claim, if it is a string.
     pub(crate) fn text(&self, claim: &str) -> Option<&str> {
-        self.claims.get(claim)?.as_str()
+        self.get(claim)?.as_str()
     }
 
-    /// Returns `true` if the provider has sent a claim.
-    pub(crate) fn has_claim(&self, claim: &str) -> bool {
-        self.claims.get(claim).is_some_and(|it| !it.is_null())
-    }
-
-    /// Returns `true` if a claim is `value`, or a list that contains it.
-    pub(crate) fn has(&self, claim: &str, value: &str) -> bool {
-        match self.claims.get(claim) {
-            Some(Value::Array(values)) => values.iter().any(|it| it == value),
-            single => single.is_some_and(|it| it == value),
+    /// Returns `true` if a claim names `group`.
+    pub(crate) fn has(&self, claim: &str, group: &str) -> bool {
+        match self.get(claim).unwrap_or(&Value::Null) {
+            Value::Array(items) => items.iter().any(|it| is_group(it, group)),
+            Value::Object(roles) => roles.get(group).is_some_and(|it| it != false),
+            Value::String(list) if list.split([',', ';']).any(|it| it.trim() == group) => true,
+            single => is_group(single, group),
         }
+    }
+
+    /// Fails with the reason if the provider has not sent a claim with the groups.
+    pub(crate) fn check_groups(&self, claim: &str) -> Result<()> {
+        // Entra ID sends one of these in place of more than 200 groups.
+        let overage = self.get(&format!("_claim_names.{claim}"));
+        match (self.get(claim), overage.or(self.get("hasgroups"))) {
+            (Some(_), _) => Ok(()),
+            (None, Some(_)) => Err(refused(
+                "you are in too many groups for the provider to list (group overage); an admin \
+                 can have it send only those that are assigned to this application",
+            )),
+            (None, None) => Err(self.user_info_error.clone().unwrap_or(refused(format!(
+                "the provider sent no claim {claim:?}; if you are in the group, an admin must \
+                 check --oidc-groups-claim and --oidc-scopes"
+            )))),
+        }
+    }
+
+    fn get(&self, path: &str) -> Option<&Value> {
+        self.sources.iter().find_map(|claims| find(claims, path))
+    }
+}
+
+/// Returns the claim that is named `path`, or else follows its dots. Names may contain dots too.
+fn find<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
+    let nested = claims.iter().find_map(|(name, value)| {
+        let rest = path.strip_prefix(name)?.strip_prefix('.')?;
+        find(value.as_object()?, rest)
+    });
+    claims.get(path).filter(|it| !it.is_null()).or(nested)
+}
+
+/// Returns `true` if an item of a list stands for `group`. Keycloak sends paths such as `/staff`.
+fn is_group(item: &Value, group: &str) -> bool {
+    // The last two are those of SCIM (RFC 7643, section 4.1.2).
+    let fields = ["name", "displayName", "id", "display", "value"];
+    match item {
+        Value::String(name) => name == group || name.strip_prefix('/') == Some(group),
+        Value::Object(_) => fields.iter().any(|it| is_group(&item[it], group)),
+        _ => item.as_u64().is_some_and(|id| group.parse() == Ok(id)),
     }
 }
 
@@ -134,6 +184,7 @@ struct TokenResponse {
 /// A JSON Web Key Set. Its keys are parsed one by one, so that an unusual key hides no others.
 #[derive(Deserialize)]
 struct KeySet {
+    #[serde(default)]
     keys: Vec<Value>,
 }
 
@@ -146,6 +197,8 @@ pub(crate) struct RelyingParty {
     agent: Agent,
     /// The latest metadata or failure, and when it expires.
     metadata: Mutex<Option<(Result<Arc<Metadata>>, Instant)>>,
+    /// Whether the provider wants the secret in another way than its metadata suggests.
+    is_switched: AtomicBool,
 }
 
 impl RelyingParty {
@@ -154,6 +207,7 @@ impl RelyingParty {
             config,
             agent: http_agent(http_override),
             metadata: Mutex::default(),
+            is_switched: AtomicBool::new(false),
         }
     }
 
@@ -164,13 +218,16 @@ impl RelyingParty {
         let verifier = random_secret()? + &random_secret()?;
         let challenge = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&verifier));
 
-        // Some providers reject a scope that they do not know, and `groups` is not a standard one.
         let mut scopes = vec!["openid"];
-        for scope in ["profile", "email", "groups"] {
-            let supported = metadata.scopes_supported.as_ref();
-            if supported.map_or(scope != "groups", |all| all.iter().any(|it| it == scope)) {
-                scopes.push(scope);
-            }
+        if let Some(configured) = &self.config.scopes {
+            let configured = configured.split([',', ' ']);
+            scopes.extend(configured.filter(|it| !["", "openid"].contains(it)));
+        } else if let Some(supported) = &metadata.scopes_supported {
+            // Some providers reject a scope that they do not know.
+            let wanted = ["profile", "email", "groups"].into_iter();
+            scopes.extend(wanted.filter(|scope| supported.iter().any(|it| it == scope)));
+        } else {
+            scopes.extend(["profile", "email"]);
         }
 
         let parameters = [
@@ -198,32 +255,63 @@ impl RelyingParty {
             return Err(refused("this login was started elsewhere; log in again"));
         }
         let metadata = self.metadata()?;
-        let tokens = self.redeem(&metadata, response, redirect_uri)?;
+        let redeem = |is_switched| self.redeem(&metadata, response, redirect_uri, is_switched);
+        let tokens = self.try_both_methods(redeem)?;
 
         let keys = limited(self.agent.get(&metadata.jwks_uri)).call();
+        let keys = read_json("key set", keys)?;
         let nonce = digest(&["nonce", &response.verifier]);
-        let mut claims = self
-            .verify(&tokens.id_token, read_json("key set", keys)?, &nonce)
+        let claims = self
+            .verify(&tokens.id_token, &keys, &nonce)
             .map_err(|reason| refused(format!("the provider's ID token is invalid: {reason}")))?;
         let subject = claims["sub"].as_str().unwrap_or_default().to_owned();
         if !(1..=MAX_SUBJECT_BYTES).contains(&subject.len()) || subject.contains(char::is_control) {
             return Err(refused("the provider's ID token has an invalid subject"));
         }
 
-        // Some providers give the name and the groups only here.
+        // Some providers give the name and the groups only in the user info or the access token.
+        let mut sources = vec![claims];
+        let mut user_info_error = None;
         if let Some(url) = &metadata.userinfo_endpoint {
-            let request = limited(self.agent.get(url))
-                .header("authorization", format!("Bearer {}", tokens.access_token));
-            let mut user_info: Claims = read_json("user info", request.call())?;
-            if user_info.get("sub") != claims.get("sub") {
-                return Err(refused("the provider's user info is about another subject"));
+            match self.user_info(url, &tokens.access_token, &keys) {
+                Ok(info) if info.get("sub") == sources[0].get("sub") => sources.push(info),
+                Ok(_) => return Err(refused("the provider's user info is about another subject")),
+                Err(error) => {
+                    log::info!("single sign-on goes on without user info: {error}");
+                    user_info_error = Some(error);
+                }
             }
-            user_info.append(&mut claims);
-            claims = user_info;
+        }
+        // During an outage, the access token must not overrule the user info.
+        if !matches!(&user_info_error, Some(it) if it.code == Code::NoResponders) {
+            sources.extend(decode(&tokens.access_token, &keys, None));
         }
 
-        let id = format!("{}#{subject}", self.config.issuer);
-        Ok(Identity { id, claims })
+        Ok(Identity {
+            id: format!("{}#{subject}", self.config.issuer),
+            sources,
+            user_info_error,
+        })
+    }
+
+    /// Fetches the user info, which is JSON or a signed token. Fails with `not-allowed` if the
+    /// provider refuses the access token, as AD FS does.
+    fn user_info(&self, url: &str, access_token: &str, keys: &KeySet) -> Result<Claims> {
+        let invalid = |reason| unusable("user info", reason);
+        check_oidc_url(url).map_err(invalid)?;
+        let request = limited(self.agent.get(url));
+        let request = request.header("authorization", format!("Bearer {access_token}"));
+        let response = request.call();
+        let is_refused = matches!(&response, Ok(it) if it.status() == 401 || it.status() == 403);
+        let body = match read_body("user info", response) {
+            Err(error) if is_refused => return Err(refused(error.message)),
+            body => body?,
+        };
+        match str::from_utf8(body.trim_ascii()) {
+            // A token starts with `{` in Base64.
+            Ok(jwt) if jwt.starts_with("ey") => decode(jwt, keys, None).map_err(invalid),
+            _ => parse("user info", &body),
+        }
     }
 
     fn metadata(&self) -> Result<Arc<Metadata>> {
@@ -261,10 +349,28 @@ impl RelyingParty {
             &metadata.token_endpoint,
             &metadata.jwks_uri,
         ];
-        for url in endpoints.into_iter().chain(&metadata.userinfo_endpoint) {
+        for url in endpoints {
             check_oidc_url(url).map_err(|reason| unusable("metadata", reason))?;
         }
         Ok(metadata)
+    }
+
+    /// Calls `redeem` for each way of sending the secret until the provider accepts one, because the
+    /// metadata does not say which applies to this client. The next login starts with that one, so
+    /// it succeeds even if a rejected request uses up the code.
+    fn try_both_methods<T>(&self, redeem: impl Fn(bool) -> Result<T>) -> Result<T> {
+        let is_accepted =
+            |result: &Result<T>| !matches!(result, Err(it) if it.message != CODE_EXPIRED);
+        let is_switched = self.is_switched.load(Ordering::Relaxed);
+        let first = redeem(is_switched);
+        if is_accepted(&first) {
+            return first;
+        }
+        let second = redeem(!is_switched);
+        if is_accepted(&second) {
+            self.is_switched.store(!is_switched, Ordering::Relaxed);
+        }
+        second.or(first)
     }
 
     /// Exchanges a code for tokens. The provider accepts each code only once.
@@ -273,6 +379,7 @@ impl RelyingParty {
         metadata: &Metadata,
         response: &AuthorizationResponse,
         redirect_uri: &str,
+        is_switched: bool,
     ) -> Result<TokenResponse> {
         let id = self.config.client_id.as_str();
         let secret = self.config.client_secret.as_str();
@@ -285,7 +392,8 @@ impl RelyingParty {
         ];
 
         let methods = metadata.token_endpoint_auth_methods_supported.as_ref();
-        if methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic")) {
+        let has_basic = methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic"));
+        if has_basic != is_switched {
             // Both parts are URL-encoded first (RFC 6749, section 2.3.1).
             let encode =
                 |text: &str| String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()));
@@ -299,45 +407,9 @@ impl RelyingParty {
 
     /// Validates an ID token (OpenID Connect Core 1.0, section 3.1.3.7). Returns its claims, which
     /// include `sub`, or the reason for its rejection.
-    fn verify(
-        &self,
-        token: &str,
-        key_set: KeySet,
-        nonce: &str,
-    ) -> std::result::Result<Claims, String> {
-        for part in token.split('.') {
-            let json = BASE64_URL_SAFE_NO_PAD.decode(part).unwrap_or_default();
-            tree::check_keys(&json).map_err(|error| error.to_string())?;
-        }
-
-        let unsigned = || "it needs a signature with a public key algorithm, such as RS256";
-        let header = jsonwebtoken::decode_header(token).map_err(|_| unsigned())?;
-        if header.alg.family() == AlgorithmFamily::Hmac {
-            return Err(unsigned().into());
-        }
-
+    fn verify(&self, token: &str, keys: &KeySet, nonce: &str) -> Checked<Claims> {
         let client_id = &self.config.client_id;
-        let mut validation = Validation::new(header.alg);
-        validation.set_issuer(&[&self.config.issuer]);
-        validation.set_audience(&[client_id]);
-        // The library checks a claim only if it is present.
-        validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
-        // The library would read the system's clock.
-        validation.validate_exp = false;
-
-        let keys = key_set.keys.into_iter();
-        let candidates = keys
-            .filter_map(|key| serde_json::from_value::<Jwk>(key).ok())
-            .filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption))
-            .filter(|key| header.kid.is_none() || key.common.key_id == header.kid)
-            .filter_map(|key| DecodingKey::from_jwk(&key).ok())
-            .filter(|key| key.family() == header.alg.family());
-        let claims = candidates
-            .map(|key| jsonwebtoken::decode::<Claims>(token, &key, &validation))
-            .reduce(|first, second| first.or(second))
-            .ok_or("its signing key is not in the provider's key set")?
-            .map_err(|error| error.to_string())?
-            .claims;
+        let claims = decode(token, keys, Some(&self.config))?;
 
         let now_s = clock::unix_ms() as f64 / 1000.0;
         let time = |claim| claims.get(claim).and_then(Value::as_f64);
@@ -358,6 +430,47 @@ impl RelyingParty {
         }
         Ok(claims)
     }
+}
+
+/// Returns the claims of a token that one of `keys` has signed. Checks the issuer and the audience
+/// of an ID token for `client`. Other tokens are obtained together with a valid one.
+fn decode(token: &str, keys: &KeySet, client: Option<&OidcConfig>) -> Checked<Claims> {
+    for part in token.split('.') {
+        let json = BASE64_URL_SAFE_NO_PAD.decode(part).unwrap_or_default();
+        tree::check_keys(&json).map_err(|error| error.to_string())?;
+    }
+
+    let header = jsonwebtoken::decode_header(token).ok();
+    let header = header.filter(|it| it.alg.family() != AlgorithmFamily::Hmac);
+    let header = header.ok_or(
+        "it needs a signature with a public key algorithm, such as RS256; at the provider, choose \
+         a signing key for this client, and no encryption",
+    )?;
+
+    let mut validation = Validation::new(header.alg);
+    // The library would read the system's clock.
+    validation.validate_exp = false;
+    validation.validate_aud = client.is_some();
+    validation.required_spec_claims.clear();
+    if let Some(config) = client {
+        validation.set_issuer(&[&config.issuer]);
+        validation.set_audience(&[&config.client_id]);
+        // The library checks a claim only if it is present.
+        validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
+    }
+
+    let keys = keys.keys.iter();
+    let candidates = keys
+        .filter_map(|key| Jwk::deserialize(key).ok())
+        .filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption))
+        .filter(|key| header.kid.is_none() || key.common.key_id == header.kid)
+        .filter_map(|key| DecodingKey::from_jwk(&key).ok())
+        .filter(|key| key.family() == header.alg.family());
+    let decoded = candidates
+        .map(|key| jsonwebtoken::decode::<Claims>(token, &key, &validation))
+        .reduce(|first, second| first.or(second))
+        .ok_or("its signing key is not in the provider's key set")?;
+    Ok(decoded.map_err(|error| error.to_string())?.claims)
 }
 
 /// Checks that the URL of a provider uses HTTPS or stays on this machine, and has no fragment.
@@ -390,12 +503,18 @@ fn limited<B>(request: RequestBuilder<B>) -> RequestBuilder<B> {
         .build()
 }
 
-/// Parses the response of `endpoint`. Errors quote no part of it but its OAuth error code, because
-/// it may contain tokens.
-fn read_json<T: DeserializeOwned>(
-    endpoint: &str,
-    response: std::result::Result<Response<Body>, ureq::Error>,
-) -> Result<T> {
+fn read_json<T: DeserializeOwned>(endpoint: &str, response: Fetched) -> Result<T> {
+    parse(endpoint, &read_body(endpoint, response)?)
+}
+
+fn parse<T: DeserializeOwned>(endpoint: &str, body: &[u8]) -> Result<T> {
+    let parsed = tree::parse(body).and_then(serde_json::from_value);
+    parsed.map_err(|_| unusable(endpoint, "the response is not the expected JSON"))
+}
+
+/// Returns the body of a successful response of `endpoint`. Errors quote no part of it but its
+/// OAuth error code, because it may contain tokens.
+fn read_body(endpoint: &str, response: Fetched) -> Result<Vec<u8>> {
     let mut response = response.map_err(|error| unusable(endpoint, error))?;
     let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES);
     let body = body
@@ -403,17 +522,16 @@ fn read_json<T: DeserializeOwned>(
         .map_err(|error| unusable(endpoint, error))?;
     let status = response.status();
     if status.is_success() {
-        let malformed = |_| unusable(endpoint, "the response is not the expected JSON");
-        tree::check_keys(&body).map_err(malformed)?;
-        return serde_json::from_slice(&body).map_err(malformed);
+        return Ok(body);
     }
 
     let body = tree::parse(&body).unwrap_or_default();
     Err(match body["error"].as_str() {
-        Some("invalid_grant") => refused("this login has expired or was used; log in again"),
+        Some("invalid_grant") => refused(CODE_EXPIRED),
         Some("invalid_client" | "unauthorized_client") => unusable(
             endpoint,
-            "it rejects --oidc-client-id or --oidc-client-secret",
+            "it rejects --oidc-client-id or --oidc-client-secret, or the method of sending them; \
+             log in once more, and then check both options",
         ),
         // Providers name a bad code in many ways, and each must count as a failed login.
         Some(code) if status.is_client_error() => refused(format!(
@@ -425,7 +543,7 @@ fn read_json<T: DeserializeOwned>(
     })
 }
 
-fn refused(message: impl Into<String>) -> ProtocolError {
+pub(crate) fn refused(message: impl Into<String>) -> ProtocolError {
     ProtocolError::new(Code::NotAllowed, message.into())
 }
 

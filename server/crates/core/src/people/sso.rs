@@ -4,7 +4,9 @@
 //! tokens that can read always expire.
 
 use super::display_name;
-use crate::auth::oidc::{AuthorizationRequest, AuthorizationResponse, Identity, RelyingParty};
+use crate::auth::oidc::{
+    self, AuthorizationRequest, AuthorizationResponse, Identity, RelyingParty,
+};
 use crate::auth::{add_token, new_account, parse_account_name, with_token_quota};
 use crate::context::task::BlockingTask;
 use crate::context::{Call, Caller, Outcome, OwnedCall, Result, Server, until_closed};
@@ -26,6 +28,9 @@ use unicode_normalization::UnicodeNormalization;
 const LOGIN_MS: i64 = 86_400_000;
 /// Maximum length of a name from the provider. It leaves room for a number of six digits.
 const MAX_NAME_CHARS: usize = 26;
+/// The claims from which an account gets its name, best first.
+const NAME_CLAIMS: &str =
+    "preferred_username email upn unique_name username cognito:username nickname name given_name";
 
 impl Server {
     /// Returns the issuer of the identity provider, if single sign-on is configured.
@@ -120,8 +125,8 @@ async fn log_in(
         ..call.caller.actor()
     };
     if let Some(refusal) = person.refusal.clone() {
-        // The claim's name may be mistyped, and a logout would delete the person's devices.
-        if person.missing_claim.is_some() {
+        // The person may well be in the group, and a logout would delete their devices.
+        if person.groups_error.is_some() {
             return Err(refusal);
         }
         let commit = call.change_acl_as(actor, move |call, _, changes| {
@@ -187,10 +192,10 @@ struct Person {
     is_admin: Option<bool>,
     /// The error if the person is in no group that may log in.
     refusal: Option<ProtocolError>,
-    /// The name of the groups claim, if the provider has not sent it.
-    missing_claim: Option<String>,
-    /// The names for a new account, best first.
-    names: Vec<ClientName>,
+    /// Why the person's groups are unknown.
+    groups_error: Option<ProtocolError>,
+    /// The names for a new account, best first, or the failure that has left the person nameless.
+    names: Result<Vec<ClientName>>,
     display_name: Option<String>,
 }
 
@@ -201,29 +206,28 @@ impl Person {
         let is_admin = config.admin_group.as_deref().map(is_in);
         let member_group = config.member_group.as_deref();
         let is_member = member_group.is_some_and(|group| group == "*" || is_in(group));
+        let groups_error = identity.check_groups(&config.groups_claim).err();
         let refusal = (!is_member && is_admin != Some(true)).then(|| {
             let group = member_group.or(config.admin_group.as_deref());
-            let message = format!(
-                "only the group {} may log in, and your claim {} does not name it; ask an admin",
-                quote(group.unwrap_or_default()),
-                quote(&config.groups_claim)
-            );
-            ProtocolError::new(Code::NotAllowed, message)
+            let group = quote(group.unwrap_or_default());
+            let claim = &config.groups_claim;
+            let not_named = oidc::refused(format!("your claim {claim:?} does not name it"));
+            let cause = groups_error.as_ref().unwrap_or(&not_named);
+            let message = format!("only the group {group} may log in, but {}", cause.message);
+            ProtocolError::new(cause.code, message)
         });
-        let missing_claim =
-            (!identity.has_claim(&config.groups_claim)).then(|| config.groups_claim.clone());
 
         let is_allowed = |name: &str| server.check_not_system_name(name).is_ok();
-        let names = candidate_names(&identity)
-            .filter(|name| is_allowed(name))
-            .filter_map(|name| parse_account_name(&name).ok())
-            .collect();
+        let names = candidate_names(&identity).map(|names| {
+            let names = names.filter(|name| is_allowed(name));
+            Vec::from_iter(names.filter_map(|name| parse_account_name(&name).ok()))
+        });
         let display_name = display_name::parse(identity.text("name").unwrap_or_default());
         Ok(Person {
             oidc_id: identity.id,
             is_admin,
             refusal,
-            missing_claim,
+            groups_error,
             names,
             display_name: display_name.ok().flatten().filter(|name| is_allowed(name)),
         })
@@ -245,12 +249,8 @@ impl Person {
             (_, role) => return Ok(role),
         }
         let name = &account.name;
-        let message = match &self.missing_claim {
-            Some(claim) => format!(
-                "{name} is an admin, but the provider sent no claim {}; check \
-                 --oidc-groups-claim, or have the account's role changed",
-                quote(claim)
-            ),
+        let message = match &self.groups_error {
+            Some(error) => format!("{name} cannot log in as an admin: {}", error.message),
             None if server.access.has_other_admin(name) => return Ok(Role::Member),
             None => format!(
                 "{name} is the only admin, but is not in the admin group; rejoin it, or have \
@@ -321,15 +321,15 @@ impl Person {
     fn plan_new(&self, server: &Server, now_ms: i64, changes: &mut AclChanges) -> Result<Account> {
         let cache = server.access.cache();
         let is_distinct = |name: &str| cache.check_not_confusable(name, None).is_ok();
-        let account = self
-            .names
+        let names = self.names.clone()?;
+        let account = names
             .iter()
             .filter(|name| server.access.check_name(name, None).is_ok())
             .filter(|name| is_distinct(name.as_str()))
             .find_map(|name| new_account(&cache, name.as_str(), now_ms).ok())
             .ok_or_else(|| ProtocolError::new(Code::NameTaken, "found no free name; try again"))?;
 
-        let namesake = self.names.first().and_then(|it| cache.account(it.as_str()));
+        let namesake = names.first().and_then(|it| cache.account(it.as_str()));
         if let Some(namesake) = namesake
             && let Some((issuer, _)) = namesake.oidc_id.as_ref().and_then(|id| id.split_once('#'))
             && Some(issuer) != server.sso_issuer()
@@ -359,24 +359,27 @@ impl Person {
 }
 
 /// Returns names such as `ann.lee`, `annlee` and `annlee2`. The later ones have no punctuation,
-/// because the account `ann` reserves `ann.lee`.
-fn candidate_names(identity: &Identity) -> impl Iterator<Item = String> {
+/// because the account `ann` reserves `ann.lee`. Fails if only the missing user info could have
+/// had a name.
+fn candidate_names(identity: &Identity) -> Result<impl Iterator<Item = String>> {
     let is_allowed = |c: &char| c.is_ascii_alphanumeric() || "._-".contains(*c);
     let to_name = |text: &str| {
+        // Windows writes `DOMAIN\ann`.
+        let text = text.rsplit('\\').next().unwrap_or(text);
         let local_part = text.nfkd().take_while(|c| *c != '@');
         let name: String = local_part.filter(is_allowed).take(MAX_NAME_CHARS).collect();
         name.trim_matches(['.', '_', '-']).to_ascii_lowercase()
     };
-    let preferred = ["preferred_username", "email", "name"]
-        .into_iter()
-        .filter_map(|claim| identity.text(claim).map(to_name))
-        .find(|name| !name.is_empty())
-        .unwrap_or_else(|| "user".to_owned());
+    let texts = NAME_CLAIMS.split(' ').filter_map(|it| identity.text(it));
+    let preferred = texts.map(to_name).find(|name| !name.is_empty());
+    let preferred = match (preferred, &identity.user_info_error) {
+        (None, Some(error)) => return Err(error.clone()),
+        (name, _) => name.unwrap_or_else(|| "user".to_owned()),
+    };
 
     let plain = preferred.replace(['.', '_', '-'], "");
     let random = std::iter::repeat_with(|| fastrand::u32(10..1_000_000));
     let numbers = (2..10).chain(random.take(4));
-    [preferred, plain.clone()]
-        .into_iter()
-        .chain(numbers.map(move |number| format!("{plain}{number}")))
+    let names = [preferred, plain.clone()].into_iter();
+    Ok(names.chain(numbers.map(move |number| format!("{plain}{number}"))))
 }
