@@ -1,6 +1,7 @@
 //! The `--domain` option, and the defaults that it changes.
 
 use super::values::ParseResult;
+use super::web::{format_list, split_list};
 use super::{Config, Resolver, StoreConfig};
 use hubbub_acme::{AcmeConfig, DEFAULT_DIRECTORY};
 use hubbub_shared::names::quote;
@@ -11,24 +12,20 @@ const DEFAULT_CLIENT_PORT: u16 = 7411;
 impl Resolver {
     /// Resolves the options of the automatic certificate. Returns `None` without `--domain`.
     pub(super) fn acme(&mut self) -> Option<AcmeConfig> {
-        let domain = self.resolve("domain", None, parse_domain, |domain| {
-            domain.clone().unwrap_or_else(|| "none".into())
-        });
+        let parse = |text: &str| split_list(text).map(parse_domain).collect();
+        let domains = self.resolve("domain", Vec::new(), parse, |it| format_list(it));
         let directory = self.resolve(
             "acme-directory",
             DEFAULT_DIRECTORY.to_owned(),
             parse_directory,
             String::clone,
         );
-        Some(AcmeConfig {
-            domain: domain?,
-            directory,
-        })
+        (!domains.is_empty()).then_some(AcmeConfig { domains, directory })
     }
 
     /// Rejects the options that contradict `--domain`.
     pub(super) fn check_domain(&mut self, config: &Config) {
-        let Some(AcmeConfig { domain, .. }) = config.acme() else {
+        let Some(domain) = config.acme().map(|acme| &acme.domains[0]) else {
             return;
         };
 
@@ -77,12 +74,8 @@ pub(super) fn public_addr(mut listen: SocketAddr, port: u16) -> SocketAddr {
 }
 
 /// Parses a host name (RFC 1123) that has at least two labels and is not an IP address.
-fn parse_domain(text: &str) -> ParseResult<Option<String>> {
-    let domain = text.trim().to_ascii_lowercase();
-    if domain == "none" {
-        return Ok(None);
-    }
-
+fn parse_domain(text: &str) -> ParseResult<String> {
+    let domain = text.to_ascii_lowercase();
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.trim_matches('-') == label
@@ -97,7 +90,7 @@ fn parse_domain(text: &str) -> ParseResult<Option<String>> {
             quote(text)
         ));
     }
-    Ok(Some(domain))
+    Ok(domain)
 }
 
 fn parse_directory(text: &str) -> ParseResult<String> {

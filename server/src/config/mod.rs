@@ -317,7 +317,8 @@ impl Resolver {
         if acme.is_some() {
             ports.extend(domain::https_listener(listen.value).map(|addr| ("https", addr)));
         }
-        let web = self.web(acme.map(|acme| domain::base_url(&acme.domain, listen.value)));
+        let domains = acme.map(|acme| acme.domains).unwrap_or_default();
+        let web = self.web(&domains, listen.value);
         let proxy_protocol = self.networks("proxy-protocol", Vec::new());
         let watchdog = self.watchdog();
         let legacy = self.legacy(insecure);

@@ -77,10 +77,11 @@ macro_rules! options {
 
 options! {
     # COMMON;
-    "domain" "NAME" ["none"]
+    "domain" "NAME" ["none"] (many)
         "Serve HTTPS at this public DNS name, with a certificate from Let's Encrypt. The server \
          listens on ports 443 and 80, requires TLS from other machines, and sets --base-url. This \
-         accepts the terms of the certificate authority";
+         accepts the terms of the certificate authority. Further names, such as a former one, keep \
+         working";
     "listen" "ADDR" ["127.0.0.1:7411"]
         "IP address and port to listen on for clients; port 0 picks a free port. If the default \
          port is in use, the server tries 7413, 7415 and so on. With --domain, any port but 7411 \

@@ -726,6 +726,9 @@ fn domain_is_a_complete_public_set_up() {
             ("https", addr("10.0.0.5:443"))
         ]
     );
+    let renamed = load(&["--domain=Old.example.org"]).unwrap().web;
+    assert_eq!(renamed.base_url.unwrap(), "https://hub.example.org");
+    assert_eq!(renamed.other_hosts, ["old.example.org"]);
     let moved = load(&["--listen=[::]:8443", "--http=[::]:8080"]).unwrap();
     assert_eq!(moved.ports, [("http", addr("[::]:8080"))]);
     assert_eq!(moved.web.base_url.unwrap(), "https://hub.example.org:8443");

@@ -1,15 +1,15 @@
 //! HTTP options: the public URL, the channels of invitation links, allowed origins, trusted proxies
 //! and the storage limit for attachments.
 
-use super::Resolver;
 use super::values::{self, ParseResult};
+use super::{Resolver, domain};
 use hubbub_core::WatchdogUrl;
 use hubbub_core::parse_channels;
 use hubbub_http::WebConfig;
 use hubbub_notify::Invalid;
 use hubbub_shared::names::quote;
 use ipnet::IpNet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 impl Resolver {
     /// Returns the ping URL of the outside monitor, unless it is `none`.
@@ -33,12 +33,11 @@ impl Resolver {
         )
     }
 
-    /// Resolves the HTTP options. `domain_url` is the URL that `--domain` implies.
-    pub(super) fn web(&mut self, domain_url: Option<String>) -> WebConfig {
-        let redirects_http = domain_url.is_some();
+    /// Resolves the HTTP options. `domains` are the names of `--domain`.
+    pub(super) fn web(&mut self, domains: &[String], listen: SocketAddr) -> WebConfig {
         let base_url = self.resolve(
             "base-url",
-            domain_url,
+            domains.first().map(|it| domain::base_url(it, listen)),
             |text| parse_origin(text).map(Some),
             |url: &Option<String>| url.clone().unwrap_or_else(|| "none".into()),
         );
@@ -79,7 +78,8 @@ impl Resolver {
         );
         WebConfig {
             base_url,
-            redirects_http,
+            other_hosts: domains.iter().skip(1).cloned().collect(),
+            redirects_http: !domains.is_empty(),
             default_channels,
             allow_origin,
             trusted_proxies,

@@ -3,7 +3,7 @@
 
 use crate::hub::Builder;
 use crate::prerequisite::program;
-use crate::process::Process;
+use crate::process::{Process, third_party};
 use crate::{Program, port, wait};
 use serde_json::json;
 use std::fs;
@@ -19,6 +19,9 @@ pub struct Pebble {
     authority: Option<Program>,
     _dns_server: Program,
     dns_addr: SocketAddr,
+    dns_management_addr: SocketAddr,
+    /// The URL of the directory that hubs are given.
+    directory: String,
     api_addr: SocketAddr,
     management_addr: SocketAddr,
     challenge_addr: SocketAddr,
@@ -44,16 +47,20 @@ impl Pebble {
         assert_eq!(Program::start(openssl).finish().code, Some(0));
 
         let dns_addr = port::reserve();
+        let dns_management_addr = port::reserve();
+        let api_addr = port::reserve();
         let mut dns_server = program("pebble-challtestsrv");
         dns_server
             .args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="])
             .arg(format!("-dns01={dns_addr}"))
-            .arg(format!("-management={}", port::reserve()));
+            .arg(format!("-management={dns_management_addr}"));
         let mut pebble = Pebble {
             authority: None,
             _dns_server: Program::start(dns_server),
             dns_addr,
-            api_addr: port::reserve(),
+            dns_management_addr,
+            directory: format!("https://{api_addr}/dir"),
+            api_addr,
             management_addr: port::reserve(),
             challenge_addr: port::reserve(),
             dir,
@@ -96,6 +103,24 @@ impl Pebble {
         }
     }
 
+    /// Starts a proxy in which each step of an order fails at first. Later hubs use it.
+    pub fn start_flaky_proxy(&mut self) -> Program {
+        let certificate = self.api_certificate();
+        let addr = self.api_addr.to_string();
+        let mut proxy =
+            third_party::python("flaky_acme.py", &[&addr, &certificate.to_string_lossy()]);
+        self.directory = proxy.expect_line();
+        proxy
+    }
+
+    /// Makes the lookups of `name` fail.
+    pub fn remove_from_dns(&self, name: &str) {
+        let mut curl = program("curl");
+        curl.args(["-fsS", "-d", &json!({"host": name}).to_string()])
+            .arg(format!("http://{}/set-servfail", self.dns_management_addr));
+        Program::start(curl).finish().ok();
+    }
+
     pub fn process(&self) -> Process {
         let authority = self.authority.as_ref();
         authority.expect("pebble is running").process()
@@ -112,8 +137,7 @@ impl Pebble {
     }
 
     fn hub_with_http(&self, hub: Builder, http: SocketAddr) -> Builder {
-        let directory = format!("https://{}/dir", self.api_addr);
-        hub.args(["--domain", DOMAIN, "--acme-directory", &directory])
+        hub.args(["--domain", DOMAIN, "--acme-directory", &self.directory])
             .args(["--http", &http.to_string()])
             .env("SSL_CERT_FILE", &self.api_certificate().to_string_lossy())
     }

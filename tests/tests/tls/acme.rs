@@ -14,6 +14,7 @@ use std::time::Duration;
 
 const INSTALLED: &str = "installed the certificate";
 const ORDERING: &str = "ordering a certificate";
+const NEW_DOMAIN: &str = "new.test";
 const SETUP: &str = "create the first admin at";
 const ALERT: &str = "certificate-renewal";
 /// A lifetime that makes a renewal due after four seconds.
@@ -177,6 +178,68 @@ fn restarts_order_at_once_within_the_rate_limit() {
         });
         hub.kill();
     }
+}
+
+#[test]
+#[ignore = "system test"]
+fn order_survives_a_failure_of_each_step() {
+    let mut pebble = Pebble::start();
+    let _proxy = pebble.start_flaky_proxy();
+    let hub = pebble.hub(hub::builder()).start();
+    let log = hub.wait_for_log(INSTALLED);
+    assert_eq!(log.matches(ORDERING).count(), 1, "{log}");
+}
+
+#[test]
+#[ignore = "system test"]
+fn former_name_keeps_working() {
+    let storage = Backend::Sqlite.storage();
+    let pebble = Pebble::start();
+    let hub = pebble.hub(storage.hub()).start();
+    let old = installed(&hub).remove(0);
+    hub.kill();
+
+    pebble.process().pause();
+    let hub = pebble
+        .hub(storage.hub().args(["--domain", NEW_DOMAIN]))
+        .start();
+    assert_eq!(served(&hub), old);
+    pebble.process().resume();
+    hub.wait_for_log(INSTALLED);
+
+    // Clients drop their credentials if a redirect changes the host.
+    hub.operator().call("account add root role=admin").ok();
+    for name in [NEW_DOMAIN, DOMAIN] {
+        let http = hub.protocol_addr("http");
+        let mut curl = program("curl");
+        curl.args(["-fsSL", "--location-trusted", "-d", "hi"])
+            .args(["--connect-to", &format!(":80:{http}")])
+            .args(["--connect-to", &format!("::{}", hub.addr())])
+            .args(["-H", &format!("Authorization: Bearer {}", hub.token())])
+            .args(["-o", "/dev/null", "-w", "%{url_effective}", "--cacert"])
+            .arg(pebble.root())
+            .arg(format!("http://{name}/ops"));
+        let finished = Program::start(curl).finish();
+        let url = finished.ok();
+        assert!(url.starts_with(&format!("https://{name}")), "{url}");
+    }
+}
+
+#[test]
+#[ignore = "system test"]
+fn lost_former_name_is_reported_and_leaves_the_hub_a_certificate() {
+    let pebble = Pebble::start();
+    pebble.remove_from_dns(DOMAIN);
+    let hub = pebble
+        .hub(hub::builder().args(["--domain", NEW_DOMAIN]))
+        .start();
+    let log = hub.wait_for_log("remove it from --domain");
+    assert!(
+        log.contains(&format!("a certificate for {DOMAIN}:")),
+        "{log}"
+    );
+    assert_eq!(installed(&hub), [served(&hub)]);
+    wait::until("the alert", || has_alert(&hub).then_some(()));
 }
 
 #[test]

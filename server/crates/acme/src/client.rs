@@ -5,8 +5,8 @@ use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use hubbub_runtime::rt;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use ureq::http::{Request, Response};
 use ureq::{Agent, AsSendBody, Body};
@@ -19,7 +19,7 @@ const MAX_RESPONSE_BYTES: u64 = 256 << 10;
 #[derive(Clone)]
 pub(crate) struct AuthorityClient {
     agent: Agent,
-    retry_after_s: Arc<AtomicU64>,
+    retry_after: Arc<Mutex<Option<Duration>>>,
 }
 
 impl AuthorityClient {
@@ -28,16 +28,17 @@ impl AuthorityClient {
     pub(crate) fn new() -> AuthorityClient {
         AuthorityClient {
             agent: hubbub_notify::http_agent(None),
-            retry_after_s: Arc::default(),
+            retry_after: Arc::default(),
         }
     }
 
-    /// Returns the longest delay for which an error response has asked, or zero.
+    /// Returns the delay for which the latest response has asked if it was an error, or zero.
     pub(crate) fn retry_after(&self) -> Duration {
-        Duration::from_secs(self.retry_after_s.load(Ordering::Relaxed))
+        self.retry_after.lock().unwrap_or_default()
     }
 
     fn send(&self, request: Request<Bytes>) -> Result<BytesResponse, ureq::Error> {
+        *self.retry_after.lock() = None;
         let (head, body) = request.into_parts();
         let response = if body.is_empty() {
             self.run(Request::from_parts(head, ()))?
@@ -46,11 +47,8 @@ impl AuthorityClient {
         };
 
         let (parts, body) = response.into_parts();
-        let retry_after = parts.headers.get("retry-after");
-        if !parts.status.is_success()
-            && let Some(seconds) = retry_after.and_then(|value| value.to_str().ok()?.parse().ok())
-        {
-            self.retry_after_s.fetch_max(seconds, Ordering::Relaxed);
+        if !parts.status.is_success() {
+            *self.retry_after.lock() = hubbub_notify::retry_after(&parts.headers);
         }
         let body = body
             .into_with_config()

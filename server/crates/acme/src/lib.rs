@@ -11,6 +11,7 @@ mod renewal;
 use anyhow::Context;
 use hubbub_hub::quota::Tenant;
 use hubbub_net::tls::TlsAcceptor;
+use hubbub_net::tls::certificates::ensure_placeholder;
 use hubbub_persistence::Store;
 use hubbub_runtime::files::{with_suffix, write_atomic};
 use hubbub_runtime::rt;
@@ -31,34 +32,41 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Which certificate to obtain, and from which certificate authority.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AcmeConfig {
-    /// The DNS name, in lowercase.
-    pub domain: String,
+    /// The DNS names, in lowercase. The first is the hub's name, and must be present.
+    pub domains: Vec<String>,
     /// The URL of the authority's ACME directory.
     pub directory: String,
 }
 
 impl AcmeConfig {
-    /// Returns the path of the PEM file with a server's copy of the key and the certificate chain.
-    pub fn file(&self, data_dir: &Path) -> PathBuf {
-        data_dir.join(format!("acme-{}.pem", self.domain))
+    /// Returns the path of the PEM file that the server serves, and creates it if it is missing. Until
+    /// the authority issues a certificate, it has that of a former name, or else a self-signed one.
+    pub fn ensure_file(&self, data_dir: &Path) -> anyhow::Result<PathBuf> {
+        let file = file_of(&self.domains[0], data_dir);
+        let mut files = self.domains.iter().map(|it| file_of(it, data_dir));
+        match files.find(|it| it.exists()) {
+            Some(former) if former != file => write_atomic(&file, &std::fs::read(former)?, 0o600)?,
+            _ => ensure_placeholder(&file, &self.domains[0])?,
+        }
+        Ok(file)
     }
 
     /// Returns the certificate's name in the database. It includes the authority, so that a
     /// certificate from a staging environment is replaced after the switch to production.
     fn name(&self) -> String {
-        format!("{} {}", self.domain, self.directory)
+        format!("{} {}", self.domains.join(","), self.directory)
     }
 }
 
-/// Returns the path of the file that, while orders fail, says why. `certificate` is
-/// [`AcmeConfig::file`].
+/// Returns the path of the file that, while orders fail, says why. `certificate` is from
+/// [`AcmeConfig::ensure_file`].
 pub fn error_file(certificate: &Path) -> PathBuf {
     with_suffix(certificate, ".error")
 }
 
-/// Installs the database's certificate in `tls`, which must serve [`AcmeConfig::file`], and spawns
-/// the task that keeps it current. Failures are logged and retried. `on_certificate` runs as soon as
-/// `tls` has a certificate from the authority.
+/// Installs the database's certificate in `tls`, which must serve [`AcmeConfig::ensure_file`], and
+/// spawns the task that keeps it current. Failures are logged and retried. `on_certificate` runs as
+/// soon as `tls` has a certificate from the authority.
 pub async fn start(
     config: AcmeConfig,
     store: Arc<Store>,
@@ -68,7 +76,7 @@ pub async fn start(
 ) {
     let mut installer = Installer {
         name: config.name(),
-        file: config.file(data_dir),
+        file: file_of(&config.domains[0], data_dir),
         store: store.clone(),
         tls,
         installed: None,
@@ -101,6 +109,10 @@ pub async fn start(
             rt::sleep(pause.clamp(POLL_INTERVAL, IDLE_POLL_INTERVAL)).await;
         }
     });
+}
+
+fn file_of(domain: &str, data_dir: &Path) -> PathBuf {
+    data_dir.join(format!("acme-{domain}.pem"))
 }
 
 /// Copies the certificate and the latest error from the database to this server.

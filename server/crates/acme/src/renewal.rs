@@ -17,14 +17,11 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
-/// Leaves time to store the outcome of an order that takes [`ORDER_TIMEOUT`].
+/// Outlasts an order until it is finalized. From then on, its hold keeps other servers away.
 const LEASE: Duration = Duration::from_secs(120);
 /// The delays after consecutive failures, in seconds. The last one repeats. They leave some of
 /// the rate limit for restarts.
 const BACKOFF_S: [u64; 6] = [10, 120, 600, 900, 1800, 3600];
-/// Limits the authority's `Retry-After`, so that a wrong one cannot stop the renewals.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
 
 /// Makes an order due if there is no certificate yet, or if the latest order has failed.
 pub(crate) async fn register(config: &AcmeConfig, store: &Store) {
@@ -53,30 +50,36 @@ pub(crate) async fn renew_if_due(config: &AcmeConfig, store: &Store) {
 /// Places one order, and stores its outcome together with the time of the next one.
 async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
     log::info!(
-        domain = config.domain.as_str(), directory = config.directory.as_str();
+        domain:% = config.domains.join(","), directory = config.directory.as_str();
         "ordering a certificate"
     );
     let client = rt::unblock(AuthorityClient::new).await;
-    let ordered = async {
-        let order = order::place(config, store, client.clone(), &renewal.account_key);
-        let pem = rt::timeout_at(clock::now() + ORDER_TIMEOUT, order)
-            .await
-            .context("the order has timed out")??;
+    let obtain = async |domains| {
+        let pem = order::place(config, domains, store, &client, &renewal.account_key).await?;
         let validity = pem_validity(&pem).context("the authority has sent a bad certificate")?;
-        anyhow::Ok((pem, validity))
+        anyhow::Ok((pem, renewal_delay(&validity, clock::wall())))
     };
 
+    let mut ordered = obtain(&config.domains[..]).await;
     let name = config.name();
-    match ordered.await {
-        Ok((pem, validity)) => {
-            let delay = renewal_delay(&validity, clock::wall());
+    // The hub's name must not expire because another has failed. All are ordered again at once.
+    if let Err(error) = &ordered
+        && matches!(error.downcast_ref::<String>(), Some(it) if *it != config.domains[0])
+        && is_running_out(name.clone(), store).await
+    {
+        let main = obtain(&config.domains[..1]).await;
+        ordered = main.map(|(pem, _)| (pem, Duration::ZERO));
+    }
+
+    match ordered {
+        Ok((pem, delay)) => {
             commit(store, move |sql| {
                 certificates::record_success(sql, &name, &pem, delay)
             })
             .await;
         }
         Err(error) => {
-            let retry_after = client.retry_after().min(MAX_RETRY_AFTER);
+            let retry_after = client.retry_after();
             let held = name.clone();
             let limit = commit(store, move |sql| {
                 if !retry_after.is_zero() {
@@ -110,6 +113,15 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
             .await;
         }
     }
+}
+
+/// Returns `true` unless a certificate has more than a quarter of its lifetime left.
+async fn is_running_out(name: String, store: &Store) -> bool {
+    let state = commit(store, move |sql| certificates::state(sql, &name)).await;
+    let validity = state.pem.and_then(|pem| pem_validity(&pem).ok());
+    validity.is_none_or(|Range { start, end }| {
+        clock::wall() > end - end.duration_since(start).unwrap_or_default() / 4
+    })
 }
 
 /// Retries `work` until it is committed. A certificate must not be dropped, because authorities

@@ -8,7 +8,9 @@ use std::net::IpAddr;
 pub struct WebConfig {
     /// The hub's public URL, without a trailing slash.
     pub base_url: Option<String>,
-    /// Whether the dedicated HTTP listeners only redirect to `base_url` and answer ACME challenges.
+    /// Further DNS names of the hub, such as a former one, in lowercase.
+    pub other_hosts: Vec<String>,
+    /// Whether the dedicated HTTP listeners only redirect to HTTPS and answer ACME challenges.
     /// Browsers are then also told always to use HTTPS.
     pub redirects_http: bool,
     /// The channels and patterns that an invited account starts with.
@@ -29,6 +31,13 @@ impl WebConfig {
             Some(ipv6) => ipv6.split(']').next(),
             None => authority.split(':').next(),
         }
+    }
+
+    /// Returns the base URL under the name in a `Host` header, if that is one of the other hosts.
+    pub(crate) fn other_url(&self, host: &str) -> Option<String> {
+        let name = host.split(':').next()?.to_ascii_lowercase();
+        let url = self.base_url.as_ref()?.replacen(self.host()?, &name, 1);
+        self.other_hosts.contains(&name).then_some(url)
     }
 
     /// Returns `true` if the base URL names a non-loopback host. The hub is then assumed to be

@@ -163,8 +163,8 @@ impl hyper::service::Service<hyper::Request<Incoming>> for HttpService {
             }
             let mut session = session.lock_owned().await;
             if is_redirecting {
-                let uri = request.uri().clone();
-                return Ok(Box::pin(session.redirect_or_answer_challenge(&uri)).await);
+                let (head, _body) = request.into_parts();
+                return Ok(Box::pin(session.redirect_or_answer_challenge(&head)).await);
             }
             session.is_batched = is_batched;
             let response = session.handle(request).await;

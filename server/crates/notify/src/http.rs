@@ -65,6 +65,12 @@ pub fn http_agent(http_override: Option<HttpOverride>) -> Agent {
     client.agent(Network::Any).clone()
 }
 
+/// Returns the delay for which a `Retry-After` header asks, limited to between a second and a day.
+pub fn retry_after(headers: &http::HeaderMap) -> Option<Duration> {
+    let text = headers.get("retry-after")?.to_str().ok()?;
+    parse_retry_after(text, clock::wall().try_into().ok()?)
+}
+
 /// An HTTP client with one connection pool for each [`Network`], so that a restricted delivery
 /// never reuses an unrestricted connection.
 pub(crate) struct HttpClient {
@@ -164,12 +170,9 @@ impl HttpClient {
             .as_reader()
             .take(MAX_BODY_BYTES)
             .read_to_end(&mut body);
-        let retry_after = response.headers().get("retry-after");
         Ok(PostResponse {
             status: response.status(),
-            retry_after: retry_after.and_then(|value| {
-                parse_retry_after(value.to_str().ok()?, clock::wall().try_into().ok()?)
-            }),
+            retry_after: retry_after(response.headers()),
             redacted: redact(&String::from_utf8_lossy(&body), secrets),
             body,
         })

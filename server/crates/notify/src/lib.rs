@@ -22,7 +22,7 @@ mod tls;
 mod transport;
 
 pub use address::Network;
-pub use http::{HttpOverride, http_agent};
+pub use http::{HttpOverride, http_agent, retry_after};
 pub use keys::{LinkKey, VapidKey, new_signing_secret};
 pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage, first_line};
 pub use outcome::{SendOutcome, Verdict};

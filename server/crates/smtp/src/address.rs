@@ -223,6 +223,7 @@ impl Smtp {
         let public_host = self.public_host.as_deref().unwrap_or_default();
         is_private
             || literal == public_host.trim_matches(['[', ']'])
+            || self.other_hosts.iter().any(|it| it == domain)
             || domain.eq_ignore_ascii_case(&self.server.hub.name)
     }
 }

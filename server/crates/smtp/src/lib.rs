@@ -24,22 +24,25 @@ use std::sync::Arc;
 pub struct Smtp {
     server: Arc<Server>,
     public_host: Option<String>,
+    other_hosts: Vec<String>,
     files: Option<Arc<Attachments>>,
     /// Has one thread, so that only one mail at a time needs memory for decoding.
     parser_pool: WorkerPool,
 }
 
 impl Smtp {
-    /// Creates the state for a hub whose base URL names `public_host`. `files` is `None` if
-    /// attachments are disabled.
+    /// Creates the state for a hub whose base URL names `public_host`, and that also has the
+    /// lowercase names `other_hosts`. `files` is `None` if attachments are disabled.
     pub fn new(
         server: &Arc<Server>,
         public_host: Option<&str>,
+        other_hosts: &[String],
         files: Option<Arc<Attachments>>,
     ) -> Smtp {
         Smtp {
             server: server.clone(),
             public_host: public_host.map(str::to_ascii_lowercase),
+            other_hosts: other_hosts.to_vec(),
             files,
             parser_pool: WorkerPool::new(Priority::Normal, 1),
         }

@@ -302,8 +302,7 @@ fn enable_tls(
     let files = match (&tls.files, &tls.acme) {
         (Some(files), _) => files.clone(),
         (None, Some(acme)) => {
-            let file = acme.file(data_dir);
-            certificates::ensure_placeholder(&file, &acme.domain)?;
+            let file = acme.ensure_file(data_dir)?;
             TlsFiles {
                 certificate: file.clone(),
                 key: file,

@@ -333,7 +333,11 @@ impl HttpSession {
                     .await?
             }
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
-                match publication::from_matrix(body, &self.base_url(request))? {
+                // A phone's push key has the name under which it has registered.
+                let url = request
+                    .header("host")
+                    .and_then(|it| shared.web.other_url(it));
+                match publication::from_matrix(body, &url.unwrap_or(self.base_url(request)))? {
                     Ok(Publication { channel, reply, .. }) if self.may_only_push(&channel) => {
                         return Box::pin(self.push(&channel, reply, request, raw_body)).await;
                     }

@@ -6,19 +6,20 @@ use crate::error::HttpError;
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
 use hubbub_store::repository::certificates;
-use hyper::{StatusCode, Uri, header};
+use hyper::http::request::Parts;
+use hyper::{StatusCode, header};
 
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 
 impl HttpSession {
     /// Handles one request, and closes the connection.
-    pub(crate) async fn redirect_or_answer_challenge(&self, uri: &Uri) -> Response {
-        let response = match uri.path().strip_prefix(CHALLENGE_PREFIX) {
+    pub(crate) async fn redirect_or_answer_challenge(&self, head: &Parts) -> Response {
+        let response = match head.uri.path().strip_prefix(CHALLENGE_PREFIX) {
             Some(token) => self
                 .answer_challenge(token.to_owned())
                 .await
                 .unwrap_or_else(|error| response::error(&error)),
-            None => self.redirect(uri),
+            None => self.redirect(head),
         };
         response.with_header(header::CONNECTION, "close")
     }
@@ -34,9 +35,13 @@ impl HttpSession {
         }
     }
 
-    fn redirect(&self, uri: &Uri) -> Response {
-        let base_url = self.shared.web.base_url.as_deref().unwrap_or_default();
-        let target = match uri.path_and_query() {
+    fn redirect(&self, head: &Parts) -> Response {
+        // Clients drop their credentials if a redirect leads to another host.
+        let web = &self.shared.web;
+        let host = head.headers.get(header::HOST);
+        let other_url = host.and_then(|it| web.other_url(it.to_str().ok()?));
+        let base_url = other_url.or(web.base_url.clone()).unwrap_or_default();
+        let target = match head.uri.path_and_query() {
             Some(target) if target.path().starts_with('/') => target.as_str(),
             _ => "/",
         };

@@ -138,6 +138,7 @@ fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
     name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
         || is_local
         || tld == name
+        || web.other_url(host).is_some()
         || hosts
             .any(|allowed| allowed.eq_ignore_ascii_case(host) || allowed.eq_ignore_ascii_case(name))
 }
@@ -186,6 +187,7 @@ mod tests {
     fn foreign_origins_and_hosts_are_rejected() {
         let web = WebConfig {
             base_url: Some("https://hub.example.org".into()),
+            other_hosts: vec!["old.example.org".into()],
             allow_origin: vec!["http://dashboard.example.org".into()],
             ..WebConfig::default()
         };
@@ -197,6 +199,7 @@ mod tests {
             "Host: nas.local\r\nUser-Agent: Mozilla/5.0 (Windows NT 10.0; en-GB) \
              WindowsPowerShell/5.1",
             "Host: hub.example.org\r\nOrigin: https://hub.example.org",
+            "Host: Old.example.org:443",
             "Host: 192.168.1.5\r\nOrigin: http://dashboard.example.org",
         ] {
             assert_eq!(status_for(&web, headers), 200, "{headers}");
