@@ -4,9 +4,7 @@ name: hubbub
 x-service: &service
   restart: unless-stopped
   cap_drop: [ALL]
-  security_opt: [no-new-privileges:true]
-  logging:
-    driver: local
+  security_opt: [no-new-privileges]
   ulimits:
     # A server needs one descriptor for each client, and the proxy needs two.
     nofile: 262144
@@ -42,7 +40,7 @@ x-server: &server
 services:
   proxy:
     <<: *service
-    image: haproxy:3.0
+    image: docker.io/library/haproxy:3.0
     ports:
       # The same listener serves HTTPS, MQTT and the native protocol, each on its usual port.
       - 0.0.0.0:443:7411
@@ -84,7 +82,7 @@ services:
 
   postgres:
     <<: *service
-    image: postgres:17
+    image: docker.io/library/postgres:17
     # Unlike the other images, this one starts as root by default.
     user: postgres
     environment:

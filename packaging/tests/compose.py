@@ -6,11 +6,15 @@ import os
 import sandbox
 from sandbox import HOST_IP, Container, Network, host, run, wait_until
 
-IMAGES = {"hubbub": sandbox.hubbub_image, "haproxy:3.0": sandbox.haproxy_image, "postgres:17": sandbox.postgres_image}
+IMAGES = {
+    "hubbub": sandbox.hubbub_image,
+    "docker.io/library/haproxy:3.0": sandbox.haproxy_image,
+    "docker.io/library/postgres:17": sandbox.postgres_image,
+}
 # Any other key of a service is an error, so that no setting goes untested by accident.
 APPLIED_KEYS = set("depends_on environment healthcheck hostname image networks ports read_only ulimits user volumes".split())
 # Only an engine can apply these. Bubblewrap always sets no-new-privileges, and no container has capabilities.
-IGNORED_KEYS = set("cap_drop logging pull_policy restart security_opt shm_size stop_grace_period stop_signal".split())
+IGNORED_KEYS = set("cap_drop pull_policy restart security_opt shm_size stop_grace_period stop_signal".split())
 
 
 class Project:
