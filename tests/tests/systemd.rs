@@ -154,3 +154,13 @@ fn reload_applies_log_level_and_reports_options_needing_restart() {
     wait_for_log("keeping the previous configuration");
     hub.client(Encoding::Text).call("ping").ok();
 }
+
+#[test]
+fn units_wait_for_an_address_that_appears_late() {
+    let service = include_str!("../../packaging/hubbubd.service");
+    let (unit, service) = service.split_once("[Service]").unwrap();
+    assert!(unit.contains("\nStartLimitIntervalSec=0\n"));
+    assert!(service.contains("\nRestart=on-failure\nRestartSec="));
+    assert!(!service.contains("RestartPreventExitStatus"));
+    assert!(include_str!("../../packaging/examples/hubbubd.socket").contains("\nFreeBind=yes\n"));
+}
