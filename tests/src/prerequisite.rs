@@ -82,7 +82,11 @@ impl Tmpfs {
     /// Fills the free space with one file, and returns its path.
     pub fn fill(&self) -> PathBuf {
         let path = self.0.join("ballast");
-        let mut file = std::fs::File::create(&path).expect("failed to create the ballast file");
+        let file = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(&path);
+        let mut file = file.expect("failed to create the ballast file");
         let _ = io::copy(&mut io::repeat(0), &mut file);
         path
     }

@@ -10,7 +10,7 @@ pub mod systemd;
 pub use instance::{Instance, Resources};
 
 use crate::app::reload::Reloader;
-use crate::app::startup::BoundServer;
+use crate::app::startup::{BoundServer, StartReserve};
 use crate::config::{Config, StoreConfig};
 use crate::control::{self, ReadyInfo};
 use anyhow::Context;
@@ -92,10 +92,9 @@ async fn serve(
         signals::watch_stdin(server.clone(), config.drain_deadline)
             .context("cannot watch standard input")?;
     }
-    bound
-        .guards
-        .pid_file
-        .write_ready_info(&bound.ready_info)
+    let reserve = StartReserve::new(&config.data_dir.value);
+    reserve
+        .spend_on(|| bound.guards.pid_file.write_ready_info(&bound.ready_info))
         .context("cannot write the pid file's metadata")?;
     let ready_file = RemoveOnDrop(config.ready_file.clone());
 
@@ -144,7 +143,8 @@ async fn serve(
             hubbub_acme::start(acme.clone(), store, tls.clone(), &bound.data_dir, announce).await;
         }
         if let Some(path) = &config.ready_file {
-            control::write_ready_file(path, info)
+            reserve
+                .spend_on(|| control::write_ready_file(path, info))
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
         if !shows_summary {

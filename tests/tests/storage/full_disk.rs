@@ -3,8 +3,9 @@
 
 use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::prerequisite::Tmpfs;
+use hubbub_tests::process::binaries;
 use hubbub_tests::transcript::play;
-use hubbub_tests::{Client, Encoding, hub, wait};
+use hubbub_tests::{Backend, Client, Encoding, Program, hub, isolated_command, wait};
 
 #[test]
 #[ignore = "system test"]
@@ -180,6 +181,51 @@ fn log_pings_leave_the_reserve_to_other_pings() {
     assert_eq!(ping("0"), 200);
     drop(hub);
     drop(tmpfs);
+}
+
+#[test]
+#[ignore = "system test"]
+fn hub_restarts_on_a_disk_that_keeps_filling_up() {
+    for backend in [Backend::Sqlite, Backend::Postgres] {
+        let dir = tempfile::tempdir().unwrap();
+        let tmpfs = Tmpfs::mount(dir.path(), 64 << 20);
+        let storage = backend.storage_in(dir);
+        let start = || storage.hub().run_dir(&storage.path().join("run")).start();
+        let mut hub = start();
+        hub.operator().call("alert open ops down").ok();
+
+        for round in 0..9 {
+            tmpfs.fill();
+            if round % 3 == 2 {
+                hub.kill();
+            } else {
+                hub.terminate();
+                hub.wait_exit();
+            }
+            tmpfs.fill();
+            hub = start();
+            tmpfs.fill();
+
+            let open = format!("alert open ops key={round} priority=5 down");
+            hub.operator().call(&open).ok();
+            let mut status = isolated_command(binaries::hubbubd());
+            status.args(["status", "--run-dir"]).arg(hub.run_dir());
+            assert!(Program::start(status).finish().ok().contains("uptime"));
+        }
+        drop(hub);
+        drop(tmpfs);
+    }
+}
+
+#[test]
+#[ignore = "system test"]
+fn hub_starts_although_the_runtime_directory_is_full() {
+    let dir = tempfile::tempdir().unwrap();
+    let tmpfs = Tmpfs::mount(dir.path(), 1 << 20);
+    tmpfs.fill();
+    let hub = hub::builder().run_dir(&dir.path().join("run")).start();
+    hub.wait_for_log("commands may need --data-dir");
+    hub.operator().call("alert open ops down").ok();
 }
 
 /// Checks that after `fill`, critical alerts are sent and acknowledged, and the admins are told.

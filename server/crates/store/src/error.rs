@@ -1,6 +1,6 @@
 //! The error type for database operations.
 
-use rusqlite::ErrorCode;
+use rusqlite::{ErrorCode, ffi::SQLITE_IOERR_SHMSIZE};
 use std::io;
 
 /// A failed database operation. The [`crate::Database`] remains usable once the cause is resolved.
@@ -56,8 +56,11 @@ impl Error {
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Error {
         use rusqlite::Error::{FromSqlConversionFailure, InvalidColumnType, Utf8Error};
+        let extended = error.sqlite_error().map(|cause| cause.extended_code);
         let (kind, summary) = match (&error, error.sqlite_error_code()) {
             (_, Some(ErrorCode::DiskFull)) => (ErrorKind::Full, "the database disk is full"),
+            // SQLite does not say why the `-shm` file cannot grow.
+            _ if extended == Some(SQLITE_IOERR_SHMSIZE) => (ErrorKind::Full, "the disk is full"),
             (_, Some(ErrorCode::SystemIoFailure)) => (ErrorKind::Io, "database I/O error"),
             (
                 _,

@@ -299,7 +299,7 @@ pub(crate) fn with_recovery_hint(
              instead, move any files that match {file}* and delete {marker}. To recover \
              without a backup, see docs/guides/retention.md"
         ),
-        (None, _) => anyhow!("cannot open the database: {error}"),
+        (None, _) => anyhow!(error).context("cannot open the database"),
     }
 }
 

@@ -6,8 +6,10 @@
 
 mod database;
 mod locate;
+mod reserve;
 
 pub(crate) use database::{load_retention, with_recovery_hint};
+pub(crate) use reserve::StartReserve;
 
 use super::Resources;
 use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
@@ -55,8 +57,8 @@ pub(crate) struct BoundServer {
 /// Field order is drop order: the server is unregistered first, so that it can no longer be
 /// discovered, and its pid file is removed last.
 pub(crate) struct Guards {
-    /// The entry in the runtime directory.
-    _registration: RunFileLock,
+    /// The entry in the runtime directory, unless it could not be written.
+    _registration: Option<RunFileLock>,
     /// The lock on the data directory.
     _data_dir: std::fs::File,
     pub pid_file: PidFile,
@@ -74,7 +76,9 @@ pub(crate) fn start(
             config.cluster.run_dir.display()
         )
     };
-    let runtime_dir = RuntimeDir::open(&config.cluster.run_dir).with_context(context)?;
+    let reserve = StartReserve::new(&config.data_dir.value);
+    let runtime_dir =
+        reserve.spend_on(|| RuntimeDir::open(&config.cluster.run_dir).with_context(context))?;
     // Serializes concurrent startups until this server has registered its name and ports.
     let startup_lock = runtime_dir.lock().with_context(context)?;
     runtime_dir
@@ -88,13 +92,13 @@ pub(crate) fn start(
         .pid_file
         .clone()
         .unwrap_or_else(|| data_dir.join(PID_FILE));
-    let pid_file = PidFile::acquire(&pid_path)?;
+    let pid_file = reserve.spend_on(|| PidFile::acquire(&pid_path))?;
     hubbub_runtime::files::create_private_dir(&data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     let data_dir_lock = hubbub_runtime::files::data_dir::lock(&data_dir)?;
     hubbub_runtime::files::data_dir::restrict_permissions(&data_dir)
         .with_context(|| format!("cannot read {}", data_dir.display()))?;
-    let database = database::open(config, &data_dir, &name, &running)?;
+    let database = reserve.spend_on(|| database::open(config, &data_dir, &name, &running))?;
 
     let inherited = RefCell::new(sockets);
     let proxy_protocol = Arc::new(ProxyProtocol::new(config.proxy_protocol.clone()));
@@ -111,16 +115,9 @@ pub(crate) fn start(
             .with_context(|| format!("cannot listen on {}", config.listen.value))?;
     let client_addr = local_addr(&listener)?;
     log_fallback_port("clients", client_addr, &busy_ports, &running);
-    let certificate = match &config.tls {
-        None => None,
-        Some(tls) => Some(enable_tls(
-            tls,
-            &mut listener,
-            &name,
-            config.web.host(),
-            &data_dir,
-        )?),
-    };
+    let host = config.web.host();
+    let enable = |tls| reserve.spend_on(|| enable_tls(tls, &mut listener, &name, host, &data_dir));
+    let certificate = config.tls.as_ref().map(enable).transpose()?;
 
     let mut extra_listeners = Vec::new();
     let mut ports = BTreeMap::new();
@@ -169,7 +166,8 @@ pub(crate) fn start(
 
     // Create the operator token last. Otherwise a failed startup could overwrite the token of a
     // running server that uses the same directory.
-    let token = OperatorToken::create(&data_dir)
+    let token = reserve
+        .spend_on(|| OperatorToken::create(&data_dir))
         .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
 
     let is_local = |addr: &SocketAddr| addr.ip().is_loopback();
@@ -215,11 +213,12 @@ pub(crate) fn start(
         pid_file: absolute_utf8(&pid_path)?,
     };
 
-    let registration = runtime_dir
-        .register(&run_file, &startup_lock)
-        .with_context(context)?;
+    // The runtime directory may be on another full disk, which has no reserve.
+    let registration = reserve
+        .spend_on(|| runtime_dir.register(&run_file, &startup_lock))
+        .inspect_err(|error| log::warn!("{}: {error}; commands may need --data-dir", context()));
     let guards = Guards {
-        _registration: registration,
+        _registration: registration.ok(),
         _data_dir: data_dir_lock,
         pid_file,
     };

@@ -365,6 +365,9 @@ impl Database for Sqlite {
         let result = self
             .connection
             .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()));
+        self.writer.space.measure(&self.writer.files);
+        // Some file systems cannot reserve space.
+        let _ = self.writer.space.refill_ballast(&self.writer.files, true);
         result.map_err(|error| self.writer.files.convert_error(error))
     }
 

@@ -133,11 +133,12 @@ impl SpaceLimit {
         MAX_RESERVE.min(self.total / 4)
     }
 
-    /// Grows the ballast to its full size, unless that would reach into the reserve.
-    pub(super) fn refill_ballast(&self, files: &Files) -> io::Result<()> {
+    /// Grows the ballast towards its full size. Only a server that `is_stopping` takes the space for
+    /// that from the reserve, so that it is still there at the next start.
+    pub(super) fn refill_ballast(&self, files: &Files, is_stopping: bool) -> io::Result<()> {
         let path = files.companion(BALLAST_SUFFIX);
-        let size = self.reserve() / 2;
-        if length(&path) < size && self.free >= self.reserve() + size {
+        let size = (self.reserve() / 2).min(length(&path) + self.free);
+        if length(&path) < size && (is_stopping || self.free >= self.reserve() + size) {
             let file = private_file_options().open(path)?;
             fallocate(file, FallocateFlags::empty(), 0, size)?;
         }
@@ -154,7 +155,11 @@ impl SpaceLimit {
         }
         let step = self.reserve() / 16;
         let file = private_file_options().open(path)?;
+        let log = private_file_options().open(files.companion("-wal"))?;
+        let log_end = log.metadata()?.len();
         file.set_len(size.saturating_sub(step))?;
+        // The log takes its share at once, or the step might last for only one commit.
+        let _ = fallocate(log, FallocateFlags::KEEP_SIZE, log_end, step / 2);
         Ok(true)
     }
 

@@ -583,7 +583,7 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn check_disk(&mut self) -> Result<Option<DiskSpace>, Error> {
-        if let Err(error) = self.writer.space.refill_ballast(&self.writer.files) {
+        if let Err(error) = self.writer.space.refill_ballast(&self.writer.files, false) {
             log::debug!("cannot allocate the disk reserve: {error}");
         }
         self.run(|this| this.writer.space.disk_space(this.connection))
