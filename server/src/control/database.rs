@@ -2,6 +2,7 @@
 //! server is running.
 
 use super::find::{IN_MEMORY_ERROR, database_dir};
+use super::owner::act_as_owner;
 use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
 use hubbub_hub::Timestamp;
@@ -78,7 +79,10 @@ pub fn backup(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let db_dir = sqlite_dir(selector, store, "copy it with pg_dump")?;
-    SqliteReader::open(&db_dir)?.backup(destination)?;
+    let reader = SqliteReader::open(&db_dir)?;
+    // The database's files are open now, and their owner may be unable to write the copy.
+    act_as_owner(destination)?;
+    reader.backup(destination)?;
     let bytes = std::fs::metadata(destination)
         .with_context(|| format!("cannot read {}", destination.display()))?
         .len();
@@ -128,8 +132,8 @@ pub fn rotate_secret(
     Ok(EXIT_SUCCESS)
 }
 
-/// Returns the directory of the selected SQLite file. If the hub uses PostgreSQL, fails with an
-/// error that ends with `postgres_advice`.
+/// Returns the directory of the selected SQLite file, and acts as its owner from then on. If the hub
+/// uses PostgreSQL, fails with an error that ends with `postgres_advice`.
 fn sqlite_dir(
     selector: &ServerSelector,
     store: &StoreConfig,
@@ -138,7 +142,9 @@ fn sqlite_dir(
     if matches!(store, StoreConfig::Memory | StoreConfig::MemoryCluster) {
         bail!(IN_MEMORY_ERROR);
     }
-    let db_dir = hubbub_runtime::files::data_dir::resolve(&database_dir(selector)?)?;
+    let data_dir = database_dir(selector)?;
+    act_as_owner(&data_dir)?;
+    let db_dir = hubbub_runtime::files::data_dir::resolve(&data_dir)?;
     if let Some(Location::Postgres(store)) = Marker::new(&db_dir).location()? {
         bail!("this server stores its data in {store}; {postgres_advice}");
     }

@@ -5,6 +5,7 @@
 //!
 //! All servers must be stopped. Source databases and replaced files are never deleted.
 
+use super::owner::act_as_owner;
 use crate::config::ServerSelector;
 use anyhow::{Context, bail};
 use hubbub_runtime::files;
@@ -195,11 +196,12 @@ fn point_directories_to(
     Ok(writeln!(out, "start the servers without --store")?)
 }
 
-/// Returns the directory of the SQLite file that a server with these options uses.
+/// Returns the directory of the SQLite file that a server with these options uses, and acts as its
+/// owner from then on.
 fn target_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
-    Ok(resolve(
-        selector.database_dir.as_ref().unwrap_or(&selector.data_dir),
-    )?)
+    let data_dir = selector.database_dir.as_ref().unwrap_or(&selector.data_dir);
+    act_as_owner(data_dir)?;
+    Ok(resolve(data_dir)?)
 }
 
 /// Opens the SQLite database in `directory`. Fails if a server is using it.

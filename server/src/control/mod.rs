@@ -6,6 +6,7 @@
 mod database;
 mod find;
 mod migrate;
+mod owner;
 mod pid_file;
 mod port_owner;
 mod shutdown;

@@ -2,6 +2,7 @@
 
 use super::ReadyInfo;
 use super::find::{self, FoundServer};
+use super::owner::act_as_owner;
 use super::pid_file::{self, PidFileState};
 use crate::config::ServerSelector;
 use anyhow::{anyhow, bail};
@@ -123,6 +124,7 @@ struct ServerStatus {
 }
 
 fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
+    act_as_owner(&pid_file.with_file_name("."))?;
     let server = match pid_file::probe(pid_file)? {
         PidFileState::Running(server) => server,
         PidFileState::NotRunning { stale } => {

@@ -10,6 +10,7 @@ mod history;
 mod migration;
 mod mqtt;
 mod queues;
+mod root;
 mod schema;
 mod shared_database;
 mod size_limits;

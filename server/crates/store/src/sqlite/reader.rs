@@ -86,9 +86,8 @@ impl SqliteReader {
             let path = target
                 .to_str()
                 .ok_or_else(|| Error::new(ErrorKind::Other, "the path is not UTF-8"))?;
-            self.connection
-                .execute("VACUUM INTO ?1", [path])
-                .map_err(|error| self.files.convert_error(error))?;
+            // This may run as root, so it must not create a marker for corruption.
+            self.connection.execute("VACUUM INTO ?1", [path])?;
             File::open(target)
                 .and_then(|file| file.sync_all())
                 .map_err(write_error)
