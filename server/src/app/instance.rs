@@ -110,6 +110,7 @@ impl Instance {
                 base_url: config.web.base_url.clone(),
                 local_url: format!("{scheme}://{}", advertised(resources.client_addr)),
                 http_override: resources.http_override,
+                is_drill: config.is_drill,
             },
         };
 

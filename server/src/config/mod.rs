@@ -107,6 +107,8 @@ pub struct Config {
     pub proxy_protocol: Vec<ipnet::IpNet>,
     /// The outside monitor to ping while the hub can page.
     pub watchdog: Option<hubbub_core::WatchdogUrl>,
+    /// Whether the server runs a restore drill, in which it is alone and sends nothing.
+    pub is_drill: bool,
     /// Additional listeners that each serve one protocol, as pairs of protocol name and address.
     pub ports: Vec<(&'static str, SocketAddr)>,
     /// Where durable state is stored.
@@ -190,8 +192,20 @@ pub struct ConfigErrors(pub Vec<String>);
 pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, ConfigErrors> {
     let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
     let mut resolver = Resolver::new(raw);
-    let config = resolver.resolve_all(host);
+    let mut config = resolver.resolve_all(host);
     resolver.check_domain(&config);
+    if config.is_drill {
+        // Even with the real hub's configuration, a drill finds no other server and is found by none.
+        config.cluster.join.clear();
+        config.cluster.lan = false;
+        config.cluster.run_dir = config.data_dir.value.join("drill.run");
+        config.peer_listen.value = SocketAddr::from(([127, 0, 0, 1], 0));
+        if let Some(tls) = &mut config.tls {
+            tls.acme = None;
+        }
+        let warning = "this is a drill: the hub sends nothing and pages nobody";
+        resolver.raw.warnings.push(warning.to_owned());
+    }
     if !resolver.errors.is_empty() {
         return Err(ConfigErrors(resolver.errors));
     }
@@ -420,6 +434,7 @@ impl Resolver {
             oidc,
             proxy_protocol,
             watchdog,
+            is_drill: self.resolve("drill", false, values::boolean, bool::to_string),
             ports,
             store,
             database_dir,

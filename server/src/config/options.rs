@@ -184,6 +184,9 @@ options! {
         "Ping URL of an outside monitor, such as Healthchecks or another hub. It gets a request \
          every minute while this hub can page. Set it in the configuration file, because flags \
          are visible to all local users";
+    "drill" "BOOL" ["false"]
+        "Try out a copy of a backup: send nothing, order no certificate and join no other server. \
+         Pages wait for a start without this option";
     "log-format" "FORMAT" ["text for a terminal or the systemd journal, otherwise json"]
         "Format of the log on standard output: text or json";
     "pid-file" "PATH" ["hubbubd.pid in the data directory"] (selector)

@@ -1,7 +1,9 @@
 //! `hubbubd backup` and `hubbubd check --database`, with and without a running server.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Finished, Hub, Program, hub, isolated_command};
+use hubbub_tests::{
+    Encoding, Finished, Hub, Program, Storage, hub, isolated_command, on_every_store,
+};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -105,4 +107,51 @@ fn history_view_is_readable_with_sqlite3() {
         .arg("SELECT * FROM history WHERE channel = 'ops'");
     let finished = hubbub_tests::Program::start(sqlite3).finish();
     assert!(finished.ok().contains("|deployed|"), "{finished:?}");
+}
+
+#[test]
+fn drill_runs_beside_the_real_hub_without_meeting_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut real = start(&dir);
+    let other = tempfile::tempdir().unwrap();
+    let copy = other.path().join("hubbub.db");
+    hubbubd(dir.path(), &["backup".as_ref(), copy.as_os_str()]).ok();
+
+    let seed = real.peer_addr().to_string();
+    let builder = hub::builder().name("alpha").data_dir(other.path());
+    let args = ["--drill", "--join", &seed];
+    let drill = builder.run_dir(real.run_dir()).args(args).start();
+    drill.wait_for_log("this is a drill");
+    let status = hubbubd(other.path(), &["status".as_ref()]);
+    assert!(status.ok().contains("this is a drill"), "{status:?}");
+    let servers = drill.operator().call("servers");
+    assert_eq!(servers.json()["servers"].as_array().unwrap().len(), 1);
+
+    let run_dir = real.run_dir().to_owned();
+    real.terminate();
+    real.wait_exit();
+    hub::builder()
+        .name("alpha")
+        .data_dir(dir.path())
+        .run_dir(&run_dir)
+        .start();
+}
+
+on_every_store!(drill_refuses_a_database_that_is_in_use);
+
+fn drill_refuses_a_database_that_is_in_use(storage: &Storage) {
+    let _real = storage.hub().start();
+    // For SQLite, this is a copy of the data directory of a second server.
+    let dir = tempfile::tempdir().unwrap();
+    let database = storage.path().join("hubbub.db");
+    if database.exists() {
+        fs::write(
+            dir.path().join("store"),
+            format!("{}\n", database.display()),
+        )
+        .unwrap();
+    }
+    let builder = hub::builder().data_dir(dir.path()).args(["--drill"]);
+    let log = storage.with_store(builder).try_start().err().unwrap();
+    assert!(log.contains("the server alpha uses this database"), "{log}");
 }

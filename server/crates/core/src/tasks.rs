@@ -60,7 +60,10 @@ impl Tasks {
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
 
         let (guard, routes_stopped) = oneshot::channel();
-        rt::spawn(dispatch_routes(server.clone(), guard));
+        // In a drill, the deliveries stay in their queues, with all of their attempts left.
+        if !server.is_drill() {
+            rt::spawn(dispatch_routes(server.clone(), guard));
+        }
         Ok(Tasks {
             server: server.clone(),
             groups: GroupTasks::start(server).await?,

@@ -24,6 +24,10 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
     connect-src 'self'; img-src 'self' http: https: data: blob:; manifest-src 'self'; \
     worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+/// What every page starts with in a restore drill.
+pub(super) const DRILL_BANNER: &str = "<p id=\"drill\" role=\"status\"><strong>This is a drill.</strong> \
+    This copy of the hub sends nothing and pages nobody.</p>\n";
+
 /// The web client's directory in the source tree.
 const SOURCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../web");
 
@@ -36,7 +40,11 @@ static EMBEDDED_VERSION: LazyLock<u64> = LazyLock::new(|| hash(FILES));
 
 /// Serves the file at `path`, which may start with a version, or responds with 304 if the browser's
 /// copy is current. Returns `None` if there is no such file.
-pub(super) async fn respond(path: &str, request: &HttpRequest<'_>) -> Option<Response> {
+pub(super) async fn respond(
+    path: &str,
+    request: &HttpRequest<'_>,
+    is_drill: bool,
+) -> Option<Response> {
     let (requested_version, name) = split_version(path);
     let media_type = media_type(name)?;
     let (mut contents, version) = if cfg!(debug_assertions) {
@@ -47,7 +55,7 @@ pub(super) async fn respond(path: &str, request: &HttpRequest<'_>) -> Option<Res
         (embedded(name)?, *EMBEDDED_VERSION)
     };
     if name == "index.html" {
-        contents = render_page(&String::from_utf8_lossy(&contents), version).into();
+        contents = render_page(&String::from_utf8_lossy(&contents), version, is_drill).into();
     }
     let etag = format!("\"{:x}\"", hash(&contents));
     let index = FILES.iter().position(|(file, _)| *file == name);
@@ -101,7 +109,7 @@ fn split_version(path: &str) -> (Option<u64>, &str) {
 
 /// Puts `version` into the page's URLs, and lets the browser request all modules at once instead of
 /// one level of imports after the other.
-fn render_page(template: &str, version: u64) -> String {
+fn render_page(template: &str, version: u64, is_drill: bool) -> String {
     let prefix = format!("/static/v{version:x}/");
     let preloads: String = (FILES.iter())
         .filter(|(name, _)| name.contains('/') && name.ends_with(".js"))
@@ -110,6 +118,7 @@ fn render_page(template: &str, version: u64) -> String {
     template
         .replace("/static/", &prefix)
         .replace("<!-- modules -->\n", &preloads)
+        .replace("<!-- drill -->\n", if is_drill { DRILL_BANNER } else { "" })
 }
 
 /// Returns a version that changes with the embedded files, and whenever one is modified in `dir`.

@@ -33,11 +33,13 @@ pub struct SenderConfig {
     /// The URL of this server's listener. Links use it if there is no `base_url`.
     pub local_url: String,
     pub http_override: Option<HttpOverride>,
+    /// Whether the hub runs a restore drill, in which every attempt fails without any I/O.
+    pub is_drill: bool,
 }
 
 /// Sends notifications, and holds the connections that they share.
 pub struct Sender {
-    pub(crate) settings: SenderConfig,
+    pub settings: SenderConfig,
     pub(crate) http: HttpClient,
     options: TransportOptions,
     /// The client for the mail relay that was used last.
@@ -78,8 +80,17 @@ impl Sender {
         }
     }
 
+    /// Fails in a drill. Whatever connects to the outside calls this first.
+    pub(crate) fn check_may_send(&self) -> Result<(), Invalid> {
+        if self.settings.is_drill {
+            return Err(Invalid::new("not sent, because this is a drill"));
+        }
+        Ok(())
+    }
+
     /// Returns the client for the mail relay of `providers`, or fails if there is none.
     pub(crate) fn relay(&self, providers: &Providers) -> Result<Arc<Relay>, Invalid> {
+        self.check_may_send()?;
         let (url, from) = providers.mail()?;
         let create = || Relay::new(url.clone(), from.clone(), self.options.clone()).into();
         let mut relay = self.relay.lock();

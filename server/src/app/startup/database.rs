@@ -14,7 +14,7 @@ use hubbub_runtime::files::data_dir::{
 };
 use hubbub_shared::clock;
 use hubbub_shared::run_file::RunFile;
-use hubbub_store::repository::has_acl;
+use hubbub_store::repository::{has_acl, peers};
 use hubbub_store::{Database, Error, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -121,6 +121,14 @@ pub(super) fn open(
             }
         }
     };
+
+    // Opening has removed the servers that a backup lists, so any others are running.
+    if config.is_drill
+        && let Some(peer) = peers::list(&mut *opened.database.reader()?)?.first()
+    {
+        let name = &peer.name;
+        bail!("the server {name} uses this database; run the drill on a copy of it");
+    }
 
     let is_postgres = |database: &Option<String>| {
         database

@@ -24,7 +24,7 @@ const JARGON: &str = r"\$[a-z]|\d{4}-\d\d-\d\dT|hubbub [a-z]|webpush|(rotation|p
 
 #[test]
 fn texts_match_the_snapshot() {
-    let scenes: [fn(&World, &mut Transcript); 8] = [
+    let scenes: [fn(&World, &mut Transcript); 9] = [
         messages,
         alerts,
         responses,
@@ -33,6 +33,7 @@ fn texts_match_the_snapshot() {
         accounts,
         hub_health,
         certificates,
+        drill,
     ];
     let mut transcript = Transcript::default();
     for scene in scenes {
@@ -410,6 +411,14 @@ fn hub_health(world: &World, transcript: &mut Transcript) {
     scene("An alert pages nobody", MINUTE);
     world.sql("UPDATE quota_usage SET used = 1000 WHERE resource = 'alerts'");
     scene("Too many alerts", SECOND);
+}
+
+fn drill(world: &World, transcript: &mut Transcript) {
+    let hub = world.hub().args(["--drill"]).start();
+    let page = hub.http("GET /", &["Accept: text/html"], "").body;
+    let banner = page.lines().find(|line| line.contains("drill")).unwrap();
+    let banner = replace(banner, "<[^>]+>", "");
+    transcript.add("A restore drill", &entry("every visitor", &banner));
 }
 
 fn certificates(world: &World, transcript: &mut Transcript) {

@@ -34,9 +34,16 @@ const OUTAGE_CHECKS: u32 = 3;
 const RECOVERY_CHECKS: u32 = 2;
 
 impl Server {
+    /// Returns `true` if this server runs a restore drill, in which it sends nothing outside.
+    pub fn is_drill(&self) -> bool {
+        self.delivery.sender.settings.is_drill
+    }
+
     /// Returns whether the hub can page, according to this server's latest self-check.
     pub fn paging_health(&self) -> PagingHealth {
-        if !self.has_shared_database() {
+        if self.is_drill() {
+            Err("this is a drill, so nothing is sent")
+        } else if !self.has_shared_database() {
             Err("the servers share no database")
         } else if self.hub.is_draining() {
             Err("the server is stopping")

@@ -72,7 +72,7 @@ impl HttpSession {
             let request = HttpRequest::new(&parts)?;
             self.caller.hops = request.hops()?;
             let result = if let Some(endpoint) = Endpoint::parse(&request) {
-                error_response = error_format(endpoint);
+                error_response = error_format(endpoint, self.shared.server.is_drill());
                 self.require_ready()?;
                 secret = endpoint.secret(&request);
                 let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
@@ -436,6 +436,7 @@ impl HttpSession {
         request: &HttpRequest<'_>,
     ) -> Result<Option<Response>, HttpError> {
         let server = &shared.server;
+        let is_drill = server.is_drill();
         let response = match path {
             [] | [_] if request.is_websocket_upgrade() => {
                 // Many clients are configured with only a host and port, so the root path selects
@@ -482,12 +483,14 @@ impl HttpSession {
                     .header("accept")
                     .is_some_and(|types| types.contains("text/html")) =>
             {
-                return Ok(web::respond("index.html", request).await);
+                return Ok(web::respond("index.html", request, is_drill).await);
             }
             ["version"] => gotify::version(),
             ["health"] => gotify::health(server),
             [] | [_] => response::ok(TEXT, format!("{PLAIN_TEXT_INDEX}{}\n", server.hub.name)),
-            ["static", file @ ..] => return Ok(web::respond(&file.join("/"), request).await),
+            ["static", file @ ..] => {
+                return Ok(web::respond(&file.join("/"), request, is_drill).await);
+            }
             ["_matrix", "push", "v1", "notify"] => {
                 response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")
             }
@@ -863,7 +866,7 @@ async fn credentials_for(
 }
 
 /// Returns the error format that the users of `endpoint` expect.
-fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
+fn error_format(endpoint: Endpoint<'_>, is_drill: bool) -> ErrorFormat {
     match endpoint {
         Endpoint::Webhook { format, .. } => match format {
             WebhookFormat::PagerDuty => pagerduty::error_response,
@@ -875,7 +878,8 @@ fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
         },
         Endpoint::Calendar { .. } => response::error,
         Endpoint::Ping { .. } => ping::error_response,
-        Endpoint::Ack { .. } => ack::error_response,
+        Endpoint::Ack { .. } if is_drill => |error| ack::error_response(error, true),
+        Endpoint::Ack { .. } => |error| ack::error_response(error, false),
     }
 }
 

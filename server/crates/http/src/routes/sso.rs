@@ -25,7 +25,7 @@ impl HttpSession {
                 response::json(&server.start_sso(&self.client, redirect_uri).await?)
             }
             // The web client reads the code from its URL, and posts it with the secret it has kept.
-            ("GET", ["callback"]) => web::respond("index.html", request)
+            ("GET", ["callback"]) => web::respond("index.html", request, server.is_drill())
                 .await
                 .ok_or_else(not_found)?,
             ("POST", ["finish"]) => {

@@ -358,7 +358,9 @@ impl Sender {
         if target.notifier.endpoint().is_none() {
             context.network = Network::Any;
         }
-        if let Err(Invalid(reason)) = check_address(target, context.network) {
+        let allowed = self.check_may_send();
+        if let Err(Invalid(reason)) = allowed.and_then(|()| check_address(target, context.network))
+        {
             return SendOutcome::rejected(&reason);
         }
 

@@ -148,6 +148,7 @@ impl Sender {
         form: Option<&str>,
         deadline: Instant,
     ) -> Result<PostResponse, SendOutcome> {
+        self.check_may_send()?;
         let response = self.http.post(&PostRequest {
             endpoint,
             headers: &[FORM_HEADER],

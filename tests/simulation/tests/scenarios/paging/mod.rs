@@ -6,6 +6,7 @@ mod changes;
 mod contacts;
 mod coverage;
 mod crashes;
+mod drill;
 mod escalation_clock;
 mod hand_overs;
 mod levels;

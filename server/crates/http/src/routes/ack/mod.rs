@@ -24,19 +24,19 @@ impl HttpSession {
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         let link = self.find_link(token).await?;
-        let server = &self.shared.server;
-        let _ = server.admit_public(&self.client, clock::now());
+        let is_drill = self.shared.server.is_drill();
+        let _ = self.shared.server.admit_public(&self.client, clock::now());
         body.discard_if_unread(MAX_HEAD).await;
 
         if request.method == "GET" {
-            return Ok(page::link(&link, &describe_successors(&link)));
+            return Ok(page::link(&link, &describe_successors(&link), is_drill));
         }
         let (link, outcome) = self.acknowledge(token, link).await?;
         // The button of a push notification has no page to show.
         if request.header("accept") == Some("text/plain") {
             return Ok(response::ok("text/plain; charset=utf-8", outcome));
         }
-        Ok(page::link(&link, &outcome))
+        Ok(page::link(&link, &outcome, is_drill))
     }
 
     /// Handles the form that Twilio posts during a call, and returns what to say next, as TwiML.
@@ -118,11 +118,11 @@ fn describe_successors(link: &AckLink) -> String {
 }
 
 /// Returns an error as a page for a person.
-pub(super) fn error_response(error: &HttpError) -> Response {
+pub(super) fn error_response(error: &HttpError, is_drill: bool) -> Response {
     let heading = match error.status() {
         404 => "This link is no longer valid",
         403 => "You cannot acknowledge this alert",
         _ => "That did not work. Please try again.",
     };
-    response::error_with_body(error, page::error(heading, &error.message))
+    response::error_with_body(error, page::error(heading, &error.message, is_drill))
 }

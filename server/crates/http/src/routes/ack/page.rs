@@ -2,6 +2,7 @@
 //! a poor connection.
 
 use crate::response::{self, Response, ResponseExt};
+use crate::web::DRILL_BANNER;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::{AckLink, LinkedAlert};
 use hubbub_shared::clock;
@@ -32,7 +33,7 @@ static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Renders the alerts of a link, with a button if it can acknowledge any, and a `notice` above that.
-pub(super) fn link(link: &AckLink, notice: &str) -> Response {
+pub(super) fn link(link: &AckLink, notice: &str, is_drill: bool) -> Response {
     let first = &link.alerts[0];
     let alert = &first.info;
     let channel = display_name(&alert.channel);
@@ -68,26 +69,27 @@ pub(super) fn link(link: &AckLink, notice: &str) -> Response {
         form = form(link),
         successor = successor_link(first),
     );
-    page(&format!("{state}: {channel}"), &content)
+    page(&format!("{state}: {channel}"), &content, is_drill)
 }
 
 /// Renders an error.
-pub(super) fn error(heading: &str, explanation: &str) -> Response {
+pub(super) fn error(heading: &str, explanation: &str, is_drill: bool) -> Response {
     let content = format!(
         "<h1>{}</h1>\n<p class=\"text\">{}</p>\n\
          <footer><a href=\"/?alerts\">Show all alerts in Hubbub</a></footer>",
         escape(heading),
         escape(explanation)
     );
-    page(heading, &content)
+    page(heading, &content, is_drill)
 }
 
-fn page(title: &str, content: &str) -> Response {
+fn page(title: &str, content: &str, is_drill: bool) -> Response {
+    let banner = if is_drill { DRILL_BANNER } else { "" };
     let html = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta name=\"robots\" content=\"noindex\">\n\
-         <title>{} · Hubbub</title>\n<style>{STYLE}</style>\n<main>\n{content}\n</main>\n</html>\n",
+         <title>{} · Hubbub</title>\n<style>{STYLE}</style>\n<main>\n{banner}{content}\n</main>\n</html>\n",
         escape(title)
     );
     response::ok("text/html; charset=utf-8", html)
