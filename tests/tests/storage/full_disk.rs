@@ -228,6 +228,22 @@ fn hub_starts_although_the_runtime_directory_is_full() {
     hub.operator().call("alert open ops down").ok();
 }
 
+#[test]
+#[ignore = "system test"]
+fn stopped_hub_can_be_backed_up_from_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let tmpfs = Tmpfs::mount(dir.path(), 16 << 20);
+    let mut hub = hub::builder().data_dir(dir.path()).start();
+    hub.terminate();
+    hub.wait_exit();
+    tmpfs.fill();
+
+    let mut backup = isolated_command(binaries::hubbubd());
+    backup.arg("backup").arg(hub.dir().join("copy.db"));
+    backup.arg("--data-dir").arg(dir.path());
+    Program::start(backup).finish().ok();
+}
+
 /// Checks that after `fill`, critical alerts are sent and acknowledged, and the admins are told.
 fn critical_alerts_page(fill: impl Fn(&mut Client, &Tmpfs)) {
     let dir = tempfile::tempdir().unwrap();
