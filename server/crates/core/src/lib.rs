@@ -11,6 +11,7 @@ mod clients;
 mod context;
 mod conversations;
 mod database_watcher;
+mod encoded_words;
 mod groups;
 mod history;
 mod mqtt;
@@ -39,6 +40,7 @@ pub use context::{
     ServerConfig, reply_done, run_bulk_read, spawn_then, validate_short_text,
 };
 pub use database_watcher::watch_database;
+pub use encoded_words::decode_words;
 pub use history::reader::check_database;
 pub use paging::calendar::CalendarFeed;
 pub use paging::links::{AckLink, LinkedAlert};

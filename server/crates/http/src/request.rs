@@ -1,7 +1,7 @@
 //! Accessors for a request head: its path, headers and query parameters.
 
 use super::error::HttpError;
-use base64::prelude::{BASE64_STANDARD, Engine};
+use hubbub_core::decode_words;
 use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::alert;
@@ -254,62 +254,7 @@ fn decode_header(value: &[u8]) -> Cow<'_, str> {
     if !text.contains("=?") {
         return text;
     }
-
-    let mut decoded = String::new();
-    let mut rest = &*text;
-    let mut follows_word = false;
-    while let Some(at) = rest.find("=?") {
-        let Some((word, length)) = decode_encoded_word(&rest[at..]) else {
-            decoded.push_str(&rest[..at + 2]);
-            (rest, follows_word) = (&rest[at + 2..], false);
-            continue;
-        };
-        // White space between two encoded words is not part of the text.
-        if !follows_word || !rest[..at].trim().is_empty() {
-            decoded.push_str(&rest[..at]);
-        }
-        decoded.push_str(&word);
-        (rest, follows_word) = (&rest[at + length..], true);
-    }
-    Cow::Owned(decoded + rest)
-}
-
-/// Decodes the `=?CHARSET?B|Q?TEXT?=` word at the start of `text`. Returns the decoded text and the
-/// encoded length.
-fn decode_encoded_word(text: &str) -> Option<(String, usize)> {
-    let mut parts = text[2..].splitn(3, '?');
-    let charset = parts.next()?;
-    let coding = parts.next()?;
-    let rest = parts.next()?;
-    let (encoded, _) = rest
-        .split_once('?')
-        .filter(|(_, after)| after.starts_with('='))?;
-    let bytes = match coding {
-        "b" | "B" => BASE64_STANDARD.decode(encoded).ok()?,
-        "q" | "Q" => {
-            // The Q encoding is percent-encoding with `=` in place of `%`, and `_` for a space.
-            let percent_encoded = encoded
-                .replace('_', " ")
-                .replace('%', "%25")
-                .replace('=', "%");
-            percent_encoding::percent_decode_str(&percent_encoded).collect()
-        }
-        _ => return None,
-    };
-    let is_latin1 = charset.eq_ignore_ascii_case("iso-8859-1");
-    let text = match String::from_utf8(bytes) {
-        Ok(text) if !is_latin1 => text,
-        Ok(text) => text.bytes().map(char::from).collect(),
-        Err(error) => error
-            .as_bytes()
-            .iter()
-            .map(|byte| char::from(*byte))
-            .collect(),
-    };
-    Some((
-        text,
-        2 + charset.len() + 1 + coding.len() + 1 + encoded.len() + 2,
-    ))
+    decode_words(&text).into()
 }
 
 #[cfg(test)]

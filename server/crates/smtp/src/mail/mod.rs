@@ -15,7 +15,7 @@ use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_HOPS, MAX_MAIL_DEPTH, MAX_MAIL_PARTS};
-use mailparse::{DispositionType, parse_content_disposition};
+use mailparse::{DispositionType, parse_content_disposition, parse_content_type};
 use part::Part;
 use std::borrow::Cow;
 
@@ -194,7 +194,8 @@ impl PartReader {
         let disposition = part.header("content-disposition");
         let disposition = parse_content_disposition(disposition.as_deref().unwrap_or("inline"));
         let name = disposition.params.get("filename");
-        let name = name.or(part.content_type.params.get("name"));
+        let content_type = parse_content_type(&part.header("content-type").unwrap_or_default());
+        let name = name.or(content_type.params.get("name"));
         let is_attached = disposition.disposition == DispositionType::Attachment;
         let media_type = part.content_type.mimetype.as_str();
         let is_html = media_type == "text/html";

@@ -1,20 +1,18 @@
 //! One MIME part (RFC 2045).
 //!
-//! `mailparse` decodes the headers and the body. Its own tree is not used, because it limits neither
+//! `mailparse` splits the headers and decodes the body. Its own tree is not used, because it limits neither
 //! the number of parts nor that of headers, and so can take a hundred times the size of the mail.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use charset::{Charset, decode_latin1};
-use hubbub_core::Result;
+use hubbub_core::{Result, decode_words};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_MAIL_HEADER_BYTES;
 use mailparse::body::Body;
 use mailparse::{MailHeader, MailHeaderMap, ParsedContentType, parse_content_type, parse_header};
-use regex_lite::{Captures, Regex};
 use std::borrow::Cow;
 use std::io::Write;
-use std::sync::LazyLock;
 
 /// How many bytes of a header are decoded. That can take quadratic time.
 const MAX_DECODED_HEADER_BYTES: usize = 2 << 10;
@@ -26,12 +24,6 @@ const KNOWN_HEADERS: &str = "accept-language apparently-to arc- authentication-r
     hubbub- importance in-reply-to list- message-id mime-version msip_labels organization \
     original- precedence proxy-authorization received received-spf references reply-to resent- \
     return-path return-receipt-to sender subject thread- to user-agent x-";
-
-/// Matches adjacent encoded words (RFC 2047 §2).
-static ENCODED_WORDS: LazyLock<Regex> = LazyLock::new(|| {
-    let word = r"=\?[^?\s]+\?[bBqQ]\?=?.*?\?=";
-    Regex::new(&format!(r"{word}(?:\s*{word})*")).expect("the pattern is valid")
-});
 
 pub(super) struct Part<'a> {
     headers: Vec<MailHeader<'a>>,
@@ -94,13 +86,7 @@ impl<'a> Part<'a> {
             _ => String::from_utf8_lossy(raw),
         };
         let value = Vec::from_iter(folded.lines().map(str::trim)).join(" ");
-        // The library decodes only words that are surrounded by spaces, which devices omit.
-        let decoded = ENCODED_WORDS.replace_all(&value, |words: &Captures<'_>| {
-            let line = format!("x: {}", words[0].replace("?==?", "?= =?"));
-            parse_header(&quote_non_ascii(line.as_bytes()))
-                .map_or(words[0].to_owned(), |(words, _)| words.get_value())
-        });
-        Some(decoded.trim().to_owned())
+        Some(decode_words(&value).trim().to_owned())
     }
 
     /// Returns the first word of a header in lower case, without comments or parameters.
