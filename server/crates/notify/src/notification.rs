@@ -4,12 +4,15 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::terminal::strip_sequences;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
-use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY, parse_priority, shorten};
+use hubbub_shared::message::notification::{
+    Attachment, DEFAULT_PRIORITY, is_url, parse_priority, shorten,
+};
 use hubbub_shared::message::{BASE64, Headers, ItemBuf};
 use hubbub_shared::names::{HUB_DISPLAY_NAME, HUB_SENDER, display_name};
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::borrow::Cow;
+use url::Url;
 
 /// The maximum size of the publisher's part of a title, in bytes.
 const MAX_HEADLINE_BYTES: usize = 150;
@@ -103,6 +106,8 @@ pub struct Emergency {
 /// The plain text below a title.
 pub(crate) struct BodyText {
     text: String,
+    /// Its name and its URL follow the text, and survive its truncation.
+    attachment: Option<Attachment>,
     /// Lines that follow the text and survive its truncation, each with a leading line feed.
     footer: String,
 }
@@ -189,14 +194,31 @@ impl OutboundMessage {
         }
     }
 
+    /// Returns the attached file, if it has a URL of the web.
+    pub(crate) fn attachment(&self) -> Option<Attachment> {
+        let mut file: Attachment = serde_json::from_str(&self.header("attachment")?).ok()?;
+        file.url = file.url.replace(' ', "%20");
+        (file.url.starts_with("http") && is_url(&file.url)).then_some(file)
+    }
+
+    /// Returns a copy whose attachment is below `hub_url`, if the file was uploaded to a loopback
+    /// address. Its URL then has that host, unless the hub has a base URL.
+    pub(crate) fn with_reachable_attachment(&self, hub_url: &str) -> Option<OutboundMessage> {
+        // Only the hub's own files expire.
+        let mut file = self.attachment().filter(|file| file.expires.is_some())?;
+        let url = Url::parse(&file.url).ok()?;
+        if !matches!(url.host_str()?, "localhost" | "127.0.0.1" | "[::1]") {
+            return None;
+        }
+        file.url = format!("{hub_url}/file/{}", url.path().rsplit_once("/file/")?.1);
+        let mut copy = self.clone();
+        let json = serde_json::to_string(&file).ok()?;
+        copy.message.headers.set("attachment", &json);
+        Some(copy)
+    }
+
     pub(crate) fn body(&self) -> BodyText {
         let mut footer = String::new();
-        let attachment = self
-            .header("attachment")
-            .and_then(|json| serde_json::from_str::<Attachment>(&json).ok());
-        if let Some(attachment) = attachment {
-            footer += &format!("\nAttachment: {}", first_line(&attachment.name));
-        }
         if let Some(alert) = self.alert().filter(|alert| alert.count > 1) {
             footer += &format!("\nReported {} times", alert.count);
         }
@@ -215,7 +237,11 @@ impl OutboundMessage {
         {
             text.insert_str(0, "The alert was: ");
         }
-        BodyText { text, footer }
+        BodyText {
+            text,
+            attachment: self.attachment(),
+            footer,
+        }
     }
 
     /// Returns the title, the body and the link as one text. The body is truncated to fit into
@@ -268,6 +294,7 @@ impl OutboundMessage {
             if name == "title" {
                 headers.append(name, &first_line(&value));
             } else if name == "priority"
+                || name == "attachment" && value.len() < max_bytes
                 || headers.byte_len() + name.len() + value.len() < max_bytes / 2
             {
                 headers.append(name, &value);
@@ -331,8 +358,18 @@ impl BodyText {
     /// Returns the body in at most `max_bytes`, without control characters other than line feeds
     /// and tabs.
     pub(crate) fn fit(&self, max_bytes: usize) -> String {
-        let text = shorten(&self.text, max_bytes.saturating_sub(self.footer.len()));
-        let mut body = format!("{text}{}", self.footer);
+        let mut footer = String::new();
+        if let Some(file) = &self.attachment {
+            footer = format!("\nAttachment: {}", first_line(&file.name));
+            // A part of a URL is useless, and the link to the message also leads to the file.
+            if footer.len() + file.url.len() + self.footer.len() < max_bytes / 8 * 7 {
+                footer += &format!("\n{}", file.url);
+            }
+        }
+        footer += &self.footer;
+
+        let text = shorten(&self.text, max_bytes.saturating_sub(footer.len()));
+        let mut body = format!("{text}{footer}");
         body.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
         truncate(body.trim_start(), max_bytes).into_owned()
     }

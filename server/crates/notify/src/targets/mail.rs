@@ -93,6 +93,10 @@ fn compose(
         "<!DOCTYPE html>\n<p style=\"white-space: pre-wrap\">{}</p>\n",
         escape_html(&text)
     );
+    if let Some(file) = notification.attachment() {
+        let url = escape_html(&file.url);
+        html += &format!("<p><a href=\"{url}\">Open the attachment</a></p>\n");
+    }
     let acknowledge = notification
         .ack_link(hub_url)
         .map(|url| ("Acknowledge", url));

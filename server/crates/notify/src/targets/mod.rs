@@ -367,7 +367,8 @@ impl Sender {
         let deadline = self.http.deadline();
         let may_shorten = notification.alert().is_some() || !target.is_signed();
         let mut sizes = SHORTER_TEXT_BYTES.into_iter();
-        let mut notification = Cow::Borrowed(notification);
+        let reachable = notification.with_reachable_attachment(self.hub_url());
+        let mut notification = reachable.map_or(Cow::Borrowed(notification), Cow::Owned);
         loop {
             let attempt = SendAttempt {
                 sender: self,

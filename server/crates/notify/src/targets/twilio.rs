@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 /// With a link, a title of this size fits into two segments, each of which is billed.
 const MAX_SMS_TITLE_BYTES: usize = 140;
+/// The URL of an attachment may cost one more segment.
+const MAX_SMS_URL_BYTES: usize = 140;
 /// How long a text message may wait in Twilio's queue, in seconds. The default is ten hours.
 const VALIDITY_PERIOD_S: &str = "300";
 /// The longest that a call lasts, in seconds.
@@ -87,9 +89,14 @@ impl Notifier for Phone {
 
 fn sms_text(notification: &OutboundMessage, hub_url: &str) -> String {
     // One character outside the GSM alphabet would halve the size of each segment.
-    let title = shorten(&notification.title(), MAX_SMS_TITLE_BYTES)
+    let mut title = shorten(&notification.title(), MAX_SMS_TITLE_BYTES)
         .replace("[…]", "...")
         .replace('…', "...");
+    if let Some(file) = notification.attachment()
+        && file.url.len() <= MAX_SMS_URL_BYTES
+    {
+        title += &format!("\nAttachment: {}", file.url);
+    }
     match notification.ack_link(hub_url) {
         Some(link) => format!("{title}\nAcknowledge: {link}"),
         None => format!("{title}\n{}", notification.link(hub_url)),

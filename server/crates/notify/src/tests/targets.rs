@@ -376,3 +376,25 @@ fn push_request_is_authorized_and_fits() {
         (&json!(server.url), &json!(HUB_URL))
     );
 }
+
+#[test]
+fn attachment_is_linked_however_long_the_text_is() {
+    let uploaded = "http://localhost:7411/file/a_b.jpg";
+    let long = format!("https://camera/{}", "a".repeat(20_000));
+    for kind in ["", "slack:", "discord:", "apprise:", "telegram:1:a/5?api="] {
+        for (url, expected) in [
+            ("https://camera/a_b.jpg", "https://camera/a_b.jpg"),
+            (uploaded, "https://hub.example.org/file/a_b.jpg"),
+            // Such a URL is left out whole, and does not displace the text.
+            (&long, "the end"),
+        ] {
+            let mut notification = message(&("motion\n".repeat(9000) + "the end"));
+            let file = json!({"name": "door.jpg", "url": url, "expires": 1}).to_string();
+            notification.message.headers.set("attachment", &file);
+            let server = HttpServer::start("200 OK", "");
+            send(&sender(), &format!("{kind}{}/x", server.url), &notification);
+            let body = server.request().json().to_string();
+            assert!(body.contains(expected), "no {expected} for {kind}");
+        }
+    }
+}
