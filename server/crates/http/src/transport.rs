@@ -270,7 +270,9 @@ impl Read for Transport {
             let Err(error) = self.try_read(&mut buffer) else {
                 return Poll::Ready(Ok(()));
             };
-            if let Some(failure) = classify_read_error(&error, &self.socket.client) {
+            if let Some(failure) =
+                classify_read_error(&error, &self.socket.client, &self.socket.hub)
+            {
                 self.socket.activity.lock().failure = Some(failure);
                 return Poll::Ready(Err(error));
             }

@@ -58,12 +58,14 @@ pub use turn::{DirtyOutboxes, MAX_WORK, NANOS_PER_WORK_UNIT, TurnContext};
 
 use dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
 use groups::Groups;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
 use hubbub_shared::message::Seq;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::protocol::reply::ClientInfo;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -148,9 +150,8 @@ pub struct Hub {
     observers: Vec<Arc<dyn Observer>>,
     draining: AtomicBool,
     close_log_limit: Mutex<LogLimit>,
-    /// Rate-limits the log lines about clients that exceeded a limit. It is separate from
-    /// `close_log_limit` so that ordinary disconnects cannot suppress those lines.
-    violation_log_limit: Mutex<LogLimit>,
+    /// Rate-limits [`Hub::log_failure`] for each protocol, so that one cannot drown out another.
+    failure_log_limits: Mutex<BTreeMap<&'static str, LogLimit>>,
 }
 
 impl Hub {
@@ -175,7 +176,7 @@ impl Hub {
             observers,
             draining: AtomicBool::new(false),
             close_log_limit: Mutex::default(),
-            violation_log_limit: Mutex::default(),
+            failure_log_limits: Mutex::default(),
         }
     }
 
@@ -281,23 +282,10 @@ impl Hub {
         client.waker.wake();
         self.groups.deliveries.client_closed(client, turn);
 
-        if is_slow_consumer || code == Some(Code::TooLarge) {
-            // Log the reason, because many clients do not display it and MQTT before 5.0 cannot
-            // carry it.
-            if let Some(suppressed) = self
-                .violation_log_limit
-                .lock()
-                .try_acquire(turn.now.instant)
-            {
-                log::info!(
-                    client = info.name.as_str(),
-                    addr:% = client.addr,
-                    encoding = info.encoding.as_str(),
-                    reason = description.as_str(),
-                    suppressed;
-                    "closed a client that exceeded a limit"
-                );
-            }
+        // Health checks and port scans say nothing.
+        let is_failure = code.is_some_and(|code| code != Code::Draining);
+        if is_failure && client.has_input.load(Ordering::Relaxed) {
+            self.log_failure(client, &description);
         }
 
         let suppressed = self.close_log_limit.lock().try_acquire(turn.now.instant);
@@ -573,6 +561,26 @@ impl Hub {
         let keys = [IdempotencyKeys::split(key.into(), 0)];
         if !is_duplicate_direct(&mut dedup, &keys, now) {
             record_direct(&mut dedup, &keys, now);
+        }
+    }
+
+    /// Logs why a client's connection or message has failed, subject to a rate limit. Devices rarely
+    /// show the reason, and some protocols cannot carry it. `reason` must contain neither payloads
+    /// nor secrets.
+    pub fn log_failure(&self, client: &Client, reason: &str) {
+        let protocol = client.format().name;
+        let mut limits = self.failure_log_limits.lock();
+        let suppressed = limits
+            .entry(protocol)
+            .or_default()
+            .try_acquire(clock::now());
+        drop(limits);
+        if let Some(suppressed) = suppressed {
+            let name = client.name();
+            log::info!(
+                addr:% = client.ip(), client = name.as_str(), protocol, reason, suppressed;
+                "client failed"
+            );
         }
     }
 

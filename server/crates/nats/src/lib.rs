@@ -137,6 +137,7 @@ impl NatsSession {
 
     fn send_error(&self, error: &str, turn: &mut TurnContext) {
         self.nats.server.hub.counters.errors.add(1);
+        self.nats.server.hub.log_failure(&self.client, error);
         send(&self.client, 0, turn, |out| push_error(error, out));
     }
 
@@ -396,11 +397,10 @@ impl Protocol for NatsSession {
         if self.awaits_tls {
             if !self.client.is_encrypted() {
                 if !unread.is_empty() {
-                    server.hub.close(
-                        &self.client,
-                        CloseReason::Silent("expected a TLS handshake first"),
-                        turn,
-                    );
+                    let text = "expected a TLS handshake first";
+                    let reason = CloseReason::Silent(text);
+                    server.hub.log_failure(&self.client, text);
+                    server.hub.close(&self.client, reason, turn);
                 }
                 return unread.len();
             }

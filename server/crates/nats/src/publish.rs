@@ -86,6 +86,8 @@ impl NatsSession {
             self.flush(batch, server, turn);
             if has_empty_token(subject) {
                 // No subscription matches such a subject.
+                let reason = "dropped a message, because its subject has an empty token";
+                server.hub.log_failure(&self.client, reason);
                 if self.options.no_responders
                     && let Some(reply) = message.reply.as_deref()
                     && let Some(target) = self.reply_target(subject, reply, true, turn)

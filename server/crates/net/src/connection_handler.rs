@@ -19,6 +19,7 @@ use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -497,7 +498,7 @@ impl ConnectionHandler {
         *bytes_read = *result.as_ref().unwrap_or(&0);
         match result {
             Ok(0) => ReadStatus::Closed(CLOSED_BY_CLIENT),
-            Err(error) => classify_read_error(&error, &self.client)
+            Err(error) => classify_read_error(&error, &self.client, self.hub())
                 .map_or(ReadStatus::Open, ReadStatus::Closed),
             Ok(_) => ReadStatus::Open,
         }
@@ -519,6 +520,7 @@ impl ConnectionHandler {
             return 0;
         }
         self.hub().counters.bytes_in.add(bytes_read as u64);
+        self.client.has_input.store(true, Ordering::Relaxed);
 
         if turn.is_limited() && input.unread().len() > MAX_CARRY_OVER {
             // Under overload, only short inputs are processed immediately.
@@ -536,6 +538,12 @@ impl ConnectionHandler {
             .detection_port
             .take_if(|_| !input.unread().trim_ascii().is_empty())
         {
+            // The record that holds a ClientHello (RFC 8446 §5.1).
+            if let [0x16, 3, 0..=4, _, _, 1, ..] = input.unread() {
+                let reason = "unexpected TLS handshake; TLS needs the server option --tls, and \
+                              mail needs STARTTLS instead of SSL";
+                self.hub().log_failure(&self.client, reason);
+            }
             for detect in &port.detectors {
                 match detect(&self.client, input.unread()) {
                     Detection::No => {}
@@ -574,6 +582,10 @@ impl ConnectionHandler {
     /// Disconnects the client after its input ends. After a clean half-close, pending replies are
     /// delivered first.
     async fn handle_read_closed(&mut self, reason: &'static str) {
+        if !self.unread.trim_ascii().is_empty() {
+            let failure = format!("the input ended in the middle of a command: {reason}");
+            self.hub().log_failure(&self.client, &failure);
+        }
         if reason == CLOSED_BY_CLIENT {
             self.write_with(|this, turn| this.protocol.on_eof(&this.unread, turn))
                 .await;
@@ -625,12 +637,12 @@ pub fn lease_input(client: &Client, bytes: usize) -> Result<QuotaLease, Protocol
     client.lease_memory(bytes)
 }
 
-/// Maps a read error to a close reason, or to `None` if the read can be retried. Records a rejected
-/// client certificate in the audit log.
-pub fn classify_read_error(error: &io::Error, client: &Arc<Client>) -> Option<&'static str> {
-    Some(match error.kind() {
+/// Maps a read error to a close reason, or to `None` if the read can be retried. Logs failures of
+/// TLS, and records a rejected client certificate in the audit log.
+pub fn classify_read_error(error: &io::Error, client: &Client, hub: &Hub) -> Option<&'static str> {
+    let reason = match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::Interrupted => return None,
-        ErrorKind::TimedOut => "connection timed out",
+        ErrorKind::TimedOut => return Some("connection timed out"),
         ErrorKind::InvalidData => "TLS failed",
         ErrorKind::ConnectionRefused => {
             let rejection =
@@ -639,8 +651,10 @@ pub fn classify_read_error(error: &io::Error, client: &Arc<Client>) -> Option<&'
             "TLS failed"
         }
         ErrorKind::PermissionDenied => "not encrypted",
-        _ => "connection reset",
-    })
+        _ => return Some("connection reset"),
+    };
+    hub.log_failure(client, &format!("{reason}: {error}"));
+    Some(reason)
 }
 
 thread_local! {

@@ -30,6 +30,9 @@ pub(crate) struct DataReader {
     /// would let its sender append commands (SMTP smuggling). But no relay ends its commands so.
     allows_bare_lf: bool,
     preceding: Preceding,
+    /// The length of the mail before a dot with a bare LF around it, unless more than `QUIT` follows.
+    /// Scripts end a mail so, as with `cat log; printf '.\r\n'`.
+    pub loose_end: Option<usize>,
     /// After an error, the rest of the mail is discarded.
     mail: Result<RawMail>,
 }
@@ -40,6 +43,7 @@ impl DataReader {
         DataReader {
             allows_bare_lf: !command.ends_with(b"\r\n"),
             preceding: Preceding::CrLf,
+            loose_end: None,
             mail: Ok(RawMail::default()),
         }
     }
@@ -57,13 +61,15 @@ impl DataReader {
             *input = &input[piece.len()..];
 
             let is_line_start = self.preceding != Preceding::Text;
-            let is_end = if self.allows_bare_lf {
-                is_line_start && (piece == TERMINATOR || piece == b".\n")
-            } else {
-                self.preceding == Preceding::CrLf && piece == TERMINATOR
-            };
-            if is_end {
+            let is_dot = is_line_start && (piece == TERMINATOR || piece == b".\n");
+            let is_strict = self.preceding == Preceding::CrLf && piece == TERMINATOR;
+            if is_dot && (is_strict || self.allows_bare_lf) {
                 return Some(std::mem::replace(&mut self.mail, Ok(RawMail::default())));
+            }
+            if is_dot {
+                self.loose_end = Some(self.mail.as_ref().map_or(0, |mail| mail.bytes.len()));
+            } else if !piece.trim_ascii().eq_ignore_ascii_case(b"QUIT") {
+                self.loose_end = None;
             }
 
             self.preceding = match piece {
@@ -78,6 +84,16 @@ impl DataReader {
                 self.mail = Err(error);
             }
         }
+    }
+
+    /// Returns the mail up to its [loose end](Self::loose_end), like [`DataReader::read`]. To rule
+    /// out smuggling, the connection must not execute further commands.
+    pub(crate) fn end_loosely(&mut self) -> Option<Result<RawMail>> {
+        let length = self.loose_end.take()?;
+        if let Ok(mail) = &mut self.mail {
+            mail.bytes.truncate(length);
+        }
+        Some(std::mem::replace(&mut self.mail, Ok(RawMail::default())))
     }
 }
 

@@ -24,6 +24,10 @@ const OK: &str = "250 2.0.0 OK";
 const NOT_FORWARDED: &str =
     "250 2.0.0 published, but not forwarded: it is a bounce, a reply or a loop";
 
+/// The silence after which a dot with a bare LF ends a mail. A relay that passes on such a dot as
+/// content does not pause there.
+const LOOSE_END_DELAY: Duration = Duration::from_secs(2);
+
 /// The protocol state of one SMTP connection.
 pub(crate) struct SmtpSession {
     smtp: Arc<Smtp>,
@@ -72,6 +76,8 @@ enum Completion {
     Login(Result<Recipient>),
     Recipient(Result<Recipient>),
     Mail(Result<bool>),
+    /// A mail after which the connection ends.
+    LastMail(Result<bool>),
 }
 
 impl SmtpSession {
@@ -101,6 +107,7 @@ impl SmtpSession {
     fn reply(&self, reply: &str, turn: &mut TurnContext) {
         if reply.starts_with(['4', '5']) {
             self.smtp.server.hub.counters.errors.add(1);
+            self.smtp.server.hub.log_failure(&self.client, reply);
         }
         turn.write(&self.client, 0, |out| {
             out.extend_from_slice(reply.as_bytes());
@@ -110,6 +117,12 @@ impl SmtpSession {
 
     fn close(&self, code: Code, message: impl Into<Cow<'static, str>>, turn: &mut TurnContext) {
         let reason = CloseReason::Error(ProtocolError::new(code, message));
+        self.smtp.server.hub.close(&self.client, reason, turn);
+    }
+
+    fn quit(&self, turn: &mut TurnContext) {
+        self.reply("221 2.0.0 bye", turn);
+        let reason = CloseReason::Silent(CLOSED_BY_CLIENT);
         self.smtp.server.hub.close(&self.client, reason, turn);
     }
 
@@ -154,7 +167,7 @@ impl SmtpSession {
             }
             State::Data(reader) => {
                 let mail = reader.read(input, &self.client)?;
-                self.publish(mail);
+                self.publish(mail, Completion::Mail);
             }
             State::Task { task, .. } => match task.take()? {
                 Some(completion) => self.complete(completion, turn),
@@ -202,13 +215,12 @@ impl SmtpSession {
                 self.reset();
                 self.reply(OK, turn);
             }
-            Request::Quit => {
-                self.reply("221 2.0.0 bye", turn);
-                let reason = CloseReason::Silent(CLOSED_BY_CLIENT);
-                self.smtp.server.hub.close(&self.client, reason, turn);
-            }
+            Request::Quit => self.quit(turn),
             Request::Vrfy { .. } => self.reply("252 2.5.0 send the mail to find out", turn),
             Request::StartTls if self.offers_tls() => self.start_tls(turn),
+            Request::StartTls if !self.client.is_encrypted() => {
+                self.reply("502 5.5.1 STARTTLS needs the server option --tls", turn);
+            }
             _ if !self.is_greeted => self.reply("503 5.5.1 send EHLO first", turn),
             _ if self.needs_tls() => self.reply("530 5.7.0 send STARTTLS first", turn),
             Request::Auth { .. } | Request::Mail { .. } if self.transaction.is_some() => {
@@ -372,12 +384,12 @@ impl SmtpSession {
         self.spawn(async move { completion(smtp.authorize(&client, address).await) });
     }
 
-    fn publish(&mut self, mail: Result<RawMail>) {
+    fn publish(&mut self, mail: Result<RawMail>, completion: fn(Result<bool>) -> Completion) {
         let smtp = self.smtp.clone();
         let client = self.client.clone();
         let transaction = self.transaction.take().expect("DATA needs a transaction");
         let published = async move { smtp.publish(&client, transaction, mail?).await };
-        self.spawn(published.map(Completion::Mail));
+        self.spawn(published.map(completion));
     }
 
     fn spawn(&mut self, work: impl Future<Output = Completion> + Send + 'static) {
@@ -398,6 +410,10 @@ impl SmtpSession {
                 self.reply(OK, turn);
             }
             Completion::Recipient(Err(error)) => self.refuse_recipient(&error, turn),
+            Completion::LastMail(result) => {
+                self.complete(Completion::Mail(result), turn);
+                return self.quit(turn);
+            }
             Completion::Mail(result) => {
                 self.reset();
                 self.mail_deadline = turn.now.instant + MAX_MAIL_TIME;
@@ -454,12 +470,40 @@ impl Protocol for SmtpSession {
     }
 
     fn deadline(&self) -> Option<Instant> {
+        if matches!(&self.state, State::Data(reader) if reader.loose_end.is_some()) {
+            return Some(self.last_input + LOOSE_END_DELAY);
+        }
         let idle_timeout = Duration::from_secs(self.smtp.server.hub.limits.idle_timeout_s);
         Some(self.mail_deadline.min(self.last_input + idle_timeout))
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        self.close(Code::Timeout, "the mail took too long to arrive", turn);
+        self.on_eof(&[], turn);
+        if !self.has_work() {
+            let message = "the next command, or the mail's final dot, took too long to arrive";
+            self.close(Code::Timeout, message, turn);
+        }
+    }
+
+    /// Publishes a mail whose sender has stopped after a [loose end](DataReader::loose_end).
+    fn on_eof(&mut self, _unread: &[u8], _turn: &mut TurnContext) {
+        if let State::Data(reader) = &mut self.state
+            && let Some(mail) = reader.end_loosely()
+        {
+            self.publish(mail, Completion::LastMail);
+        }
+    }
+
+    /// Replies to such a mail once it is published, although the input has ended.
+    fn send_keepalive(&mut self, turn: &mut TurnContext) {
+        self.advance(&mut &[][..], turn);
+    }
+
+    fn on_disconnect(&mut self, _reason: &'static str, _turn: &mut TurnContext) {
+        if matches!(self.state, State::Data(_)) && !self.client.is_closed() {
+            let reason = "the mail is lost, because the connection ended before its final dot";
+            self.smtp.server.hub.log_failure(&self.client, reason);
+        }
     }
 }
 

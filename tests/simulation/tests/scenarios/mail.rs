@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, history_texts, text};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use hubbub_simulation::{DatabaseFault, Hub, MINUTE, SECOND, World, simulate};
+use hubbub_simulation::{DatabaseFault, Hub, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Socket;
 use serde_json::Value;
 
@@ -11,6 +11,8 @@ simulate!(
     address_or_login_carries_the_credentials,
     mail_is_accepted_only_after_the_commit,
     only_a_real_terminator_ends_the_mail,
+    dot_with_a_bare_line_feed_ends_the_mail_and_the_connection,
+    attachment_is_forwarded_as_a_link,
     malformed_mail_is_read_as_far_as_possible,
     no_file_is_lost_silently,
     mail_pings_a_monitor,
@@ -267,6 +269,49 @@ fn only_a_real_terminator_ends_the_mail(world: &World) {
     );
 }
 
+fn dot_with_a_bare_line_feed_ends_the_mail_and_the_connection(world: &World) {
+    let mut fixture = Fixture::start(world.hub());
+    for (text, end) in [("a", "\n.\r\n"), ("b", "\r\n.\n"), ("c", "\n.\nQUIT\r\n")] {
+        for hangs_up in [false, true] {
+            let mut sender = Sender::connect(&fixture.hub);
+            sender.begin("a@nas", &["ops@hub"]);
+            sender.0.send(format!("\r\n{text} {hangs_up}{end}"));
+            if hangs_up {
+                drop(sender);
+                world.advance(SECOND);
+            } else {
+                world.advance(3 * SECOND);
+                assert_eq!([sender.code(), sender.code()], [250, 221]);
+                assert_eq!(sender.0.line(), None);
+            }
+            let message = last_message(&mut fixture, "ops");
+            assert_eq!(message["data"], format!("{text} {hangs_up}"));
+        }
+    }
+
+    // A relay has stuffed this dot, so a pause after it means nothing.
+    let mut relay = Sender::connect(&fixture.hub);
+    relay.begin("a@nas", &["ops@hub"]);
+    relay.0.send("\r\na\n..\r\n");
+    world.advance(3 * SECOND);
+    assert_eq!(relay.say("b\r\n."), 250);
+    assert_eq!(last_message(&mut fixture, "ops")["data"], "a\n.\nb");
+}
+
+fn attachment_is_forwarded_as_a_link(world: &World) {
+    let mut fixture = Fixture::start(world.hub().args(["--base-url", "https://hub.example.org"]));
+    fixture.run(&format!("route add ops discord:{}", Receiver.url("chat")));
+    let name = "=?utf-8?q?T=C3?=\r\n =?utf-8?q?=BCr.jpg?=";
+    let picture = format!("Content-Type: image/jpeg; name=\"{name}\"\r\n\r\npixels");
+    let text = format!("\r\n{}", "motion\r\n".repeat(1000));
+    let mail = multipart("mixed", &[&text, &picture]);
+    assert_eq!(Sender::connect(&fixture.hub).send("ops@hub", &mail), 250);
+
+    let content = Receiver.next("chat").json()["content"].to_string();
+    let link = r"\nAttachment: Tür.jpg\nhttps://hub.example.org/file/";
+    assert!(content.contains(link), "{content}");
+}
+
 fn malformed_mail_is_read_as_far_as_possible(world: &World) {
     let mut fixture = Fixture::start(world.hub());
     let mut sender = Sender::connect(&fixture.hub);
@@ -293,6 +338,13 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
             "Content-Transfer-Encoding: quoted-printable\r\n\r\nДиск=202=отказал",
             "Диск 2=отказал",
         ),
+        ("Subject: =?utf-8?B?VMM=?=\r\n =?UTF-8?Q?=BCr?=", "Tür"),
+        ("Subject: =?gbk?B?tMXF?= =?gbk?B?zA?=", "磁盘"),
+        (
+            "Subject: =?iso-2022-jp?B?GyRCRnwbKEI=?= =?iso-2022-jp?B?GyRCS1wbKEI=?=",
+            "日本",
+        ),
+        ("Subject: =?latin1?q?=E4?= =?utf-8?q?=C3=B6?=", "äö"),
         ("Subject: a\r\nno empty line", "no empty line"),
         (
             "Content-Type: text/plain; charset=ANSI_X3.4-1968\r\n\r\nGrüße",

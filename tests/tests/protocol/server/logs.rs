@@ -1,7 +1,7 @@
 //! Log formats, log levels, and resistance to log injection.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Hub, Terminal, hub, isolated_command, wait};
+use hubbub_tests::{Encoding, Hub, Socket, Terminal, hub, isolated_command, wait};
 use serde_json::{Value, json};
 
 /// A log injection payload: forged JSON and text lines, an ANSI color sequence, and a bidirectional
@@ -166,4 +166,95 @@ fn new_public_hub_logs_no_warning() {
         "{}",
         hub.stdout()
     );
+}
+
+/// The start of a ClientHello for TLS 1.0, with one cipher and no extensions.
+fn old_client_hello() -> Vec<u8> {
+    let head = [0x16, 3, 1, 0, 45, 1, 0, 0, 41, 3, 1];
+    [&head[..], &[7; 32], &[0, 0, 2, 0, 0x2f, 1, 0]].concat()
+}
+
+/// Sends `input` to the port of `protocol`, and waits until the hub has closed the connection.
+fn send_and_leave(hub: &Hub, protocol: &str, input: impl AsRef<[u8]>) {
+    let mut socket = Socket::connect(hub.protocol_addr(protocol));
+    socket.send(input);
+    socket.shutdown_write();
+    socket.read_to_end();
+}
+
+fn hub_for_devices(args: &[&str]) -> Hub {
+    let ports = ["smtp", "mqtt", "nats"].map(|name| format!("--{name}=127.0.0.1:0"));
+    let builder = hub::builder().args(ports).args(args.iter().copied());
+    builder.args(["--log-level", "info"]).start()
+}
+
+#[test]
+fn failures_of_devices_are_logged_with_their_reason() {
+    let hub = hub_for_devices(&[]);
+    let envelope = "HELO nas\r\nMAIL FROM:<a@nas>\r\nRCPT TO:<ops@hub>\r\nDATA\r\n";
+    let connect = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01a";
+    for protocol in ["smtp", "mqtt", "nats"] {
+        send_and_leave(&hub, protocol, "");
+    }
+    send_and_leave(&hub, "smtp", format!("{envelope}\r\nfine\r\n.\r\nQUIT\r\n"));
+    send_and_leave(&hub, "mqtt", [&connect[..], b"\xe0\0"].concat());
+    send_and_leave(&hub, "nats", "CONNECT {}\r\nPING\r\n");
+
+    let failures: [(&str, Vec<u8>, &str); 10] = [
+        (
+            "smtp",
+            envelope.replace("@hub", "@gmail.com").into(),
+            "does not relay",
+        ),
+        ("smtp", format!("{envelope}PAYLOAD\r\n").into(), "final dot"),
+        (
+            "smtp",
+            "STARTTLS\r\nHELO a\r\nSTARTTLS\r\n".into(),
+            "STARTTLS needs",
+        ),
+        ("smtp", old_client_hello(), "unexpected TLS handshake"),
+        (
+            "mqtt",
+            b"\x10\x0d\0\x04MQTT\x09\x02\0\0\0\x01a".into(),
+            "protocol version",
+        ),
+        (
+            "mqtt",
+            [&connect[..], b"\x30\x11\0\x08$share/aPAYLOAD"].concat(),
+            "for filters",
+        ),
+        ("mqtt", connect[..9].into(), "middle of a command"),
+        ("nats", "PAYLOAD\r\n".into(), "Unknown Protocol Operation"),
+        ("nats", "PUB a..b 7\r\nPAYLOAD\r\n".into(), "empty token"),
+        ("nats", "SUB a..b 1\r\n".into(), "Invalid Subject"),
+    ];
+    for (protocol, input, reason) in failures {
+        send_and_leave(&hub, protocol, input);
+        let parts = ["127.0.0.1", protocol, reason];
+        let is_wanted = |line: &str| parts.iter().all(|part| line.contains(part));
+        wait::until(reason, || hub.log().lines().any(is_wanted).then_some(()));
+    }
+
+    let log = hub.log();
+    let first = log.lines().find(|line| line.contains("client failed"));
+    assert!(first.unwrap().contains("does not relay"), "{log}");
+    assert!(!log.contains("PAYLOAD"), "{log}");
+}
+
+#[test]
+fn failed_handshakes_are_logged_with_their_reason() {
+    let hub = hub_for_devices(&["--tls", "self-signed"]);
+    send_and_leave(&hub, "mqtt", old_client_hello());
+    hub.wait_for_log("expected TLS version 1.2");
+    send_and_leave(&hub, "mqtt", &old_client_hello()[..20]);
+    hub.wait_for_log("left during the handshake");
+}
+
+#[test]
+fn flood_of_failures_does_not_drown_out_another_protocol() {
+    let hub = hub_for_devices(&[]);
+    send_and_leave(&hub, "nats", "SUB a..b 1\r\n".repeat(1000));
+    send_and_leave(&hub, "smtp", "DATA\r\n");
+    let log = hub.wait_for_log("send EHLO first");
+    assert!(log.matches("Invalid Subject").count() < 500, "{log}");
 }

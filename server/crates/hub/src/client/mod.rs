@@ -63,6 +63,8 @@ pub struct Client {
     pub is_over_quota: AtomicBool,
     /// Set by a login or a command, and cleared while the head of an HTTP request is incomplete.
     pub has_request: AtomicBool,
+    /// Set once the client has sent anything.
+    pub has_input: AtomicBool,
     stream: Option<Box<dyn Stream>>,
     /// Receives the output instead of `stream` while the HTTP library owns the socket.
     pipe: OnceLock<Arc<Pipe>>,
@@ -354,6 +356,7 @@ impl Client {
             admission: Mutex::default(),
             is_over_quota: AtomicBool::new(false),
             has_request: AtomicBool::new(false),
+            has_input: AtomicBool::new(false),
             stream,
             pipe: OnceLock::new(),
             initial_format,

@@ -157,7 +157,7 @@ impl Handshake {
                 &self.mqtt.server.access,
             );
             allowed
-                .inspect_err(|error| self.mqtt.log_rejection(caller.name.as_str(), error, turn))
+                .inspect_err(|error| self.mqtt.log_rejection(&client, error, turn))
                 .is_ok()
         });
         if let Some(will) = &will {

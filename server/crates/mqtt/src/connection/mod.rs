@@ -386,8 +386,7 @@ impl ActiveConnection {
                 qos
             }
             Err(error) => {
-                self.mqtt
-                    .log_rejection(self.caller.name.as_str(), &error, turn);
+                self.mqtt.log_rejection(&self.client, &error, turn);
                 match error.code {
                     _ if !self.wire.is_v5 => UNSPECIFIED,
                     Code::BadChannel => BAD_FILTER,

@@ -231,8 +231,7 @@ impl ActiveConnection {
     ) -> Result<(), MqttError> {
         pending.batch.messages.clear();
         if let Err(error) = &published {
-            self.mqtt
-                .log_rejection(self.caller.name.as_str(), error, turn);
+            self.mqtt.log_rejection(&self.client, error, turn);
             for (_, packet_id) in pending.acks.iter().filter(|(kind, _)| *kind == PUBREC) {
                 self.release_packet_id(*packet_id);
             }

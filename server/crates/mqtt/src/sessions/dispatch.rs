@@ -390,7 +390,7 @@ impl Mqtt {
                 Code::Storage,
                 "the database cannot keep up with persistent sessions",
             );
-            self.log_rejection(
+            self.log_loss(
                 targets.first().map_or("", |target| &target.session.name),
                 &error,
                 turn,

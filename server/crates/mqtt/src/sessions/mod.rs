@@ -175,14 +175,21 @@ impl Mqtt {
     /// record of it.
     pub(super) fn log_rejection(
         &self,
-        client: &str,
+        client: &Client,
         error: &ProtocolError,
         turn: &mut TurnContext,
     ) {
         turn.consume_budget(MESSAGE_COST);
         self.server.hub.counters.errors.add(1);
+        self.server.hub.log_failure(client, &error.to_string());
+    }
+
+    /// Logs the loss of a message from or to a session, which may have no connection.
+    fn log_loss(&self, client: &str, error: &ProtocolError, turn: &mut TurnContext) {
+        turn.consume_budget(MESSAGE_COST);
+        self.server.hub.counters.errors.add(1);
         if let Some(suppressed) = self.log_limit.lock().try_acquire(turn.now.instant) {
-            log::info!(client, reason:% = error, suppressed; "rejected an MQTT packet");
+            log::info!(client, reason:% = error, suppressed; "dropped an MQTT message");
         }
     }
 

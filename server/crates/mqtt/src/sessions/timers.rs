@@ -106,7 +106,7 @@ impl Mqtt {
             server.publish_message(&caller, &channel, &message, timer, turn)
         };
         let receipt = publish()
-            .inspect_err(|error| self.log_rejection(&name, error, turn))
+            .inspect_err(|error| self.log_loss(&name, error, turn))
             .ok()?;
         if is_retained {
             self.retained.set(owner, &channel, message);

@@ -42,6 +42,8 @@ const SESSION_BYTES: usize = 28 << 10;
 /// Interval between checks of the certificate files for changes.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+const TLS_REQUIRED: &str = "this server requires TLS for remote clients";
+
 /// The TLS configuration of a listener, with a reloadable certificate.
 pub struct TlsAcceptor {
     files: TlsFiles,
@@ -194,7 +196,7 @@ impl MaybeTlsStream {
         if first.is_some() && self.tls.is_required_for(self.addr) {
             self.reject_plaintext();
             // `classify_read_error` reports this error kind as "not encrypted".
-            return Err(ErrorKind::PermissionDenied.into());
+            return Err(io::Error::new(ErrorKind::PermissionDenied, TLS_REQUIRED));
         }
         Ok(())
     }
@@ -205,10 +207,9 @@ impl MaybeTlsStream {
         let mut request = Vec::with_capacity(MAX_REJECTED_BYTES);
         let _ = self.tcp.try_read(&mut request);
 
-        let explanation = "this server requires TLS for remote clients";
         let mut response = Vec::new();
         if classify_first_line(&request) == FirstLine::Http {
-            let error = format!("{explanation}; use https:// instead of http://");
+            let error = format!("{TLS_REQUIRED}; use https:// instead of http://");
             let body = serde_json::json!({"code": 40000, "http": 400, "error": error});
             response =
                 rejection_response(&request, "application/json", &format!("{body}\n")).into();
@@ -217,7 +218,8 @@ impl MaybeTlsStream {
                 Ok(addr) if !self.is_proxied() => addr.to_string(),
                 _ => "HOST:PORT".to_owned(),
             };
-            let message = format!("{explanation}; connect with hubbub --server tls://{local_addr}");
+            let message =
+                format!("{TLS_REQUIRED}; connect with hubbub --server tls://{local_addr}");
             (format::BEFORE_HANDSHAKE.encode_output)(
                 &Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]),
                 &mut response,
@@ -320,7 +322,7 @@ struct ServerTls {
     /// handshake costs up to a millisecond and thousands may start simultaneously.
     time_slice_wait: Option<BoxFuture<'static, ()>>,
     /// Set when the input ends: `Ok` after `close_notify`, otherwise the error.
-    read_closed: Option<Result<(), ErrorKind>>,
+    read_closed: Option<io::Result<()>>,
     /// Total ciphertext bytes sent.
     bytes_sent: u64,
     /// The bytes received during the handshake, which rustls may have buffered.
@@ -347,10 +349,17 @@ impl ServerTls {
             let mut ciphertext = CIPHERTEXT_BUFFER.take();
             ciphertext.clear();
             ciphertext.reserve(READ_SIZE);
-            let read_result = tcp.try_read(&mut ciphertext);
+            let read_result = match tcp.try_read(&mut ciphertext) {
+                Err(error) if error.kind() == ErrorKind::ConnectionReset => Ok(0),
+                result => result,
+            };
             let decrypted = match read_result {
+                Ok(0) if was_handshaking => Err(io::Error::new(
+                    ErrorKind::InvalidData,
+                    "the client left during the handshake; it may not trust the certificate",
+                )),
                 // EOF without `close_notify` could be a truncation attack.
-                Ok(0) => Err(ErrorKind::UnexpectedEof),
+                Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
                 Ok(_) => self.decrypt(&ciphertext, buffer),
                 Err(_) => Ok(()),
             };
@@ -359,8 +368,8 @@ impl ServerTls {
             }
             CIPHERTEXT_BUFFER.set(ciphertext);
             read_result?;
-            if let Err(kind) = decrypted {
-                self.read_closed = Some(Err(kind));
+            if decrypted.is_err() {
+                self.read_closed = Some(decrypted);
             }
             // Send handshake messages and alerts. Whatever would block is sent with the next write.
             let _ = self.flush(tcp);
@@ -371,28 +380,19 @@ impl ServerTls {
             }
         }
 
-        match (buffer.len() - initial_len, self.read_closed) {
+        match (buffer.len() - initial_len, &self.read_closed) {
             (0, None) => Err(ErrorKind::WouldBlock.into()),
-            (0, Some(result)) => result.map(|()| 0).map_err(Into::into),
+            (0, Some(Ok(()))) => Ok(0),
+            (0, Some(Err(error))) => Err(io::Error::new(error.kind(), error.to_string())),
             // EOF or an error is reported by the next read.
             (length, _) => Ok(length),
         }
     }
 
-    fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut Vec<u8>) -> Result<(), ErrorKind> {
+    fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut Vec<u8>) -> io::Result<()> {
         while !ciphertext.is_empty() && self.read_closed.is_none() {
-            self.tls
-                .read_tls(&mut ciphertext)
-                .map_err(|error| error.kind())?;
-            let state = self.tls.process_new_packets().map_err(|error| {
-                log::debug!("TLS connection failed: {error}");
-                match error {
-                    // `classify_read_error` reports this error kind as a rejected client
-                    // certificate.
-                    rustls::Error::InvalidCertificate(_) => ErrorKind::ConnectionRefused,
-                    _ => ErrorKind::InvalidData,
-                }
-            })?;
+            self.tls.read_tls(&mut ciphertext)?;
+            let state = self.tls.process_new_packets().map_err(to_read_error)?;
             let mut reader = self.tls.reader();
             while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
                 buffer.extend_from_slice(chunk);
@@ -464,6 +464,18 @@ impl ServerTls {
         ready!(wait.as_mut().poll(context));
         self.time_slice_wait = None;
         Poll::Ready(())
+    }
+}
+
+/// Converts a failure of TLS to the kind of error that `classify_read_error` expects.
+fn to_read_error(error: rustls::Error) -> io::Error {
+    match error {
+        rustls::Error::InvalidCertificate(_) => io::Error::new(ErrorKind::ConnectionRefused, error),
+        rustls::Error::PeerIncompatible(_) => {
+            let message = format!("expected TLS version 1.2 or 1.3 with a modern cipher; {error}");
+            io::Error::new(ErrorKind::InvalidData, message)
+        }
+        _ => io::Error::new(ErrorKind::InvalidData, error),
     }
 }
 
