@@ -180,7 +180,7 @@ for fields in [
     {"message": " C:\\new\n", "title": " a\nb "},
     {"message": "half \ud83d", "title": "\ude00"},
     {"tags": ["a,b", None, " c", ""]},
-    {"template": 5, "unknown": {}},
+    {"message": "hi", "template": 5, "unknown": {}},
     *({"priority": value} for value in (6, -1, 4.0, "4")),
     *({key: 1} for key in ("title", "tags", "actions", "markdown")),
     {"tags": [1]},
@@ -327,6 +327,8 @@ check_caching("POST", "/{}", {"Cache": "no", "In": "1h"})
 # Deliberate differences.
 publish(body="x" * 5000, difference=("long text", {"message": "x" * 5000}))
 publish(body=b"caf\xe9 au lait", difference=("Latin-1", {"message": "café au lait"}))
+publish(headers={"Message": "a"}, difference=("other text", {"message": "a\nhi"}))
+publish(fields={"text": "a"}, difference=("other text", {"message": "text: a"}))
 publish(headers={"Click": "door"}, difference=("`Click`", {"click": None, "message": "hi"}))
 check("poll id", lambda server, topic: request(server, "POST", f"/{topic}?poll-id=a"), ("`Poll-ID`", {"event": "message"}))
 for name in "x-email x-e-mail email e-mail mail e x-call call".split():

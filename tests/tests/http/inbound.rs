@@ -185,7 +185,7 @@ fn slack_payloads_become_plain_text() {
         "title": "Build", "title_link": "https://ci/7", "fallback": "unused",
         "fields": [{"title": "Branch", "value": "main"}],
     }]});
-    let blocks = json!({"text": "unused", "blocks": [
+    let blocks = json!({"text": "Deploy: done", "blocks": [
         {"type": "header", "text": {"type": "plain_text", "text": "Deploy"}},
         {"type": "section", "text": {"type": "mrkdwn", "text": "<https://ci|done> &amp; live"}},
     ]});
@@ -228,10 +228,109 @@ fn multipart(fields: &[(&str, &str)]) -> String {
 }
 
 #[test]
+fn accepted_webhook_loses_no_content() {
+    let hub = Hub::start();
+    let image = |url: &str| json!({"type": "image", "image_url": url});
+    let slack = json!({"text": "db1 is down", "blocks": [
+        {"type": "section", "text": {"text": "Details"}, "accessory": image("https://i/1.png")},
+        image("https://i/2.png"),
+        {"type": "table", "rows": [[{"type": "raw_text", "text": "cell"}]]},
+    ], "attachments": [{
+        "text": 7, "author_name": "cron", "title_link": "x".repeat(3000),
+        "actions": [{"type": "button", "text": "Log", "url": "https://l"}],
+    }]});
+    let mut pagerduty = event("any", "trigger", None);
+    pagerduty["links"] = json!([{"href": "https://a"}, {"href": "https://b", "text": "Runbook"}]);
+    pagerduty["images"] = json!([{"src": "https://i/3.png"}]);
+    let mut grafana = group("firing", &["a"]);
+    grafana["alerts"][0]["imageURL"] = json!("https://i/4.png");
+    grafana["message"] = json!(format!("Call Ann {}", "now ".repeat(2000)));
+    let upload = multipart(&[("message", "a"), ("file\"; filename=\"door.jpg", "pixels")]);
+
+    for (format, headers, body, parts) in [
+        (
+            "slack/ops",
+            &[][..],
+            slack.to_string(),
+            &[
+                "db1 is down",
+                "1.png",
+                "2.png",
+                "cell",
+                "7\\ncron",
+                "Log: https://l",
+                "left out",
+            ][..],
+        ),
+        (
+            "slack/ops",
+            &[],
+            "text=salt & pepper".into(),
+            &["salt\\npepper"],
+        ),
+        (
+            "pagerduty/ops",
+            &[],
+            pagerduty.to_string(),
+            &["Runbook https://b", "3.png"],
+        ),
+        (
+            "grafana/ops",
+            &[],
+            grafana.to_string(),
+            &["Call Ann", "The disk is full", "4.png"],
+        ),
+        (
+            "gotify/ops/message",
+            &[MULTIPART],
+            upload,
+            &["door.jpg was not stored"],
+        ),
+        (
+            "gotify/ops/message?title=t",
+            &[],
+            "disk full".into(),
+            &["disk full"],
+        ),
+        (
+            "gotify/ops/message",
+            &[],
+            r#"{"title":"t","body":"b"}"#.into(),
+            &["body: b"],
+        ),
+    ] {
+        let response = hub.http(&format!("POST /v1/{format}"), headers, body);
+        assert!(response.status < 300, "{}", response.body);
+        let message = last_message(&hub, "ops").to_string();
+        for part in parts {
+            assert!(message.contains(part), "no {part} in {message}");
+        }
+    }
+}
+
+#[test]
+fn long_text_of_a_webhook_is_attached_if_possible() {
+    let text = "line\n".repeat(20_000) + "end";
+    let publish = |hub: &Hub| {
+        let body = json!({"message": text}).to_string();
+        hub.http("POST /v1/gotify/ops/message", &[], body).ok();
+        let message = last_message(hub, "ops");
+        assert!(message["data"].as_str().unwrap().contains("[…]"));
+        message["headers"]["attachment"].as_str().map(str::to_owned)
+    };
+    assert_eq!(publish(&Hub::with(["--files", "0"])), None);
+
+    let hub = Hub::start();
+    let file: Value = serde_json::from_str(&publish(&hub).unwrap()).unwrap();
+    let (_, name) = file["url"].as_str().unwrap().split_once("/file/").unwrap();
+    assert_eq!(hub.http(&format!("GET /file/{name}"), &[], "").body, text);
+}
+
+#[test]
 fn slack_accepts_what_scripts_send() {
     let hub = Hub::start();
     let path = format!("POST /v1/slack/ops/hooks/{}", add_ann(&hub));
-    let form = multipart(&[("other", "x"), ("payload", "[{\"text\":\"e\nf\"}]")]);
+    let form = multipart(&[("channel", "x"), ("payload", "[{\"text\":\"e\nf\"}]")]);
     for (headers, body, text) in [
         (&[][..], "{\"text\": \"a\n\tb\"}", "a\n\tb"),
         (&[], r#"[{"text":"c"},{"Text":7}]"#, "c\n7"),

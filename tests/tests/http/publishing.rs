@@ -81,9 +81,21 @@ fn message_comes_from_body_header_query_or_json() {
         ("POST /a", &[], "", "triggered"),
         (
             "POST /a",
-            &["Message: ignored"],
-            "the body wins",
-            "the body wins",
+            &["Message: the header"],
+            "and the body",
+            "the header\nand the body",
+        ),
+        (
+            "POST /a",
+            &["Message: =?utf-8?b?VMM=?= =?utf-8?b?vHI=?="],
+            "",
+            "Tür",
+        ),
+        (
+            "POST /",
+            &[],
+            r#"{"topic":"a","text":"full","token":"x"}"#,
+            "text: full",
         ),
         ("POST /a", &["Message: =?utf-8?b?VMO8cg==?="], "", "Tür"),
         (

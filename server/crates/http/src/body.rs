@@ -92,6 +92,11 @@ impl RequestBody {
         Ok(self.buffer.split_to(length.min(self.buffer.len())))
     }
 
+    /// Replaces a body that has been received with `bytes`, which later reads return.
+    pub(super) fn replace(&mut self, bytes: Bytes) {
+        self.buffer = bytes;
+    }
+
     /// Reads until the buffer has `length` bytes, or the body ends.
     async fn fill(&mut self, length: usize) -> Result<(), HttpError> {
         if self.is_fully_received || self.buffer.len() >= length {

@@ -5,6 +5,10 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
+/// The fields that senders use for settings and credentials, or that have a place of their own.
+const SETTINGS: &str = "appid auth channel firebase icon_emoji icon_url link_names mrkdwn parse \
+    password priority secret template title token unfurl_links unfurl_media unifiedpush username";
+
 /// Parses the first value in `bytes`. Invalid UTF-8 is read as Latin-1, and an unpaired surrogate
 /// as U+FFFD.
 pub(crate) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
@@ -30,6 +34,26 @@ pub(super) fn members(value: Value) -> Option<Map<String, Value>> {
             .map(|(key, value)| (key.to_ascii_lowercase(), value))
             .collect(),
     )
+}
+
+/// Returns a line of text for a field that a format does not know, so that it is not lost. Returns
+/// `None` for a setting or a credential.
+pub(crate) fn describe(name: &str, value: &Value) -> Option<String> {
+    let name = name.trim();
+    if SETTINGS.split(' ').any(|setting| name == setting) || name.starts_with("extras") {
+        return None;
+    }
+    Some(match value {
+        Value::String(text) if text.is_empty() => format!("{name}\n"),
+        Value::String(text) => format!("{name}: {text}\n"),
+        other => format!("{name}: {other}\n"),
+    })
+}
+
+/// [Describes](describe) each of `fields`.
+pub(crate) fn describe_all(fields: &Map<String, Value>) -> String {
+    let lines = fields.iter().map(|(name, value)| describe(name, value));
+    lines.flatten().collect()
 }
 
 /// Replaces unpaired surrogate escapes with U+FFFD. Senders produce them by truncating a UTF-16

@@ -192,11 +192,10 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
             }
         }
         let channel = overrides.remove("topic").unwrap_or_default().into();
-        let body = overrides
-            .remove("message")
-            .unwrap_or_default()
-            .into_bytes()
-            .into();
+        // Without a message, the text is probably in a field such as `text` or `body`.
+        let text = overrides.remove("message");
+        let text = text.unwrap_or_else(|| json::describe_all(&members));
+        let body = text.into_bytes().into();
         Ok(PublishDraft {
             channel,
             overrides,
@@ -427,9 +426,11 @@ fn build<'a>(
         || body.len() > MAX_TEXT && draft.may_be_file() && alert_state.is_none();
     let decoded = if is_file { None } else { decode_text(body) };
     let text = match decoded {
-        Some(text) => Some(text.trim().to_owned())
-            .filter(|text| !text.is_empty())
-            .or(message),
+        Some(text) => match (message, text.trim()) {
+            (message, "") => message,
+            (Some(message), text) if message != text => Some(format!("{message}\n{text}")),
+            (_, text) => Some(text.to_owned()),
+        },
         None => {
             publication.filename = Some(filename.unwrap_or_default());
             message

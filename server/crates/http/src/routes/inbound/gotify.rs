@@ -5,6 +5,7 @@ use super::lenient::{self, to_text};
 use super::{Converted, InboundMessage};
 use crate::error::HttpError;
 use crate::ntfy::account::Health;
+use crate::ntfy::json;
 use crate::ntfy::template::webhooks::text;
 use crate::request::HttpRequest;
 use crate::response::{self, Response};
@@ -118,7 +119,7 @@ pub(super) fn convert(
     });
     let display = &fields["extras"]["client::display"];
     let notification = &fields["extras"]["client::notification"];
-    let message = InboundMessage {
+    let mut message = InboundMessage {
         title,
         text: message,
         click: text(&notification["click"]["url"]).to_owned(),
@@ -127,6 +128,13 @@ pub(super) fn convert(
         priority: to_priority(priority),
         ..InboundMessage::default()
     };
+    message.push_line(text(&fields[lenient::OTHER_FIELDS]));
+    if message.text.is_empty() && fields.get("message").is_none() && lenient::is_json(body) {
+        // The text is probably in a field such as `body`.
+        message
+            .text
+            .extend(fields.as_object().map(json::describe_all));
+    }
     Ok(Converted {
         message: Some(message),
         response: Some(response),

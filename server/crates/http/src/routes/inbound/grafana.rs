@@ -27,7 +27,15 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     {
         json["message"] = Value::Null;
     }
-    alertmanager::convert_group(&json, webhooks::grafana(&json))
+    let mut fields = webhooks::grafana(&json);
+    // The list also replaces a custom message that is long or incomplete.
+    let custom = text(&json["message"]).trim();
+    if let Some(list) = fields.get_mut("message")
+        && !list.contains(custom)
+    {
+        *list = format!("{custom}\n\n{list}");
+    }
+    alertmanager::convert_group(&json, fields)
 }
 
 fn convert_legacy(json: &Value) -> Result<Converted, HttpError> {
@@ -71,6 +79,7 @@ fn convert_legacy(json: &Value) -> Result<Converted, HttpError> {
             alert: Some((state, key)),
             priority,
             members,
+            image: text(&json["imageUrl"]).to_owned(),
             ..InboundMessage::from_fields(webhooks::grafana(json))
         }),
         response: None,

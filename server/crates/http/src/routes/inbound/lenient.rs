@@ -14,10 +14,14 @@ use std::str::Chars;
 /// The largest body that is repaired, in bytes. Escaping can make it six times as long.
 const MAX_REPAIR_BYTES: usize = 1 << 20;
 
+/// The member in which [`parse`] lists the unknown fields of a form, one per line. JSON cannot have
+/// it, because its keys are lowercased.
+pub(super) const OTHER_FIELDS: &str = "Other";
+
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Parses a JSON body, or returns an object with the fields of a form that are in `names`. Fails like
-/// [`parse_json`], and with 400 if a multipart form is malformed.
+/// Parses a JSON body, or returns an object with the fields of a form that are in `names`, and with
+/// [`OTHER_FIELDS`]. Fails like [`parse_json`], and with 400 if a multipart form is malformed.
 pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<Value, HttpError> {
     if let Ok(boundary) = multer::parse_boundary(content_type) {
         // The whole body is in memory, so the parser never has to wait.
@@ -32,10 +36,21 @@ pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<
     if is_json(body) {
         return parse_json(body);
     }
-    let fields = form_urlencoded::parse(body).filter(|(name, _)| names.contains(&&**name));
     let mut object = Map::new();
-    object.extend(fields.map(|(name, value)| (name.into_owned(), value.into())));
+    for (name, value) in form_urlencoded::parse(body) {
+        insert_field(&mut object, &name, &value, names);
+    }
     Ok(object.into())
+}
+
+/// Adds a form's field to `object`, or to its member [`OTHER_FIELDS`] unless it is in `names`. Such
+/// a field is often the rest of a text with an `&` in it.
+fn insert_field(object: &mut Map<String, Value>, name: &str, value: &str, names: &[&str]) {
+    if names.contains(&name) {
+        object.insert(name.to_owned(), value.into());
+    } else if let Value::String(lines) = object.entry(OTHER_FIELDS).or_insert("".into()) {
+        lines.extend(json::describe(name, &value.into()));
+    }
 }
 
 /// Returns `true` if a body starts like a JSON object or array, and so is not a form.
@@ -73,10 +88,14 @@ async fn multipart_fields(body: Bytes, boundary: String, names: &[&str]) -> mult
     let mut form = multer::Multipart::new(stream, boundary);
     let mut object = Map::new();
     while let Some(field) = form.next_field().await? {
-        if let Some(name) = names.iter().find(|name| field.name() == Some(name)) {
-            let bytes = field.bytes().await?;
-            object.insert((*name).to_owned(), lossy::decode(&bytes).into());
-        }
+        let name = field.name().unwrap_or_default().to_owned();
+        let value = match field.file_name() {
+            Some(file) if !names.contains(&name.as_str()) => {
+                format!("{file} was not stored, because this kind of webhook has no files")
+            }
+            _ => lossy::decode(&field.bytes().await?).into_owned(),
+        };
+        insert_field(&mut object, &name, &value, names);
     }
     Ok(object.into())
 }

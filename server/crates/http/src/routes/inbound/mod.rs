@@ -21,23 +21,15 @@ use crate::ntfy::template::alert_group::hash_key;
 use crate::request::{HttpRequest, check_json_size};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
-use hubbub_hub::LogLimit;
-use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
-use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
+use hubbub_shared::message::notification::{MAX_TITLE_BYTES, is_url, shorten};
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::DenialReason;
-use parking_lot::Mutex;
 use serde_json::Value;
-use std::sync::LazyLock;
 
-/// Limits the log lines about bodies that could not be converted.
-static LOG_LIMIT: LazyLock<Mutex<LogLimit>> = LazyLock::new(|| LogLimit::with_burst(10).into());
-
-/// The maximum length of a click or image URL in bytes. Longer URLs are dropped, because Web Push could not
-/// carry them along with the text.
+/// The maximum length of a URL in bytes. A note replaces a longer one, which would crowd out the text.
 const MAX_URL_BYTES: usize = 2048;
 
 /// The result of converting a webhook.
@@ -50,7 +42,7 @@ struct Converted {
 }
 
 /// The content of a message. Empty strings are omitted.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 struct InboundMessage {
     title: String,
     text: String,
@@ -98,16 +90,8 @@ impl HttpSession {
                 REJECTED_WEBHOOKS
                     .get_or_create(&[("format", format.clone())])
                     .inc();
-                if let Some(suppressed) = LOG_LIMIT.lock().try_acquire(clock::now()) {
-                    log::warn!(
-                        addr:% = self.client.ip(),
-                        channel = channel.as_str(),
-                        format = format.as_str(),
-                        reason = &*error.message,
-                        suppressed;
-                        "webhook rejected"
-                    );
-                }
+                let reason = format!("{format} webhook rejected for {channel}: {}", error.message);
+                self.shared.server.hub.log_failure(&self.client, &reason);
             })?;
 
         let Some(mut message) = converted.message else {
@@ -116,8 +100,23 @@ impl HttpSession {
         if matches!(message.alert, None | Some((AlertState::Open, _))) {
             message.priority = priority.or(message.priority);
         }
-        let published = self.publish(message.into_publication(channel), request, body);
-        let echo = response::into_result(published.await?).await?;
+
+        let mut published = None;
+        if message.text.len() > MAX_TEXT {
+            // All of the text is attached. If the hub cannot store it, the short form still arrives.
+            let mut long = message.clone();
+            long.push_line(&message.image);
+            body.replace(long.text.clone().into());
+            let mut publication = long.into_publication(channel);
+            publication.filename = Some("message.txt".into());
+            published = self.publish(publication, request, body).await.ok();
+        }
+        let publication = message.into_publication(channel);
+        let published = match published {
+            Some(response) => response,
+            None => self.publish(publication, request, body).await?,
+        };
+        let echo = response::into_result(published).await?;
         Ok(converted.response.unwrap_or(echo))
     }
 
@@ -202,12 +201,37 @@ impl InboundMessage {
         }
     }
 
+    /// Appends a line to the text, unless it is blank.
+    fn push_line(&mut self, line: &str) {
+        if line.trim().is_empty() {
+            return;
+        }
+        if !self.text.is_empty() && !self.text.ends_with('\n') {
+            self.text.push('\n');
+        }
+        self.text.extend([line.trim(), "\n"]);
+    }
+
+    /// Attaches the first image, and appends the URLs of the others to the text.
+    fn add_image(&mut self, url: &str) {
+        if url.len() > MAX_URL_BYTES {
+            self.push_line("An image was left out, because its URL is too long.");
+        } else if self.image.is_empty() && url.starts_with("http") && is_url(url) {
+            url.clone_into(&mut self.image);
+        } else {
+            self.push_line(url);
+        }
+    }
+
     fn into_publication(mut self, channel: &str) -> Publication<'_> {
         if self.text.trim().is_empty() {
             self.text = std::mem::take(&mut self.title);
         }
+        let image = std::mem::take(&mut self.image);
+        self.add_image(&image);
         if self.click.len() > MAX_URL_BYTES {
             self.click.clear();
+            self.push_line("A link was left out, because it is too long.");
         }
 
         let (state, key) = self
@@ -233,9 +257,7 @@ impl InboundMessage {
             headers.append("content-type", "text/markdown");
         }
         let image = &self.image;
-        if (image.starts_with("https://") || image.starts_with("http://"))
-            && image.len() <= MAX_URL_BYTES
-        {
+        if !image.is_empty() {
             let name = publication::file_name(image);
             headers.append("attachment", &publication::linked_attachment(name, image));
         }

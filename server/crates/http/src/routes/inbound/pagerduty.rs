@@ -99,7 +99,7 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     let key = to_key(&dedup_key);
     let payload = &event["payload"];
     let summary = text(&payload["summary"]).trim();
-    let content = match state {
+    let mut content = match state {
         AlertState::Open if summary.is_empty() => {
             return invalid(
                 r#"trigger requires a summary, as in "payload":{"summary":"disk full"}"#,
@@ -118,6 +118,14 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
             ..InboundMessage::default()
         },
     };
+    for link in list(&event["links"]) {
+        if link["href"] != content.click {
+            content.push_line(&format!("{} {}", text(&link["text"]), text(&link["href"])));
+        }
+    }
+    for image in list(&event["images"]) {
+        content.add_image(text(&image["src"]));
+    }
 
     let accepted = Accepted {
         status: "success",

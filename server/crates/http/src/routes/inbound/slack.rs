@@ -4,16 +4,24 @@
 use super::lenient::{self, to_text};
 use super::{Converted, InboundMessage};
 use crate::error::HttpError;
-use crate::ntfy::template::webhooks::{list, text};
+use crate::ntfy::template::webhooks::{first_non_empty, list, text};
 use crate::response::{self, TEXT};
 use bytes::Bytes;
 use serde_json::Value;
 use std::borrow::Cow;
 
+/// The fields that a form can have.
+const FIELDS: [&str; 4] = ["payload", "text", "blocks", "attachments"];
+/// How much of a fallback text is looked for in the blocks, which bounds the time.
+const COMPARED_WORDS: usize = 100;
+/// The members of a block that hold its content, in the order in which they are shown.
+const CONTENT_MEMBERS: &str = "title text description fields rows elements accessory video_url";
+
 /// Converts a JSON body, or a form with the JSON in `payload` or the text in `text`. The payloads of
 /// an array become one message. Fails with 400 if the body is malformed or contains no text.
 pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, HttpError> {
-    let mut payload = lenient::parse(body, content_type, &["payload", "text"])?;
+    let mut payload = lenient::parse(body, content_type, &FIELDS)?;
+    let others = to_text(&payload[lenient::OTHER_FIELDS]);
     if let Some(json) = payload["payload"].as_str()
         && !lenient::is_json(body)
     {
@@ -24,11 +32,15 @@ pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, Htt
     for payload in one_or_many(&payload) {
         push_payload(payload, &mut message);
     }
+    if message.text.is_empty() {
+        message.text = message.image.clone();
+    }
     if message.title.is_empty() && message.text.is_empty() {
         let example = r#"{"text":"disk full"}"#;
         let reason = format!("the payload has no text, blocks or attachments; send {example}");
         return Err(HttpError::new(40000, reason));
     }
+    message.push_line(&others);
 
     Ok(Converted {
         message: Some(message),
@@ -53,22 +65,21 @@ fn unquote(value: &Value) -> Cow<'_, Value> {
 }
 
 fn push_payload(payload: &Value, message: &mut InboundMessage) {
-    let blocks = unquote(&payload["blocks"]);
-    let attachments = unquote(&payload["attachments"]);
-    let length_before = message.text.len();
-    push_blocks(&blocks, message);
-    // Next to blocks, `text` is only a fallback.
-    if message.text.len() == length_before {
-        push_line(&to_text(&payload["text"]), message);
+    let start = message.text.len();
+    push_block(&unquote(&payload["blocks"]), message);
+
+    // Next to blocks, `text` is meant as a fallback, but it may be all that says what has happened.
+    let fallback = to_plain_text(to_text(&payload["text"]).trim());
+    let shown = format!("{} {}", message.title, &message.text[start..]);
+    let words = fallback.split(|c: char| !c.is_alphanumeric());
+    let is_shown = words.take(COMPARED_WORDS).all(|word| shown.contains(word));
+    if message.text.len() == start || !is_shown {
+        let blocks = message.text.split_off(start);
+        message.push_line(&fallback);
+        message.text += &blocks;
     }
-    for attachment in one_or_many(&attachments) {
+    for attachment in one_or_many(&unquote(&payload["attachments"])) {
         push_attachment(attachment, message);
-    }
-    // A payload may consist of nothing but images.
-    if message.text.len() == length_before {
-        for part in list(&blocks).iter().chain(one_or_many(&attachments)) {
-            push_line(text(&part["image_url"]), message);
-        }
     }
 }
 
@@ -78,7 +89,7 @@ fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
 
     push_line(text(&attachment["pretext"]), message);
     push_heading(text(&attachment["title"]), message);
-    push_line(text(&attachment["text"]), message);
+    push_line(&to_text(&attachment["text"]), message);
     for field in list(&attachment["fields"]) {
         let value = to_text(&field["value"]);
         match text(&field["title"]) {
@@ -86,50 +97,53 @@ fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
             title => push_line(&format!("{title}: {value}"), message),
         }
     }
-    push_blocks(&attachment["blocks"], message);
+    push_block(&attachment["blocks"], message);
     if length(message) == length_before {
         push_line(text(&attachment["fallback"]), message);
     }
+    push_line(text(&attachment["author_name"]), message);
     push_line(text(&attachment["footer"]), message);
+    push_block(&attachment["actions"], message);
+    message.add_image(text(&attachment["image_url"]));
 
+    let link = text(&attachment["title_link"]);
     if message.click.is_empty() {
-        message.click = text(&attachment["title_link"]).to_owned();
+        message.click = link.to_owned();
+    } else if message.click != link {
+        message.push_line(link);
     }
 }
 
-/// Appends the text of Block Kit blocks. Images and interactive elements are skipped, except for
-/// buttons that open a URL.
-fn push_blocks(blocks: &Value, message: &mut InboundMessage) {
-    for block in list(blocks) {
-        match text(&block["type"]) {
-            "header" => push_heading(text(&block["text"]["text"]), message),
-            "markdown" => push_line(text(&block["text"]), message),
-            "section" => {
-                for object in [&block["text"]].into_iter().chain(list(&block["fields"])) {
-                    push_line(text(&object["text"]), message);
-                }
-                push_button(&block["accessory"], message);
+/// Appends the text, links and images of Block Kit blocks or elements of any type. Icons and
+/// controls are skipped. The JSON parser's nesting limit bounds the recursion.
+fn push_block(block: &Value, message: &mut InboundMessage) {
+    let label = first_non_empty([&block["text"], &block["text"]["text"]]);
+    match (block, text(&block["type"])) {
+        (Value::String(markup), _) => push_line(markup, message),
+        (Value::Array(blocks), _) => {
+            for block in blocks {
+                push_block(block, message);
             }
-            "context" => {
-                for element in list(&block["elements"]) {
-                    push_line(text(&element["text"]), message);
-                }
-            }
-            "actions" => {
-                for element in list(&block["elements"]) {
-                    push_button(element, message);
-                }
-            }
-            "rich_text" => push_rich_text(block, &mut message.text),
-            _ => {}
         }
-    }
-}
-
-fn push_button(element: &Value, message: &mut InboundMessage) {
-    if let Some(url) = element["url"].as_str() {
-        let label = text(&element["text"]["text"]);
-        push_line(&format!("{label}: {url}"), message);
+        (_, "header") => push_heading(label, message),
+        (_, "rich_text") => push_rich_text(block, &mut message.text),
+        (_, "context") => {
+            for element in list(&block["elements"]) {
+                push_line(text(&element["text"]), message);
+            }
+        }
+        (_, "button") => {
+            if let Some(url) = block["url"].as_str() {
+                push_line(&format!("{label}: {url}"), message);
+            }
+        }
+        (Value::Object(_), _) => {
+            for name in CONTENT_MEMBERS.split(' ') {
+                push_block(&block[name], message);
+            }
+            message.add_image(text(&block["image_url"]));
+        }
+        _ => {}
     }
 }
 
@@ -162,10 +176,7 @@ fn push_heading(markup: &str, message: &mut InboundMessage) {
 }
 
 fn push_line(markup: &str, message: &mut InboundMessage) {
-    if !markup.trim().is_empty() {
-        message.text += &to_plain_text(markup.trim());
-        message.text.push('\n');
-    }
+    message.push_line(&to_plain_text(markup));
 }
 
 /// Replaces Slack's `<target|label>` sequences and its three HTML entities. Angle brackets around
