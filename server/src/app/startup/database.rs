@@ -78,7 +78,9 @@ pub(super) fn open(
                 .load(timeline_file.clone())
                 .with_context(|| format!("cannot read {}", timeline_file.display()))?;
             let open = || {
-                ask_peers_for_timeline(url, &config.cluster.name)?;
+                if !config.is_drill {
+                    ask_peers_for_timeline(url, &config.cluster.name)?;
+                }
                 if was_postgres {
                     Postgres::open_existing((**url).clone(), name)
                 } else {
