@@ -1,8 +1,7 @@
 //! Cluster options: name, secrets, seed addresses and the peer listen address.
 
-use super::web::format_list;
+use super::values::{ParseResult, format_list};
 use super::{MaybeDefault, Resolver, format_path, is_external, values};
-use crate::config::values::ParseResult;
 use hubbub_cluster::config::{ClusterConfig, JoinAddr, MIN_SECRET_CHARS, Secret};
 use hubbub_shared::names::quote;
 use std::fs::File;
@@ -44,11 +43,11 @@ impl Resolver {
             format_list(addrs)
         });
         let secrets = self.secrets();
-        let lan = self.resolve("lan", false, values::boolean, bool::to_string);
-        let remote_seed = join.iter().find(|addr| addr.is_remote()).cloned();
+        let lan = self.flag("lan");
+        let has_remote_peers = lan || join.iter().any(JoinAddr::is_remote);
 
         // Peers on other machines must be able to connect back to this server.
-        let ip = if lan || remote_seed.is_some() {
+        let ip = if has_remote_peers {
             Ipv4Addr::UNSPECIFIED
         } else {
             Ipv4Addr::LOCALHOST
@@ -57,7 +56,7 @@ impl Resolver {
         let parse = values::listen(DEFAULT_PEER_PORT);
         let peer_listen =
             self.resolve_maybe_default("peer-listen", default_addr, parse, SocketAddr::to_string);
-        if (lan || remote_seed.is_some()) && !is_external(peer_listen.value) {
+        if has_remote_peers && !is_external(peer_listen.value) {
             self.raw.warnings.push(format!(
                 "peer-listen is {}, which servers on other machines cannot reach; use 0.0.0.0:{} \
                  instead",
@@ -65,16 +64,14 @@ impl Resolver {
                 peer_listen.value.port()
             ));
         }
-        (
-            ClusterConfig {
-                name,
-                join,
-                secrets,
-                lan,
-                run_dir: run_dir.value,
-            },
-            peer_listen,
-        )
+        let config = ClusterConfig {
+            name,
+            join,
+            secrets,
+            lan,
+            run_dir: run_dir.value,
+        };
+        (config, peer_listen)
     }
 
     fn secrets(&mut self) -> Vec<Secret> {

@@ -1,7 +1,6 @@
 //! The `--domain` option, and the defaults that it changes.
 
 use super::values::ParseResult;
-use super::web::{format_list, split_list};
 use super::{Config, Resolver, StoreConfig};
 use hubbub_acme::{AcmeConfig, DEFAULT_DIRECTORY};
 use hubbub_shared::names::quote;
@@ -12,8 +11,7 @@ const DEFAULT_CLIENT_PORT: u16 = 7411;
 impl Resolver {
     /// Resolves the options of the automatic certificate. Returns `None` without `--domain`.
     pub(super) fn acme(&mut self) -> Option<AcmeConfig> {
-        let parse = |text: &str| split_list(text).map(parse_domain).collect();
-        let domains = self.resolve("domain", Vec::new(), parse, |it| format_list(it));
+        let domains = self.list("domain", Vec::new(), parse_domain);
         let directory = self.resolve(
             "acme-directory",
             DEFAULT_DIRECTORY.to_owned(),

@@ -1,7 +1,6 @@
 //! The `--legacy` option, which enables listeners for legacy protocols.
 
-use super::values::{self, ParseResult};
-use super::web::format_list;
+use super::values::{self, ParseResult, format_list};
 use super::{Resolver, is_external};
 use hubbub_shared::legacy::{LEGACY_PROTOCOLS, LegacyProtocol};
 use hubbub_shared::names::quote;
@@ -12,12 +11,7 @@ pub(super) type Listeners = Vec<(&'static LegacyProtocol, SocketAddr)>;
 
 impl Resolver {
     pub(super) fn legacy(&mut self, insecure: bool) -> Listeners {
-        let listeners = self.resolve(
-            "legacy",
-            Listeners::new(),
-            parse_listeners,
-            format_listeners,
-        );
+        let listeners = self.resolve("legacy", Vec::new(), parse_listeners, format_listeners);
         for (protocol, addr) in &listeners {
             if is_external(*addr) && !insecure {
                 let message = format!(

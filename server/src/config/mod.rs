@@ -35,13 +35,15 @@ use hubbub_hub::{Retention, retention};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::limits::{Limits, MAX_DURATION};
 use log::LevelFilter;
-use paths::Paths;
-use sources::{RawConfig, RawValue};
+use sources::RawConfig;
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::time::Duration;
-use values::{ParseResult, bytes, count, duration, format_bytes, format_duration, one_of, seconds};
+use values::{ParseResult, format_bytes, format_duration};
 
 /// File descriptors reserved for listeners, the log, files and the runtime.
 pub const RESERVED_FDS: u64 = 64;
@@ -209,12 +211,7 @@ pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, Confi
     if !resolver.errors.is_empty() {
         return Err(ConfigErrors(resolver.errors));
     }
-    let Resolver {
-        raw,
-        mut settings,
-        temporary_dir,
-        ..
-    } = resolver;
+    let mut settings = resolver.settings;
     settings.sort_by_key(|setting| {
         OPTIONS
             .iter()
@@ -223,8 +220,8 @@ pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, Confi
     Ok(LoadedConfig {
         config,
         settings,
-        warnings: raw.warnings,
-        temporary_dir,
+        warnings: resolver.raw.warnings,
+        temporary_dir: resolver.temporary_dir,
     })
 }
 
@@ -293,6 +290,53 @@ impl Resolver {
         self.raw.values.contains_key(name)
     }
 
+    /// Resolves a switch, which is off by default.
+    fn flag(&mut self, name: &'static str) -> bool {
+        self.resolve(name, false, values::boolean, bool::to_string)
+    }
+
+    fn count<T>(&mut self, name: &'static str, default: T, bounds: RangeInclusive<T>) -> T
+    where
+        T: FromStr + PartialOrd + Display,
+    {
+        self.resolve(name, default, values::count(bounds), T::to_string)
+    }
+
+    /// Resolves a size in bytes.
+    fn size(&mut self, name: &'static str, default: usize, bounds: RangeInclusive<usize>) -> usize {
+        self.resolve(name, default, values::bytes(bounds), format_bytes)
+    }
+
+    /// Resolves a duration of whole seconds.
+    fn seconds(&mut self, name: &'static str, default: u64, bounds: RangeInclusive<u64>) -> u64 {
+        let display = |seconds: &u64| format_duration(&Duration::from_secs(*seconds));
+        self.resolve(name, default, values::seconds(bounds), display)
+    }
+
+    /// Resolves a comma-separated list, whose items `parse` accepts.
+    fn list<T: ToString>(
+        &mut self,
+        name: &'static str,
+        default: Vec<T>,
+        parse: fn(&str) -> ParseResult<T>,
+    ) -> Vec<T> {
+        let parse = |text: &str| values::split_list(text).map(parse).collect();
+        self.resolve(name, default, parse, |items| values::format_list(items))
+    }
+
+    /// Resolves one of a fixed set of keywords.
+    fn keyword<T: Copy + PartialEq>(
+        &mut self,
+        name: &'static str,
+        default: T,
+        words: &'static [(&'static str, T)],
+    ) -> T {
+        self.resolve(name, default, values::one_of(words), |value| {
+            let entry = words.iter().find(|(_, candidate)| candidate == value);
+            entry.map_or("", |(word, _)| word).to_owned()
+        })
+    }
+
     /// Resolves an optional path.
     fn resolve_path(&mut self, name: &'static str) -> Option<PathBuf> {
         let display =
@@ -302,15 +346,11 @@ impl Resolver {
 
     /// Records a validation error for an option, prefixed with where the option was set.
     fn reject(&mut self, name: &'static str, message: String) {
-        let location = self
-            .raw
-            .values
-            .get(name)
-            .map(|raw: &RawValue| raw.location(name));
-        self.errors.push(format!(
-            "{}: {message}",
-            location.unwrap_or_else(|| format!("--{name}"))
-        ));
+        let location = match self.raw.values.get(name) {
+            Some(raw) => raw.location(name),
+            None => format!("--{name}"),
+        };
+        self.errors.push(format!("{location}: {message}"));
     }
 
     fn resolve_all(&mut self, host: &HostInfo) -> Config {
@@ -321,7 +361,7 @@ impl Resolver {
             values::listen(default_listen.port()),
             SocketAddr::to_string,
         );
-        let insecure = self.resolve("insecure", false, values::boolean, bool::to_string);
+        let insecure = self.flag("insecure");
         let acme = self.acme();
         let tls = self.tls(acme.clone());
         let default_http = acme
@@ -333,75 +373,50 @@ impl Resolver {
         }
         let domains = acme.map(|acme| acme.domains).unwrap_or_default();
         let web = self.web(&domains, listen.value);
-        let proxy_protocol = self.networks("proxy-protocol", Vec::new());
+        let proxy_protocol = self.list("proxy-protocol", Vec::new(), web::parse_network);
         let watchdog = self.watchdog();
         let legacy = self.legacy(insecure);
         let oidc = self.oidc();
-        let allow_shutdown =
-            self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
-        let until_stdin_ends =
-            self.resolve("until-stdin-ends", false, values::boolean, bool::to_string);
+        let allow_shutdown = self.flag("allow-shutdown");
+        let until_stdin_ends = self.flag("until-stdin-ends");
 
-        let threads = self.resolve("threads", 1, count(1..=256), usize::to_string);
+        let threads = self.count("threads", 1, 1..=256);
         // Leave one core for the executor.
         let spare_cores = host.cores.saturating_sub(1).clamp(1, 256);
-        let workers = self.resolve("workers", spare_cores, count(1..=256), usize::to_string);
+        let workers = self.count("workers", spare_cores, 1..=256);
 
-        let Paths {
-            name,
-            data_dir,
-            pid_file,
-        } = self.paths(host);
+        let paths = self.paths(host);
         let run_dir = self.run_dir(host);
         let (cluster, peer_listen) = self.cluster(run_dir);
         let ready_file = self.resolve_path("ready-file");
 
-        let log_level = self.resolve(
-            "log-level",
-            LevelFilter::Info,
-            one_of(LOG_LEVELS),
-            |level| keyword_for(LOG_LEVELS, level),
-        );
+        let log_level = self.keyword("log-level", LevelFilter::Info, LOG_LEVELS);
         let default_format = if host.prefers_text_logs {
             LogFormat::Text
         } else {
             LogFormat::Json
         };
-        let log_format = self.resolve(
-            "log-format",
-            default_format,
-            one_of(LOG_FORMATS),
-            |format| keyword_for(LOG_FORMATS, format),
-        );
+        let log_format = self.keyword("log-format", default_format, LOG_FORMATS);
 
         let store = self.store(&cluster, &peer_listen, &host.environment);
-        let database_dir = paths::database_dir(&data_dir, &cluster.name, host);
+        let database_dir = paths::database_dir(&paths.data_dir, &cluster.name, host);
         // `--keep` sets the retention of durable channels.
         let retention_rules = self.resolve("keep", Vec::new(), retention::parse_rules, |rules| {
             retention::format_rules(rules)
         });
         let limits = self.limits(host);
-        let parse_quota = |text: &str| count(0..=1_000_000_000)(text).map(|n| n as u64);
         let tenant_limits = TenantLimits {
-            connections: self.resolve("user-connections", 0, parse_quota, u64::to_string) as u32,
-            messages: self.resolve("user-messages", 0, parse_quota, u64::to_string),
-            bytes: self.resolve("user-bytes", 0, bytes(0..=1 << 40), format_bytes) as u64,
+            connections: self.count("user-connections", 0, 0..=1_000_000_000),
+            messages: self.count("user-messages", 0, 0..=1_000_000_000),
+            bytes: self.size("user-bytes", 0, 0..=1 << 40) as u64,
         };
 
-        let parse_drain_deadline = duration(Duration::ZERO..=Duration::from_secs(3600));
-        let drain_deadline = self.resolve(
-            "drain-deadline",
-            Duration::from_secs(5),
-            parse_drain_deadline,
-            format_duration,
-        );
-        let parse_peer_timeout = duration(Duration::from_millis(100)..=Duration::from_secs(20));
-        let peer_timeout = self.resolve(
-            "peer-timeout",
-            DEFAULT_PEER_TIMEOUT,
-            parse_peer_timeout,
-            format_duration,
-        );
+        let parse = values::duration(Duration::ZERO..=Duration::from_secs(3600));
+        let default = Duration::from_secs(5);
+        let drain_deadline = self.resolve("drain-deadline", default, parse, format_duration);
+        let parse = values::duration(Duration::from_millis(100)..=Duration::from_secs(20));
+        let peer_timeout =
+            self.resolve("peer-timeout", DEFAULT_PEER_TIMEOUT, parse, format_duration);
 
         if is_external(listen.value) && !insecure && tls.is_none() {
             self.reject(
@@ -421,12 +436,12 @@ impl Resolver {
             legacy,
             allow_shutdown,
             until_stdin_ends,
-            name,
+            name: paths.name,
             cluster,
             threads,
             workers,
-            data_dir,
-            pid_file,
+            data_dir: paths.data_dir,
+            pid_file: paths.pid_file,
             ready_file,
             insecure,
             tls,
@@ -434,7 +449,7 @@ impl Resolver {
             oidc,
             proxy_protocol,
             watchdog,
-            is_drill: self.resolve("drill", false, values::boolean, bool::to_string),
+            is_drill: self.flag("drill"),
             ports,
             store,
             database_dir,
@@ -455,133 +470,24 @@ impl Resolver {
         const KIB: usize = 1 << 10;
         const MIB: usize = 1 << 20;
         const GIB: usize = 1 << 30;
+        const TIB: usize = 1 << 40;
         let defaults = Limits::default();
         let fd_capacity = max_clients_for_fd_limit(host.fd_limit);
 
-        let max_memory = self.resolve(
-            "max-memory",
-            host.memory / 4,
-            bytes(32 * MIB..=1024 * GIB),
-            format_bytes,
-        );
-        let max_clients = self.resolve(
-            "max-clients",
-            fd_capacity,
-            count(1..=MAX_CLIENTS),
-            usize::to_string,
-        );
+        let max_memory = self.size("max-memory", host.memory / 4, 32 * MIB..=TIB);
+        let max_clients = self.count("max-clients", fd_capacity, 1..=MAX_CLIENTS);
         // The minimum of 128 bytes is enough for an `operator` command and its token. Frames must
         // stay below 144 MiB, because protocol detection requires the first byte of a frame's
         // length prefix to be at most 8.
-        let max_line = self.resolve(
-            "max-line",
-            defaults.max_line,
-            bytes(128..=64 * MIB),
-            format_bytes,
-        );
-        let max_frame = self.resolve(
-            "max-frame",
-            defaults.max_frame,
-            bytes(128..=128 * MIB),
-            format_bytes,
-        );
+        let max_line = self.size("max-line", defaults.max_line, 128..=64 * MIB);
+        let max_frame = self.size("max-frame", defaults.max_frame, 128..=128 * MIB);
         // A custom `max-frame` also applies to MQTT.
         let max_packet = if max_frame == defaults.max_frame {
             defaults.max_packet
         } else {
             max_frame
         };
-        let max_queue = self.resolve(
-            "max-queue",
-            defaults.max_queue,
-            bytes(KIB..=4 * GIB),
-            format_bytes,
-        );
-
-        let format_seconds = |s: &u64| format_duration(&Duration::from_secs(*s));
-        let stall_timeout_s = self.resolve(
-            "stall-timeout",
-            defaults.stall_timeout_s,
-            seconds(1..=3600),
-            format_seconds,
-        );
-        let idle_timeout_s = self.resolve(
-            "idle-timeout",
-            defaults.idle_timeout_s,
-            seconds(1..=86_400),
-            format_seconds,
-        );
-        let persistent_timeout_s = self.resolve(
-            "persistent-timeout",
-            defaults.persistent_timeout_s,
-            seconds(1..=86_400),
-            format_seconds,
-        );
-        let max_subscriptions = self.resolve(
-            "max-subscriptions",
-            defaults.max_subscriptions,
-            count(1..=10_000_000),
-            usize::to_string,
-        );
-        let max_channels = self.resolve(
-            "max-channels",
-            defaults.max_channels,
-            count(1..=100_000_000),
-            usize::to_string,
-        );
-        let max_job_bytes = self.resolve(
-            "max-job-bytes",
-            defaults.max_job_bytes,
-            bytes(1..=65_536 * GIB),
-            format_bytes,
-        );
-
-        let history_messages = self.resolve(
-            "history-messages",
-            defaults.history_messages,
-            count(0..=10_000_000),
-            usize::to_string,
-        );
-        let history_bytes = self.resolve(
-            "history-bytes",
-            defaults.history_bytes,
-            bytes(0..=64 * GIB),
-            format_bytes,
-        );
-        let history_age_s = self.resolve(
-            "history-age",
-            defaults.history_age_s as u64,
-            seconds(1..=MAX_DURATION.as_secs()),
-            format_seconds,
-        ) as usize;
-        let history_disk_bytes = self.resolve(
-            "history-disk-bytes",
-            defaults.history_disk_bytes,
-            bytes(0..=65_536 * GIB),
-            format_bytes,
-        );
-        // Cap the history cache so that a small machine still has memory for large messages.
-        let default_total = defaults.history_total_bytes.min(max_memory / 8);
-        let history_total_bytes = self.resolve(
-            "history-total-bytes",
-            default_total,
-            bytes(0..=1024 * GIB),
-            format_bytes,
-        );
-
-        let max_factor_bits = self.resolve(
-            "max-factor-bits",
-            defaults.max_factor_bits as usize,
-            count(1..=64),
-            usize::to_string,
-        ) as u32;
-        let fibonacci_bound = MAX_FIBONACCI as usize;
-        let max_fibonacci = self.resolve(
-            "max-fibonacci",
-            defaults.max_fibonacci as usize,
-            count(0..=fibonacci_bound),
-            usize::to_string,
-        ) as u64;
+        let max_queue = self.size("max-queue", defaults.max_queue, KIB..=4 * GIB);
 
         if max_clients > fd_capacity {
             self.raw.warnings.push(format!(
@@ -598,26 +504,47 @@ impl Resolver {
                 format_bytes(&max_line)
             ));
         }
+
+        // Cap the history cache so that a small machine still has memory for large messages.
+        let default_total = defaults.history_total_bytes.min(max_memory / 8);
+        let default_age_s = defaults.history_age_s as u64;
         Limits {
+            max_memory,
+            max_clients,
             max_line,
             max_frame,
             max_packet,
             max_queue,
-            stall_timeout_s,
-            max_subscriptions,
-            max_memory,
-            max_clients,
-            max_channels,
-            max_job_bytes,
-            history_messages,
-            history_bytes,
-            history_age_s,
-            history_total_bytes,
-            history_disk_bytes,
-            max_factor_bits,
-            max_fibonacci,
-            idle_timeout_s,
-            persistent_timeout_s,
+            stall_timeout_s: self.seconds("stall-timeout", defaults.stall_timeout_s, 1..=3600),
+            idle_timeout_s: self.seconds("idle-timeout", defaults.idle_timeout_s, 1..=86_400),
+            persistent_timeout_s: self.seconds(
+                "persistent-timeout",
+                defaults.persistent_timeout_s,
+                1..=86_400,
+            ),
+            max_subscriptions: self.count(
+                "max-subscriptions",
+                defaults.max_subscriptions,
+                1..=10_000_000,
+            ),
+            max_channels: self.count("max-channels", defaults.max_channels, 1..=100_000_000),
+            max_job_bytes: self.size("max-job-bytes", defaults.max_job_bytes, 1..=64 * TIB),
+            history_messages: self.count(
+                "history-messages",
+                defaults.history_messages,
+                0..=10_000_000,
+            ),
+            history_bytes: self.size("history-bytes", defaults.history_bytes, 0..=64 * GIB),
+            history_age_s: self.seconds("history-age", default_age_s, 1..=MAX_DURATION.as_secs())
+                as usize,
+            history_disk_bytes: self.size(
+                "history-disk-bytes",
+                defaults.history_disk_bytes,
+                0..=64 * TIB,
+            ),
+            history_total_bytes: self.size("history-total-bytes", default_total, 0..=TIB),
+            max_factor_bits: self.count("max-factor-bits", defaults.max_factor_bits, 1..=64),
+            max_fibonacci: self.count("max-fibonacci", defaults.max_fibonacci, 0..=MAX_FIBONACCI),
         }
     }
 }
@@ -639,14 +566,6 @@ fn is_external(addr: SocketAddr) -> bool {
 
 fn format_path(path: &Path) -> String {
     path.display().to_string()
-}
-
-fn keyword_for<T: PartialEq>(keywords: &[(&'static str, T)], value: &T) -> String {
-    keywords
-        .iter()
-        .find(|(_, candidate)| candidate == value)
-        .map(|(keyword, _)| (*keyword).to_owned())
-        .unwrap_or_default()
 }
 
 #[cfg(test)]

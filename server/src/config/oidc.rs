@@ -1,17 +1,14 @@
 //! The options of single sign-on.
 
 use super::Resolver;
+use super::values::format_optional;
 use hubbub_core::{OidcConfig, check_oidc_url};
 
 impl Resolver {
     /// Returns `None` unless an identity provider is configured.
     pub(super) fn oidc(&mut self) -> Option<OidcConfig> {
-        let issuer = self.resolve(
-            "oidc-issuer",
-            None,
-            |text| check_oidc_url(text).map(|()| Some(text.to_owned())),
-            |url: &Option<String>| url.as_deref().unwrap_or("none").to_owned(),
-        );
+        let parse = |text: &str| check_oidc_url(text).map(|()| Some(text.to_owned()));
+        let issuer = self.resolve("oidc-issuer", None, parse, format_optional);
         let client_id = self.oidc_text("oidc-client-id", None);
         let client_secret = self.oidc_text("oidc-client-secret", None);
         let admin_group = self.oidc_text("oidc-admin-group", None);
@@ -53,7 +50,7 @@ impl Resolver {
         };
         let display = |value: &Option<String>| match value {
             Some(_) if name == "oidc-client-secret" => "(set)".to_owned(),
-            value => value.as_deref().unwrap_or("none").to_owned(),
+            value => format_optional(value),
         };
         self.resolve(name, default.map(str::to_owned), parse, display)
     }

@@ -69,6 +69,10 @@ pub fn load_selector(
 }
 
 impl Resolver {
+    fn path_or(&mut self, name: &'static str, default: PathBuf) -> MaybeDefault<PathBuf> {
+        self.resolve_maybe_default(name, default, values::path, |path| format_path(path))
+    }
+
     pub(super) fn paths(&mut self, host: &HostInfo) -> Paths {
         let name = self.resolve_maybe_default(
             "name",
@@ -93,13 +97,9 @@ impl Resolver {
         } else {
             base.join(&name.value)
         };
-        let data_dir = self.resolve_maybe_default("data-dir", default_dir, values::path, |path| {
-            format_path(path)
-        });
+        let data_dir = self.path_or("data-dir", default_dir);
         let in_data_dir = data_dir.value.join(PID_FILE);
-        let pid_file = self.resolve_maybe_default("pid-file", in_data_dir, values::path, |path| {
-            format_path(path)
-        });
+        let pid_file = self.path_or("pid-file", in_data_dir);
         Paths {
             name,
             data_dir,
@@ -110,9 +110,7 @@ impl Resolver {
     pub(super) fn run_dir(&mut self, host: &HostInfo) -> MaybeDefault<PathBuf> {
         let default_dir =
             run_file::default_runtime_dir(host.runtime_dir.as_deref(), &host.temp_dir, host.uid);
-        self.resolve_maybe_default("run-dir", default_dir, values::path, |path| {
-            format_path(path)
-        })
+        self.path_or("run-dir", default_dir)
     }
 }
 

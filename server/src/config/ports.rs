@@ -1,6 +1,6 @@
 //! Options for additional listeners that each serve only HTTP, MQTT, NATS or SMTP.
 
-use super::web::{format_list, split_list};
+use super::values::{format_list, split_list};
 use super::{Resolver, is_external, values};
 use std::net::SocketAddr;
 

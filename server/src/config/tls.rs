@@ -2,7 +2,6 @@
 
 use super::Resolver;
 use super::values::ParseResult;
-use super::web::{format_list, split_list};
 use hubbub_acme::AcmeConfig;
 use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_shared::names::quote;
@@ -32,9 +31,7 @@ pub struct TlsConfig {
 impl Resolver {
     /// Resolves the TLS options. Returns `None` if TLS is disabled.
     pub(super) fn tls(&mut self, acme: Option<AcmeConfig>) -> Option<TlsConfig> {
-        let keywords = self.resolve("tls", Vec::new(), parse_keywords, |words| {
-            format_list(words)
-        });
+        let keywords = self.list("tls", Vec::new(), parse_keyword);
         let certificate = self.resolve_path("tls-cert");
         let key = self.resolve_path("tls-key");
         let client_ca = self.resolve_path("tls-client-ca");
@@ -88,18 +85,11 @@ impl Resolver {
     }
 }
 
-fn parse_keywords(text: &str) -> ParseResult<Vec<&'static str>> {
-    let mut keywords = Vec::new();
-    for word in split_list(text) {
-        let known = [SELF_SIGNED, REQUIRED, NATS_FIRST]
-            .into_iter()
-            .find(|known| *known == word);
-        keywords.push(known.ok_or_else(|| {
-            format!(
-                "{}: expected one or more of self-signed, required, nats-first",
-                quote(word)
-            )
-        })?);
-    }
-    Ok(keywords)
+fn parse_keyword(word: &str) -> ParseResult<&'static str> {
+    let keywords = [SELF_SIGNED, REQUIRED, NATS_FIRST];
+    let known = keywords.into_iter().find(|known| *known == word);
+    known.ok_or_else(|| {
+        let expected = keywords.join(", ");
+        format!("{}: expected one or more of {expected}", quote(word))
+    })
 }

@@ -6,16 +6,20 @@
 use bytesize::ByteSize;
 use hubbub_shared::duration;
 use hubbub_shared::names::{ClientName, closest_match, quote};
+use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 /// A parsed value, or an error message for the user.
 pub(super) type ParseResult<T> = Result<T, String>;
 
 /// Returns a parser for integers within `bounds`.
-pub(super) fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
+pub(super) fn count<T: FromStr + PartialOrd + Display>(
+    bounds: RangeInclusive<T>,
+) -> impl Fn(&str) -> ParseResult<T> {
     move |text| {
         let invalid = || {
             format!(
@@ -176,6 +180,27 @@ pub(super) fn one_of<T: Copy>(
                 )
             })
     }
+}
+
+/// Splits a comma-separated list. `none` stands for the empty list.
+pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty() && *item != "none")
+}
+
+/// Formats a list in the syntax that [`split_list`] accepts.
+pub(super) fn format_list(list: &[impl ToString]) -> String {
+    if list.is_empty() {
+        return "none".to_owned();
+    }
+    let items: Vec<String> = list.iter().map(ToString::to_string).collect();
+    items.join(",")
+}
+
+/// Formats a value that may be unset.
+pub(super) fn format_optional<T: ToString>(value: &Option<T>) -> String {
+    format_list(value.as_slice())
 }
 
 /// Formats a size in the largest unit that represents it exactly.

@@ -1,10 +1,9 @@
 //! HTTP options: the public URL, the channels of invitation links, allowed origins, trusted proxies
 //! and the storage limit for attachments.
 
-use super::values::{self, ParseResult};
+use super::values::{ParseResult, format_list, format_optional};
 use super::{Resolver, domain};
-use hubbub_core::WatchdogUrl;
-use hubbub_core::parse_channels;
+use hubbub_core::{WatchdogUrl, parse_channels};
 use hubbub_http::WebConfig;
 use hubbub_notify::Invalid;
 use hubbub_shared::names::quote;
@@ -18,19 +17,7 @@ impl Resolver {
             "none" => Ok(None),
             text => text.parse().map(Some).map_err(|Invalid(error)| error),
         };
-        let display =
-            |url: &Option<WatchdogUrl>| url.as_ref().map_or("none".to_owned(), ToString::to_string);
-        self.resolve("watchdog", None, parse, display)
-    }
-
-    /// Resolves an option that lists IP addresses and networks.
-    pub(super) fn networks(&mut self, name: &'static str, default: Vec<IpNet>) -> Vec<IpNet> {
-        self.resolve(
-            name,
-            default,
-            |text: &str| split_list(text).map(parse_network).collect(),
-            |items: &Vec<IpNet>| format_list(items),
-        )
+        self.resolve("watchdog", None, parse, format_optional)
     }
 
     /// Resolves the HTTP options. `domains` are the names of `--domain`.
@@ -39,7 +26,7 @@ impl Resolver {
             "base-url",
             domains.first().map(|it| domain::base_url(it, listen)),
             |text| parse_origin(text).map(Some),
-            |url: &Option<String>| url.clone().unwrap_or_else(|| "none".into()),
+            format_optional,
         );
         let default_channels = self.resolve(
             "default-channels",
@@ -47,35 +34,16 @@ impl Resolver {
             parse_channels,
             |items: &Vec<String>| format_list(items),
         );
-        let parse_origins = |text: &str| {
-            split_list(text)
-                .map(|item| {
-                    if item == "*" {
-                        Ok(item.to_owned())
-                    } else {
-                        parse_origin(item)
-                    }
-                })
-                .collect()
-        };
-        let allow_origin = self.resolve(
-            "allow-origin",
-            Vec::new(),
-            parse_origins,
-            |items: &Vec<String>| format_list(items),
-        );
+        let allow_origin = self.list("allow-origin", Vec::new(), |item| match item {
+            "*" => Ok(item.to_owned()),
+            _ => parse_origin(item),
+        });
         let loopback = [
             IpAddr::V4(Ipv4Addr::LOCALHOST),
             IpAddr::V6(Ipv6Addr::LOCALHOST),
         ]
         .map(IpNet::from);
-        let trusted_proxies = self.networks("trusted-proxy", loopback.to_vec());
-        let max_attachment_bytes = self.resolve(
-            "files",
-            1 << 30,
-            values::bytes(0..=1 << 50),
-            values::format_bytes,
-        );
+        let trusted_proxies = self.list("trusted-proxy", loopback.to_vec(), parse_network);
         WebConfig {
             base_url,
             other_hosts: domains.iter().skip(1).cloned().collect(),
@@ -83,29 +51,12 @@ impl Resolver {
             default_channels,
             allow_origin,
             trusted_proxies,
-            max_attachment_bytes,
+            max_attachment_bytes: self.size("files", 1 << 30, 0..=1 << 50),
         }
     }
 }
 
-pub(super) fn format_list(list: &[impl ToString]) -> String {
-    match list {
-        [] => "none".to_owned(),
-        list => list
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join(","),
-    }
-}
-
-pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',')
-        .map(str::trim)
-        .filter(|item| !item.is_empty() && *item != "none")
-}
-
-fn parse_network(text: &str) -> ParseResult<IpNet> {
+pub(super) fn parse_network(text: &str) -> ParseResult<IpNet> {
     let parsed = text
         .parse::<IpAddr>()
         .map(IpNet::from)
