@@ -295,13 +295,10 @@ pub fn record_rejections(
     sql.execute(update, &[&ids, &REJECTED_MS])?;
     let select = "SELECT id, owner, name FROM secret_use
         WHERE id = ANY($1) AND used_ms > now_ms() - $2 AND rejected_ms < now_ms() - $3";
-    let rows = sql.query(select, &[&ids, &IN_USE_MS, &REJECTED_MS])?;
-    let mut secrets = Vec::new();
-    for row in rows {
+    sql.query_map(select, &[&ids, &IN_USE_MS, &REJECTED_MS], |row| {
         let (owner, text) = (row.get(1)?, row.get(2)?);
-        secrets.push((row.get(0)?, SecretName { owner, text }));
-    }
-    Ok(secrets)
+        Ok((row.get(0)?, SecretName { owner, text }))
+    })
 }
 
 /// Records that the rejection of a secret is being reported. Returns `false` if it was already.
@@ -315,21 +312,19 @@ pub fn mark_rejection_reported(sql: &mut dyn Sql, id: &str) -> Result<bool, Erro
 pub fn is_being_rejected(sql: &mut dyn Sql, id: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM secret_use
         WHERE id = $1 AND rejected_ms >= now_ms() - $2)";
-    sql.query_one(select, &[&id, &REJECTED_MS])?.get(0)
+    sql.query_one_as(select, &[&id, &REJECTED_MS])
 }
 
 /// Returns the last-used time of each token by ID, optionally for one account only.
 pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
     let rows = match account {
-        Some(name) => sql.query(
+        Some(name) => sql.query_as(
             "SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0",
             &[&&*fold_case(name)],
         )?,
-        None => sql.query("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
+        None => sql.query_as("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
     };
-    rows.iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect()
+    Ok(rows.into_iter().collect())
 }
 
 /// Returns the error for a row that cannot be decoded.

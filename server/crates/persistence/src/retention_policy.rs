@@ -6,7 +6,9 @@
 use hubbub_hub::{History, Retention};
 use hubbub_shared::names::Pattern;
 use hubbub_store::repository::channels;
-use hubbub_store::{ChannelRow, Database, Durability, Error, RetentionLimits, Sql, WriteIntent};
+use hubbub_store::{
+    ChannelRow, Database, Durability, Error, RetentionLimits, Sql, SqlExt, WriteIntent,
+};
 use std::collections::HashMap;
 
 const KEY_PREFIX: &str = "policy/";
@@ -190,14 +192,9 @@ pub fn stored_rules(sql: &mut dyn Sql) -> Result<Vec<(Pattern, Retention)>, Erro
             },
         ))
     };
-    let rows = sql.query(
-        "SELECT key FROM access WHERE key LIKE 'policy/keep/%' ORDER BY at_ms DESC",
-        &[],
-    )?;
-    Ok(rows
-        .iter()
-        .filter_map(|row| parse(row.get(0).ok()?))
-        .collect())
+    let select = "SELECT key FROM access WHERE key LIKE 'policy/keep/%' ORDER BY at_ms DESC";
+    let keys: Vec<String> = sql.query_as(select, &[])?;
+    Ok(keys.iter().filter_map(|key| parse(key)).collect())
 }
 
 fn rule_key(pattern: &Pattern, Retention { seconds, bytes }: Retention) -> String {

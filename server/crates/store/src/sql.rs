@@ -88,13 +88,23 @@ pub trait Sql {
 
 /// The queries of [`Sql`] that decode their rows. They are generic, so a trait object cannot have them.
 pub trait SqlExt: Sql {
+    /// Runs a statement and decodes each of its rows with `decode`.
+    fn query_map<T, C: FromIterator<T>>(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+        decode: impl FnMut(&Row) -> Result<T, Error>,
+    ) -> Result<C, Error> {
+        self.query(sql, params)?.iter().map(decode).collect()
+    }
+
     /// Runs a statement and decodes its rows.
     fn query_as<T: FromRow>(
         &mut self,
         sql: &'static str,
         params: &[&dyn ToParam],
     ) -> Result<Vec<T>, Error> {
-        self.query(sql, params)?.iter().map(T::from_row).collect()
+        self.query_map(sql, params, T::from_row)
     }
 
     /// Runs a statement and decodes its first row, if any.
@@ -105,6 +115,15 @@ pub trait SqlExt: Sql {
     ) -> Result<Option<T>, Error> {
         let row = self.query_opt(sql, params)?;
         row.as_ref().map(T::from_row).transpose()
+    }
+
+    /// Runs a statement and decodes its first row. Fails like [`Sql::query_one`].
+    fn query_one_as<T: FromRow>(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<T, Error> {
+        T::from_row(&self.query_one(sql, params)?)
     }
 }
 

@@ -4,7 +4,7 @@
 //! [`TIMER_QUEUE`]. Functions that write require [`super::lock_hub`].
 
 use super::queue::{self, NewJob, QueueId};
-use crate::{Error, ErrorKind, Row, Sql};
+use crate::{Error, ErrorKind, FromRow, Row, Sql, SqlExt};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
@@ -195,15 +195,13 @@ macro_rules! may_have_paged {
 
 /// Returns the occurrence with this id.
 pub fn get(sql: &mut dyn Sql, id: AlertId) -> Result<Option<Alert>, Error> {
-    let row = sql.query_opt(select!("id = $1"), &[&id])?;
-    row.as_ref().map(decode).transpose()
+    sql.query_opt_as(select!("id = $1"), &[&id])
 }
 
 /// Returns the latest occurrence of an alert. All earlier ones are resolved.
 pub fn latest(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Alert>, Error> {
     let select = select!("channel = $1 AND key = $2 ORDER BY id DESC LIMIT 1");
-    let row = sql.query_opt(select, &[&channel, &key])?;
-    row.as_ref().map(decode).transpose()
+    sql.query_opt_as(select, &[&channel, &key])
 }
 
 /// Returns the open occurrence that has followed a resolved one.
@@ -217,8 +215,7 @@ pub fn successor(sql: &mut dyn Sql, alert: &Alert) -> Result<Option<Alert>, Erro
 
 /// Returns the occurrences with these ids, newest first.
 pub fn load(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<Vec<Alert>, Error> {
-    let rows = sql.query(select!("id = ANY($1) ORDER BY id DESC"), &[&ids])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select!("id = ANY($1) ORDER BY id DESC"), &[&ids])
 }
 
 /// Returns the ids of the newest `limit` alerts whose channels pass `accept`, among those that are
@@ -247,23 +244,23 @@ pub fn newest(
 pub fn unresolved_in(sql: &mut dyn Sql, channel: &str, limit: usize) -> Result<Vec<Alert>, Error> {
     let select =
         select!("channel = $1 AND resolved_ms IS NULL ORDER BY acked_ms IS NOT NULL LIMIT $2");
-    let rows = sql.query(select, &[&channel, &limit])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select, &[&channel, &limit])
 }
 
 /// Returns `true` if anybody but `tenant` has reported one of a channel's unresolved alerts.
 pub fn has_other_reporters(sql: &mut dyn Sql, channel: &str, tenant: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert
         WHERE channel = $1 AND resolved_ms IS NULL AND (tenant <> $2 OR reporters LIKE '% %'))";
-    sql.query_one(select, &[&channel, &tenant])?.get(0)
+    sql.query_one_as(select, &[&channel, &tenant])
 }
 
 /// Returns the id, the channel and the acknowledgment's principal of each acknowledged alert.
 pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, String)>, Error> {
     let select = "SELECT id, channel, acked_principal FROM alert
         WHERE resolved_ms IS NULL AND acked_ms IS NOT NULL AND acked_principal IS NOT NULL";
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
-    sql.query(select, &[])?.iter().map(decode).collect()
+    sql.query_map(select, &[], |row| {
+        Ok((row.get(0)?, row.get(1)?, row.get(2)?))
+    })
 }
 
 /// Records a reminder of the unresolved alerts that `author` has acknowledged without a time limit,
@@ -272,7 +269,7 @@ pub fn mark_reminded(sql: &mut dyn Sql, author: &str) -> Result<Vec<AlertId>, Er
     let update = "UPDATE alert SET reminded_ms = now_ms()
         WHERE resolved_ms IS NULL AND acked_by = $1 AND acked_until_ms IS NULL AND channel <> $2
         RETURNING id";
-    ids(&sql.query(update, &[&author, &HUB_ALERTS])?)
+    sql.query_as(update, &[&author, &HUB_ALERTS])
 }
 
 /// Makes the acknowledgment of an alert expire now, so that its timer reopens it.
@@ -293,15 +290,14 @@ pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
 pub fn count_urgent(sql: &mut dyn Sql, tenant: &str, priority: u8) -> Result<usize, Error> {
     let select =
         "SELECT count(*) FROM alert WHERE tenant = $1 AND priority >= $2 AND resolved_ms IS NULL";
-    sql.query_one(select, &[&tenant, &priority])?.get(0)
+    sql.query_one_as(select, &[&tenant, &priority])
 }
 
 /// Returns who opened the oldest of a tenant's unresolved alerts.
 pub fn first_author(sql: &mut dyn Sql, tenant: &str) -> Result<Option<String>, Error> {
     let select = "SELECT opened_by FROM alert WHERE tenant = $1 AND resolved_ms IS NULL
         ORDER BY id LIMIT 1";
-    let row = sql.query_opt(select, &[&tenant])?;
-    row.map(|row| row.get(0)).transpose()
+    sql.query_opt_as(select, &[&tenant])
 }
 
 /// Returns the channels whose open alerts have paged nobody since `since_ms` or longer, each with
@@ -313,9 +309,7 @@ pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String,
         is_unpaged!(),
         r#" GROUP BY channel ORDER BY channel COLLATE "C""#
     );
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
-    let rows = sql.query(select, &[&since_ms, &HUB_ALERTS])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select, &[&since_ms, &HUB_ALERTS])
 }
 
 /// Returns the `limit` most urgent alerts that [`unpaged_channels`]
@@ -326,8 +320,7 @@ pub fn unpaged(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec<Ale
         is_unpaged!(),
         " ORDER BY priority DESC, id DESC LIMIT $3"
     );
-    let rows = sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select, &[&since_ms, &HUB_ALERTS, &limit])
 }
 
 /// Like [`unpaged`], for the alerts of which no page of this round has arrived, because their
@@ -343,8 +336,7 @@ pub fn undelivered(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec
                     AND (state IN ('accepted', 'bundled') OR state = 'queued' AND queued_ms > $1))
         ORDER BY priority DESC, id DESC LIMIT $3"
     );
-    let rows = sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])?;
-    rows.iter().map(decode).collect()
+    sql.query_as(select, &[&since_ms, &HUB_ALERTS, &limit])
 }
 
 /// Stores a new occurrence, and sets its id.
@@ -353,7 +345,7 @@ pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
         "INSERT INTO alert (channel, key, tenant, opened_by, opened_ms, message_id, payload,
             is_json, priority, members, open_count, round)
         VALUES ($1, $2, $3, $4, $5, '', '', false, 0, '', 0, 0) RETURNING id";
-    let row = sql.query_one(
+    alert.id = sql.query_one_as(
         insert,
         &[
             &alert.channel,
@@ -363,7 +355,6 @@ pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
             &alert.opened_ms,
         ],
     )?;
-    alert.id = row.get(0)?;
     update(sql, alert)
 }
 
@@ -446,7 +437,7 @@ pub fn expedite_timers(sql: &mut dyn Sql, patterns: &[Pattern]) -> Result<(), Er
     } else {
         let channels: Vec<String> = patterns.iter().map(ToString::to_string).collect();
         let select = "SELECT id FROM alert WHERE channel = ANY($1) AND resolved_ms IS NULL";
-        ids(&sql.query(select, &[&channels])?)?
+        sql.query_as(select, &[&channels])?
     };
 
     let keys: Vec<String> = alerts.iter().map(ToString::to_string).collect();
@@ -482,8 +473,8 @@ pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result
         ) AS old
         WHERE NOT EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON destination.queue = destination + 0
             WHERE alert = old.id AND state NOT IN ('accepted', 'bundled', 'failed', 'canceled'))";
-    let rows = sql.query(select, &[&tenant, &retained])?;
-    delete(sql, &ids(&rows)?)
+    let ids = sql.query_as(select, &[&tenant, &retained])?;
+    delete(sql, &ids)
 }
 
 /// Returns the ids of a channel's unresolved alerts of which a page may have reached a target.
@@ -494,7 +485,7 @@ pub fn paged_in(sql: &mut dyn Sql, channel: &str) -> Result<Vec<AlertId>, Error>
         may_have_paged!(),
         ")"
     );
-    ids(&sql.query(select, &[&channel])?)
+    sql.query_as(select, &[&channel])
 }
 
 /// Returns the ids of the jobs that tell a target of the resolution of one of a channel's alerts,
@@ -509,12 +500,12 @@ pub(super) fn pending_resolutions(sql: &mut dyn Sql, channel: &str) -> Result<Ve
         WHERE channel = $1 AND key LIKE 'alert-%-resolved'
             AND key NOT IN (SELECT 'alert-' || id || '-resolved' FROM alert WHERE channel = $1)"
     );
-    ids(&sql.query(select, &[&channel])?)
+    sql.query_as(select, &[&channel])
 }
 
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
-    let rows = sql.query("SELECT id FROM alert WHERE channel = $1", &[&channel])?;
-    delete(sql, &ids(&rows)?)
+    let ids = sql.query_as("SELECT id FROM alert WHERE channel = $1", &[&channel])?;
+    delete(sql, &ids)
 }
 
 /// Records a notification as queued, and returns its id. Returns `None` if the destination already
@@ -534,7 +525,7 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
             OR alert_delivery.state IN ('canceled', 'failed')
                 AND NOT EXISTS (SELECT 1 FROM destination WHERE queue = alert_delivery.destination)
         RETURNING id";
-    let row = sql.query_opt(
+    sql.query_opt_as(
         insert,
         &[
             &delivery.alert,
@@ -547,8 +538,7 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
             &delivery.person,
             &delivery.reason.to_string(),
         ],
-    )?;
-    row.map(|row| row.get(0)).transpose()
+    )
 }
 
 /// Moves what was only forwarded in the previous round to the current one, so that it is not
@@ -564,7 +554,7 @@ pub fn carry_over_forwards(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error
 pub fn is_in_current_round(sql: &mut dyn Sql, record: i64) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery JOIN alert ON alert.id = alert
         WHERE alert_delivery.id = $1 AND alert_delivery.round = alert.round)";
-    sql.query_one(select, &[&record])?.get(0)
+    sql.query_one_as(select, &[&record])
 }
 
 /// Returns the highest step of the pages that `policy` has sent about an alert after `since_ms`, in
@@ -577,7 +567,7 @@ pub fn last_step(
 ) -> Result<Option<u64>, Error> {
     let select = "SELECT max(step) FROM alert_delivery
         WHERE alert = $1 AND policy = $2 AND queued_ms > $3 AND step >= 0";
-    sql.query_one(select, &[&alert, &policy, &since_ms])?.get(0)
+    sql.query_one_as(select, &[&alert, &policy, &since_ms])
 }
 
 /// Returns `true` if an escalation policy has paged the account with this case-folded name about an
@@ -590,7 +580,7 @@ pub fn has_paged(
 ) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
         WHERE alert = $1 AND person = $2 AND policy IS NOT NULL AND queued_ms > $3)";
-    sql.query_one(select, &[&alert, &person, &since_ms])?.get(0)
+    sql.query_one_as(select, &[&alert, &person, &since_ms])
 }
 
 /// Records the outcome of an attempt to send a notification.
@@ -693,17 +683,13 @@ pub fn pending_notices(
     destination: QueueId,
 ) -> Result<Vec<PendingNotice>, Error> {
     let select = select_thread!("state IN ('queued', 'retrying') ORDER BY id");
-    let decode = |row: &Row| {
+    sql.query_map(select, &[&alert, &destination], |row| {
         Ok(PendingNotice {
             record: row.get(0)?,
             alert: row.get(1)?,
             reason: decode_variant(row.get(2)?)?,
         })
-    };
-    sql.query(select, &[&alert, &destination])?
-        .iter()
-        .map(decode)
-        .collect()
+    })
 }
 
 /// Returns `true` if a destination's target may have received a page about any occurrence of an alert,
@@ -739,7 +725,7 @@ pub fn page_summaries(
                 max(step) AS last_step
             FROM alert_delivery WHERE alert = $1 AND round = $2 AND step >= 0 GROUP BY fingerprint
         ) AS summary JOIN alert_delivery ON id = last";
-    let decode = |row: &Row| {
+    sql.query_map(select, &[&alert.id, &alert.round], |row| {
         let summary = PageSummary {
             count: row.get(1)?,
             first_ms: row.get(2)?,
@@ -747,9 +733,7 @@ pub fn page_summaries(
             last_step: row.get(4)?,
         };
         Ok((row.get(0)?, summary))
-    };
-    let rows = sql.query(select, &[&alert.id, &alert.round])?;
-    rows.iter().map(decode).collect()
+    })
 }
 
 /// Finds the open alerts whose first page of the round was queued before `before_ms`, and which have
@@ -771,11 +755,9 @@ pub fn overdue_pages(
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.step >= 0
                     AND page.state IN ('accepted', 'bundled')
                     AND (page.policy IS NOT NULL OR page.person IS NULL))";
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
-    sql.query(select, &[&before_ms])?
-        .iter()
-        .map(decode)
-        .collect()
+    sql.query_map(select, &[&before_ms], |row| {
+        Ok((row.get(0)?, row.get(1)?, row.get(2)?))
+    })
 }
 
 /// Returns when a failed page about each of `alerts` is next attempted, in milliseconds since the
@@ -784,8 +766,7 @@ pub fn next_retries(sql: &mut dyn Sql, alerts: &[AlertId]) -> Result<HashMap<Ale
     let select = "SELECT alert, min(CASE WHEN due_ms > updated_ms THEN due_ms ELSE updated_ms END)
         FROM alert_delivery JOIN job ON job.queue = destination AND job.key = 'page-' || alert
         WHERE alert = ANY($1) AND state = 'retrying' AND policy IS NOT NULL GROUP BY alert";
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
-    sql.query(select, &[&alerts])?.iter().map(decode).collect()
+    sql.query_map(select, &[&alerts], FromRow::from_row)
 }
 
 /// Returns the latest `limit` notifications about an alert, oldest first.
@@ -804,10 +785,7 @@ pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>,
     let select = select_deliveries!(
         "id IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY destination) ORDER BY id"
     );
-    let rows = sql.query(select, &[&alert])?;
-    rows.iter()
-        .map(|row| Ok(decode_delivery(row)?.details))
-        .collect()
+    sql.query_map(select, &[&alert], |row| Ok(decode_delivery(row)?.details))
 }
 
 /// Deletes the record of an alert's older notifications, so that it stays bounded. What remains are
@@ -825,48 +803,46 @@ pub fn trim_deliveries(
     sql.execute(delete, &[&alert, &round, &retained]).map(drop)
 }
 
-fn ids(rows: &[Row]) -> Result<Vec<AlertId>, Error> {
-    rows.iter().map(|row| row.get(0)).collect()
-}
-
-fn decode(row: &Row) -> Result<Alert, Error> {
-    let reporters: &str = row.get(21)?;
-    let status = row.get::<Option<&str>>(23)?.map(decode_variant);
-    Ok(Alert {
-        id: row.get(0)?,
-        channel: row.get(1)?,
-        key: row.get(2)?,
-        tenant: row.get(3)?,
-        opened_by: row.get(4)?,
-        opened_ms: row.get(5)?,
-        message_id: row.get(6)?,
-        payload: row.get(7)?,
-        is_json: row.get(8)?,
-        headers: row.get(9)?,
-        priority: row.get(10)?,
-        members: row.get(11)?,
-        open_count: row.get(12)?,
-        round: row.get(13)?,
-        paging_since_ms: row.get(14)?,
-        paused_after_ms: row.get(29)?,
-        policy_digest: row.get(30)?,
-        reminded_ms: row.get(31)?,
-        escalated_by: row.get(32)?,
-        escalated_ms: row.get(33)?,
-        paging: status.transpose()?.zip(row.get(24)?),
-        acked_by: row.get(15)?,
-        acked_principal: row.get(22)?,
-        announced_priority: row.get(25)?,
-        next_news_ms: row.get(26)?,
-        has_deferred_news: row.get(27)?,
-        skipped: row.get(28)?,
-        acked_ms: row.get(16)?,
-        acked_until_ms: row.get(17)?,
-        resolved_by: row.get(18)?,
-        resolved_ms: row.get(19)?,
-        reporters: reporters.split_whitespace().map(str::to_owned).collect(),
-        sender: row.get(20)?,
-    })
+impl FromRow for Alert {
+    fn from_row(row: &Row) -> Result<Alert, Error> {
+        let reporters: &str = row.get(21)?;
+        let status = row.get::<Option<&str>>(23)?.map(decode_variant);
+        Ok(Alert {
+            id: row.get(0)?,
+            channel: row.get(1)?,
+            key: row.get(2)?,
+            tenant: row.get(3)?,
+            opened_by: row.get(4)?,
+            opened_ms: row.get(5)?,
+            message_id: row.get(6)?,
+            payload: row.get(7)?,
+            is_json: row.get(8)?,
+            headers: row.get(9)?,
+            priority: row.get(10)?,
+            members: row.get(11)?,
+            open_count: row.get(12)?,
+            round: row.get(13)?,
+            paging_since_ms: row.get(14)?,
+            paused_after_ms: row.get(29)?,
+            policy_digest: row.get(30)?,
+            reminded_ms: row.get(31)?,
+            escalated_by: row.get(32)?,
+            escalated_ms: row.get(33)?,
+            paging: status.transpose()?.zip(row.get(24)?),
+            acked_by: row.get(15)?,
+            acked_principal: row.get(22)?,
+            announced_priority: row.get(25)?,
+            next_news_ms: row.get(26)?,
+            has_deferred_news: row.get(27)?,
+            skipped: row.get(28)?,
+            acked_ms: row.get(16)?,
+            acked_until_ms: row.get(17)?,
+            resolved_by: row.get(18)?,
+            resolved_ms: row.get(19)?,
+            reporters: reporters.split_whitespace().map(str::to_owned).collect(),
+            sender: row.get(20)?,
+        })
+    }
 }
 
 fn decode_delivery(row: &Row) -> Result<DeliveryRecord, Error> {

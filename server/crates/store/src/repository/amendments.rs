@@ -6,7 +6,7 @@
 
 use super::{FeedCursor, feed, search};
 use crate::page::{is_live, select_messages, to_columns};
-use crate::{Error, Expiry, Page, Reader, Record, Row, Sql, Transaction};
+use crate::{Error, Expiry, Page, Reader, Record, Sql, SqlExt, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use std::collections::BTreeMap;
 
@@ -70,9 +70,9 @@ pub fn find_by_header(
         " ORDER BY hlc LIMIT 200"
     );
     let header = format!(r#"{name}":{}"#, serde_json::Value::from(value));
-    let rows = sql.query(select, &[&after, &header, &channel])?;
-    let decode = |row: &Row| Ok((row.get(0)?, row.message_id(1)?));
-    rows.iter().map(decode).collect()
+    sql.query_map(select, &[&after, &header, &channel], |row| {
+        Ok((row.get(0)?, row.message_id(1)?))
+    })
 }
 
 /// Replaces the payload, headers and reply channel of the message `old` with those of `new`. The
@@ -129,15 +129,13 @@ pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
 pub fn after(sql: &mut dyn Sql, version: i64, limit: usize) -> Result<Vec<Amendment>, Error> {
     let select = "SELECT channel, hlc, server, version FROM amendment
         WHERE version > $1 ORDER BY version LIMIT $2";
-    let rows = sql.query(select, &[&version, &limit])?;
-    let amendments = rows.iter().map(|row| {
+    sql.query_map(select, &[&version, &limit], |row| {
         Ok(Amendment {
             channel: row.get(0)?,
             id: row.message_id(1)?,
             version: row.get(3)?,
         })
-    });
-    amendments.collect()
+    })
 }
 
 /// Returns the number of edits and deletions in the channels that start with `prefix` and pass

@@ -58,7 +58,7 @@ pub struct EvictionCandidate {
 pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
     let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, 0)
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes RETURNING bytes";
-    sql.query_one(upsert, &[&ALL_OWNERS])?.get(0)
+    sql.query_one_as(upsert, &[&ALL_OWNERS])
 }
 
 /// Returns an owner's quota usage, in bytes.
@@ -98,7 +98,7 @@ pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
     let insert =
         "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename)
         VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING id";
-    sql.query_one(
+    sql.query_one_as(
         insert,
         &[
             &name,
@@ -109,8 +109,7 @@ pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
             &charged,
             &filename,
         ],
-    )?
-    .get(0)
+    )
 }
 
 /// Writes up to [`CHUNK_BYTES`] at `offset`, which must be a multiple of the chunk size. Returns

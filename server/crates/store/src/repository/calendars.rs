@@ -12,11 +12,8 @@ pub fn ensure(
     let insert = "INSERT INTO calendar (account, secret, digest) VALUES ($1, $2, $3)
         ON CONFLICT DO NOTHING";
     sql.execute(insert, &[&account, &secret, &digest])?;
-    sql.query_one(
-        "SELECT secret FROM calendar WHERE account = $1",
-        &[&account],
-    )?
-    .get(0)
+    let select = "SELECT secret FROM calendar WHERE account = $1";
+    sql.query_one_as(select, &[&account])
 }
 
 /// Returns the account whose secret has this digest.

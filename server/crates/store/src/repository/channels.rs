@@ -126,7 +126,7 @@ pub fn with_messages(
     // `char::MAX` is a noncharacter, which no name contains.
     let start = prefix.max(after);
     let end = format!("{prefix}{}", char::MAX);
-    let decode = |row: &Row| {
+    sql.query_map(select, &[&start, &end, &after, &PAGE_ROWS], |row| {
         Ok(ChannelSummary {
             name: row.get(0)?,
             topic: row.get(1)?,
@@ -137,11 +137,7 @@ pub fn with_messages(
             messages: row.get(5)?,
             created_ms: row.get(6)?,
         })
-    };
-    sql.query(select, &[&start, &end, &after, &PAGE_ROWS])?
-        .iter()
-        .map(decode)
-        .collect()
+    })
 }
 
 /// Returns the channels that were changed or deleted after a version.
@@ -177,7 +173,7 @@ pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Resu
 pub fn count_owned(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<usize, Error> {
     let select =
         "SELECT count(*) FROM channel WHERE tenant = $1 AND owner = $2 AND name IS NOT NULL";
-    sql.query_one(select, &[&tenant, &owner])?.get(0)
+    sql.query_one_as(select, &[&tenant, &owner])
 }
 
 /// Returns whether a channel has a stored message from anybody but `sender`.
@@ -204,7 +200,7 @@ pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1
             AND (priority = 0 OR NOT EXISTS (SELECT 1 FROM destination WHERE destination.queue = job.queue)))
         OR EXISTS (SELECT 1 FROM mqtt_retained WHERE channel = $1)";
-    sql.query_one(select, &[&name])?.get(0)
+    sql.query_one_as(select, &[&name])
 }
 
 /// Returns `true` if a flushed channel can grow by `bytes` and keep a quarter of its size limit
@@ -217,8 +213,7 @@ pub fn has_room(
 ) -> Result<bool, Error> {
     let select = "SELECT NOT EXISTS (SELECT 1 FROM channel
         WHERE name = $1 AND bytes + $2 > CASE WHEN is_durable THEN max_bytes ELSE $3 END / 4 * 3)";
-    sql.query_one(select, &[&name, &bytes, &default_limit])?
-        .get(0)
+    sql.query_one_as(select, &[&name, &bytes, &default_limit])
 }
 
 /// Replaces the settings of a channel.
@@ -343,8 +338,8 @@ pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
     let select = "SELECT seq FROM eviction_watermark WHERE id = 1 AND seq > 0 AND NOT EXISTS (
         SELECT 1 FROM message
         WHERE channel = (SELECT id FROM channel WHERE name = $1) AND server + 0 = 0)";
-    sql.query_opt(select, &[&name])?
-        .map_or(Ok(Seq::ZERO), |row| row.get(0))
+    let stored = sql.query_opt_as(select, &[&name])?;
+    Ok(stored.unwrap_or(Seq::ZERO))
 }
 
 /// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
@@ -378,7 +373,7 @@ pub(crate) fn durable_seq(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
         SqlDialect::Sqlite => "SELECT durable_seq FROM channel WHERE name = $1",
         SqlDialect::Postgres => "SELECT last_seq FROM channel WHERE name = $1",
     };
-    sql.query_one(select, &[&name])?.get(0)
+    sql.query_one_as(select, &[&name])
 }
 
 /// Copies a channel's settings, and the state that outlives its messages, to its row in another

@@ -365,8 +365,7 @@ pub fn count_due_pages(
         "SELECT count(*), count(DISTINCT owner) FROM job WHERE priority = $2 AND ",
         due_pages!("$1")
     );
-    let row = sql.query_one(select, &[&destination, &priority])?;
-    Ok((row.get(0)?, row.get(1)?))
+    sql.query_one_as(select, &[&destination, &priority])
 }
 
 /// Returns when the oldest of the pages that [`hold_pages`] would select was created, in
@@ -382,8 +381,7 @@ pub fn oldest_due_page_ms(
         WHERE priority <= $2 AND owner = coalesce($3, owner) AND NOT is_leased AND ",
         due_pages!("$1")
     );
-    sql.query_one(select, &[&destination, &priority, &owner])?
-        .get(0)
+    sql.query_one_as(select, &[&destination, &priority, &owner])
 }
 
 /// Returns `true` if the latest attempt of a destination has failed, at `since_ms` or later. The time is
@@ -395,14 +393,14 @@ pub fn has_failed_since(
 ) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM destination
         WHERE queue = $1 AND is_failing AND error_ms BETWEEN $2 AND now_ms())";
-    sql.query_one(select, &[&destination, &since_ms])?.get(0)
+    sql.query_one_as(select, &[&destination, &since_ms])
 }
 
 /// Returns when a destination's token bucket for pages is full again, in milliseconds since the Unix
 /// epoch.
 pub fn bucket_full_ms(sql: &mut dyn Sql, destination: DestinationId) -> Result<i64, Error> {
     let select = "SELECT bucket_full_ms FROM destination WHERE queue = $1";
-    sql.query_one(select, &[&destination])?.get(0)
+    sql.query_one_as(select, &[&destination])
 }
 
 /// Sets [`bucket_full_ms`].
@@ -458,8 +456,7 @@ pub fn hold_pages(
 
 /// Returns the number of a destination's deliveries. The cost is linear in their number.
 pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, Error> {
-    sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])?
-        .get(0)
+    sql.query_one_as("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
 }
 
 /// Returns the ids of a destination's oldest deliveries, without which the rest fit into `max_bytes`. The

@@ -100,8 +100,8 @@ pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<FeedVersi
 /// Returns a random number that identifies a feed's latest version, or 0 before the first. Unlike
 /// the version's number, it is not reused after a rollback, a failover or a restore.
 pub fn etag(sql: &mut dyn Sql, feed: &str) -> Result<i64, Error> {
-    sql.query_opt("SELECT etag FROM feed WHERE name = $1", &[&feed])?
-        .map_or(Ok(0), |row| row.get(0))
+    let stored = sql.query_opt_as("SELECT etag FROM feed WHERE name = $1", &[&feed])?;
+    Ok(stored.unwrap_or(0))
 }
 
 /// Advances a feed, logs the `keys` of the changed rows as JSON, and returns the new [`etag`].

@@ -94,8 +94,7 @@ pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), E
     let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END)
         FROM consumer_group
         WHERE name IS NOT NULL";
-    let row = sql.query_one(select, &[&owner])?;
-    Ok((row.get(0)?, row.get(1)?))
+    sql.query_one_as(select, &[&owner])
 }
 
 /// Creates a group, which must not exist yet.
@@ -211,10 +210,9 @@ pub fn job_sizes(
 ) -> Result<Vec<(JobOrder, usize)>, Error> {
     let select = "SELECT due_ms, id, bytes FROM job WHERE queue = $1 AND (due_ms, id) < ($2, $3)
         ORDER BY due_ms DESC, id DESC LIMIT $4";
-    let rows = sql.query(select, &[&group, &before.0, &before.1, &limit])?;
-    rows.iter()
-        .map(|row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?)))
-        .collect()
+    sql.query_map(select, &[&group, &before.0, &before.1, &limit], |row| {
+        Ok(((row.get(0)?, row.get(1)?), row.get(2)?))
+    })
 }
 
 /// Locks a group's first `limit` jobs that are not leased and sort no later than `until`. Returns a
@@ -228,10 +226,9 @@ pub fn lock_waiting(
     let select = "SELECT id, fence, attempts FROM job
         WHERE queue = $1 AND (due_ms, id) <= ($2, $3) AND NOT (is_leased AND due_ms > now_ms())
         ORDER BY due_ms, id LIMIT $4 FOR UPDATE SKIP LOCKED";
-    let rows = sql.query(select, &[&group, &until.0, &until.1, &limit])?;
-    rows.iter()
-        .map(|row| Ok((Lease::from_row(row)?, row.get(2)?)))
-        .collect()
+    sql.query_map(select, &[&group, &until.0, &until.1, &limit], |row| {
+        Ok((Lease::from_row(row)?, row.get(2)?))
+    })
 }
 
 /// Returns the subset of `groups` that have a due job.
@@ -331,9 +328,7 @@ pub fn add_backfill(
 ) -> Result<Backfill, Error> {
     let insert = "INSERT INTO group_backfill (queue, after_hlc, until_hlc)
         VALUES ($1, $2, $3) RETURNING id";
-    let id = sql
-        .query_one(insert, &[&group.queue, &after, &until])?
-        .get(0)?;
+    let id = sql.query_one_as(insert, &[&group.queue, &after, &until])?;
     Ok(Backfill {
         id,
         queue: group.queue,
@@ -347,7 +342,7 @@ pub fn add_backfill(
 pub fn backfills(sql: &mut dyn Sql, hlc: Hlc) -> Result<Vec<Backfill>, Error> {
     let select = "SELECT id, queue, pattern, after_hlc, until_hlc
         FROM group_backfill JOIN consumer_group USING (queue) WHERE until_hlc < $1 ORDER BY id";
-    let decode = |row: &Row| {
+    sql.query_map(select, &[&hlc], |row| {
         Ok(Backfill {
             id: row.get(0)?,
             queue: row.get(1)?,
@@ -355,8 +350,7 @@ pub fn backfills(sql: &mut dyn Sql, hlc: Hlc) -> Result<Vec<Backfill>, Error> {
             after: row.get(3)?,
             until: row.get(4)?,
         })
-    };
-    sql.query(select, &[&hlc])?.iter().map(decode).collect()
+    })
 }
 
 /// Advances a backfill to the HLC value `after`, or completes the backfill if `after` is `None`.

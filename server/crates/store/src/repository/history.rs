@@ -48,8 +48,8 @@ pub struct HistoryQuery<'a> {
 /// Returns the position of the last committed durable message. Later commits have greater
 /// positions.
 pub fn last_position(sql: &mut dyn Sql) -> Result<Position, Error> {
-    sql.query_opt("SELECT position FROM durable_position", &[])?
-        .map_or(Ok(Position::ZERO), |row| row.get(0))
+    let stored = sql.query_opt_as("SELECT position FROM durable_position", &[])?;
+    Ok(stored.unwrap_or(Position::ZERO))
 }
 
 /// Imports a historical message and returns `true` if it was stored. If a different message has the
@@ -72,9 +72,7 @@ pub fn import(
             FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1)";
         if limits.is_some_and(is_full)
-            && sql
-                .query_one(select_is_oldest, &[&channel, &record.hlc])?
-                .get(0)?
+            && sql.query_one_as(select_is_oldest, &[&channel, &record.hlc])?
         {
             return Ok(false);
         }
@@ -293,7 +291,7 @@ pub fn newest(
             " ORDER BY hlc DESC LIMIT $6) AS newest"
         )
     );
-    let rows = reader.query(
+    let mut keys: Vec<(Hlc, usize)> = reader.query_as(
         select,
         &[
             &channel,
@@ -304,10 +302,6 @@ pub fn newest(
             &(max_messages + 1),
         ],
     )?;
-    let mut keys: Vec<(Hlc, usize)> = rows
-        .iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect::<Result<_, Error>>()?;
     keys.sort_unstable_by(|a, b| b.cmp(a));
     let count = count_fitting(keys.iter().map(|(_, size)| *size), max_messages, max_bytes);
 

@@ -32,7 +32,7 @@ pub mod usage;
 
 pub use feed::{FeedChanges, FeedCursor};
 
-use crate::{Error, Row, Sql};
+use crate::{Error, Row, Sql, SqlExt};
 
 /// The number of rows that [`first_accepted`] reads at a time, which bounds its memory use.
 const PAGE_ROWS: usize = 10_000;
@@ -46,12 +46,12 @@ pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
 /// Returns `true` if the database has ever contained an account, ACL rule or ban.
 pub fn has_acl(sql: &mut dyn Sql) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl)";
-    sql.query_one(select, &[])?.get(0)
+    sql.query_one_as(select, &[])
 }
 
 /// Returns the database clock, in milliseconds since the Unix epoch.
 pub fn now_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
-    sql.query_one("SELECT now_ms()", &[])?.get(0)
+    sql.query_one_as("SELECT now_ms()", &[])
 }
 
 /// Returns the first `limit` rows whose first column, a channel name, passes `accept`. Unlike with

@@ -171,10 +171,9 @@ pub fn delete(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
 /// Returns the channel, [`Monitor::owner`] and [`Monitor::token`] of every monitor.
 pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, String, Option<String>)>, Error> {
     let select = "SELECT channel, owner, token FROM monitor ORDER BY channel";
-    let rows = sql.query(select, &[])?;
-    rows.iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
-        .collect()
+    sql.query_map(select, &[], |row| {
+        Ok((row.get(0)?, row.get(1)?, row.get(2)?))
+    })
 }
 
 /// Stores the ping key of an existing monitor, and who has created that key.

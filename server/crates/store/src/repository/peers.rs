@@ -61,17 +61,15 @@ pub fn expire(sql: &mut dyn Sql) -> Result<(), Error> {
 
 /// Returns all registered servers.
 pub fn list(sql: &mut dyn Sql) -> Result<Vec<PeerRow>, Error> {
-    let rows = sql.query("SELECT id, name, address, renewed_ms FROM peer", &[])?;
-    rows.iter()
-        .map(|row| {
-            Ok(PeerRow {
-                id: row.get(0)?,
-                name: row.get(1)?,
-                address: row.get(2)?,
-                renewed_ms: row.get(3)?,
-            })
+    let select = "SELECT id, name, address, renewed_ms FROM peer";
+    sql.query_map(select, &[], |row| {
+        Ok(PeerRow {
+            id: row.get(0)?,
+            name: row.get(1)?,
+            address: row.get(2)?,
+            renewed_ms: row.get(3)?,
         })
-        .collect()
+    })
 }
 
 /// Returns the currently valid secrets, starting with the one to use for new connections.

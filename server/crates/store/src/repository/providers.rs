@@ -4,7 +4,7 @@
 //! Changing them requires [`super::lock_hub`].
 
 use super::destinations;
-use crate::{Error, Row, Sql};
+use crate::{Error, Sql, SqlExt};
 
 /// A stored provider.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub struct StoredProvider {
 /// Returns all providers, by kind.
 pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredProvider>, Error> {
     let select = "SELECT kind, url, sender, updated_ms, is_tested, error, is_outage FROM provider ORDER BY kind";
-    let decode = |row: &Row| {
+    sql.query_map(select, &[], |row| {
         Ok(StoredProvider {
             kind: row.get(0)?,
             url: row.get(1)?,
@@ -37,8 +37,7 @@ pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredProvider>, Error> {
             error: row.get(5)?,
             is_outage: row.get(6)?,
         })
-    };
-    sql.query(select, &[])?.iter().map(decode).collect()
+    })
 }
 
 /// Returns the provider of this kind, if it is set.

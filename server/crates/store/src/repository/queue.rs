@@ -130,7 +130,7 @@ pub fn open(sql: &mut dyn Sql, name: &str) -> Result<QueueId, Error> {
     }
     let insert = "INSERT INTO queue (name) VALUES ($1) ON CONFLICT (name) DO UPDATE SET name = $1 \
          RETURNING id";
-    sql.query_one(insert, &[&name])?.get(0)
+    sql.query_one_as(insert, &[&name])
 }
 
 /// Returns the queue with this name, if it exists.
@@ -252,8 +252,7 @@ pub fn claim_many(
     let ids = selected.concat();
     let mut leased = HashMap::new();
     if !ids.is_empty() {
-        for row in sql.query(update, &[&ids, &millis(lease_duration)])? {
-            let job = Job::from_row(&row)?;
+        for job in sql.query_as::<Job>(update, &[&ids, &millis(lease_duration)])? {
             leased.insert(job.lease.job, job);
         }
     }
@@ -454,8 +453,7 @@ pub fn is_overdue(
     let select = "SELECT EXISTS (SELECT 1 FROM job
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms < now_ms() + 60000
             AND (due_ms < $2 AND due_ms <> created_ms OR attempts > $3))";
-    sql.query_one(select, &[&queue, &before_ms, &max_attempts])?
-        .get(0)
+    sql.query_one_as(select, &[&queue, &before_ms, &max_attempts])
 }
 
 /// Counts the jobs in all queues whose names match a `LIKE` pattern. Stops counting at `limit`.
@@ -463,7 +461,7 @@ pub fn depth(sql: &mut dyn Sql, name_pattern: &str, limit: usize) -> Result<u64,
     let select = "SELECT count(*)
         FROM (SELECT 1 FROM queue JOIN job ON job.queue = queue.id
             WHERE queue.name LIKE $1 LIMIT $2) AS channel_counter";
-    sql.query_one(select, &[&name_pattern, &limit])?.get(0)
+    sql.query_one_as(select, &[&name_pattern, &limit])
 }
 
 /// Deletes an owner's jobs in all queues, and returns their number.

@@ -1,7 +1,7 @@
 //! Scheduled messages, stored as timers in the durable [`queue`] and indexed by id and by sender.
 
 use super::queue::{self, Job, NewJob, QueueId};
-use crate::{Error, Row, Sql, SqlExt};
+use crate::{Error, Sql, SqlExt};
 
 /// The name of the queue.
 pub const QUEUE: &str = "schedules";
@@ -49,7 +49,7 @@ pub fn get(sql: &mut dyn Sql, id: &str) -> Result<Option<Job>, Error> {
 pub fn has_other_owners(sql: &mut dyn Sql, channel: &str, owner: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM job JOIN schedule ON schedule.job = job.id
         WHERE job.channel = $1 AND schedule.owner <> $2)";
-    sql.query_one(select, &[&channel, &owner])?.get(0)
+    sql.query_one_as(select, &[&channel, &owner])
 }
 
 /// Returns up to `limit` schedules after a [`ScheduleSummary::cursor`], excluding any that are
@@ -63,17 +63,13 @@ pub fn summaries(
     let select =
         "SELECT due_ms, id, channel, bytes FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3)
         AND NOT (is_leased AND due_ms > now_ms()) ORDER BY due_ms, id LIMIT $4";
-    let decode = |row: &Row| {
+    sql.query_map(select, &[&queue, &after.0, &after.1, &limit], |row| {
         Ok(ScheduleSummary {
             cursor: (row.get(0)?, row.get(1)?),
             channel: row.get(2)?,
             bytes: row.get(3)?,
         })
-    };
-    sql.query(select, &[&queue, &after.0, &after.1, &limit])?
-        .iter()
-        .map(decode)
-        .collect()
+    })
 }
 
 /// Returns the distinct senders. This is a loose index scan, so the cost does not depend on the

@@ -4,7 +4,7 @@
 //! write require [`super::lock_hub`]. [`super::liveness::stamp`] deletes those that have ended.
 
 use super::destinations;
-use crate::{Error, Row, Sql};
+use crate::{Error, Sql, SqlExt};
 
 /// A stored silence. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Silence {
 pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
     let select = "SELECT pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned
         FROM silence WHERE until_ms > now_ms() ORDER BY until_ms, pattern, since_ms";
-    let decode = |row: &Row| {
+    sql.query_map(select, &[], |row| {
         Ok(Silence {
             pattern: row.get(0)?,
             tenant: row.get(1)?,
@@ -46,8 +46,7 @@ pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
             principal: row.get(6)?,
             is_planned: row.get(7)?,
         })
-    };
-    sql.query(select, &[])?.iter().map(decode).collect()
+    })
 }
 
 /// Stores a silence, replacing any with the same identity.

@@ -4,7 +4,7 @@
 //! sequence numbers, as those of a durable channel do, the count is a subtraction instead. That
 //! leaves non-durable channels with several origins, whose size retention keeps small.
 
-use crate::{Error, Row, Sql};
+use crate::{Error, Row, Sql, SqlExt};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::HashMap;
@@ -128,8 +128,7 @@ pub fn count_from(
             AND (SELECT true FROM amendment
                 WHERE amendment.channel = $1 AND amendment.hlc = message.hlc
                     AND amendment.server = message.server AND is_deleted) IS NULL";
-    sql.query_one(select, &[&channel, &marker.hlc, &marker.server, &sender])?
-        .get(0)
+    sql.query_one_as(select, &[&channel, &marker.hlc, &marker.server, &sender])
 }
 
 /// Returns the id of a channel's newest message, staged or not.

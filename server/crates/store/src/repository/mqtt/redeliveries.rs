@@ -10,7 +10,7 @@ use super::session_queue::{Occupancy, charge};
 use super::sessions::SessionId;
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, Lease, NewJob, QueueUsage};
-use crate::{Error, Sql};
+use crate::{Error, Sql, SqlExt};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
@@ -100,17 +100,10 @@ pub(crate) fn move_from_session(
             owner = $3, metadata = CAST($4 AS TEXT) || substr(metadata, 2)
         WHERE queue = $1 AND metadata LIKE $5 RETURNING bytes";
     let id = queue::open(sql, QUEUE)?;
-    let moved = sql.query(
-        update,
-        &[
-            &session,
-            &id,
-            &owner,
-            &principal_prefix(principal),
-            &format!("{REDELIVERABLE_PREFIX}%"),
-        ],
-    )?;
-    moved.iter().map(|row| row.get::<i64>(0)).sum()
+    let prefix = principal_prefix(principal);
+    let pattern = format!("{REDELIVERABLE_PREFIX}%");
+    let sizes: Vec<i64> = sql.query_as(update, &[&session, &id, &owner, &prefix, &pattern])?;
+    Ok(sizes.iter().sum())
 }
 
 /// Replaces the payload of a channel's jobs whose keys start with `key_prefix`, or deletes them if

@@ -179,10 +179,9 @@ pub fn changes(
         let select = "SELECT owner, expires_ms, headers, reply, payload, channel
             FROM mqtt_retained
             WHERE version > $1";
-        sql.query(select, &[&after])?
-            .into_iter()
-            .map(|row| Ok((row.get(5)?, Retained::from_row(&row)?)))
-            .collect()
+        sql.query_map(select, &[&after], |row| {
+            Ok((row.get(5)?, Retained::from_row(row)?))
+        })
     })
 }
 
@@ -201,11 +200,7 @@ pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<RetainedS
             preview: (row.get::<Option<Vec<u8>>>(4)?).and_then(|raw| String::from_utf8(raw).ok()),
         })
     };
-    let rows = sql.query(select, &[&channels, &MAX_PREVIEW_BYTES])?;
-    let mut summaries = rows
-        .iter()
-        .map(summary)
-        .collect::<Result<Vec<_>, Error>>()?;
+    let mut summaries: Vec<_> = sql.query_map(select, &[&channels, &MAX_PREVIEW_BYTES], summary)?;
     summaries.sort_by(|a, b| a.channel.cmp(&b.channel));
     Ok(summaries)
 }

@@ -13,7 +13,7 @@ use super::redeliveries;
 use super::sessions::SessionId;
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, Job, NewJob, QueueUsage};
-use crate::{Error, Param, Row, Sql};
+use crate::{Error, Param, Sql, SqlExt};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The number of positions per millisecond of the database clock. No queue receives jobs this fast,
@@ -213,17 +213,13 @@ pub struct SessionBacklog {
 pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<SessionBacklog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
         WHERE connected_server = $1 AND (queued > 0 OR overflow_token = token)";
-    let backlog = |row: &Row| {
+    sql.query_map(select, &[&server_origin], |row| {
         Ok(SessionBacklog {
             key: row.get(0)?,
             last_position: row.get(1)?,
             overflow_token: row.get(2)?,
         })
-    };
-    sql.query(select, &[&server_origin])?
-        .iter()
-        .map(backlog)
-        .collect()
+    })
 }
 
 /// Records that the session's current connection, if any, missed a message because the queue was
@@ -264,7 +260,7 @@ pub(crate) fn recount(sql: &mut dyn Sql, session: SessionId, owner: &str) -> Res
                 SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
         WHERE id = $1
         RETURNING queued_bytes";
-    let bytes = sql.query_one(update, &[&session])?.get(0)?;
+    let bytes = sql.query_one_as(update, &[&session])?;
     charge(sql, owner, bytes)
 }
 

@@ -188,11 +188,9 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
         return Ok(None);
     }
 
-    let starts_fresh = request.is_clean
-        || row.map_or(Ok(true), |row| {
-            row.get(2)
-                .map(|is_expired: bool| is_expired && request.discard_if_expired)
-        })?;
+    let is_expired: bool = row.map_or(Ok(false), |row| row.get(2))?;
+    let starts_fresh =
+        request.is_clean || stored.is_none() || is_expired && request.discard_if_expired;
     let wills = queue::open(sql, WILLS)?;
     let will = queue::get(sql, wills, &identity.key)?;
     queue::cancel(sql, wills, &identity.key)?;
@@ -530,9 +528,8 @@ fn detach(
             extra_bytes = $3 + $4 * (SELECT count(*) FROM mqtt_received WHERE session = $1)
         WHERE id = $1 RETURNING disconnected_ms";
     let will_bytes = will.map_or(0, |(_, will)| will.len());
-    let disconnected_ms: i64 = sql
-        .query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?
-        .get(0)?;
+    let disconnected_ms: i64 =
+        sql.query_one_as(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?;
 
     let mut set_timer = |name, key, seconds: u32, metadata| {
         let due_ms = Some(disconnected_ms + 1000 * i64::from(seconds.min(expiry_s)));

@@ -5,7 +5,7 @@
 
 use super::MESSAGE_OVERHEAD_BYTES;
 use crate::repository::{amendments, search};
-use crate::{Error, Param, Row, Sql};
+use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
 use hubbub_shared::message::id::Hlc;
 use std::collections::BTreeMap;
 
@@ -234,11 +234,9 @@ impl<'a> Deleter<'a> {
             FROM message
             WHERE channel = ANY($1) AND abs(at_ms - (hlc >> 13)) > 2000 AND at_ms < $2
             ORDER BY channel, at_ms LIMIT $3";
-        let mut skewed = decode(
-            &self
-                .sql
-                .query(select, &[&ids, &cutoff_ms, &self.remaining])?,
-        )?;
+        let mut skewed = self
+            .sql
+            .query_as(select, &[&ids, &cutoff_ms, &self.remaining])?;
         self.charge(&mut skewed);
 
         // Check the timestamp again, because messages from different servers can have the same HLC
@@ -248,10 +246,9 @@ impl<'a> Deleter<'a> {
             RETURNING channel, hlc, message.bytes";
         for victims in skewed.chunk_by(|a, b| a.channel == b.channel) {
             let hlcs: Vec<i64> = victims.iter().map(|victim| victim.hlc).collect();
-            let rows = self
-                .sql
-                .query(delete, &[&victims[0].channel, &hlcs, &cutoff_ms])?;
-            self.record_deletions(&rows)?;
+            let channel = victims[0].channel;
+            let deleted = self.sql.query_as(delete, &[&channel, &hlcs, &cutoff_ms])?;
+            self.record_deletions(deleted);
         }
         Ok(())
     }
@@ -269,11 +266,8 @@ impl<'a> Deleter<'a> {
             WHERE channel = ANY($1) AND hlc < $2 AND at_ms < $3
             ORDER BY channel, hlc LIMIT $4";
         let before = Hlc::at(cutoff_ms.saturating_add(MAX_SKEW_MS));
-        decode(
-            &self
-                .sql
-                .query(select, &[&ids, &before, &cutoff_ms, &limit])?,
-        )
+        self.sql
+            .query_as(select, &[&ids, &before, &cutoff_ms, &limit])
     }
 
     /// Deletes a prefix of the result of [`Deleter::select_oldest`].
@@ -290,8 +284,8 @@ impl<'a> Deleter<'a> {
             };
             let mut ids: Vec<i64> = part.iter().map(|victim| victim.channel).collect();
             ids.dedup();
-            let rows = self.sql.query(delete, &[&ids, &until, &cutoff_ms])?;
-            self.record_deletions(&rows)?;
+            let deleted = self.sql.query_as(delete, &[&ids, &until, &cutoff_ms])?;
+            self.record_deletions(deleted);
         }
         Ok(())
     }
@@ -306,8 +300,8 @@ impl<'a> Deleter<'a> {
         });
     }
 
-    fn record_deletions(&mut self, rows: &[Row]) -> Result<(), Error> {
-        for victim in decode(rows)? {
+    fn record_deletions(&mut self, victims: Vec<Victim>) {
+        for victim in victims {
             self.deleted.push(victim.hlc);
             self.update(victim.channel, |channel| {
                 channel.messages = (channel.messages - 1).max(0);
@@ -315,7 +309,6 @@ impl<'a> Deleter<'a> {
                 channel.evicted_hlc = channel.evicted_hlc.max(victim.hlc);
             });
         }
-        Ok(())
     }
 
     /// Finds a lower bound on the timestamps of each channel's messages. Those before `cutoff_ms`
@@ -347,13 +340,12 @@ impl<'a> Deleter<'a> {
     }
 }
 
-fn decode(rows: &[Row]) -> Result<Vec<Victim>, Error> {
-    let decode_one = |row: &Row| {
+impl FromRow for Victim {
+    fn from_row(row: &Row) -> Result<Victim, Error> {
         Ok(Victim {
             channel: row.get(0)?,
             hlc: row.get(1)?,
             bytes: row.get(2)?,
         })
-    };
-    rows.iter().map(decode_one).collect()
+    }
 }

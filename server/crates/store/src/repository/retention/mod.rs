@@ -13,7 +13,7 @@ use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
 use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
-use crate::{BatchSize, ChannelState, Error, Row, Sql, SqlExt, Transaction, WriteIntent};
+use crate::{BatchSize, ChannelState, Error, Sql, SqlExt, Transaction, WriteIntent};
 use hubbub_shared::message::id::Hlc;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -109,7 +109,7 @@ impl Budget {
 pub(crate) fn disk_usage(sql: &mut dyn Sql) -> Result<u64, Error> {
     let select = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
         WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL";
-    sql.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])?.get(0)
+    sql.query_one_as(select, &[&MESSAGE_OVERHEAD_BYTES])
 }
 
 /// Returns `true` if the database has more than `max` channel rows.
@@ -123,7 +123,7 @@ fn excess_channels(sql: &mut dyn Sql, max: usize) -> Result<usize, Error> {
     let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1
             THEN (SELECT count(*) FROM channel)
             ELSE 0 END";
-    let count: usize = sql.query_one(select, &[&max])?.get(0)?;
+    let count: usize = sql.query_one_as(select, &[&max])?;
     Ok(count.saturating_sub(max))
 }
 
@@ -303,25 +303,22 @@ impl Cleaner {
         only_written: bool,
     ) -> Result<(), Error> {
         let written = std::mem::take(&mut self.written);
-        let rows = if only_written {
+        let ids: Vec<i64> = if only_written {
             // Unlike `is_durable`, the `CASE` cannot make the planner choose a partial index.
             let select = "SELECT id FROM channel
                 WHERE name = ANY($1) AND bytes > CASE WHEN is_durable THEN max_bytes END";
-            sql.query(select, &[&Vec::from_iter(written)])?
+            sql.query_as(select, &[&Vec::from_iter(written)])?
         } else {
             let select = "SELECT id FROM channel WHERE is_durable AND bytes > max_bytes LIMIT $1";
-            sql.query(select, &[&MAX_SWEEP_CHANNELS])?
+            sql.query_as(select, &[&MAX_SWEEP_CHANNELS])?
         };
-        if rows.len() == MAX_SWEEP_CHANNELS {
+        if ids.len() == MAX_SWEEP_CHANNELS {
             // There may be more.
             self.sweep.get_or_insert(Budget::UNLIMITED);
         }
 
         self.excess_bytes = 0;
-        self.oversized = rows
-            .iter()
-            .map(|row| row.get(0).map(|id| (id, Limit::Retention)))
-            .collect::<Result<_, _>>()?;
+        self.oversized = ids.into_iter().map(|id| (id, Limit::Retention)).collect();
         Ok(())
     }
 
@@ -431,7 +428,7 @@ fn largest_share_channels(sql: &mut dyn Sql, excess: i64) -> Result<(Vec<(i64, i
             AND ($4 OR NOT is_durable OR name NOT IN (SELECT name FROM private_channel))
         ORDER BY size DESC, last_hlc LIMIT $2";
     let mut select = |include_private: bool| {
-        sql.query(
+        sql.query_as(
             select_channels,
             &[
                 &MESSAGE_OVERHEAD_BYTES,
@@ -445,11 +442,7 @@ fn largest_share_channels(sql: &mut dyn Sql, excess: i64) -> Result<(Vec<(i64, i
     if channels.is_empty() {
         channels = select(true)?;
     }
-    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
-    Ok((
-        channels.iter().map(decode).collect::<Result<_, Error>>()?,
-        share_excess,
-    ))
+    Ok((channels, share_excess))
 }
 
 /// Returns the share that shrinks first to free `excess` bytes, and how many of them it must free.
@@ -511,17 +504,12 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
                     AND id NOT IN (SELECT channel FROM staged_message)
                 ORDER BY last_hlc LIMIT $1 FOR UPDATE SKIP LOCKED)
             RETURNING evicted_hlc";
-        for row in sql.query(
-            delete,
-            &[
-                &excess.min(MAX_SWEEP_CHANNELS),
-                &(now_ms - RELEASE_GRACE_MS),
-                &tombstone_cutoff_ms,
-            ],
-        )? {
-            purged += 1;
-            evicted_hlc = row.get::<Hlc>(0)?.max(evicted_hlc);
-        }
+        let limit = excess.min(MAX_SWEEP_CHANNELS);
+        let grace_cutoff_ms = now_ms - RELEASE_GRACE_MS;
+        let hlcs: Vec<Hlc> =
+            sql.query_as(delete, &[&limit, &grace_cutoff_ms, &tombstone_cutoff_ms])?;
+        purged = hlcs.len();
+        evicted_hlc = hlcs.into_iter().max().unwrap_or(Hlc::ZERO);
     }
 
     let delete =
