@@ -11,7 +11,7 @@ use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{self, destinations, feed, inbox, lock_hub, monitors, queue};
-use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, SqlExt, ToParam};
+use hubbub_store::{Error, ErrorKind, Reader, Row, Sql, SqlExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -399,15 +399,10 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
         changes.invitations = deletions(&keys.invitations);
         changes.private_channels = deletions(&keys.private_channels);
         for (grantee, subject) in &keys.rules {
-            changes.rules.insert(
-                (
-                    grantee.clone(),
-                    subject
-                        .parse()
-                        .map_err(|_| corrupt_row_error("feed_change", grantee))?,
-                ),
-                None,
-            );
+            let Ok(subject) = subject.parse() else {
+                return Err(corrupt_row_error("feed_change", grantee));
+            };
+            changes.rules.insert((grantee.clone(), subject), None);
         }
     }
 
@@ -525,14 +520,9 @@ fn decode_token(row: &Row) -> Result<Token, Error> {
 fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<(), Error> {
     let upsert = "INSERT INTO account_name (key, deleted_ms) VALUES ($1, $2)
         ON CONFLICT (key) DO UPDATE SET deleted_ms = excluded.deleted_ms";
-    execute_all(
-        sql,
-        upsert,
-        changes
-            .names
-            .iter()
-            .map(|(key, at_ms)| vec![key.to_param(), at_ms.to_param()]),
-    )?;
+    for (key, deleted_ms) in &changes.names {
+        sql.execute(upsert, &[key, deleted_ms])?;
+    }
 
     for key in deleted(&changes.accounts) {
         let Some(account) = cache.account(key) else {
@@ -557,21 +547,24 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
         SET role = excluded.role, password = excluded.password,
             password_version = excluded.password_version, display_name = excluded.display_name,
             oidc_id = excluded.oidc_id";
-    let rows = upserted(&changes.accounts).map(|(key, account)| {
-        vec![
-            key.to_param(),
-            account.name.to_param(),
-            Param::Int(account.serial as i64),
-            Param::Text(account.role.as_str()),
-            account.password.to_param(),
-            Param::Int(account.password_version as i64),
-            account.name_reused_ms.to_param(),
-            account.created_ms.to_param(),
-            account.display_name.to_param(),
-            account.oidc_id.to_param(),
-        ]
-    });
-    execute_all(sql, upsert, rows)
+    for (key, account) in upserted(&changes.accounts) {
+        sql.execute(
+            upsert,
+            &[
+                key,
+                &account.name,
+                &(account.serial as i64),
+                &account.role.as_str(),
+                &account.password,
+                &(account.password_version as i64),
+                &account.name_reused_ms,
+                &account.created_ms,
+                &account.display_name,
+                &account.oidc_id,
+            ],
+        )?;
+    }
+    Ok(())
 }
 
 /// Returns the value that is stored as the owner of an account's routes and monitors.
@@ -580,101 +573,56 @@ pub fn stored_owner(account: &Account) -> String {
 }
 
 fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> Result<(), Error> {
-    execute_all(
-        sql,
-        "DELETE FROM token WHERE id = $1",
-        deleted(tokens).map(|id| vec![id.to_param()]),
-    )?;
+    let ids: Vec<String> = deleted(tokens).cloned().collect();
+    if !ids.is_empty() {
+        sql.execute("DELETE FROM token WHERE id = ANY($1)", &[&ids])?;
+    }
 
     let upsert = "INSERT INTO token
             (id, account, hash, label, expires_ms, restrictions, issued_by, logged_out, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
         ON CONFLICT (id) DO UPDATE
         SET logged_out = excluded.logged_out";
-    let encoded: Vec<_> = upserted(tokens)
-        .map(|(_, token)| {
-            (
-                fold_case(&token.account),
-                token.restrictions.as_ref().map(to_json),
-                to_json(&token.issued_by),
-            )
-        })
-        .collect();
-    let rows =
-        upserted(tokens)
-            .zip(&encoded)
-            .map(|((id, token), (account, restrictions, issued_by))| {
-                vec![
-                    id.to_param(),
-                    Param::Text(account),
-                    token.hash.to_param(),
-                    token.label.to_param(),
-                    token.expires_ms.to_param(),
-                    restrictions.to_param(),
-                    issued_by.to_param(),
-                    token.logged_out.to_param(),
-                    token.created_ms.to_param(),
-                ]
-            });
-    execute_all(sql, upsert, rows)
+    for (id, token) in upserted(tokens) {
+        sql.execute(
+            upsert,
+            &[
+                id,
+                &&*fold_case(&token.account),
+                &token.hash,
+                &token.label,
+                &token.expires_ms,
+                &token.restrictions.as_ref().map(to_json),
+                &to_json(&token.issued_by),
+                &token.logged_out,
+                &token.created_ms,
+            ],
+        )?;
+    }
+    Ok(())
 }
 
-fn write_rules_and_bans(
-    sql: &mut dyn Sql,
-    AclChanges { rules, bans, .. }: &AclChanges,
-) -> Result<(), Error> {
-    let old: Vec<_> = deleted(rules)
-        .map(|(grantee, subject)| [grantee.clone(), subject.to_string()])
-        .collect();
+fn write_rules_and_bans(sql: &mut dyn Sql, changes: &AclChanges) -> Result<(), Error> {
     let delete = "DELETE FROM acl_rule WHERE grantee = $1 AND subject = $2";
-    execute_all(
-        sql,
-        delete,
-        old.iter()
-            .map(|row| row.iter().map(String::to_param).collect()),
-    )?;
-
-    let new: Vec<_> = upserted(rules)
-        .map(|((grantee, subject), access)| {
-            [grantee.clone(), subject.to_string(), access.to_string()]
-        })
-        .collect();
     let upsert = "INSERT INTO acl_rule (grantee, subject, access, account)
         VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
         ON CONFLICT (grantee, subject) DO UPDATE SET access = excluded.access";
-    execute_all(
-        sql,
-        upsert,
-        new.iter()
-            .map(|row| row.iter().map(String::to_param).collect()),
-    )?;
+    for ((grantee, subject), access) in &changes.rules {
+        let subject = subject.to_string();
+        match access {
+            Some(access) => sql.execute(upsert, &[grantee, &subject, &access.to_string()])?,
+            None => sql.execute(delete, &[grantee, &subject])?,
+        };
+    }
 
-    execute_all(
-        sql,
-        "DELETE FROM ban WHERE target = $1",
-        deleted(bans).map(|target| vec![target.to_param()]),
-    )?;
     let upsert = "INSERT INTO ban (target, until_ms, reason, account)
         VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
         ON CONFLICT (target) DO UPDATE SET until_ms = excluded.until_ms, reason = excluded.reason";
-    let rows = upserted(bans).map(|(target, ban)| {
-        vec![
-            target.to_param(),
-            ban.until_ms.to_param(),
-            ban.reason.to_param(),
-        ]
-    });
-    execute_all(sql, upsert, rows)
-}
-
-fn execute_all<'a>(
-    sql: &mut dyn Sql,
-    statement: &'static str,
-    rows: impl Iterator<Item = Vec<Param<'a>>>,
-) -> Result<(), Error> {
-    let rows: Vec<_> = rows.collect();
-    if !rows.is_empty() {
-        sql.execute_many(statement, &rows)?;
+    for (target, ban) in &changes.bans {
+        match ban {
+            Some(ban) => sql.execute(upsert, &[target, &ban.until_ms, &ban.reason])?,
+            None => sql.execute("DELETE FROM ban WHERE target = $1", &[target])?,
+        };
     }
     Ok(())
 }
