@@ -8,7 +8,7 @@ use hubbub_runtime::files;
 use hubbub_runtime::logging::{self, LogFormat};
 use hubbub_server::app::reload::Reloader;
 use hubbub_server::app::{self, systemd};
-use hubbub_server::config::{self, HostInfo, LoadedConfig, RESERVED_FDS};
+use hubbub_server::config::{self, HostInfo, LoadedConfig, RESERVED_FDS, ServerSelector};
 use hubbub_server::control;
 use log::LevelFilter;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
@@ -18,7 +18,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Counts allocations, so that `--max-memory` can be enforced.
 #[global_allocator]
@@ -36,22 +35,7 @@ const MAX_PREALLOCATED_FDS: u64 = 64 << 10;
 fn main() -> ExitCode {
     let matches = config::command().get_matches();
     let host = host_info(raise_fd_limit());
-    let result = match matches.subcommand() {
-        Some(("check", options)) if options.get_flag("database") => {
-            check_database(&matches, &host, options.get_flag("json"))
-        }
-        Some(("backup", options)) => backup(&matches, &host, options),
-        Some(("migrate", options)) => migrate(&matches, &host, options),
-        Some(("rotate-secret", _)) => rotate_secret(&matches, &host),
-        Some(("check", options)) => check(&matches, &host, options.get_flag("json")),
-        Some(("status", options)) => status(&matches, &host, options.get_flag("json")),
-        Some(("shutdown", options)) => shutdown(&matches, &host, options),
-        Some(("config", _)) => print(config::example().as_bytes()),
-        Some(("man", options)) => man(options),
-        Some(("completions", options)) => completions(options),
-        _ => serve(matches, host),
-    };
-    match result {
+    match run(matches, host) {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             // Prefix every line, because a configuration error may have several.
@@ -60,6 +44,40 @@ fn main() -> ExitCode {
             }
             ExitCode::from(EXIT_USAGE)
         }
+    }
+}
+
+/// Runs the subcommand, or else the server, and returns the exit code.
+fn run(matches: ArgMatches, host: HostInfo) -> anyhow::Result<u8> {
+    let selector = || config::load_selector(&matches, &host);
+    let store = || config::load(&matches, &host).map(|loaded| loaded.config.store);
+    // A bad option must not prevent a backup or a check of the database.
+    let store_or_default = || store().unwrap_or(config::StoreConfig::Sqlite);
+    let out = &mut SafeStdout;
+    match matches.subcommand() {
+        Some(("check", options)) if options.get_flag("database") => {
+            let json = options.get_flag("json");
+            control::check_database(&selector()?, &store_or_default(), json, out)
+        }
+        Some(("backup", options)) => {
+            let file: &PathBuf = options.get_one("file").expect("the argument is required");
+            control::backup(&selector()?, &store_or_default(), file, out)
+        }
+        Some(("migrate", options)) => migrate(&selector()?, options),
+        Some(("rotate-secret", _)) => {
+            let store = store()?;
+            control::rotate_secret(&selector()?, &store, out)
+        }
+        Some(("check", options)) => check(&matches, &host, options.get_flag("json")),
+        Some(("status", options)) => control::status(&selector()?, options.get_flag("json"), out),
+        Some(("shutdown", options)) => {
+            let timeout = options.get_one("timeout").expect("it has a default");
+            control::shutdown(&selector()?, options.get_flag("all"), *timeout, out)
+        }
+        Some(("config", _)) => print(config::example().as_bytes()),
+        Some(("man", options)) => man(options),
+        Some(("completions", options)) => completions(options),
+        _ => serve(matches, host),
     }
 }
 
@@ -157,33 +175,7 @@ fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8
     Ok(0)
 }
 
-/// Returns the configured store, or the default if the configuration is invalid, so that a bad
-/// option cannot prevent a backup.
-fn store_or_default(matches: &ArgMatches, host: &HostInfo) -> config::StoreConfig {
-    config::load(matches, host).map_or(config::StoreConfig::Sqlite, |loaded| loaded.config.store)
-}
-
-fn check_database(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
-    control::check_database(
-        &config::load_selector(matches, host)?,
-        &store_or_default(matches, host),
-        json,
-        &mut SafeStdout,
-    )
-}
-
-fn backup(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
-    let destination: &PathBuf = options.get_one("file").expect("the argument is required");
-    control::backup(
-        &config::load_selector(matches, host)?,
-        &store_or_default(matches, host),
-        destination,
-        &mut SafeStdout,
-    )
-}
-
-fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
-    let selector = config::load_selector(matches, host)?;
+fn migrate(selector: &ServerSelector, options: &ArgMatches) -> anyhow::Result<u8> {
     let out = &mut SafeStdout;
     // Parsed here rather than by clap, whose errors would echo the password.
     let parse_address = |flag| {
@@ -199,40 +191,11 @@ fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyho
         .cloned()
         .collect();
     if let Some(store) = parse_address("from")? {
-        control::migrate_from(&selector, &store, &directories, out)?;
+        control::migrate_from(selector, &store, &directories, out)?;
     } else if let Some(store) = parse_address("to")? {
-        control::migrate_to(&selector, &store, out)?;
+        control::migrate_to(selector, &store, out)?;
     }
     Ok(0)
-}
-
-fn rotate_secret(matches: &ArgMatches, host: &HostInfo) -> anyhow::Result<u8> {
-    let store = config::load(matches, host)?.config.store;
-    control::rotate_secret(
-        &config::load_selector(matches, host)?,
-        &store,
-        &mut SafeStdout,
-    )
-}
-
-fn status(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
-    control::status(
-        &config::load_selector(matches, host)?,
-        json,
-        &mut SafeStdout,
-    )
-}
-
-fn shutdown(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
-    let timeout: Duration = *options
-        .get_one("timeout")
-        .expect("the option has a default");
-    control::shutdown(
-        &config::load_selector(matches, host)?,
-        options.get_flag("all"),
-        timeout,
-        &mut SafeStdout,
-    )
 }
 
 /// Prints the man page of `hubbubd` or of one of its subcommands.
