@@ -96,10 +96,7 @@ pub fn copy(
 
 /// Fails with [`ErrorKind::Other`] if the database is the target of an unfinished copy.
 pub fn check_complete(sql: &mut dyn Sql) -> Result<(), Error> {
-    if sql
-        .query_opt("SELECT 1 FROM hub WHERE copying_from IS NOT NULL", &[])?
-        .is_some()
-    {
+    if sql.exists("SELECT 1 FROM hub WHERE copying_from IS NOT NULL", &[])? {
         return Err(Error::new(
             ErrorKind::Other,
             "`hubbubd migrate` has not finished copying to this database; run it again",
@@ -115,7 +112,7 @@ fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> 
             copying_from <> $1,
             EXISTS (SELECT 1 FROM channel WHERE name NOT LIKE '$sys.%')
                 OR EXISTS (SELECT 1 FROM acl_state))";
-    if sql.query_opt(has_other_data, &[&origin])?.is_some() {
+    if sql.exists(has_other_data, &[&origin])? {
         let message = "the target already contains a hub's data; use an empty database";
         return Err(Error::new(ErrorKind::Other, message));
     }

@@ -73,6 +73,11 @@ pub trait Sql {
         Ok(self.query(sql, params)?.into_iter().next())
     }
 
+    /// Runs a query and returns `true` if it has any row.
+    fn exists(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<bool, Error> {
+        Ok(self.query_opt(sql, params)?.is_some())
+    }
+
     /// Runs a statement and returns its first row. Fails with [`ErrorKind::Corrupt`] if there is
     /// none.
     fn query_one(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Row, Error> {

@@ -412,10 +412,7 @@ impl WriteOp for InDoubtCommit {
             let position = first.published.first_id.hlc;
             let at_ms = op.batch.at.unix_ms();
             let name = &*op.batch.channel.name;
-            if transaction
-                .query_opt(select, &[&position, &name, &at_ms, &op.from.as_str()])?
-                .is_none()
-            {
+            if !transaction.exists(select, &[&position, &name, &at_ms, &op.from.as_str()])? {
                 op.segments.clear();
             }
         }

@@ -278,9 +278,7 @@ pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), 
 
 /// Returns whether [`purge`] has work.
 pub fn needs_purge(sql: &mut dyn Sql) -> Result<bool, Error> {
-    Ok(sql
-        .query_opt("SELECT id FROM attachment WHERE state = 2 LIMIT 1", &[])?
-        .is_some())
+    sql.exists("SELECT id FROM attachment WHERE state = 2 LIMIT 1", &[])
 }
 
 /// Removes the chunks of deleted attachments, at most 4 MiB per call. Returns whether there may be

@@ -181,7 +181,7 @@ pub fn has_other_senders(sql: &mut dyn Sql, name: &str, sender: &str) -> Result<
     let select = "SELECT 1 FROM channel WHERE name = $1 AND (
         EXISTS (SELECT 1 FROM message m WHERE m.channel = channel.id AND m.sender <> $2)
         OR EXISTS (SELECT 1 FROM staged_message m WHERE m.channel = channel.id AND m.sender <> $2))";
-    Ok(sql.query_opt(select, &[&name, &sender])?.is_some())
+    sql.exists(select, &[&name, &sender])
 }
 
 /// Returns the names of an owner's channels, in alphabetical order.

@@ -203,9 +203,7 @@ pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 5], Error> {
 /// Returns `true` if the account with this case-folded name and serial number exists.
 pub fn account_exists(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<bool, Error> {
     let select = "SELECT key FROM account WHERE key = $1 AND serial = $2";
-    Ok(sql
-        .query_opt(select, &[&account, &(serial as i64)])?
-        .is_some())
+    sql.exists(select, &[&account, &(serial as i64)])
 }
 
 /// Creates a destination with an empty queue, and returns its id.

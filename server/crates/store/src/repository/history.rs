@@ -202,7 +202,7 @@ pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<Hlc, Error> {
 pub fn had_messages_before(sql: &mut dyn Sql, channel: &str, before: Hlc) -> Result<bool, Error> {
     let select = "SELECT 1 FROM channel WHERE name = $1 AND (evicted_hlc > 0
         OR (SELECT min(hlc) FROM message WHERE message.channel = channel.id) < $2)";
-    Ok(sql.query_opt(select, &[&channel, &before])?.is_some())
+    sql.exists(select, &[&channel, &before])
 }
 
 /// Returns the matching channels that have lost messages after the query's start, each with the id

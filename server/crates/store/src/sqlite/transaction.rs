@@ -495,7 +495,7 @@ impl Transaction for SqliteTransaction<'_> {
                 AND (is_permanent OR is_durable OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
         let server = self.writer.server;
-        if self.query_opt(select_is_used, &[&name, &server])?.is_some() {
+        if self.exists(select_is_used, &[&name, &server])? {
             return Ok(Hlc::ZERO);
         }
         let last_hlc = self.channel_last_hlc(name)?;

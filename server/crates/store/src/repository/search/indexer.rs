@@ -154,8 +154,7 @@ fn index_batch(
     let lock = "SELECT 1 FROM search_progress
         WHERE durable_hlc = $1 AND write_behind_hlc = $2
         FOR UPDATE SKIP LOCKED";
-    let progress = sql.query_opt(lock, &[&watermarks.durable, &watermarks.write_behind])?;
-    if progress.is_none() {
+    if !sql.exists(lock, &[&watermarks.durable, &watermarks.write_behind])? {
         return Ok(false);
     }
 
