@@ -49,6 +49,16 @@ struct StatusReport {
     problem: Option<String>,
 }
 
+impl StatusReport {
+    fn exit_code(&self) -> u8 {
+        match (self.running, &self.problem) {
+            (false, _) => EXIT_NOT_RUNNING,
+            (true, Some(_)) => EXIT_NOT_RESPONDING,
+            (true, None) => EXIT_RUNNING,
+        }
+    }
+}
+
 /// The output of `--json` when several servers are running.
 #[derive(Serialize)]
 struct Reports<'a> {
@@ -64,7 +74,6 @@ pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> an
             let status = ServerStatus {
                 report: StatusReport::default(),
                 text: format!("no matching server in cluster {cluster} is running\n"),
-                code: EXIT_NOT_RUNNING,
             };
             print_status(status, json, out)
         }
@@ -74,23 +83,18 @@ pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> an
                 .map(|server| query_status(&server.pid_file))
                 .collect::<Result<Vec<_>, _>>()?;
             // Skip servers that have exited in the meantime.
-            statuses.retain(|status| status.code != EXIT_NOT_RUNNING);
+            statuses.retain(|status| status.report.running);
 
             let code = statuses
                 .iter()
-                .map(|status| status.code)
+                .map(|status| status.report.exit_code())
                 .max()
                 .unwrap_or(EXIT_NOT_RUNNING);
             if json {
                 let servers: Vec<&StatusReport> =
                     statuses.iter().map(|status| &status.report).collect();
-                print_json(
-                    out,
-                    &Reports {
-                        running: !servers.is_empty(),
-                        servers,
-                    },
-                )?;
+                let running = !servers.is_empty();
+                print_json(out, &Reports { running, servers })?;
             } else {
                 let texts: Vec<&str> = statuses.iter().map(|status| status.text.as_str()).collect();
                 out.write_all(texts.join("\n").as_bytes())?;
@@ -102,13 +106,13 @@ pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> an
 
 /// Prints the status of one server, and returns the exit code.
 fn print_status(status: ServerStatus, json: bool, out: &mut impl Write) -> anyhow::Result<u8> {
-    let ServerStatus { report, text, code } = status;
+    let ServerStatus { report, text } = status;
     if json {
         print_json(out, &report)?;
     } else {
         out.write_all(text.as_bytes())?;
     }
-    Ok(code)
+    Ok(report.exit_code())
 }
 
 fn print_json(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
@@ -116,11 +120,10 @@ fn print_json(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
     writeln!(out)
 }
 
-/// The status of one server in three forms: a JSON report, text and an exit code.
+/// The status of one server as a JSON report and as text.
 struct ServerStatus {
     report: StatusReport,
     text: String,
-    code: u8,
 }
 
 fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
@@ -142,11 +145,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
                 "no server is running with the pid file {}{note}\n",
                 pid_file.display()
             );
-            return Ok(ServerStatus {
-                report,
-                text,
-                code: EXIT_NOT_RUNNING,
-            });
+            return Ok(ServerStatus { report, text });
         }
     };
 
@@ -212,11 +211,6 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         Err(error) => text += &format!("problem   {error:#}\n"),
     }
 
-    let code = if response.is_ok() {
-        EXIT_RUNNING
-    } else {
-        EXIT_NOT_RESPONDING
-    };
     let (stats, problem) = match response {
         Ok(stats) => (stats, None),
         Err(error) => (None, Some(format!("{error:#}"))),
@@ -230,7 +224,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         acme_error,
         problem,
     };
-    Ok(ServerStatus { report, text, code })
+    Ok(ServerStatus { report, text })
 }
 
 /// Sends a `stats` command to the client port, after logging in with `token` if there is one.
