@@ -52,10 +52,7 @@ impl Resolver {
         } else {
             Ipv4Addr::LOCALHOST
         };
-        let default_addr = SocketAddr::from((ip, DEFAULT_PEER_PORT));
-        let parse = values::listen(DEFAULT_PEER_PORT);
-        let peer_listen =
-            self.resolve_maybe_default("peer-listen", default_addr, parse, SocketAddr::to_string);
+        let peer_listen = self.address("peer-listen", SocketAddr::from((ip, DEFAULT_PEER_PORT)));
         if has_remote_peers && !is_external(peer_listen.value) {
             self.raw.warnings.push(format!(
                 "peer-listen is {}, which servers on other machines cannot reach; use 0.0.0.0:{} \

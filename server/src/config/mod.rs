@@ -337,6 +337,12 @@ impl Resolver {
         })
     }
 
+    /// Resolves an address to listen on.
+    fn address(&mut self, name: &'static str, default: SocketAddr) -> MaybeDefault<SocketAddr> {
+        let parse = values::listen(default.port());
+        self.resolve_maybe_default(name, default, parse, SocketAddr::to_string)
+    }
+
     /// Resolves an optional path.
     fn resolve_path(&mut self, name: &'static str) -> Option<PathBuf> {
         let display =
@@ -354,13 +360,7 @@ impl Resolver {
     }
 
     fn resolve_all(&mut self, host: &HostInfo) -> Config {
-        let default_listen = SocketAddr::from(([127, 0, 0, 1], 7411));
-        let listen = self.resolve_maybe_default(
-            "listen",
-            default_listen,
-            values::listen(default_listen.port()),
-            SocketAddr::to_string,
-        );
+        let listen = self.address("listen", SocketAddr::from(([127, 0, 0, 1], 7411)));
         let insecure = self.flag("insecure");
         let acme = self.acme();
         let tls = self.tls(acme.clone());
