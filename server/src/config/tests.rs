@@ -231,6 +231,7 @@ fn invalid_value_error_names_its_source() {
         ("legacy", "cellar"),
         ("allow-shutdown", "maybe"),
         ("until-stdin-ends", "maybe"),
+        ("drill", "maybe"),
         ("insecure", "perhaps"),
         ("http", "nowhere"),
         ("mqtt", "nowhere"),
