@@ -420,6 +420,15 @@ mod tests {
     }
 
     #[test]
+    fn long_body_ends_with_the_link_to_its_attachment() {
+        let mut notification = message(&"motion\n".repeat(5000));
+        let file = r#"{"name":"door.jpg","url":"https://camera/a.jpg"}"#;
+        notification.message.headers.set("attachment", file);
+        let body = parsed_payload(&notification)["notification"]["body"].to_string();
+        assert!(body.ends_with(r#"\nhttps://camera/a.jpg""#), "{body}");
+    }
+
+    #[test]
     fn payload_is_measured_after_escaping() {
         for unit in ["a", "\"", "🔥", "x\n"] {
             let mut notification = OutboundMessage {

@@ -115,6 +115,20 @@ fn page_has_an_acknowledgment_link_and_a_thread() {
 }
 
 #[test]
+fn both_parts_link_to_the_attachment() {
+    let mut notification = message("motion");
+    let file = r#"{"name":"door.jpg","url":"https://camera/a.jpg"}"#;
+    notification.message.headers.set("attachment", file);
+    let (_, mail) = submit("smtp://RELAY", (".", "250 queued"), &notification);
+    let mail = mail.replace("=\n", "").replace("=3D", "=");
+    assert!(mail.contains("door.jpg\nhttps://camera/a.jpg\n"), "{mail}");
+    assert!(
+        mail.contains(r#"<a href="https://camera/a.jpg">"#),
+        "{mail}"
+    );
+}
+
+#[test]
 fn login_follows_encryption() {
     for (url, start) in [
         (

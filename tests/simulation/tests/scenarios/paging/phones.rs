@@ -15,6 +15,7 @@ simulate!(
     stalled_tests_of_others_leave_room_for_a_code,
     missing_settings_are_named,
     twilio_api_key_needs_its_account,
+    page_links_to_its_attachment,
     provider_applies_on_every_server_and_after_a_restart,
     provider_is_as_healthy_as_its_latest_attempt,
     failed_test_of_a_needed_provider_opens_an_alert,
@@ -122,6 +123,19 @@ fn open_keys(f: &mut Fixture) -> Vec<String> {
     let alerts = list["alerts"].as_array().unwrap().iter().rev();
     let open = alerts.filter(|it| it["state"] == "open" && it["channel"] != "$sys.alerts");
     open.map(|it| text(&it["key"])).collect()
+}
+
+fn page_links_to_its_attachment(world: &World) {
+    let mut f = on_call(world, "1h", &[SMS, PUSHOVER]);
+    f.run("allow everyone ops write");
+    let headers = ["Alert: open", "Attach: https://camera/door.jpg"];
+    f.hub
+        .http("POST /ops", &headers, "motion\n".repeat(500))
+        .ok();
+    for (path, field) in [(TEXTS, "Body"), (PUSHES, "message")] {
+        let text = &form(&Receiver.next(path))[field];
+        assert!(text.contains("https://camera/door.jpg"), "{text}");
+    }
 }
 
 fn members_verify_phones_within_limits(world: &World) {
