@@ -13,6 +13,7 @@ simulate!(
     only_a_real_terminator_ends_the_mail,
     dot_with_a_bare_line_feed_ends_the_mail_and_the_connection,
     attachment_is_forwarded_as_a_link,
+    image_inside_html_is_attached,
     malformed_mail_is_read_as_far_as_possible,
     no_file_is_lost_silently,
     mail_pings_a_monitor,
@@ -310,6 +311,18 @@ fn attachment_is_forwarded_as_a_link(world: &World) {
     let content = Receiver.next("chat").json()["content"].to_string();
     let link = r"\nAttachment: Tür.jpg\nhttps://hub.example.org/file/";
     assert!(content.contains(link), "{content}");
+}
+
+fn image_inside_html_is_attached(world: &World) {
+    let mut fixture = Fixture::start(world.hub());
+    let mail =
+        "Content-Type: text/html\r\n\r\nMotion<img src='data:image/png;base64,cGl4\r\nZWxz'>";
+    assert_eq!(Sender::connect(&fixture.hub).send("ops@hub", mail), 250);
+
+    let message = last_message(&mut fixture, "ops");
+    let attachment: Value = serde_json::from_str(&text(&message["headers"]["attachment"])).unwrap();
+    assert_eq!(message["data"], "Motion");
+    assert_eq!(attachment["size"], "pixels".len());
 }
 
 fn malformed_mail_is_read_as_far_as_possible(world: &World) {

@@ -1,5 +1,6 @@
 //! Converts HTML to plain text, without a tree.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 
 /// Returns the visible text, with a line for each block or table row, and the targets of links.
@@ -10,6 +11,15 @@ pub(super) fn to_text(html: &str) -> String {
         return convert(html, false);
     }
     text
+}
+
+/// Returns the images that are embedded as `data:` URLs (RFC 2397).
+pub(super) fn images(html: &str) -> impl Iterator<Item = Vec<u8>> {
+    html.split("data:image/").skip(1).filter_map(|rest| {
+        let url = rest.split(['"', '\'', '>']).next()?;
+        let (_, encoded) = url.split_once(";base64,")?;
+        BASE64_STANDARD.decode(encoded.replace('\n', "")).ok()
+    })
 }
 
 /// If `is_strict`, only its end tag ends a script, a style or a title. Otherwise, any tag does.

@@ -208,6 +208,12 @@ impl PartReader {
         if is_text && !is_attached && name.is_none() {
             let mut text = part.decode_text(&content).replace("\r\n", "\n");
             if is_html {
+                let images = html::images(&text).take(MAX_STORED_FILES);
+                self.files.extend(images.map(|image| MailFile {
+                    name: String::new(),
+                    content: image.into(),
+                    is_embedded: true,
+                }));
                 text = html::to_text(&text);
             }
             return text.trim_start_matches('\n').trim_end().to_owned();
