@@ -1,9 +1,13 @@
 //! Inbound webhooks in the formats of Alertmanager, Gotify, Grafana, PagerDuty and Slack.
 
 use crate::http::alerts::{FOREIGN_HOST, add_ann, alerts, last_message};
+use crate::http::pings::add_monitor;
+use flate2::Compression;
+use flate2::read::{GzEncoder, ZlibEncoder};
 use hubbub_tests::client::http::request_on;
 use hubbub_tests::{Backend, Hub};
 use serde_json::{Value, json};
+use std::io::Read;
 
 /// Returns an Alertmanager notification with one alert per fingerprint.
 fn group(status: &str, fingerprints: &[&str]) -> Value {
@@ -190,7 +194,16 @@ fn slack_payloads_become_plain_text() {
         {"type": "section", "text": {"type": "mrkdwn", "text": "<https://ci|done> &amp; live"}},
     ]});
 
+    let repeated = json!({"text": "Alert\n[web] down", "attachments": [
+        {"title": "Alert", "text": "[web] down", "footer": "Grafana v11.0.0"},
+    ]});
+
     for (body, text, headers) in [
+        (
+            repeated.to_string(),
+            "[web] down",
+            json!({"title": "Alert"}),
+        ),
         (
             "payload=%7B%22text%22%3A%22a+b%22%7D".to_owned(),
             "a b",
@@ -245,7 +258,6 @@ fn accepted_webhook_loses_no_content() {
     let mut grafana = group("firing", &["a"]);
     grafana["alerts"][0]["imageURL"] = json!("https://i/4.png");
     grafana["message"] = json!(format!("Call Ann {}", "now ".repeat(2000)));
-    let upload = multipart(&[("message", "a"), ("file\"; filename=\"door.jpg", "pixels")]);
 
     for (format, headers, body, parts) in [
         (
@@ -281,10 +293,22 @@ fn accepted_webhook_loses_no_content() {
             &["Call Ann", "The disk is full", "4.png"],
         ),
         (
-            "gotify/ops/message",
-            &[MULTIPART],
-            upload,
-            &["door.jpg was not stored"],
+            "gotify/ops/message?message=query",
+            &[],
+            "message=body".into(),
+            &["body\\nquery"],
+        ),
+        (
+            "slack/ops",
+            &[],
+            "title=Disk&text=full".into(),
+            &["Disk", "full"],
+        ),
+        (
+            "slack/ops",
+            &[],
+            r#"{"text":"db1 up","blocks":[{"type":"section","text":"db1 backup"}]}"#.into(),
+            &["db1 up"],
         ),
         (
             "gotify/ops/message?title=t",
@@ -324,6 +348,100 @@ fn long_text_of_a_webhook_is_attached_if_possible() {
     let file: Value = serde_json::from_str(&publish(&hub).unwrap()).unwrap();
     let (_, name) = file["url"].as_str().unwrap().split_once("/file/").unwrap();
     assert_eq!(hub.http(&format!("GET /file/{name}"), &[], "").body, text);
+}
+
+#[test]
+fn file_of_a_form_is_attached_or_named() {
+    let form = multipart(&[
+        ("text", "motion"),
+        ("file\"; filename=\"door.jpg", "pixels"),
+        ("file\"; filename=\"yard.jpg", "more"),
+    ]);
+    let hub = Hub::start();
+    for path in ["POST /v1/slack/ops", "POST /v1/gotify/ops/message?title=t"] {
+        assert_eq!(hub.http(path, &[MULTIPART], &form).status, 200);
+        let message = last_message(&hub, "ops");
+        assert!(message["data"].to_string().contains("yard.jpg: not stored"));
+        let file = message["headers"]["attachment"].as_str().unwrap();
+        let file: Value = serde_json::from_str(file).unwrap();
+        let (_, name) = file["url"].as_str().unwrap().split_once("/file/").unwrap();
+        assert_eq!(
+            hub.http(&format!("GET /file/{name}"), &[], "").body,
+            "pixels"
+        );
+    }
+
+    let hub = Hub::with(["--files", "0"]);
+    hub.http("POST /v1/slack/ops", &[MULTIPART], &form);
+    let text = last_message(&hub, "ops")["data"].to_string();
+    assert!(text.contains("door.jpg: not stored"), "{text}");
+}
+
+fn read_all(mut reader: impl Read) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    reader.read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    read_all(GzEncoder::new(bytes, Compression::fast()))
+}
+
+#[test]
+fn body_is_decoded_as_its_headers_say() {
+    let hub = Hub::start();
+    let ping = add_monitor(&hub, &add_ann(&hub), "ops");
+    hub.operator().call("allow everyone ops write").ok();
+    let json = r#"{"topic":"ops","message":"Да"}"#;
+    for (path, body) in [
+        ("/ops", "Да"),
+        (&ping, "Да"),
+        ("/", json),
+        ("/v1/gotify/ops/message", json),
+    ] {
+        let bytes = body.as_bytes();
+        let deflated = read_all(ZlibEncoder::new(bytes, Compression::fast()));
+        let utf16 = body.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let (start, end) = body.split_once("Да").unwrap();
+        let cyrillic = [start.as_bytes(), b"\xc4\xe0", end.as_bytes()].concat();
+        for (header, encoded) in [
+            ("Content-Encoding: gzip", gzip(bytes)),
+            ("Content-Encoding: Deflate", deflated),
+            ("Content-Encoding: UTF-8", bytes.to_vec()),
+            (
+                "Content-Type: text/plain; charset=ISO-8859-1",
+                bytes.to_vec(),
+            ),
+            (
+                "Content-Type: application/json; charset=\"windows-1251\"",
+                cyrillic,
+            ),
+            ("Content-Type: text/plain; charset=utf-16", utf16),
+        ] {
+            let response = hub.http(&format!("POST {path}"), &[header], encoded);
+            assert_eq!(response.status, 200, "{path} {header}: {}", response.body);
+            assert_eq!(last_message(&hub, "ops")["data"], "Да", "{path} {header}");
+        }
+    }
+}
+
+#[test]
+fn body_that_cannot_be_read_whole_is_refused() {
+    let hub = Hub::start();
+    for (encoding, body, status) in [
+        ("br", b"x".to_vec(), 415),
+        ("gzip", gzip(b"text=disk full")[..20].to_vec(), 400),
+        ("gzip", gzip(&vec![b'x'; 5 << 20]), 413),
+        (
+            "identity",
+            b"{\"text\":\"a\"}\n{\"text\":\"b\"}".to_vec(),
+            400,
+        ),
+    ] {
+        let header = format!("Content-Encoding: {encoding}");
+        let response = hub.http("POST /v1/slack/ops", &[&header], body);
+        assert_eq!(response.status, status, "{}", response.body);
+    }
 }
 
 #[test]
@@ -410,13 +528,7 @@ fn gotify_fields_come_from_json_forms_or_the_query() {
             "d",
             json!({"priority": "2"}),
         ),
-        (
-            "?message=unused",
-            &[],
-            r#"{"message":"e"}"#,
-            "e",
-            Value::Null,
-        ),
+        ("?message=e", &[], r#"{"message":"e"}"#, "e", Value::Null),
     ] {
         let reply = hub
             .http(

@@ -5,7 +5,7 @@ use hubbub_tests::client::http::request_on;
 use hubbub_tests::{Encoding, Hub, wait};
 
 /// Creates a monitor as the holder of `token`, and returns the path of its ping URL.
-fn add_monitor(hub: &Hub, token: &str, channel: &str) -> String {
+pub(super) fn add_monitor(hub: &Hub, token: &str, channel: &str) -> String {
     let request_line = format!("POST /v1/monitor?action=add&channel={channel}&every=1h");
     let login = format!("Authorization: Bearer {token}");
     let reply = hub.http(&request_line, &[&login], "").ok();
@@ -80,7 +80,7 @@ fn large_binary_body_keeps_its_end() {
     assert_eq!(hub.http(&format!("POST {path}"), &[], body).body, "OK");
     assert_eq!(
         last_message(&hub, "ops")["data"],
-        format!("…{}\u{fffd}\0", "€".repeat(3412))
+        format!("…{}ÿ\0", "€".repeat(3412))
     );
 }
 

@@ -1,6 +1,9 @@
 //! Accessors for a request head: its path, headers and query parameters.
 
+use super::body::MAX_DECODED_BYTES;
 use super::error::HttpError;
+use bytes::Bytes;
+use charset::Charset;
 use hubbub_core::decode_words;
 use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;
@@ -199,6 +202,29 @@ impl<'a> HttpRequest<'a> {
     /// Returns the decoded query parameters.
     pub(crate) fn query_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
         form_urlencoded::parse(self.query.as_bytes())
+    }
+
+    /// Converts a body from the character set that `Content-Type` names. A body that is UTF-8 in spite
+    /// of its label stays as it is.
+    pub(crate) fn to_utf8(&self, body: Bytes) -> Bytes {
+        // UTF-16 can also be valid UTF-8, but then has control characters.
+        let is_utf8 = || str::from_utf8(&body).is_ok() && lossy::is_mostly_text(&body);
+        match self.charset() {
+            Some(charset) if body.len() <= MAX_DECODED_BYTES && !is_utf8() => {
+                charset.decode(&body).0.into_owned().into()
+            }
+            _ => body,
+        }
+    }
+
+    /// Returns the character set of a text or of JSON, unless it is UTF-8.
+    fn charset(&self) -> Option<Charset> {
+        let content_type = self.header("content-type")?.to_ascii_lowercase();
+        let (media_type, label) = content_type.split_once("charset=")?;
+        let label = label.split(';').next()?.trim_matches('"');
+        let charset = Charset::for_label_no_replacement(label.as_bytes())?;
+        let is_text = media_type.starts_with("text/") || media_type.contains("json");
+        (is_text && charset.name() != "UTF-8").then_some(charset)
     }
 
     /// Returns the hop count of a request that a route has sent. Fails with 400 if it is not a

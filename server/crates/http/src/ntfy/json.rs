@@ -1,7 +1,7 @@
 //! Parses JSON as leniently as ntfy, which uses Go's decoder.
 
 use hubbub_shared::encoding::{lossy, tree};
-use serde::Deserialize;
+use serde::de::{Deserialize, Error, IgnoredAny};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
@@ -9,12 +9,17 @@ use std::borrow::Cow;
 const SETTINGS: &str = "appid auth channel firebase icon_emoji icon_url link_names mrkdwn parse \
     password priority secret template title token unfurl_links unfurl_media unifiedpush username";
 
-/// Parses the first value in `bytes`. Invalid UTF-8 is read as Latin-1, and an unpaired surrogate
-/// as U+FFFD.
+/// Parses the value in `bytes`, and ignores what follows unless that is another one. Invalid UTF-8 is
+/// read as Latin-1, and an unpaired surrogate as U+FFFD.
 pub(crate) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     let text = repair(bytes);
     tree::check_keys(text.as_bytes())?;
-    Value::deserialize(&mut serde_json::Deserializer::from_str(&text))
+    let mut values = serde_json::Deserializer::from_str(&text);
+    let value = Value::deserialize(&mut values)?;
+    if IgnoredAny::deserialize(&mut values).is_ok() {
+        return Err(Error::custom("it has several values; send one per request"));
+    }
+    Ok(value)
 }
 
 /// Returns the text that [`parse`] reads for `bytes`.

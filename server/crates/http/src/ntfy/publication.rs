@@ -48,13 +48,14 @@ pub(crate) struct Publication<'a> {
     pub filename: Option<Cow<'a, str>>,
 }
 
-impl<'a> Publication<'a> {
+impl Publication<'_> {
     /// Sets the text to exactly `body`, in Base64 if it is not UTF-8.
-    pub(crate) fn set_verbatim(&mut self, body: Cow<'a, [u8]>) {
-        self.text = into_text(body).unwrap_or_else(|bytes| {
+    pub(crate) fn set_verbatim(&mut self, body: &[u8]) {
+        let text = String::from_utf8(body.to_vec()).unwrap_or_else(|_| {
             self.headers.set(BASE64.0, BASE64.1);
-            BASE64_STANDARD.encode(bytes).into()
+            BASE64_STANDARD.encode(body)
         });
+        self.text = text.into();
     }
 }
 
@@ -191,15 +192,13 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
                 overrides.insert(field, text);
             }
         }
-        let channel = overrides.remove("topic").unwrap_or_default().into();
         // Without a message, the text is probably in a field such as `text` or `body`.
         let text = overrides.remove("message");
         let text = text.unwrap_or_else(|| json::describe_all(&members));
-        let body = text.into_bytes().into();
         Ok(PublishDraft {
-            channel,
+            channel: overrides.remove("topic").unwrap_or_default().into(),
             overrides,
-            body,
+            body: text.into_bytes().into(),
             ..PublishDraft::new("", request)
         })
     }
@@ -228,10 +227,8 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
     }
 
     /// Validates the fields. Fails with 400 and ntfy's error code for the invalid field.
-    pub(crate) fn finish(mut self) -> Result<Publication<'a>, HttpError> {
-        let channel = std::mem::take(&mut self.channel);
-        let body = std::mem::take(&mut self.body);
-        build(channel, &self, body)
+    pub(crate) fn finish(self) -> Result<Publication<'a>, HttpError> {
+        build(&self)
     }
 
     /// Returns `true` if the body is a UnifiedPush message, which is published verbatim.
@@ -302,14 +299,10 @@ fn unescape_line_breaks(text: &str) -> String {
 
 /// Validates the fields of `draft` and converts them to a message. The five-digit numbers are
 /// ntfy's error codes.
-fn build<'a>(
-    channel: Cow<'a, str>,
-    draft: &PublishDraft<'_, 'a>,
-    body: Cow<'a, [u8]>,
-) -> Result<Publication<'a>, HttpError> {
+fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError> {
     let get = |field: &str| draft.get(field);
     let mut publication = Publication {
-        channel,
+        channel: draft.channel.clone(),
         warning: get("email")
             .or_else(|| get("call"))
             .and(Some(NO_EMAIL_OR_CALL)),
@@ -320,11 +313,7 @@ fn build<'a>(
         set("title", &shorten(&title, MAX_TITLE_BYTES));
     }
     if let Some(tags) = get("tags") {
-        let mut kept = &tags[..tags.floor_char_boundary(MAX_TAGS_BYTES)];
-        if kept.len() < tags.len() && !tags[kept.len()..].starts_with(',') {
-            kept = kept.rsplit_once(',').map_or(kept, |(whole, _)| whole);
-        }
-        set("tags", kept);
+        set("tags", &shorten(&tags, MAX_TAGS_BYTES));
     }
     if let Some(text) = get("priority") {
         set("priority", &parse_priority(&text)?.to_string());
@@ -414,6 +403,7 @@ fn build<'a>(
     }
 
     let message = get("message").map(Cow::into_owned);
+    let body = &draft.body;
     if draft.is_unified_push() && !body.is_empty() {
         publication.set_verbatim(body);
         return Ok(publication);
@@ -491,25 +481,10 @@ pub(crate) fn file_name(url: &str) -> String {
 }
 
 /// Decodes a body as text, or returns `None` if it is binary.
-fn decode_text(body: Cow<'_, [u8]>) -> Option<Cow<'_, str>> {
-    into_text(body).map_or_else(
-        |bytes| {
-            let is_text = lossy::is_mostly_text(&bytes) && infer::get(&bytes).is_none();
-            is_text.then(|| lossy::decode(&bytes).into_owned().into())
-        },
-        Some,
-    )
-}
-
-fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
-    match bytes {
-        Cow::Borrowed(bytes) => std::str::from_utf8(bytes)
-            .map(Cow::Borrowed)
-            .map_err(|_| Cow::Borrowed(bytes)),
-        Cow::Owned(bytes) => String::from_utf8(bytes)
-            .map(Cow::Owned)
-            .map_err(|error| Cow::Owned(error.into_bytes())),
-    }
+fn decode_text(body: &[u8]) -> Option<Cow<'_, str>> {
+    let is_utf8 = str::from_utf8(body).is_ok();
+    let is_text = is_utf8 || lossy::is_mostly_text(body) && infer::get(body).is_none();
+    is_text.then(|| lossy::decode(body))
 }
 
 /// Converts a Matrix push notification to a message for the channel named by its `pushkey`.

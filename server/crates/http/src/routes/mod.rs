@@ -64,7 +64,8 @@ impl HttpSession {
         self.writer.input_gate.wait().await;
         let (parts, incoming) = request.into_parts();
         self.has_large_body = false;
-        let mut body = RequestBody::new(incoming, &self.client, &self.activity);
+        let encoding = parts.headers.get(header::CONTENT_ENCODING).cloned();
+        let mut body = RequestBody::new(incoming, encoding, &self.client, &self.activity);
         let mut should_close = true;
         let mut error_response: ErrorFormat = response::error;
         let mut secret = None;
@@ -203,6 +204,7 @@ impl HttpSession {
         } else {
             Some(self.read_body(body).await?)
         };
+        let bytes = bytes.map(|bytes| request.to_utf8(bytes));
         draft.set_body(bytes.as_deref());
         if let Some(sequence_id) = sequence_id {
             draft.set_sequence_id(sequence_id);
@@ -325,7 +327,7 @@ impl HttpSession {
         raw_body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         let shared = self.shared.clone();
-        let body = &self.read_body(raw_body).await?;
+        let body = &request.to_utf8(self.read_body(raw_body).await?);
         let not_found = || HttpError::new(40401, "page not found");
         let publication = match (request.method, path) {
             ("PUT" | "POST", []) => {

@@ -8,7 +8,7 @@ use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
 use hubbub_core::{MAX_PING_BYTES, PingSignal, RequestContext, reply_done, spawn_then};
-use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::{Payload, lossy};
 use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
@@ -133,7 +133,7 @@ impl HttpSession {
             upload.clone()?;
         }
         let has_key = matches!(credential, PingCredential::Key(_));
-        let text = signal.text(&output);
+        let text = signal.text(&end_of_text(&request.to_utf8(output.into()), max_bytes));
         let message = ItemBuf {
             payload: Payload::Text(&text).into(),
             headers,
@@ -180,9 +180,9 @@ impl HttpSession {
     }
 }
 
-/// Reads a body of any length, and returns about its last `max_bytes` as text. If the upload fails,
-/// returns what has arrived together with the error.
-async fn read_end(body: &mut RequestBody, max_bytes: usize) -> (String, Result<(), HttpError>) {
+/// Reads a body of any length, and returns about its last `max_bytes`. If the upload fails, returns
+/// what has arrived together with the error.
+async fn read_end(body: &mut RequestBody, max_bytes: usize) -> (Vec<u8>, Result<(), HttpError>) {
     let mut end = Vec::new();
     let upload = loop {
         match body.read(MAX_PING_BYTES).await {
@@ -194,13 +194,16 @@ async fn read_end(body: &mut RequestBody, max_bytes: usize) -> (String, Result<(
             result => break result.map(drop),
         }
     };
+    (end, upload)
+}
 
-    let text = String::from_utf8_lossy(&end);
-    let text = match text.ceil_char_boundary(text.len().saturating_sub(max_bytes)) {
+/// Decodes `bytes`, and keeps about the last `max_bytes`.
+fn end_of_text(bytes: &[u8], max_bytes: usize) -> String {
+    let text = lossy::decode(bytes);
+    match text.ceil_char_boundary(text.len().saturating_sub(max_bytes)) {
         0 => text.trim().to_owned(),
         start => format!("…{}", text[start..].trim_end()),
-    };
-    (text, upload)
+    }
 }
 
 /// Returns the response to a failed ping. An invalid token is reported like a wrong key.

@@ -38,7 +38,7 @@ impl HttpSession {
             reply,
             ..Publication::default()
         };
-        publication.set_verbatim(bytes[..].into());
+        publication.set_verbatim(&bytes);
 
         self.caller.is_pushing = true;
         let result = self.publish(publication, request, body).await;

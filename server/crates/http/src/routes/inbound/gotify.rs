@@ -87,14 +87,14 @@ pub(super) fn query_fields(request: &HttpRequest<'_>) -> Value {
     FIELDS.into_iter().filter_map(field).collect()
 }
 
-/// Converts a JSON body or a form, whose fields take precedence over those of `query`. Fails with 400
-/// if there is no text, or the priority is not an integer.
+/// Converts a JSON body or a form, whose title and priority take precedence over those of `query`.
+/// Fails with 400 if there is no text, or the priority is not an integer.
 pub(super) fn convert(
     body: &Bytes,
     content_type: &str,
     query: &Value,
 ) -> Result<Converted, HttpError> {
-    let fields = lenient::parse(body, content_type, &FIELDS)?;
+    let (fields, files) = lenient::parse(body, content_type, &FIELDS)?;
     let [message, title, priority] =
         FIELDS.map(|name| to_text(fields.get(name).unwrap_or(&query[name])));
     if message.trim().is_empty() && title.trim().is_empty() {
@@ -125,9 +125,13 @@ pub(super) fn convert(
         click: text(&notification["click"]["url"]).to_owned(),
         image: text(&notification["bigimageurl"]).to_owned(),
         is_markdown: is_markdown(text(&display["contenttype"])),
+        files,
         priority: to_priority(priority),
         ..InboundMessage::default()
     };
+    if !message.text.contains(text(&query["message"])) {
+        message.push_line(text(&query["message"]));
+    }
     message.push_line(text(&fields[lenient::OTHER_FIELDS]));
     if message.text.is_empty() && fields.get("message").is_none() && lenient::is_json(body) {
         // The text is probably in a field such as `body`.

@@ -20,9 +20,12 @@ pub(super) const OTHER_FIELDS: &str = "Other";
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
+/// The fields of a body, and the name and content of each of its files.
+type Form = (Value, Vec<(String, Bytes)>);
+
 /// Parses a JSON body, or returns an object with the fields of a form that are in `names`, and with
 /// [`OTHER_FIELDS`]. Fails like [`parse_json`], and with 400 if a multipart form is malformed.
-pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<Value, HttpError> {
+pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<Form, HttpError> {
     if let Ok(boundary) = multer::parse_boundary(content_type) {
         // The whole body is in memory, so the parser never has to wait.
         let fields = multipart_fields(body.clone(), boundary, names).now_or_never();
@@ -34,13 +37,13 @@ pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<
     // Otherwise `Content-Type` is no guide, because `curl -d` labels JSON as a form.
     let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
     if is_json(body) {
-        return parse_json(body);
+        return Ok((parse_json(body)?, Vec::new()));
     }
     let mut object = Map::new();
     for (name, value) in form_urlencoded::parse(body) {
         insert_field(&mut object, &name, &value, names);
     }
-    Ok(object.into())
+    Ok((object.into(), Vec::new()))
 }
 
 /// Adds a form's field to `object`, or to its member [`OTHER_FIELDS`] unless it is in `names`. Such
@@ -83,21 +86,22 @@ pub(super) fn to_text(value: &Value) -> String {
     }
 }
 
-async fn multipart_fields(body: Bytes, boundary: String, names: &[&str]) -> multer::Result<Value> {
+async fn multipart_fields(body: Bytes, boundary: String, names: &[&str]) -> multer::Result<Form> {
     let stream = futures::stream::iter([Ok::<_, Infallible>(body)]);
     let mut form = multer::Multipart::new(stream, boundary);
     let mut object = Map::new();
+    let mut files = Vec::new();
     while let Some(field) = form.next_field().await? {
         let name = field.name().unwrap_or_default().to_owned();
-        let value = match field.file_name() {
-            Some(file) if !names.contains(&name.as_str()) => {
-                format!("{file} was not stored, because this kind of webhook has no files")
-            }
-            _ => lossy::decode(&field.bytes().await?).into_owned(),
-        };
-        insert_field(&mut object, &name, &value, names);
+        let file_name = field.file_name().map(str::to_owned);
+        let content = field.bytes().await?;
+        match file_name {
+            Some(_) if content.is_empty() => {}
+            Some(file) if !names.contains(&name.as_str()) => files.push((file, content)),
+            _ => insert_field(&mut object, &name, &lossy::decode(&content), names),
+        }
     }
-    Ok(object.into())
+    Ok((object.into(), files))
 }
 
 /// Gotify and Mattermost use Go's decoder, which ignores the case of keys. The parser's nesting limit

@@ -21,6 +21,7 @@ use crate::ntfy::template::alert_group::hash_key;
 use crate::request::{HttpRequest, check_json_size};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
+use bytes::Bytes;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, is_url, shorten};
@@ -49,6 +50,8 @@ struct InboundMessage {
     click: String,
     /// The URL of an attached image.
     image: String,
+    /// The names and contents of uploaded files.
+    files: Vec<(String, Bytes)>,
     is_markdown: bool,
     priority: Option<u8>,
     /// The alert's requested state and its key.
@@ -101,15 +104,25 @@ impl HttpSession {
             message.priority = priority.or(message.priority);
         }
 
-        let mut published = None;
+        let mut files = std::mem::take(&mut message.files);
         if message.text.len() > MAX_TEXT {
-            // All of the text is attached. If the hub cannot store it, the short form still arrives.
-            let mut long = message.clone();
-            long.push_line(&message.image);
-            body.replace(long.text.clone().into());
-            let mut publication = long.into_publication(channel);
-            publication.filename = Some("message.txt".into());
-            published = self.publish(publication, request, body).await.ok();
+            files.push(("message.txt".into(), message.text.clone().into()));
+        }
+        for (name, _) in files.iter().skip(1) {
+            message.push_line(&format!("{name}: not stored: a message has only one file"));
+        }
+        let mut published = None;
+        if let Some((name, content)) = files.into_iter().next() {
+            let mut with_file = message.clone();
+            with_file.push_line(&message.image);
+            body.replace(content);
+            let mut publication = with_file.into_publication(channel);
+            publication.filename = Some(name.clone().into());
+            // If the hub cannot store the file, the message still arrives.
+            match self.publish(publication, request, body).await {
+                Ok(response) => published = Some(response),
+                Err(error) => message.push_line(&format!("{name}: not stored: {}", error.message)),
+            }
         }
         let publication = message.into_publication(channel);
         let published = match published {
@@ -167,11 +180,8 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Converted, HttpError> {
-        let bytes = self.read_alert_body(body).await?;
-        let content_type = request
-            .header("content-type")
-            .unwrap_or_default()
-            .to_owned();
+        let bytes = request.to_utf8(self.read_alert_body(body).await?);
+        let content_type = String::from(request.header("content-type").unwrap_or_default());
         let query = gotify::query_fields(request);
         let convert = move || match format {
             WebhookFormat::Alertmanager => alertmanager::convert(&bytes),

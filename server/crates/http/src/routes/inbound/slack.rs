@@ -11,25 +11,21 @@ use serde_json::Value;
 use std::borrow::Cow;
 
 /// The fields that a form can have.
-const FIELDS: [&str; 4] = ["payload", "text", "blocks", "attachments"];
-/// How much of a fallback text is looked for in the blocks, which bounds the time.
-const COMPARED_WORDS: usize = 100;
+const FIELDS: [&str; 5] = ["payload", "title", "text", "blocks", "attachments"];
 /// The members of a block that hold its content, in the order in which they are shown.
 const CONTENT_MEMBERS: &str = "title text description fields rows elements accessory video_url";
 
 /// Converts a JSON body, or a form with the JSON in `payload` or the text in `text`. The payloads of
 /// an array become one message. Fails with 400 if the body is malformed or contains no text.
 pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, HttpError> {
-    let mut payload = lenient::parse(body, content_type, &FIELDS)?;
-    let others = to_text(&payload[lenient::OTHER_FIELDS]);
-    if let Some(json) = payload["payload"].as_str()
-        && !lenient::is_json(body)
-    {
-        payload = lenient::parse_json(json.as_bytes())?;
-    }
+    let (fields, files) = lenient::parse(body, content_type, &FIELDS)?;
+    let inner = match fields["payload"].as_str() {
+        Some(json) if !lenient::is_json(body) => lenient::parse_json(json.as_bytes())?,
+        _ => Value::Null,
+    };
 
     let mut message = InboundMessage::default();
-    for payload in one_or_many(&payload) {
+    for payload in [&fields, &inner].into_iter().flat_map(one_or_many) {
         push_payload(payload, &mut message);
     }
     if message.text.is_empty() {
@@ -40,10 +36,10 @@ pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, Htt
         let reason = format!("the payload has no text, blocks or attachments; send {example}");
         return Err(HttpError::new(40000, reason));
     }
-    message.push_line(&others);
+    message.push_line(text(&fields[lenient::OTHER_FIELDS]));
 
     Ok(Converted {
-        message: Some(message),
+        message: Some(InboundMessage { files, ..message }),
         // Alertmanager treats any other body as a failure.
         response: Some(response::ok(TEXT, "ok")),
     })
@@ -65,22 +61,27 @@ fn unquote(value: &Value) -> Cow<'_, Value> {
 }
 
 fn push_payload(payload: &Value, message: &mut InboundMessage) {
+    push_heading(text(&payload["title"]), message);
     let start = message.text.len();
     push_block(&unquote(&payload["blocks"]), message);
-
-    // Next to blocks, `text` is meant as a fallback, but it may be all that says what has happened.
-    let fallback = to_plain_text(to_text(&payload["text"]).trim());
-    let shown = format!("{} {}", message.title, &message.text[start..]);
-    let words = fallback.split(|c: char| !c.is_alphanumeric());
-    let is_shown = words.take(COMPARED_WORDS).all(|word| shown.contains(word));
-    if message.text.len() == start || !is_shown {
-        let blocks = message.text.split_off(start);
-        message.push_line(&fallback);
-        message.text += &blocks;
-    }
     for attachment in one_or_many(&unquote(&payload["attachments"])) {
         push_attachment(attachment, message);
     }
+
+    // `text` often repeats the rest, but it may be all that says what has happened.
+    let fallback = to_plain_text(to_text(&payload["text"]).trim());
+    let rest = message.text.split_off(start);
+    let shown = format!("{:.1000} {rest}", message.title);
+    let mut shown = words(&shown);
+    if rest.is_empty() || !words(&fallback).all(|word| shown.any(|it| it == word)) {
+        message.push_line(&fallback);
+    }
+    message.text += &rest;
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| c.is_whitespace() || c.is_ascii_punctuation())
+        .filter(|word| !word.is_empty())
 }
 
 fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
@@ -102,7 +103,10 @@ fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
         push_line(text(&attachment["fallback"]), message);
     }
     push_line(text(&attachment["author_name"]), message);
-    push_line(text(&attachment["footer"]), message);
+    // Grafana signs every notification with its version.
+    if !text(&attachment["footer"]).starts_with("Grafana v") {
+        push_line(text(&attachment["footer"]), message);
+    }
     push_block(&attachment["actions"], message);
     message.add_image(text(&attachment["image_url"]));
 
