@@ -75,7 +75,7 @@ class Compose(Features, unittest.TestCase):
 
     def wait_until_balanced(self):
         """Waits until the proxy sends clients to every server."""
-        # The connections stay open, because the proxy chooses the server that has the fewest.
+        # The connections stay open, because the proxy prefers servers that have few.
         with contextlib.ExitStack() as connections:
             seen = set()
 

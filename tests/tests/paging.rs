@@ -9,7 +9,7 @@ use hubbub_tests::environment::postgres;
 use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::environment::relay::{Cut, Relay};
 use hubbub_tests::process::third_party::{install_dir, program, python};
-use hubbub_tests::{Backend, Client, Cluster, Encoding, Hub, Program, Socket, hub, port, wait};
+use hubbub_tests::{Backend, Cluster, Encoding, Hub, Program, Socket, hub, port, wait};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -397,8 +397,6 @@ const EARLIER: &str = "2020-01-01T00:00:00Z";
 const LATER: &str = "2021-01-01T00:00:00Z";
 const FIRING: &str = "2200-01-01T00:00:00Z";
 
-/// Starts a hub that pages a receiver. Also returns the configuration with which Alertmanager
-/// notifies the hub.
 #[test]
 #[ignore = "system test"]
 fn alertmanager_gets_past_a_server_whose_database_resets_connections() {
@@ -411,15 +409,15 @@ fn alertmanager_gets_past_a_server_whose_database_falls_silent() {
     page_past_a_cut_off_server(Cut::Silence);
 }
 
-/// Cuts the first of three servers behind HAProxy off from PostgreSQL, while it has all the senders.
+/// Of three servers behind HAProxy, cuts the one that Alertmanager uses off from PostgreSQL.
 fn page_past_a_cut_off_server(cut: Cut) {
     wait::allow_long_operations();
     let pg = postgres::shared();
     let url = pg.create_database();
-    let relay = Relay::start(pg.port());
-    let relayed = url.replace(&format!(":{}/", pg.port()), &format!(":{}/", relay.port()));
+    let relays = [(); 3].map(|()| Relay::start(pg.port()));
+    let urls = relays.each_ref().map(|relay| relay.replace_port(&url));
     let cluster = Cluster::with(3, move |n, hub| {
-        hub.args(["--store", if n == 0 { &relayed } else { &url }])
+        hub.args(["--store", &urls[n]])
             .args(["--proxy-protocol", PROXY_IP, "--tls", "self-signed"])
     });
     cluster.wait_joined();
@@ -436,15 +434,7 @@ fn page_past_a_cut_off_server(cut: Cut) {
     }
     let token = operator.call("token create prometheus").json()["token"].clone();
 
-    // HAProxy prefers the server with the fewest connections.
-    let proxy = HaProxy::start(&cluster);
-    let mut bystanders = Vec::from_iter((0..12).map(|_| {
-        let mut client = Client::connect(proxy.addr, Encoding::Json);
-        let hello = client.call_json(json!({"op": "hello", "token": token}));
-        (hello.json()["server"].clone(), client)
-    }));
-    bystanders.retain(|(server, _)| server != "alpha");
-    assert_eq!(bystanders.len(), 8);
+    let mut proxy = HaProxy::start(&cluster);
     let alertmanager = Alertmanager::start(json!({
         "webhook_configs": [{
             "url": format!("http://{}/v1/alertmanager/ops", proxy.addr),
@@ -456,6 +446,10 @@ fn page_past_a_cut_off_server(cut: Cut) {
     alertmanager.resolve();
     assert_eq!(next_event(&receiver), "alert.resolved");
 
+    let has_published = |hub: &Hub| hub.stat("messages_in") > 0;
+    let victim = cluster.hubs().iter().position(has_published).unwrap();
+    let relay = &relays[victim];
+
     let monitor = operator.call("monitor add job every=5s grace=30s");
     let (_, key) = monitor.json()["ping_url"]
         .as_str()
@@ -464,7 +458,7 @@ fn page_past_a_cut_off_server(cut: Cut) {
         .unwrap();
     let ping = || {
         let mut curl = program("curl");
-        curl.args(["-fsS", "--noproxy", "*", "--retry", "5"]);
+        curl.args(["-fsS", "--noproxy", "*", "--retry", "10"]);
         curl.arg(format!("http://{}/v1/{key}", proxy.addr));
         Program::start(curl)
     };
@@ -479,6 +473,8 @@ fn page_past_a_cut_off_server(cut: Cut) {
     println!("the page arrived after {delay:?}");
     assert!(delay < Duration::from_secs(30), "{delay:?}");
     first_ping.finish().ok();
+    let marked_down = format!("Server hub/hub{} is DOWN", victim + 1);
+    proxy.program.wait_for_stderr(&marked_down);
 
     // The job keeps running until its monitor would have gone down, and the admins know of the loss.
     let mut reports = Vec::new();
@@ -491,7 +487,9 @@ fn page_past_a_cut_off_server(cut: Cut) {
     let titles = Vec::from_iter(reports.iter().map(|report| &report["headers"]["title"]));
     assert_eq!(titles, ["The hub has lost redundancy"]);
     assert!(
-        reports[0]["data"].to_string().contains("the server alpha"),
+        reports[0]["data"]
+            .to_string()
+            .contains(cluster.hub(victim).ready()["name"].as_str().unwrap()),
         "{reports:?}"
     );
     assert!(receiver.take("monitor").is_empty());
@@ -507,7 +505,7 @@ const PROXY_IP: &str = "127.0.0.2";
 /// HAProxy with the configuration of the Compose deployment. Only the addresses differ.
 struct HaProxy {
     addr: SocketAddr,
-    _program: Program,
+    program: Program,
     _dir: TempDir,
 }
 
@@ -533,12 +531,14 @@ impl HaProxy {
         wait::until("HAProxy to listen", || TcpStream::connect(addr).ok());
         HaProxy {
             addr,
-            _program: program,
+            program,
             _dir: dir,
         }
     }
 }
 
+/// Starts a hub that pages a receiver. Also returns the configuration with which Alertmanager
+/// notifies the hub.
 fn paged_by_alertmanager() -> (Hub, Receiver, Value) {
     let hub = Hub::start();
     let receiver = Receiver::start();

@@ -12,6 +12,7 @@ pub struct Relay(Arc<Shared>);
 
 struct Shared {
     port: u16,
+    target: u16,
     state: Mutex<(Option<Cut>, Vec<TcpStream>)>,
     is_discarding: AtomicBool,
 }
@@ -31,6 +32,7 @@ impl Relay {
         let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind the relay");
         let relay = Relay(Arc::new(Shared {
             port: listener.local_addr().expect("the relay is bound").port(),
+            target,
             state: Mutex::default(),
             is_discarding: AtomicBool::new(false),
         }));
@@ -38,14 +40,15 @@ impl Relay {
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 // The client sees a failure as a closed connection.
-                let _ = accepting.connect(client, target);
+                let _ = accepting.connect(client);
             }
         });
         relay
     }
 
-    pub fn port(&self) -> u16 {
-        self.0.port
+    /// Returns the URL that leads through this relay instead of to its target.
+    pub fn replace_port(&self, url: &str) -> String {
+        url.replace(&format!(":{}", self.0.target), &format!(":{}", self.0.port))
     }
 
     /// Makes the relay fail, or with `None`, work again for new connections.
@@ -61,12 +64,12 @@ impl Relay {
         is_discarding.store(cut == Some(Cut::Silence), Ordering::SeqCst);
     }
 
-    fn connect(&self, client: TcpStream, target: u16) -> io::Result<()> {
+    fn connect(&self, client: TcpStream) -> io::Result<()> {
         let mut state = self.0.state.lock().expect("the relay has panicked");
         if state.0 == Some(Cut::Reset) {
             return Ok(());
         }
-        let server = TcpStream::connect(("127.0.0.1", target))?;
+        let server = TcpStream::connect(("127.0.0.1", self.0.target))?;
         for (from, to) in [(&client, &server), (&server, &client)] {
             to.set_nodelay(true)?;
             let relay = self.clone();

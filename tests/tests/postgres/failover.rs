@@ -189,7 +189,7 @@ fn no_server_returns_to_the_old_primary() {
 fn server_leaves_a_running_old_primary_when_a_peer_has_failed_over() {
     let (old, new, url) = start_replicated();
     let relay = Relay::start(old.port());
-    let relayed = url.replace(&format!(":{},", old.port()), &format!(":{},", relay.port()));
+    let relayed = relay.replace_port(&url);
     let cluster = Cluster::with(2, move |n, hub| {
         with_postgres(if n == 0 { &relayed } else { &url }, hub)
     });

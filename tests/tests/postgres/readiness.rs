@@ -13,9 +13,7 @@ fn start_relayed() -> (Cluster, [Relay; 3]) {
     let pg = postgres::shared();
     let url = pg.create_database();
     let relays = [(); 3].map(|()| Relay::start(pg.port()));
-    let urls = relays
-        .each_ref()
-        .map(|relay| url.replace(&format!(":{}/", pg.port()), &format!(":{}/", relay.port())));
+    let urls = relays.each_ref().map(|relay| relay.replace_port(&url));
     let cluster = Cluster::with(3, move |n, hub| with_postgres(&urls[n], hub));
     cluster.wait_joined();
     (cluster, relays)
@@ -54,6 +52,10 @@ fn server_sheds_its_senders_only_while_a_peer_can_store() {
     assert_eq!((refused.status, refused.code()), (503, 50701));
     assert!(refused.head.contains("Retry-After: 5"), "{refused:?}");
     assert!(refused.head.contains("Connection: close"), "{refused:?}");
+    // Not even a token that is newer than this server's cache gets a permanent refusal.
+    let token = ["Authorization: Bearer tk_unknown"];
+    assert_eq!(cut_off.http("GET /chat/publish", &token, "").status, 503);
+    assert_eq!(cut_off.http("GET /metrics", &[], "").status, 200);
     sensor.start_publish("logs/shop", "by mqtt", false);
     while sensor.packet().0 != 0xE0 {}
 
@@ -70,21 +72,4 @@ fn server_sheds_its_senders_only_while_a_peer_can_store() {
     assert_eq!(bob.call_json(keyed_publish("lost")).code(), "storage");
     bob.call("publish chat live").ok();
     assert_eq!(eve.message().get("data"), "live");
-}
-
-#[test]
-#[ignore = "system test"]
-fn server_without_the_database_and_most_peers_is_not_ready() {
-    let (cluster, relays) = start_relayed();
-    cluster.pause(1);
-    cluster.pause(2);
-    relays[0].set(Some(Cut::Reset));
-    let mut operator = cluster.hub(0).operator();
-    wait::until("both peers to be down", || {
-        let servers = operator.call("servers").json()["servers"].to_string();
-        (servers.matches("\"down\"").count() == 2).then_some(())
-    });
-    wait_for_readiness(cluster.hub(0), 503);
-    relays[0].set(None);
-    wait_for_readiness(cluster.hub(0), 200);
 }

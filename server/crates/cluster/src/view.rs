@@ -67,7 +67,7 @@ pub struct ClusterView {
     gossip_traffic: Mutex<GossipTraffic>,
     /// Whether this server is shutting down and accepts no new clients.
     is_leaving: AtomicBool,
-    /// For how many heartbeats this server has been unable to store while others probably could.
+    /// For how many heartbeats this server has been unable to store while a peer could.
     heartbeats_behind: AtomicU32,
     /// Whether this server began serving clients before all expected links were established.
     pub(super) started_without_all_links: AtomicBool,
@@ -190,20 +190,12 @@ impl ClusterView {
     }
 
     /// Updates [`ClusterView::is_ready`]. Call it once per heartbeat.
-    pub(crate) fn update_readiness(&self, hub: &Hub, is_writable: bool, now: Now) {
-        if is_writable || !(self.has_writable_peer() || self.is_in_minority(hub, now)) {
+    pub(crate) fn update_readiness(&self, is_writable: bool) {
+        if is_writable || !self.has_writable_peer() {
             self.heartbeats_behind.store(0, Ordering::Relaxed);
         } else if self.heartbeats_behind.fetch_add(1, Ordering::Relaxed) + 1 == UNREADY_HEARTBEATS {
             log::warn!("not ready: this server has lost the database, so its senders must move on");
         }
-    }
-
-    /// Returns `true` if most servers seem to have failed. More likely, this one is cut off from them.
-    fn is_in_minority(&self, hub: &Hub, now: Now) -> bool {
-        let servers = self.list(hub, now);
-        let count =
-            |state: MemberState| servers.iter().filter(|s| s.state == state.as_str()).count();
-        count(MemberState::Down) > count(MemberState::Alive)
     }
 
     /// Marks this server as shutting down.

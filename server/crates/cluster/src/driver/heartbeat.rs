@@ -78,7 +78,7 @@ fn exchange_store_status(driver: &NodeDriver, store: &Store, turn: &mut TurnCont
         }
     }
     let is_writable = store.is_writable();
-    view.update_readiness(&driver.hub, is_writable, turn.now);
+    view.update_readiness(is_writable);
     let status = StoreStatus {
         is_writable,
         is_shedding: !view.is_ready(),

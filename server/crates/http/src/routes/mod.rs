@@ -81,7 +81,8 @@ impl HttpSession {
                     .await?;
                 Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
             } else {
-                if !parts.method.is_safe() {
+                let path = parts.uri.path();
+                if !path.starts_with("/v1/health") && path != "/metrics" {
                     self.require_ready()?;
                 }
                 self.admit(&request, Credentials::from_request(&request), false)
@@ -132,13 +133,13 @@ impl HttpSession {
             .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
     }
 
-    /// Turns a sender away at once if it should use another server. If it waited for the database, the
+    /// Turns a client away at once if it should use another server. If it waited for the database, the
     /// load balancer might end its connection, after which curl does not retry.
     fn require_ready(&self) -> Result<(), ProtocolError> {
         if self.shared.server.cluster.is_ready() {
             return Ok(());
         }
-        let message = "not stored: this server has lost the database; try again or use another one";
+        let message = "this server has lost the database; try again or use another one";
         Err(ProtocolError::new(Code::Storage, message))
     }
 
