@@ -73,10 +73,12 @@ pub(super) fn open(
         }
         StoreConfig::Postgres(url) => {
             let was_postgres = matches!(location, Some(Location::Postgres(_)));
-            let timeline_file = data_dir.join(TIMELINE_FILE);
-            url.fence
-                .load(timeline_file.clone())
-                .with_context(|| format!("cannot read {}", timeline_file.display()))?;
+            // A drill's copy has nothing to do with the real hub's timeline.
+            if !config.is_drill {
+                let path = data_dir.join(TIMELINE_FILE);
+                let context = format!("cannot read {}", path.display());
+                url.fence.load(path).context(context)?;
+            }
             let open = || {
                 if !config.is_drill {
                     ask_peers_for_timeline(url, &config.cluster.name)?;

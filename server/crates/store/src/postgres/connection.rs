@@ -93,18 +93,12 @@ impl PgDriver {
 }
 
 impl PgConnection {
-    /// Connects to the first host that accepts writes and is not an old primary, and applies [`SETTINGS`].
+    /// Connects to the host in use, or else the first one that accepts writes and is not an old
+    /// primary, and applies [`SETTINGS`].
     pub(super) fn open(url: &PostgresUrl) -> Result<PgConnection, Error> {
         let mut connection = Self::connect(url)?;
         connection.execute_batch(SETTINGS)?;
         Ok(connection)
-    }
-
-    /// Shows every host's timeline to the fence, because an old primary may come first in the URL.
-    pub(super) fn find_newest_timeline(url: &PostgresUrl) {
-        for host in url.hosts() {
-            drop(Self::connect_host(url, &host));
-        }
     }
 
     /// Fails if the URL points to a pooler in transaction mode, which does not forward
@@ -125,19 +119,20 @@ impl PgConnection {
 
     /// Like [`PgConnection::open`], but leaves the session settings unchanged.
     fn connect(url: &PostgresUrl) -> Result<PgConnection, Error> {
+        let mut hosts = url.hosts();
+        let current = url.current_host.lock().clone();
+        hosts.sort_by_key(|host| Some(host) != current.as_ref());
+
         let mut errors = Vec::new();
         let mut kind = ErrorKind::Unavailable;
-        for host in url.hosts() {
+        let mut primaries = Vec::new();
+        for host in hosts {
             let connected = Self::connect_host(url, &host);
             url.fence.save();
             match connected {
-                Ok(connection) => {
-                    if url.current_host.lock().replace(host.clone()).as_ref() != Some(&host) {
-                        let timeline = connection.timeline.map(|timeline| timeline.number);
-                        log::info!(timeline; "using PostgreSQL at {host}");
-                    }
-                    return Ok(connection);
-                }
+                Ok(connection) if Some(&host) == current.as_ref() => return Ok(connection),
+                // A later host may turn out to have replaced this one.
+                Ok(connection) => primaries.push((host, connection)),
                 Err(error) => {
                     errors.push(format!("{host}: {error}"));
                     if error.kind != ErrorKind::Unavailable {
@@ -145,6 +140,18 @@ impl PgConnection {
                     }
                 }
             }
+        }
+
+        if primaries.len() > 1 {
+            log::warn!("several PostgreSQL hosts accept writes; stop all but the current primary");
+        }
+        primaries.retain_mut(|(_, connection)| connection.is_open());
+        if let Some((host, connection)) = primaries.into_iter().next() {
+            let timeline = connection.timeline.map(|timeline| timeline.number);
+            let skipped = (!errors.is_empty()).then(|| errors.join("; "));
+            log::info!(timeline, skipped = skipped.as_deref(); "using PostgreSQL at {host}");
+            *url.current_host.lock() = Some(host);
+            return Ok(connection);
         }
         Err(Error::new(
             kind,

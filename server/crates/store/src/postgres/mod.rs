@@ -64,7 +64,6 @@ struct PgSession {
 impl Postgres {
     /// Opens the database for the server called `name`, creating or migrating the schema as needed.
     pub fn open(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
-        PgConnection::find_newest_timeline(&url);
         PgConnection::check_listen_support(&url)?;
         let mut connection = PgConnection::open(&url)?;
         // A server must be able to start while the replica is down, so do not wait for replication.
