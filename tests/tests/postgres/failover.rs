@@ -212,7 +212,7 @@ fn server_leaves_a_running_old_primary_when_a_peer_has_failed_over() {
 #[ignore = "system test"]
 fn admins_and_metrics_learn_of_a_lost_replica() {
     wait::allow_long_operations();
-    let (_primary, mut replica, url) = start_replicated();
+    let (primary, mut replica, url) = start_replicated();
     let hub = with_postgres(&url, hub::builder()).start();
     let receiver = Receiver::start();
     let route = format!("route add $sys.alerts {}", receiver.url("admins"));
@@ -234,6 +234,23 @@ fn admins_and_metrics_learn_of_a_lost_replica() {
     );
     replica.restart();
     assert_eq!(receiver.next("admins").json()["type"], "alert.resolved");
+
+    primary.enable_synchronous_replication();
+    wait_for_durability(&hub, "two-machines");
+    replica.stop();
+    let notice = wait::until("the notice", || {
+        let notice = receiver.next("admins").json();
+        (notice["headers"]["title"] == "The hub cannot page").then_some(notice)
+    });
+    assert!(
+        notice["data"].to_string().contains("synchronous replica"),
+        "{notice}"
+    );
+    let metrics = hub.http("GET /metrics", &[], "").body;
+    assert!(
+        metrics.contains("hubbub_redundancy_lost{kind=\"replica\"} 1"),
+        "{metrics}"
+    );
 }
 
 #[test]

@@ -306,12 +306,18 @@ impl OutageDetector {
     }
 
     fn notice(&self) -> ItemBuf<'static> {
+        let cause = match self.server.store.is_replica_down() {
+            true => "is waiting for its synchronous replica",
+            false => "does not work",
+        };
         let (title, priority, state) = if self.is_down {
-            let state = "does not work, so new alerts are rejected and open ones page nobody. \
-                         You get this message only once";
+            let state = format!(
+                "{cause}, so new alerts are rejected and open ones page nobody. You get this \
+                 message only once"
+            );
             ("The hub cannot page", "5", state)
         } else {
-            ("The hub can page again", "2", "works again")
+            ("The hub can page again", "2", "works again".to_owned())
         };
         let text = format!(
             "The database of the server {} {state}.",

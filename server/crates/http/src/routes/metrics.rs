@@ -208,7 +208,8 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
         in_flight,
     );
 
-    let counts = store.query(tenant, |sql| StoredCounts::read(sql));
+    let is_replica_down = store.is_replica_down();
+    let counts = store.query(tenant, move |sql| StoredCounts::read(sql, is_replica_down));
     // The series are omitted while the database is unavailable.
     let counts = rt::timeout_at(clock::now() + DATABASE_TIMEOUT, counts)
         .await
@@ -242,7 +243,8 @@ struct StoredCounts {
 }
 
 impl StoredCounts {
-    fn read(sql: &mut dyn Sql) -> Result<StoredCounts, Error> {
+    /// The loss of a synchronous replica cannot be stored, so the caller says if it `is_replica_down`.
+    fn read(sql: &mut dyn Sql, is_replica_down: bool) -> Result<StoredCounts, Error> {
         let depth =
             |(kind, pattern)| Ok((kind, queue::depth(sql, pattern, MAX_COUNTED_JOBS)? as i64));
         let jobs = QUEUES
@@ -255,10 +257,13 @@ impl StoredCounts {
         let [open, acked] = alerts::count_unresolved(sql)?.map(|count| count as i64);
         let [up, down] = monitors::count_by_state(sql)?.map(|count| count as i64);
         let lost = redundancy::lost(sql)?;
-        let replicas = i64::from(lost.iter().any(|name| name == redundancy::REPLICA));
-        let servers = lost.len() as i64 - replicas;
+        let servers = lost
+            .iter()
+            .filter(|name| *name != redundancy::REPLICA)
+            .count();
+        let replicas = i64::from(is_replica_down || servers < lost.len());
         Ok(StoredCounts {
-            lost: vec![("server", servers), ("replica", replicas)],
+            lost: vec![("server", servers as i64), ("replica", replicas)],
             jobs,
             destinations: states.into_iter().zip(counts).collect(),
             alerts: vec![("open", open), ("acked", acked)],

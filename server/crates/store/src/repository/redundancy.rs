@@ -49,8 +49,8 @@ pub fn record_stop(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
     parts.remove(name);
     let servers = parts.iter().filter(|(name, _)| *name != REPLICA);
     match servers.filter(|(_, lost_ms)| lost_ms.is_none()).count() {
-        // The whole hub is being stopped.
-        0 => parts.retain(|_, lost_ms| lost_ms.is_none_or(|at_ms| at_ms <= now_ms)),
+        // The whole hub is being stopped, so only the parts that have failed are missed.
+        0 => parts.retain(|_, lost_ms| *lost_ms <= Some(now_ms + GRACE_MS)),
         1 => drop(parts.insert(name.to_owned(), Some(now_ms + STOP_GRACE_MS))),
         _ => {}
     }
@@ -110,6 +110,7 @@ mod tests {
         let sql = &mut *database.begin(Durability::Relaxed, &[])?;
         let mut parts = Parts::from(["a", "b", "c", REPLICA].map(|name| (name.to_owned(), None)));
         parts.insert("crashed".to_owned(), Some(0));
+        parts.insert("just-crashed".to_owned(), Some(now_ms(sql)? + GRACE_MS));
         save(sql, &parts)?;
 
         record_stop(sql, "c")?;
@@ -117,7 +118,10 @@ mod tests {
         record_stop(sql, "b")?;
         assert!(load(sql)?["b"] > Some(now_ms(sql)? + STOP_GRACE_MS / 2));
         record_stop(sql, "a")?;
-        assert_eq!(Vec::from_iter(load(sql)?.into_keys()), [REPLICA, "crashed"]);
+        assert_eq!(
+            Vec::from_iter(load(sql)?.into_keys()),
+            [REPLICA, "crashed", "just-crashed"]
+        );
         assert_eq!(lost(sql)?, ["crashed"]);
         Ok(())
     }
