@@ -5,9 +5,11 @@ use serde::de::{Deserialize, Error, IgnoredAny};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
-/// The fields that senders use for settings and credentials, or that have a place of their own.
-const SETTINGS: &str = "appid auth channel firebase icon_emoji icon_url link_names mrkdwn parse \
-    password priority secret template title token unfurl_links unfurl_media unifiedpush username";
+/// The fields that senders use for settings, or that have a place of their own.
+const SETTINGS: &str = "appid as_user channel firebase icon_emoji icon_url link_names mrkdwn parse \
+    priority template thread_ts title unfurl_links unfurl_media unifiedpush username";
+/// How the names of credentials end, as in `api_key`.
+const CREDENTIALS: &str = "auth authorization key pass passwd password pwd secret token";
 
 /// Parses the value in `bytes`, and ignores what follows unless that is another one. Invalid UTF-8 is
 /// read as Latin-1, and an unpaired surrogate as U+FFFD.
@@ -45,14 +47,33 @@ pub(super) fn members(value: Value) -> Option<Map<String, Value>> {
 /// `None` for a setting or a credential.
 pub(crate) fn describe(name: &str, value: &Value) -> Option<String> {
     let name = name.trim();
-    if SETTINGS.split(' ').any(|setting| name == setting) || name.starts_with("extras") {
+    let is_setting = SETTINGS.split(' ').any(|it| name.eq_ignore_ascii_case(it));
+    if is_setting || name.starts_with("extras") || is_credential(name) && value != "" {
         return None;
     }
     Some(match value {
         Value::String(text) if text.is_empty() => format!("{name}\n"),
         Value::String(text) => format!("{name}: {text}\n"),
-        other => format!("{name}: {other}\n"),
+        other => format!("{name}: {}\n", without_credentials(other)),
     })
+}
+
+fn is_credential(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    CREDENTIALS.split(' ').any(|suffix| name.ends_with(suffix))
+}
+
+/// The JSON parser's nesting limit bounds the recursion.
+fn without_credentials(value: &Value) -> Value {
+    match value {
+        Value::Array(items) => items.iter().map(without_credentials).collect(),
+        Value::Object(members) => members
+            .iter()
+            .filter(|(name, _)| !is_credential(name))
+            .map(|(name, value)| (name.as_str(), without_credentials(value)))
+            .collect(),
+        other => other.clone(),
+    }
 }
 
 /// [Describes](describe) each of `fields`.
@@ -92,6 +113,15 @@ fn replace_unpaired_surrogates(mut text: Cow<'_, str>) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_are_not_described() {
+        let fields = serde_json::json!({
+            "Token": "s", "api_key": "s", "config": [{"host": "db", "Password": "s"}], "lost key": "",
+        });
+        let text = describe_all(fields.as_object().expect("an object"));
+        assert_eq!(text, "config: [{\"host\":\"db\"}]\nlost key\n");
+    }
 
     #[test]
     fn only_unpaired_surrogates_are_replaced() {
