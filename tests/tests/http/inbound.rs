@@ -746,3 +746,14 @@ fn alertmanager_over_its_rate_limit_gets_a_status_that_it_retries() {
     });
     assert_eq!(refused.status, 503, "{refused:?}");
 }
+
+#[test]
+fn queries_and_forms_keep_latin_1() {
+    let hub = Hub::start();
+    hub.http("GET /ops/publish?message=T%FCr+auf%2B", &[], "")
+        .ok();
+    assert_eq!(last_message(&hub, "ops")["data"], "Tür auf+");
+    hub.http("POST /v1/gotify/ops/message", &[], "message=T%FCr+zu")
+        .ok();
+    assert_eq!(last_message(&hub, "ops")["data"], "Tür zu");
+}

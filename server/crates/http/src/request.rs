@@ -201,7 +201,7 @@ impl<'a> HttpRequest<'a> {
 
     /// Returns the decoded query parameters.
     pub(crate) fn query_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
-        form_urlencoded::parse(self.query.as_bytes())
+        form_pairs(self.query.as_bytes())
     }
 
     /// Converts a body from the character set that `Content-Type` names. A body that is UTF-8 in spite
@@ -281,6 +281,31 @@ fn decode_header(value: &[u8]) -> Cow<'_, str> {
         return text;
     }
     decode_words(&text).into()
+}
+
+/// Returns the fields of a form or a query. Unlike [`form_urlencoded::parse`], it keeps the Latin-1
+/// characters of older devices.
+pub(crate) fn form_pairs(form: &[u8]) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+    let fields = form.split(|byte| *byte == b'&');
+    fields.filter(|field| !field.is_empty()).map(|field| {
+        let (name, value) = field.split_at(memchr::memchr(b'=', field).unwrap_or(field.len()));
+        (
+            decode_form_text(name),
+            decode_form_text(value.get(1..).unwrap_or_default()),
+        )
+    })
+}
+
+fn decode_form_text(text: &[u8]) -> Cow<'_, str> {
+    if memchr::memchr2(b'+', b'%', text).is_none() {
+        return lossy::decode(text);
+    }
+    let spaced = Vec::from_iter(
+        text.iter()
+            .map(|&byte| if byte == b'+' { b' ' } else { byte }),
+    );
+    let bytes = Vec::from_iter(percent_encoding::percent_decode(&spaced));
+    lossy::decode(&bytes).into_owned().into()
 }
 
 #[cfg(test)]

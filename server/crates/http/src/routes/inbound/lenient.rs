@@ -3,6 +3,7 @@
 use crate::error::HttpError;
 use crate::ntfy::json;
 use crate::request::check_json_size;
+use crate::request::form_pairs;
 use bytes::Bytes;
 use futures::FutureExt;
 use hubbub_shared::encoding::lossy;
@@ -40,7 +41,7 @@ pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<
         return Ok((parse_json(body)?, Vec::new()));
     }
     let mut object = Map::new();
-    for (name, value) in form_urlencoded::parse(body) {
+    for (name, value) in form_pairs(body) {
         insert_field(&mut object, &name, &value, names);
     }
     Ok((object.into(), Vec::new()))
