@@ -13,6 +13,7 @@ use crate::{Error, ErrorKind, Param, Sql, ToParam};
 use futures::future::poll_fn;
 use futures::stream::FuturesOrdered;
 use futures::{StreamExt, TryStreamExt};
+use hubbub_shared::clock;
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
@@ -27,6 +28,9 @@ use tokio_postgres::{AsyncMessage, Client, Error as PgError, Row, SimpleQueryMes
 
 /// The default connect timeout per host. Allows for several round trips on a slow network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// For how long after a comparison of all hosts new connections go straight to the chosen one. An
+/// unreachable host then delays a start or a failover only once.
+const CHOICE_LIFETIME: Duration = Duration::from_secs(10);
 /// The timeout per statement. Allows for a lagging replica, or a large page from a slow disk.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -93,8 +97,8 @@ impl PgDriver {
 }
 
 impl PgConnection {
-    /// Connects to the host in use, or else the first one that accepts writes and is not an old
-    /// primary, and applies [`SETTINGS`].
+    /// Connects to the first host that accepts writes and is not an old primary, and
+    /// applies [`SETTINGS`].
     pub(super) fn open(url: &PostgresUrl) -> Result<PgConnection, Error> {
         let mut connection = Self::connect(url)?;
         connection.execute_batch(SETTINGS)?;
@@ -120,7 +124,9 @@ impl PgConnection {
     /// Like [`PgConnection::open`], but leaves the session settings unchanged.
     fn connect(url: &PostgresUrl) -> Result<PgConnection, Error> {
         let mut hosts = url.hosts();
-        let current = url.current_host.lock().clone();
+        let chosen = url.chosen_host.lock().clone();
+        let recent = chosen.filter(|(_, at)| clock::since(*at) < CHOICE_LIFETIME);
+        let current = recent.map(|(host, _)| host);
         hosts.sort_by_key(|host| Some(host) != current.as_ref());
 
         let mut errors = Vec::new();
@@ -147,10 +153,12 @@ impl PgConnection {
         }
         primaries.retain_mut(|(_, connection)| connection.is_open());
         if let Some((host, connection)) = primaries.into_iter().next() {
-            let timeline = connection.timeline.map(|timeline| timeline.number);
-            let skipped = (!errors.is_empty()).then(|| errors.join("; "));
-            log::info!(timeline, skipped = skipped.as_deref(); "using PostgreSQL at {host}");
-            *url.current_host.lock() = Some(host);
+            let previous = url.chosen_host.lock().replace((host.clone(), clock::now()));
+            if previous.is_none_or(|(previous, _)| previous != host) {
+                let timeline = connection.timeline.map(|timeline| timeline.number);
+                let skipped = (!errors.is_empty()).then(|| errors.join("; "));
+                log::info!(timeline, skipped = skipped.as_deref(); "using PostgreSQL at {host}");
+            }
             return Ok(connection);
         }
         Err(Error::new(

@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio_postgres::Config;
 use tokio_postgres::config::Host as ConfigHost;
 
@@ -48,8 +49,8 @@ pub struct PostgresUrl {
     redacted: String,
     /// Shared by the clones of this URL, and so by all connections of a server.
     pub fence: Arc<TimelineFence>,
-    /// The host of the latest connection.
-    pub(super) current_host: Arc<Mutex<Option<Host>>>,
+    /// The host in use, and when it was last compared with the others.
+    pub(super) chosen_host: Arc<Mutex<Option<(Host, Instant)>>>,
 }
 
 /// The address of a PostgreSQL server.
@@ -211,7 +212,7 @@ impl PostgresUrl {
             tls,
             redacted: redact_password(text),
             fence: Arc::default(),
-            current_host: Arc::default(),
+            chosen_host: Arc::default(),
         })
     }
 }
