@@ -130,7 +130,8 @@ fn url_secrets(url: &Url) -> Vec<String> {
     let parts = path
         .split('/')
         .chain(values)
-        .filter(|part| part.len() >= MIN_SECRET_PART_BYTES);
+        // Slack's paths begin with this word, which would hide its error `no_service`.
+        .filter(|part| part.len() >= MIN_SECRET_PART_BYTES && *part != "services");
     let wholes = [path, query].into_iter().filter(|whole| whole.len() > 1);
     wholes.chain(parts).map(str::to_owned).collect()
 }
