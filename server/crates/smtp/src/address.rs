@@ -193,7 +193,11 @@ impl Smtp {
                     channel,
                     &server.access,
                 )
-                .map_err(|_| unknown_recipient())?;
+                .map_err(|denial| {
+                    // The sender must not learn the cause, but the operator needs it.
+                    server.hub.log_failure(client, &denial.message);
+                    unknown_recipient()
+                })?;
             if let Some(signal) = address.signal {
                 let owner = server.monitor_owner(channel, None, tenant).await?;
                 ping = Some((signal, owner.ok_or_else(unknown_recipient)?));

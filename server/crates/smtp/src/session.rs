@@ -34,6 +34,8 @@ pub(crate) struct SmtpSession {
     client: Arc<Client>,
     state: State,
     is_greeted: bool,
+    /// Whether the client has tried to log in or to send a mail.
+    has_begun: bool,
     /// The address that the login has selected. It replaces every recipient, except for its suffix.
     login_address: Option<Address>,
     failed_logins: u8,
@@ -88,6 +90,7 @@ impl SmtpSession {
             client: client.clone(),
             state: State::Command,
             is_greeted: false,
+            has_begun: false,
             login_address: None,
             failed_logins: 0,
             transaction: None,
@@ -204,6 +207,7 @@ impl SmtpSession {
             return self.close(Code::BadCommand, "this port speaks SMTP; send EHLO", turn);
         };
 
+        self.has_begun |= matches!(request, Request::Auth { .. } | Request::Mail { .. });
         match request {
             Request::Ehlo { .. } | Request::Helo { .. } => {
                 self.reset();
@@ -502,6 +506,9 @@ impl Protocol for SmtpSession {
     fn on_disconnect(&mut self, _reason: &'static str, _turn: &mut TurnContext) {
         if matches!(self.state, State::Data(_)) && !self.client.is_closed() {
             let reason = "the mail is lost, because the connection ended before its final dot";
+            self.smtp.server.hub.log_failure(&self.client, reason);
+        } else if self.is_greeted && !self.has_begun && self.smtp.server.cluster.tls.is_none() {
+            let reason = "it has left after the greeting; if it requires STARTTLS, set --tls";
             self.smtp.server.hub.log_failure(&self.client, reason);
         }
     }
