@@ -248,7 +248,11 @@ fn invalid_id_tokens_are_refused(world: &World) {
         ("aud", json!(["hubbub", "other"]), "another client"),
         ("aud", Value::Null, "claim: aud"),
         ("azp", json!("other"), "another client"),
-        ("iss", json!("https://evil.example"), "InvalidIssuer"),
+        (
+            "iss",
+            json!("https://evil.example"),
+            "evil.example\\\", but --oidc-issuer is",
+        ),
         ("iss", Value::Null, "claim: iss"),
         ("nonce", json!("other"), "nonce"),
         ("nonce", Value::Null, "nonce"),
@@ -587,7 +591,16 @@ fn groups_come_in_many_shapes(world: &World) {
     add_admin(&hub);
     for (groups, status) in [
         (json!(["/staff"]), 200),
-        (json!("ops, staff"), 200),
+        (json!("staff"), 200),
+        (json!(r#"["ops", "staff"]"#), 200),
+        (json!({"name": "staff"}), 200),
+        (json!([{"id": "staff"}]), 200),
+        (json!("ops, staff"), 403),
+        (json!("x;staff"), 403),
+        (json!({"staff": null}), 403),
+        (json!({"staff": []}), 403),
+        (json!({"staff": "false"}), 403),
+        (json!([{"id": "staff", "displayName": "guests"}]), 403),
         (json!({"staff": {"1001": "example.org"}}), 200),
         (json!([{"id": 7, "name": "staff"}]), 200),
         (json!([{"value": "7", "display": "staff"}]), 200),
@@ -599,6 +612,15 @@ fn groups_come_in_many_shapes(world: &World) {
         let response = provider.log_in(&hub, json!({"sub": "1", "groups": groups}));
         assert_eq!(response.status, status, "{groups}: {response:?}");
     }
+
+    let login = Login::start(&hub);
+    let mut claims = provider.claims(&login, "1");
+    claims["groups"] = json!([]);
+    let token = provider.sign(&claims);
+    let user_info = json!({"sub": "1", "groups": ["staff"]});
+    login.finish(&hub, &token, &user_info).ok();
+    // Without the user info, an empty list must not count as a departure.
+    assert_fails(&login.finish(&hub, &token, &json!({})), 503, "no subject");
     hub.kill();
 
     let claims = json!({
@@ -632,6 +654,12 @@ fn names_come_from_many_claims(world: &World) {
         let reply = provider.log_in_with_id_token(&hub, name, claims).ok();
         assert_eq!(reply["account"], name);
     }
+
+    for user_info in ["{}", r#"{"error": "invalid_token"}"#] {
+        Receiver.respond_once("userinfo", Status(200), user_info);
+        let reply = provider.log_in_with_id_token(&hub, "5", json!({"name": "Иван"}));
+        assert_eq!(reply.ok()["account"], "user");
+    }
 }
 
 fn claims_may_be_in_signed_user_info_or_the_access_token(world: &World) {
@@ -657,6 +685,8 @@ fn claims_may_be_in_signed_user_info_or_the_access_token(world: &World) {
         login.finish(&hub, "", &json!({"sub": "1"}))
     };
     assert_fails(&with_access_token(&forged, 200), 403, "sent no claim");
+    let foreign = provider.sign(&json!({"sub": "2", "groups": ["ops"]}));
+    assert_fails(&with_access_token(&foreign, 200), 403, "sent no claim");
     with_access_token(&signed, 200).ok();
     with_access_token(&signed, 401).ok();
     assert_fails(&with_access_token(&signed, 500), 503, "user info: 500");
@@ -710,16 +740,21 @@ fn secret_is_sent_in_the_way_that_the_provider_accepts(world: &World) {
     assert_eq!(methods(), ["basic", "post", "post"]);
 
     // Neither a bad code nor a wrong secret changes the method.
-    assert_fails(&log_in(&["invalid_grant"]), 403, "expired");
+    assert_fails(&log_in(&["invalid_grant", "invalid_grant"]), 403, "expired");
     let rejected = log_in(&["invalid_client", "invalid_client"]);
     assert_fails(&rejected, 503, "--oidc-client-secret");
-    assert_eq!(methods(), ["post", "post", "basic"]);
+    assert_eq!(methods(), ["post", "basic", "post", "basic"]);
 
     // The rejected request has used up the code.
     let used_up = log_in(&["invalid_client", "invalid_grant"]);
     assert_fails(&used_up, 503, "log in once more");
     log_in(&[]).ok();
     assert_eq!(methods(), ["post", "basic", "basic"]);
+
+    // Some providers blame the code for the wrong method.
+    log_in(&["invalid_grant"]).ok();
+    log_in(&[]).ok();
+    assert_eq!(methods(), ["basic", "post", "post"]);
 }
 
 fn scopes_can_be_configured(world: &World) {
@@ -740,10 +775,31 @@ fn errors_name_their_cause(world: &World) {
         (json!({"_claim_names": {"groups": "a"}}), "too many groups"),
         (json!({"hasgroups": true}), "too many groups"),
         (json!({"roles": ["staff"]}), "--oidc-groups-claim"),
-        (json!({"groups": []}), "does not name it"),
+        (json!({"groups": []}), "your groups are []"),
+        (json!({"groups": "Sales, staff"}), "Sales, staff"),
+        (json!({"groups": ["CN=staff,DC=corp"]}), "CN=staff,DC=corp"),
     ] {
         let response = provider.log_in_with_id_token(&hub, "1", claims);
         assert_fails(&response, 403, cause);
+    }
+
+    Receiver.respond_once("userinfo", Status(401), "");
+    let response = provider.log_in(&hub, ann());
+    assert_fails(&response, 403, "--oidc-groups-claim");
+    assert_fails(&response, 403, "user info: 401");
+
+    let described = |code| json!({"error": code, "error_description": "Incorrect redirect_uri"});
+    for (status, body, cause) in [
+        (401, json!(""), "--oidc-client-secret"),
+        (400, described("invalid_grant"), "Incorrect redirect_uri"),
+        (400, described("invalid_request"), "Incorrect redirect_uri"),
+        (200, json!({"access_token": "a"}), "no ID token"),
+    ] {
+        for _ in 0..if status == 200 { 1 } else { 2 } {
+            Receiver.respond_once("token", Status(status), &body.to_string());
+        }
+        let response = provider.log_in(&hub, ann());
+        assert!(response.body.contains(cause), "{response:?}");
     }
 
     // Authentik without a signing key.

@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use hubbub_auth::{digest, random_secret};
 use hubbub_notify::{HttpOverride, http_agent};
 use hubbub_shared::clock;
-use hubbub_shared::encoding::tree;
+use hubbub_shared::encoding::{escape::escape_text, tree};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
@@ -16,7 +16,7 @@ use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use std::fmt::{self, Display};
 use std::sync::Arc;
@@ -38,8 +38,8 @@ const METADATA_FAILURE_TTL: Duration = Duration::from_secs(5);
 const CLOCK_SKEW_S: f64 = 60.0;
 /// Maximum length of a subject (OpenID Connect Core 1.0, section 2).
 const MAX_SUBJECT_BYTES: usize = 255;
-/// The error for a code that the provider does not accept from a client that it does accept.
-const CODE_EXPIRED: &str = "this login has expired or was used; log in again";
+/// Starts the error for a code that the provider does not accept.
+const CODE_REFUSED: &str = "the provider refuses the code of this login";
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 /// A value, or why a token is invalid.
@@ -111,30 +111,26 @@ impl Identity {
         self.get(claim)?.as_str()
     }
 
-    /// Returns `true` if a claim names `group`.
-    pub(crate) fn has(&self, claim: &str, group: &str) -> bool {
-        match self.get(claim).unwrap_or(&Value::Null) {
-            Value::Array(items) => items.iter().any(|it| is_group(it, group)),
-            Value::Object(roles) => roles.get(group).is_some_and(|it| it != false),
-            Value::String(list) if list.split([',', ';']).any(|it| it.trim() == group) => true,
-            single => is_group(single, group),
+    /// Returns the groups from the first source that has any. Fails if they are unknown.
+    pub(crate) fn groups(&self, claim: &str) -> Result<Vec<String>> {
+        let values = self.sources.iter().filter_map(|claims| find(claims, claim));
+        if let Some(groups) = values.map(group_names).find(|it| !it.is_empty()) {
+            return Ok(groups);
         }
-    }
-
-    /// Fails with the reason if the provider has not sent a claim with the groups.
-    pub(crate) fn check_groups(&self, claim: &str) -> Result<()> {
         // Entra ID sends one of these in place of more than 200 groups.
         let overage = self.get(&format!("_claim_names.{claim}"));
-        match (self.get(claim), overage.or(self.get("hasgroups"))) {
-            (Some(_), _) => Ok(()),
-            (None, Some(_)) => Err(refused(
+        let advice = format!(
+            "the provider sent no claim {claim:?} with groups; if you are in the group, an admin \
+             must check --oidc-groups-claim and --oidc-scopes"
+        );
+        match (overage.or(self.get("hasgroups")), &self.user_info_error) {
+            (_, None) if self.get(claim).is_some() => Ok(Vec::new()),
+            (Some(_), _) => Err(refused(
                 "you are in too many groups for the provider to list (group overage); an admin \
                  can have it send only those that are assigned to this application",
             )),
-            (None, None) => Err(self.user_info_error.clone().unwrap_or(refused(format!(
-                "the provider sent no claim {claim:?}; if you are in the group, an admin must \
-                 check --oidc-groups-claim and --oidc-scopes"
-            )))),
+            (None, Some(it)) => Err(ProtocolError::new(it.code, advice + "; " + &it.message)),
+            (None, None) => Err(refused(advice)),
         }
     }
 
@@ -152,14 +148,27 @@ fn find<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
     claims.get(path).filter(|it| !it.is_null()).or(nested)
 }
 
-/// Returns `true` if an item of a list stands for `group`. Keycloak sends paths such as `/staff`.
-fn is_group(item: &Value, group: &str) -> bool {
-    // The last two are those of SCIM (RFC 7643, section 4.1.2).
-    let fields = ["name", "displayName", "id", "display", "value"];
-    match item {
-        Value::String(name) => name == group || name.strip_prefix('/') == Some(group),
-        Value::Object(_) => fields.iter().any(|it| is_group(&item[it], group)),
-        _ => item.as_u64().is_some_and(|id| group.parse() == Ok(id)),
+/// Returns the groups in a claim. A text is never split, because a name may contain any separator.
+fn group_names(claim: &Value) -> Vec<String> {
+    let denials = [json!(null), json!(false), json!("false"), json!([])];
+    match claim {
+        Value::Array(items) => items.iter().filter_map(group_name).collect(),
+        Value::String(text) if let Ok(names) = serde_json::from_str(text) => names,
+        Value::Object(roles) if group_name(claim).is_none() => {
+            let granted = roles.iter().filter(|(_, value)| !denials.contains(value));
+            granted.map(|(name, _)| name.clone()).collect()
+        }
+        single => Vec::from_iter(group_name(single)),
+    }
+}
+
+/// Returns the name of a group, or else its ID. With both, a name could pass for another's ID.
+fn group_name(group: &Value) -> Option<String> {
+    // `display` and `value` are those of SCIM (RFC 7643, section 4.1.2).
+    let fields = ["name", "displayName", "display", "id", "value"].map(|it| &group[it]);
+    match fields.into_iter().find(|it| !it.is_null()).unwrap_or(group) {
+        Value::Number(id) => Some(id.to_string()),
+        name => name.as_str().map(str::to_owned),
     }
 }
 
@@ -177,7 +186,7 @@ struct Metadata {
 
 #[derive(Deserialize)]
 struct TokenResponse {
-    id_token: String,
+    id_token: Option<String>,
     access_token: String,
 }
 
@@ -257,12 +266,14 @@ impl RelyingParty {
         let metadata = self.metadata()?;
         let redeem = |is_switched| self.redeem(&metadata, response, redirect_uri, is_switched);
         let tokens = self.try_both_methods(redeem)?;
+        let no_id_token = refused("the provider sent no ID token; allow the scope openid there");
+        let id_token = tokens.id_token.ok_or(no_id_token)?;
 
         let keys = limited(self.agent.get(&metadata.jwks_uri)).call();
         let keys = read_json("key set", keys)?;
         let nonce = digest(&["nonce", &response.verifier]);
         let claims = self
-            .verify(&tokens.id_token, &keys, &nonce)
+            .verify(&id_token, &keys, &nonce)
             .map_err(|reason| refused(format!("the provider's ID token is invalid: {reason}")))?;
         let subject = claims["sub"].as_str().unwrap_or_default().to_owned();
         if !(1..=MAX_SUBJECT_BYTES).contains(&subject.len()) || subject.contains(char::is_control) {
@@ -284,7 +295,9 @@ impl RelyingParty {
         }
         // During an outage, the access token must not overrule the user info.
         if !matches!(&user_info_error, Some(it) if it.code == Code::NoResponders) {
-            sources.extend(decode(&tokens.access_token, &keys, None));
+            let is_own = |it: &Claims| it.get("sub").is_none_or(|sub| *sub == subject);
+            let claims = decode(&tokens.access_token, &keys, None).ok();
+            sources.extend(claims.filter(is_own));
         }
 
         Ok(Identity {
@@ -307,11 +320,13 @@ impl RelyingParty {
             Err(error) if is_refused => return Err(refused(error.message)),
             body => body?,
         };
-        match str::from_utf8(body.trim_ascii()) {
+        let info = match str::from_utf8(body.trim_ascii()) {
             // A token starts with `{` in Base64.
-            Ok(jwt) if jwt.starts_with("ey") => decode(jwt, keys, None).map_err(invalid),
-            _ => parse("user info", &body),
-        }
+            Ok(jwt) if jwt.starts_with("ey") => decode(jwt, keys, None).map_err(invalid)?,
+            _ => parse("user info", &body)?,
+        };
+        info.get("sub").ok_or(invalid("it has no subject".into()))?;
+        Ok(info)
     }
 
     fn metadata(&self) -> Result<Arc<Metadata>> {
@@ -331,19 +346,12 @@ impl RelyingParty {
     }
 
     fn fetch_metadata(&self) -> Result<Metadata> {
-        let issuer = &self.config.issuer;
-        let base = issuer.trim_end_matches('/');
+        let base = self.config.issuer.trim_end_matches('/');
         let request = self
             .agent
             .get(format!("{base}/.well-known/openid-configuration"));
         let metadata: Metadata = read_json("metadata", limited(request).call())?;
-        if metadata.issuer != *issuer {
-            let reason = format!(
-                "it names the issuer {:?}, but --oidc-issuer is {issuer:?}",
-                metadata.issuer
-            );
-            return Err(unusable("metadata", reason));
-        }
+        check_issuer(&metadata.issuer, &self.config).map_err(|it| unusable("metadata", it))?;
         let endpoints = [
             &metadata.authorization_endpoint,
             &metadata.token_endpoint,
@@ -359,15 +367,15 @@ impl RelyingParty {
     /// metadata does not say which applies to this client. The next login starts with that one, so
     /// it succeeds even if a rejected request uses up the code.
     fn try_both_methods<T>(&self, redeem: impl Fn(bool) -> Result<T>) -> Result<T> {
-        let is_accepted =
-            |result: &Result<T>| !matches!(result, Err(it) if it.message != CODE_EXPIRED);
+        let is_bad_code =
+            |result: &Result<T>| matches!(result, Err(it) if it.message.starts_with(CODE_REFUSED));
         let is_switched = self.is_switched.load(Ordering::Relaxed);
         let first = redeem(is_switched);
-        if is_accepted(&first) {
+        if first.is_ok() {
             return first;
         }
         let second = redeem(!is_switched);
-        if is_accepted(&second) {
+        if second.is_ok() || is_bad_code(&second) && !is_bad_code(&first) {
             self.is_switched.store(!is_switched, Ordering::Relaxed);
         }
         second.or(first)
@@ -409,7 +417,8 @@ impl RelyingParty {
     /// include `sub`, or the reason for its rejection.
     fn verify(&self, token: &str, keys: &KeySet, nonce: &str) -> Checked<Claims> {
         let client_id = &self.config.client_id;
-        let claims = decode(token, keys, Some(&self.config))?;
+        let claims = decode(token, keys, Some(client_id))?;
+        check_issuer(claims["iss"].as_str().unwrap_or_default(), &self.config)?;
 
         let now_s = clock::unix_ms() as f64 / 1000.0;
         let time = |claim| claims.get(claim).and_then(Value::as_f64);
@@ -432,9 +441,14 @@ impl RelyingParty {
     }
 }
 
-/// Returns the claims of a token that one of `keys` has signed. Checks the issuer and the audience
-/// of an ID token for `client`. Other tokens are obtained together with a valid one.
-fn decode(token: &str, keys: &KeySet, client: Option<&OidcConfig>) -> Checked<Claims> {
+fn check_issuer(named: &str, OidcConfig { issuer, .. }: &OidcConfig) -> Checked<()> {
+    let reason = format!("it names the issuer {named:?}, but --oidc-issuer is {issuer:?}");
+    if named == issuer { Ok(()) } else { Err(reason) }
+}
+
+/// Returns the claims of a token that one of `keys` has signed. Checks the audience of an ID token
+/// for `client`. Other tokens are obtained together with a valid one.
+fn decode(token: &str, keys: &KeySet, client: Option<&str>) -> Checked<Claims> {
     for part in token.split('.') {
         let json = BASE64_URL_SAFE_NO_PAD.decode(part).unwrap_or_default();
         tree::check_keys(&json).map_err(|error| error.to_string())?;
@@ -452,9 +466,8 @@ fn decode(token: &str, keys: &KeySet, client: Option<&OidcConfig>) -> Checked<Cl
     validation.validate_exp = false;
     validation.validate_aud = client.is_some();
     validation.required_spec_claims.clear();
-    if let Some(config) = client {
-        validation.set_issuer(&[&config.issuer]);
-        validation.set_audience(&[&config.client_id]);
+    if let Some(client) = client {
+        validation.set_audience(&[client]);
         // The library checks a claim only if it is present.
         validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
     }
@@ -512,8 +525,8 @@ fn parse<T: DeserializeOwned>(endpoint: &str, body: &[u8]) -> Result<T> {
     parsed.map_err(|_| unusable(endpoint, "the response is not the expected JSON"))
 }
 
-/// Returns the body of a successful response of `endpoint`. Errors quote no part of it but its
-/// OAuth error code, because it may contain tokens.
+/// Returns the body of a successful response of `endpoint`. Errors quote only the OAuth error code
+/// and the token endpoint's description of it, because other parts may contain tokens.
 fn read_body(endpoint: &str, response: Fetched) -> Result<Vec<u8>> {
     let mut response = response.map_err(|error| unusable(endpoint, error))?;
     let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES);
@@ -526,13 +539,18 @@ fn read_body(endpoint: &str, response: Fetched) -> Result<Vec<u8>> {
     }
 
     let body = tree::parse(&body).unwrap_or_default();
-    Err(match body["error"].as_str() {
-        Some("invalid_grant") => refused(CODE_EXPIRED),
-        Some("invalid_client" | "unauthorized_client") => unusable(
-            endpoint,
-            "it rejects --oidc-client-id or --oidc-client-secret, or the method of sending them; \
-             log in once more, and then check both options",
-        ),
+    let is_redemption = endpoint == "token endpoint";
+    let description = match body["error_description"].as_str() {
+        Some(text) if is_redemption => format!("; it says: {:.400}", escape_text(text)),
+        _ if body["error"] == "invalid_grant" => ", which may have expired; log in again".into(),
+        _ => String::new(),
+    };
+    let bad_client = "it rejects --oidc-client-id or --oidc-client-secret, or the method of \
+                      sending them; log in once more, and then check both options";
+    let mut error = match body["error"].as_str() {
+        Some("invalid_grant") => refused(CODE_REFUSED),
+        Some("invalid_client" | "unauthorized_client") => unusable(endpoint, bad_client),
+        None if is_redemption && status == 401 => unusable(endpoint, bad_client),
         // Providers name a bad code in many ways, and each must count as a failed login.
         Some(code) if status.is_client_error() => refused(format!(
             "the provider's {endpoint} refuses this login: {}",
@@ -540,7 +558,9 @@ fn read_body(endpoint: &str, response: Fetched) -> Result<Vec<u8>> {
         )),
         Some(code) => unusable(endpoint, format!("{status}, {}", quote(code))),
         None => unusable(endpoint, status),
-    })
+    };
+    error.message.to_mut().push_str(&description);
+    Err(error)
 }
 
 pub(crate) fn refused(message: impl Into<String>) -> ProtocolError {

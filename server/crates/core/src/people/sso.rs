@@ -202,16 +202,23 @@ struct Person {
 impl Person {
     fn new(server: &Server, identity: Identity) -> Result<Person> {
         let config = &server.relying_party()?.config;
-        let is_in = |group: &str| identity.has(&config.groups_claim, group);
+        let groups = identity.groups(&config.groups_claim);
+        let groups_error = groups.clone().err();
+        let groups = groups.unwrap_or_default();
+        // Keycloak sends paths such as `/staff`.
+        let is_in = |name: &str| {
+            groups
+                .iter()
+                .any(|it| it == name || *it == format!("/{name}"))
+        };
         let is_admin = config.admin_group.as_deref().map(is_in);
         let member_group = config.member_group.as_deref();
         let is_member = member_group.is_some_and(|group| group == "*" || is_in(group));
-        let groups_error = identity.check_groups(&config.groups_claim).err();
         let refusal = (!is_member && is_admin != Some(true)).then(|| {
             let group = member_group.or(config.admin_group.as_deref());
             let group = quote(group.unwrap_or_default());
-            let claim = &config.groups_claim;
-            let not_named = oidc::refused(format!("your claim {claim:?} does not name it"));
+            let not_named =
+                oidc::refused(format!("your groups are {:.2000}", format!("{groups:?}")));
             let cause = groups_error.as_ref().unwrap_or(&not_named);
             let message = format!("only the group {group} may log in, but {}", cause.message);
             ProtocolError::new(cause.code, message)
@@ -370,10 +377,10 @@ fn candidate_names(identity: &Identity) -> Result<impl Iterator<Item = String>> 
         let name: String = local_part.filter(is_allowed).take(MAX_NAME_CHARS).collect();
         name.trim_matches(['.', '_', '-']).to_ascii_lowercase()
     };
-    let texts = NAME_CLAIMS.split(' ').filter_map(|it| identity.text(it));
-    let preferred = texts.map(to_name).find(|name| !name.is_empty());
+    let mut texts = NAME_CLAIMS.split(' ').filter_map(|it| identity.text(it));
+    let preferred = texts.clone().map(to_name).find(|name| !name.is_empty());
     let preferred = match (preferred, &identity.user_info_error) {
-        (None, Some(error)) => return Err(error.clone()),
+        (None, Some(error)) if texts.all(str::is_empty) => return Err(error.clone()),
         (name, _) => name.unwrap_or_else(|| "user".to_owned()),
     };
 
