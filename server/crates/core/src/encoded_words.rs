@@ -1,12 +1,9 @@
 //! Decodes the encoded words (RFC 2047) in headers of mail and HTTP.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD, STANDARD_NO_PAD};
+use base64::{Engine, alphabet};
 use charset::Charset;
 use hubbub_shared::encoding::lossy;
-
-/// Ends each word in ISO-2022-JP. Its decoder rejects the escape sequence that would follow.
-const RESET_TO_ASCII: &[u8] = b"\x1b(B";
 
 /// Replaces each `=?CHARSET?B|Q?TEXT?=` in `text`. Also accepts what the RFC forbids but senders
 /// do: words without spaces around them, and a character that is split between two words.
@@ -22,8 +19,8 @@ pub fn decode_words(mut text: &str) -> String {
 
         // White space between two words is not part of the text.
         while let Some((next, after)) = Word::parse(rest.trim_start()) {
-            if next.charset == word.charset && !word.bytes.ends_with(RESET_TO_ASCII) {
-                word.bytes.extend(next.bytes);
+            if next.charset == word.charset {
+                word.base64 = word.base64 + " " + &next.base64;
             } else {
                 decoded += &std::mem::replace(&mut word, next).into_text();
             }
@@ -38,7 +35,8 @@ pub fn decode_words(mut text: &str) -> String {
 struct Word {
     /// `None` for UTF-8, and for a name that is unknown.
     charset: Option<Charset>,
-    bytes: Vec<u8>,
+    /// The content of adjacent words, separated by spaces.
+    base64: String,
 }
 
 impl Word {
@@ -46,31 +44,42 @@ impl Word {
     fn parse(text: &str) -> Option<(Word, &str)> {
         let (label, rest) = text.strip_prefix("=?")?.split_once('?')?;
         let (coding, rest) = rest.split_once('?')?;
-        let decode = match coding {
-            "b" | "B" => decode_b,
-            "q" | "Q" => decode_q,
+        let to_base64: fn(&str) -> String = match coding {
+            "b" | "B" => |text| text.replace([' ', '\t'], ""),
+            "q" | "Q" => |text| STANDARD.encode(decode_q(text)),
             _ => return None,
         };
         let (encoded, rest) = rest.split_once("?=").unwrap_or((rest, ""));
-        let charset = Charset::for_label_no_replacement(label.as_bytes());
+        // A language may follow the name (RFC 2231).
+        let name = label.split('*').next()?.to_ascii_lowercase();
+        let charset = Charset::for_label_no_replacement(name.replace("cp932", "ms932").as_bytes());
         let word = Word {
             charset: charset.filter(|charset| charset.name() != "UTF-8"),
-            bytes: decode(encoded),
+            base64: to_base64(encoded),
         };
         Some((word, rest))
     }
 
     fn into_text(self) -> String {
+        let bytes = decode_b(&self.base64);
         match self.charset {
-            Some(charset) => charset.decode(&self.bytes).0.into_owned(),
-            None => lossy::decode(&self.bytes).into_owned(),
+            // This decoder reports an error between two words, because escape sequences meet there.
+            Some(it) if it.name() == "ISO-2022-JP" => it.decode(&bytes).0.replace('\u{fffd}', ""),
+            Some(charset) => charset.decode(&bytes).0.into_owned(),
+            None => lossy::decode(&bytes).into_owned(),
         }
     }
 }
 
-fn decode_b(encoded: &str) -> Vec<u8> {
-    let bytes = STANDARD_PAD_INDIFFERENT.decode(encoded.replace(' ', ""));
-    bytes.unwrap_or_else(|_| encoded.into())
+/// Decodes words one by one, or as one text if any of them is invalid by itself.
+fn decode_b(words: &str) -> Vec<u8> {
+    let is_valid = |part| STANDARD_NO_PAD.decode(part).is_ok();
+    let are_whole = words.split([' ', '=']).all(is_valid);
+    let joined = words.replace(' ', if are_whole { "=" } else { "" });
+    let config = NO_PAD.with_decode_allow_trailing_bits(true);
+    let lenient = GeneralPurpose::new(&alphabet::STANDARD, config);
+    let decode = |part: &str| lenient.decode(part).unwrap_or_else(|_| part.into());
+    joined.split('=').flat_map(decode).collect()
 }
 
 /// The Q encoding is percent-encoding with `=` in place of `%`, and `_` for a space.

@@ -357,6 +357,11 @@ fn malformed_mail_is_read_as_far_as_possible(world: &World) {
             "Subject: =?iso-2022-jp?B?GyRCRnwbKEI=?= =?iso-2022-jp?B?GyRCS1wbKEI=?=",
             "日本",
         ),
+        ("Subject: =?utf-8?B?w6TDt?= =?utf-8?B?sO8?=", "äöü"),
+        ("Subject: =?utf-8?B?w6Q?= =?utf-8?B?w7Y?=", "äö"),
+        ("Subject: =?utf-8?B?w6R=w7Y=?=", "äö"),
+        ("Subject: =?CP932?B?k/qWew==?=", "日本"),
+        ("Subject: =?iso-8859-2*cs?Q?=E8?=", "č"),
         ("Subject: =?latin1?q?=E4?= =?utf-8?q?=C3=B6?=", "äö"),
         ("Subject: a\r\nno empty line", "no empty line"),
         (
