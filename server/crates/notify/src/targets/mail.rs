@@ -95,7 +95,7 @@ fn compose(
     );
     if let Some(file) = notification.attachment() {
         let url = escape_html(&file.url);
-        html += &format!("<p><a href=\"{url}\">Open the attachment</a></p>\n");
+        html += &format!("<p>Attachment: <a href=\"{url}\">{url}</a></p>\n");
     }
     let acknowledge = notification
         .ack_link(hub_url)

@@ -81,6 +81,16 @@ fn converse(
 }
 
 #[test]
+fn link_to_an_attachment_shows_where_it_leads() {
+    let mut notification = message("hi");
+    let file = r#"{"name": "a.jpg", "url": "https://cam/a"}"#;
+    notification.message.headers.set("attachment", file);
+    let (_, mail) = submit("smtp://RELAY", (".", "250 queued"), &notification);
+    let mail = mail.replace("=\n", "");
+    assert!(mail.contains(">https://cam/a</a>"), "{mail}");
+}
+
+#[test]
 fn page_has_an_acknowledgment_link_and_a_thread() {
     let mut page = alert(DeliveryReason::Opened);
     page.message = message("<b>full</b>").message;
