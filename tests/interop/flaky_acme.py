@@ -45,8 +45,13 @@ class Proxy(http.server.BaseHTTPRequestHandler):
         pebble.request(self.command, self.path, body or None, dict(self.headers))
         response = pebble.getresponse()
         headers = [it for it in response.getheaders() if it[0] in ("Location", "Replay-Nonce")]
+        content = response.read()
         if not fault:
-            self.respond(response.status, headers, response.read())
+            if self.path.startswith("/my-order") and json.loads(content).get("status") == "valid" and not allowed_at:
+                content = json.dumps({**json.loads(content), "status": "processing"}).encode()
+                allowed_at = time.time() + 2
+                headers.append(("Retry-After", 2))
+            self.respond(response.status, headers, content)
 
     do_GET = do_HEAD = do_POST
 

@@ -19,7 +19,8 @@ const MAX_RESPONSE_BYTES: u64 = 256 << 10;
 #[derive(Clone)]
 pub(crate) struct AuthorityClient {
     agent: Agent,
-    retry_after: Arc<Mutex<Option<Duration>>>,
+    /// Whether the latest response was an error, and the delay for which it has asked.
+    latest: Arc<Mutex<(bool, Duration)>>,
 }
 
 impl AuthorityClient {
@@ -28,17 +29,21 @@ impl AuthorityClient {
     pub(crate) fn new() -> AuthorityClient {
         AuthorityClient {
             agent: hubbub_notify::http_agent(None),
-            retry_after: Arc::default(),
+            latest: Arc::default(),
         }
     }
 
-    /// Returns the delay for which the latest response has asked if it was an error, or zero.
-    pub(crate) fn retry_after(&self) -> Duration {
-        self.retry_after.lock().unwrap_or_default()
+    /// Returns the delay for which the latest response has asked, or zero. Unless that was an
+    /// error, it is at most `max_poll_delay`.
+    pub(crate) fn retry_after(&self, max_poll_delay: Duration) -> Duration {
+        match *self.latest.lock() {
+            (true, delay) => delay,
+            (false, delay) => delay.min(max_poll_delay),
+        }
     }
 
     fn send(&self, request: Request<Bytes>) -> Result<BytesResponse, ureq::Error> {
-        *self.retry_after.lock() = None;
+        *self.latest.lock() = Default::default();
         let (head, body) = request.into_parts();
         let response = if body.is_empty() {
             self.run(Request::from_parts(head, ()))?
@@ -47,9 +52,8 @@ impl AuthorityClient {
         };
 
         let (parts, body) = response.into_parts();
-        if !parts.status.is_success() {
-            *self.retry_after.lock() = hubbub_notify::retry_after(&parts.headers);
-        }
+        let delay = hubbub_notify::retry_after(&parts.headers).unwrap_or_default();
+        *self.latest.lock() = (!parts.status.is_success(), delay);
         let body = body
             .into_with_config()
             .limit(MAX_RESPONSE_BYTES)

@@ -53,7 +53,9 @@ pub(crate) async fn place(
     let mut offered = String::new();
     while order.state().status == OrderStatus::Pending {
         let result = validate(&mut order, &mut offered, config.name(), store).await;
-        pause(result.err(), client, deadline).await?;
+        if order.state().status == OrderStatus::Pending {
+            pause(result.err(), client, deadline).await?;
+        }
     }
     if order.state().status != OrderStatus::Ready {
         return Err(validation_error(&mut order).await?);
@@ -134,7 +136,10 @@ async fn finalize(order: &mut Order, request: &[u8]) -> Result<Option<String>> {
     if !is_issued && order.refresh().await?.status == OrderStatus::Ready {
         order.finalize_csr(request).await?;
     }
-    Ok(order.certificate().await?)
+    match order.state().status {
+        OrderStatus::Processing => Ok(None),
+        _ => Ok(order.certificate().await?),
+    }
 }
 
 /// Waits until a step that is unfinished, or has failed with `error`, may be repeated. Fails if the
@@ -144,7 +149,8 @@ async fn pause(
     client: &AuthorityClient,
     deadline: Instant,
 ) -> Result<()> {
-    let delay = client.retry_after().max(POLL_PAUSE);
+    let max_poll_delay = (deadline - clock::now()) / 2;
+    let delay = client.retry_after(max_poll_delay).max(POLL_PAUSE);
     let is_late = clock::now() + delay > deadline;
     match error {
         Some(error) if is_late || is_refusal(&error) => return Err(error),

@@ -79,7 +79,7 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
             .await;
         }
         Err(error) => {
-            let retry_after = client.retry_after();
+            let retry_after = client.retry_after(Duration::ZERO);
             let held = name.clone();
             let limit = commit(store, move |sql| {
                 if !retry_after.is_zero() {
