@@ -282,10 +282,12 @@ impl HttpDriver {
         Poll::Ready(match (result, self.activity.lock().failure) {
             (_, Some(failure)) => Err(failure),
             // After a parse error, hyper has already sent an error response.
-            (Err(error), _) if !error.is_parse() && !error.is_incomplete_message() => {
-                Err("connection reset")
+            (Err(error), _) if error.is_parse() || error.is_incomplete_message() => {
+                let hub = &self.writer.hub;
+                hub.log_failure(&self.client, &error.to_string());
+                Ok(())
             }
-            _ => Ok(()),
+            (result, _) => result.map_err(|_| "connection reset"),
         })
     }
 

@@ -61,6 +61,7 @@ use groups::Groups;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
 use hubbub_shared::message::Seq;
+use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::protocol::reply::ClientInfo;
@@ -565,15 +566,17 @@ impl Hub {
     }
 
     /// Logs why a client's connection or message has failed, subject to a rate limit. Devices rarely
-    /// show the reason, and some protocols cannot carry it. `reason` must contain neither payloads
-    /// nor secrets.
+    /// show the reason, and some protocols cannot carry it. `reason` must not contain payloads. It
+    /// may quote a token or a ping key that was sent in the wrong place, which is left out.
     pub fn log_failure(&self, client: &Client, reason: &str) {
         let protocol = client.format().name;
+        let is_public =
+            |word: &&str| !word.contains(TOKEN_PREFIX) && !word.contains(PING_KEY_PREFIX);
+        let words = Vec::from_iter(reason.split(' ').filter(is_public));
+        let reason = &*format!("{:.500}", words.join(" "));
         let mut limits = self.failure_log_limits.lock();
-        let suppressed = limits
-            .entry(protocol)
-            .or_default()
-            .try_acquire(clock::now());
+        let limit = limits.entry(protocol).or_default();
+        let suppressed = limit.try_acquire_for(quota::network(client.ip()), reason, clock::now());
         drop(limits);
         if let Some(suppressed) = suppressed {
             let name = client.name();

@@ -17,7 +17,7 @@ use hubbub_shared::protocol::limits::{
 };
 use smtp_proto::{AUTH_LOGIN, AUTH_PLAIN, MailFrom, RcptTo, Request};
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 use std::time::{Duration, Instant};
 
 const OK: &str = "250 2.0.0 OK";
@@ -483,6 +483,10 @@ impl Protocol for SmtpSession {
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         self.on_eof(&[], turn);
+        if matches!(self.state, State::Command) && self.is_greeted && self.transaction.is_none() {
+            // A pooled connection that is idle between mails has not failed.
+            self.client.has_input.store(false, Ordering::Relaxed);
+        }
         if !self.has_work() {
             let message = "the next command, or the mail's final dot, took too long to arrive";
             self.close(Code::Timeout, message, turn);

@@ -256,5 +256,44 @@ fn flood_of_failures_does_not_drown_out_another_protocol() {
     send_and_leave(&hub, "nats", "SUB a..b 1\r\n".repeat(1000));
     send_and_leave(&hub, "smtp", "DATA\r\n");
     let log = hub.wait_for_log("send EHLO first");
-    assert!(log.matches("Invalid Subject").count() < 500, "{log}");
+    assert_eq!(log.matches("Invalid Subject").count(), 1, "{log}");
+}
+
+#[test]
+fn idle_mail_connection_is_no_failure() {
+    let hub = hub_for_devices(&["--idle-timeout", "1s"]);
+    let mut pooled = Socket::connect(hub.protocol_addr("smtp"));
+    pooled.send("HELO a\r\nMAIL FROM:<a@nas>\r\nRCPT TO:<ops@hub>\r\nDATA\r\n\r\nhi\r\n.\r\n");
+    pooled.read_to_end();
+
+    send_and_leave(&hub, "smtp", "DATA\r\n");
+    let log = hub.wait_for_log("send EHLO first");
+    assert_eq!(log.matches("client failed").count(), 1, "{log}");
+}
+
+#[test]
+fn failed_http_publishes_are_logged_without_secrets() {
+    let hub = hub_for_devices(&[]);
+    hub.http("GET /no/such/page", &[], "");
+    hub.http("POST /v1/nonsense", &[], "");
+    hub.http("POST /ops", &["Priority: zz"], "");
+    let log = hub.wait_for_log("priority");
+    assert_eq!(log.matches("client failed").count(), 1, "{log}");
+
+    for (rest, reason) in [
+        ("bad header\r\n\r\n", "invalid HTTP header"),
+        ("Content-Length: 100\r\n\r\nshort", "truncated"),
+    ] {
+        let mut socket = hub.socket();
+        socket.send(format!("POST /ops HTTP/1.1\r\nHost: localhost\r\n{rest}"));
+        socket.shutdown_write();
+        hub.wait_for_log(reason);
+    }
+
+    hub.operator().call("account add root role=admin").ok();
+    hub.http("POST /tk_secret", &[], "");
+    hub.wait_for_log("Bearer TOKEN");
+    hub.http("POST /v1/slack/ops", &[], "");
+    let log = hub.wait_for_log("at the end of the URL");
+    assert!(!log.contains("tk_secret"), "{log}");
 }

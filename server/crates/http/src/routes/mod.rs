@@ -102,6 +102,9 @@ impl HttpSession {
         let mut response = result.unwrap_or_else(|error| {
             let server = &self.shared.server;
             server.hub.counters.errors.add(1);
+            if is_publish(&parts) {
+                server.hub.log_failure(&self.client, &error.message);
+            }
             // Only failures are throttled, so that nobody can block the pings of a shared address.
             if let Some(secret) = &secret
                 && matches!(error.status(), 401 | 404)
@@ -211,7 +214,7 @@ impl HttpSession {
             draft.set_sequence_id(sequence_id);
         }
         let publication = self.finish_draft(draft).await?;
-        self.publish(publication, request, body).await
+        response::into_result(self.publish(publication, request, body).await?).await
     }
 
     fn max_body(&self) -> usize {
@@ -373,7 +376,7 @@ impl HttpSession {
             }
             _ => return Err(not_found()),
         };
-        self.publish(publication, request, raw_body).await
+        response::into_result(self.publish(publication, request, raw_body).await?).await
     }
 
     /// Routes a request under `/v1`.
@@ -883,6 +886,16 @@ fn error_format(endpoint: Endpoint<'_>, is_drill: bool) -> ErrorFormat {
         Endpoint::Ping { .. } => ping::error_response,
         Endpoint::Ack { .. } if is_drill => |error| ack::error_response(error, true),
         Endpoint::Ack { .. } => |error| ack::error_response(error, false),
+    }
+}
+
+/// Returns `true` if a request is meant as a publish, a webhook or a ping.
+fn is_publish(request: &hyper::http::request::Parts) -> bool {
+    match Vec::from_iter(request.uri.path().split('/').skip(1))[..] {
+        ["v1", "ping", _, ..] | [_, "publish" | "trigger"] => true,
+        ["v1", _] | ["v1", "account" | "ack" | "sso", ..] => false,
+        [_, "send"] => true,
+        _ => !request.method.is_safe(),
     }
 }
 

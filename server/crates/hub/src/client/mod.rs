@@ -63,7 +63,7 @@ pub struct Client {
     pub is_over_quota: AtomicBool,
     /// Set by a login or a command, and cleared while the head of an HTTP request is incomplete.
     pub has_request: AtomicBool,
-    /// Set once the client has sent anything.
+    /// Set by any input. Without it, an error that closes the connection is not logged.
     pub has_input: AtomicBool,
     stream: Option<Box<dyn Stream>>,
     /// Receives the output instead of `stream` while the HTTP library owns the socket.
