@@ -36,31 +36,28 @@ fn hubbubd(dir: &Path, args: &[&str]) -> Finished {
 #[test]
 #[ignore = "system test"]
 fn root_leaves_only_files_that_belong_to_the_service() {
-    // The second parent is like that of a container's volume.
-    for mode in [0o755, 0o700] {
-        let parent = tempfile::tempdir().unwrap();
-        fs::set_permissions(parent.path(), Permissions::from_mode(mode)).unwrap();
-        let dir = service_dir(parent.path());
-        let url = postgres::shared().create_database();
-        let outside = parent.path().join("copy.db");
-        let inside = dir.join("copy.db");
+    let parent = tempfile::tempdir().unwrap();
+    fs::set_permissions(parent.path(), Permissions::from_mode(0o755)).unwrap();
+    let dir = service_dir(parent.path());
+    let url = postgres::shared().create_database();
+    let outside = parent.path().join("copy.db");
+    let inside = dir.join("copy.db");
 
-        for args in [
-            &["backup", outside.to_str().unwrap()][..],
-            &["backup", inside.to_str().unwrap()],
-            &["check", "--database"],
-            &["rotate-secret"],
-            &["migrate", "--to", &url],
-            &["migrate", "--from", &url],
-        ] {
-            hubbubd(&dir, args).ok();
-            for entry in fs::read_dir(&dir).unwrap().map(Result::unwrap) {
-                let owner = entry.metadata().unwrap().uid();
-                assert_eq!(owner, SERVICE, "{entry:?} after {args:?}");
-            }
+    for args in [
+        &["backup", outside.to_str().unwrap()][..],
+        &["backup", inside.to_str().unwrap()],
+        &["check", "--database"],
+        &["rotate-secret"],
+        &["migrate", "--to", &url],
+        &["migrate", "--from", &url],
+    ] {
+        hubbubd(&dir, args).ok();
+        for entry in fs::read_dir(&dir).unwrap().map(Result::unwrap) {
+            let owner = entry.metadata().unwrap().uid();
+            assert_eq!(owner, SERVICE, "{entry:?} after {args:?}");
         }
-        assert_eq!(outside.metadata().unwrap().uid(), 0);
     }
+    assert_eq!(outside.metadata().unwrap().uid(), 0);
 }
 
 #[test]
@@ -75,4 +72,37 @@ fn root_follows_no_link_to_where_the_service_cannot_go() {
     let refused = hubbubd(&dir, &["rotate-secret"]);
     assert!(refused.failed(2).contains("Permission denied"));
     assert!(!victim.exists());
+}
+
+#[test]
+#[ignore = "system test"]
+fn root_reads_nothing_from_a_directory_that_its_owner_cannot_reach() {
+    let parent = tempfile::tempdir().unwrap();
+    fs::set_permissions(parent.path(), Permissions::from_mode(0o700)).unwrap();
+    let dir = service_dir(parent.path());
+    let secret = parent.path().join("shadow");
+    fs::write(&secret, "root:hash").unwrap();
+    symlink(&secret, dir.join("store")).unwrap();
+
+    let refused = hubbubd(&dir, &["check", "--database"]);
+    assert!(refused.failed(2).contains("cannot reach it"));
+}
+
+#[test]
+#[ignore = "system test"]
+fn backup_follows_no_link_of_the_service_as_root() {
+    let parent = tempfile::tempdir().unwrap();
+    fs::set_permissions(parent.path(), Permissions::from_mode(0o755)).unwrap();
+    let dir = service_dir(parent.path());
+    let planted = dir.join("backups");
+    symlink(parent.path(), &planted).unwrap();
+    let shortcut = parent.path().join("shortcut");
+    symlink("data/backups", &shortcut).unwrap();
+
+    for link in [planted, shortcut] {
+        let copy = link.join("copy.db");
+        let refused = hubbubd(&dir, &["backup", copy.to_str().unwrap()]);
+        assert!(refused.failed(2).contains("Permission denied"));
+        assert!(!copy.exists());
+    }
 }
