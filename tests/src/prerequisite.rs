@@ -79,6 +79,19 @@ impl Tmpfs {
         Tmpfs(mount_point.to_owned())
     }
 
+    /// Mounts a new ext4 file system instead, which keeps 5% of its blocks for root.
+    pub fn mount_ext4(mount_point: &Path, bytes: u64, block_bytes: u32) -> Tmpfs {
+        let image = tempfile::NamedTempFile::new().unwrap();
+        image.as_file().set_len(bytes).unwrap();
+        let mut mkfs = program("mkfs.ext4");
+        mkfs.arg(format!("-qFb{block_bytes}")).arg(image.path());
+        require("an ext4 image", succeeds(&mut mkfs));
+        let mut mount = program("mount");
+        mount.arg("-oloop").arg(image.path()).arg(mount_point);
+        require("a loop mount", succeeds(&mut mount));
+        Tmpfs(mount_point.to_owned())
+    }
+
     /// Fills the free space with one file, and returns its path.
     pub fn fill(&self) -> PathBuf {
         let path = self.0.join("ballast");

@@ -10,9 +10,9 @@ pub mod systemd;
 pub use instance::{Instance, Resources};
 
 use crate::app::reload::Reloader;
-use crate::app::startup::{BoundServer, StartReserve};
+use crate::app::startup::BoundServer;
 use crate::config::{Config, StoreConfig};
-use crate::control::{self, ReadyInfo};
+use crate::control::{self, ReadyInfo, skip_if_full};
 use anyhow::Context;
 use futures::channel::oneshot;
 use futures::future::{Either, OptionFuture, join_all, select};
@@ -92,9 +92,9 @@ async fn serve(
         signals::watch_stdin(server.clone(), config.drain_deadline)
             .context("cannot watch standard input")?;
     }
-    let reserve = StartReserve::new(&config.data_dir.value);
-    reserve
-        .spend_on(|| bound.guards.pid_file.write_ready_info(&bound.ready_info))
+    let pid_file = &bound.guards.pid_file;
+    pid_file
+        .write_ready_info(&bound.ready_info)
         .context("cannot write the pid file's metadata")?;
     let ready_file = RemoveOnDrop(config.ready_file.clone());
 
@@ -143,8 +143,7 @@ async fn serve(
             hubbub_acme::start(acme.clone(), store, tls.clone(), &bound.data_dir, announce).await;
         }
         if let Some(path) = &config.ready_file {
-            reserve
-                .spend_on(|| control::write_ready_file(path, info))
+            skip_if_full(control::write_ready_file(path, info), path)
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
         if !shows_summary {

@@ -3,7 +3,6 @@
 
 use super::find::{IN_MEMORY_ERROR, database_dir};
 use super::owner::act_as_owner;
-use crate::app::startup::StartReserve;
 use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
 use hubbub_hub::Timestamp;
@@ -25,7 +24,7 @@ pub fn check_database(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let db_dir = sqlite_dir(selector, store, "check it with pg_amcheck")?;
-    let report = StartReserve::new(&db_dir).spend_on(|| hubbub_store::check(&db_dir))?;
+    let report = hubbub_store::check(&db_dir)?;
     if json {
         let time = |ms: Option<i64>| ms.map(|ms| Timestamp::from_unix_ms(ms).to_string());
         let report = json!({
@@ -80,7 +79,7 @@ pub fn backup(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let db_dir = sqlite_dir(selector, store, "copy it with pg_dump")?;
-    let reader = StartReserve::new(&db_dir).spend_on(|| SqliteReader::open(&db_dir))?;
+    let reader = SqliteReader::open(&db_dir)?;
     // The database's files are open now, and their owner may be unable to write the copy.
     act_as_owner(destination)?;
     reader.backup(destination)?;
@@ -157,5 +156,6 @@ fn sqlite_dir(
             db_dir.display()
         );
     }
+    hubbub_store::make_room(&db_dir);
     Ok(db_dir)
 }

@@ -15,7 +15,7 @@ mod status;
 pub use database::{backup, check_database, rotate_secret};
 pub use hubbub_shared::run_file::ReadyInfo;
 pub use migrate::{migrate_from, migrate_to};
-pub use pid_file::PidFile;
+pub use pid_file::{PidFile, skip_if_full};
 pub use port_owner::describe_port_owner;
 pub use shutdown::shutdown;
 pub use status::status;

@@ -113,7 +113,8 @@ impl PidFile {
         let _ = fs::remove_file(ready_info_path(path));
         file.set_len(0)?;
         io::Seek::rewind(&mut file)?;
-        file.write_all(format!("{}\n", std::process::id()).as_bytes())?;
+        let line = format!("{}\n", std::process::id());
+        skip_if_full(file.write_all(line.as_bytes()), path)?;
         Ok(PidFile {
             path: path.into(),
             _locked: ManuallyDrop::new(file),
@@ -123,7 +124,9 @@ impl PidFile {
     /// Writes the server's addresses to the `.json` file next to the pid file. `status` reads them,
     /// and so does a second server that fails to acquire the pid file, for its error message.
     pub fn write_ready_info(&self, ready_info: &ReadyInfo) -> io::Result<()> {
-        files::write_atomic(&ready_info_path(&self.path), &ready_info.to_json(), 0o644)
+        let path = ready_info_path(&self.path);
+        let written = files::write_atomic(&path, &ready_info.to_json(), 0o644);
+        skip_if_full(written, &path)
     }
 }
 
@@ -132,6 +135,17 @@ impl Drop for PidFile {
         let _ = fs::remove_file(ready_info_path(&self.path));
         let _ = fs::remove_file(&self.path);
     }
+}
+
+/// Turns a full disk into a log entry, for a `file` without which the server can run.
+pub fn skip_if_full(written: io::Result<()>, file: &Path) -> io::Result<()> {
+    written.or_else(|error| match error.kind() {
+        io::ErrorKind::StorageFull => {
+            log::error!("the disk is full; running without {}", file.display());
+            Ok(())
+        }
+        _ => Err(error),
+    })
 }
 
 /// Checks whether a server holds the pid file.

@@ -5,7 +5,8 @@
 use super::secrets::constant_time_eq;
 use hubbub_runtime::files;
 use hubbub_shared::run_file::TOKEN_FILE;
-use std::io;
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
 /// Number of random bytes in a token.
@@ -23,11 +24,15 @@ impl OperatorToken {
     pub fn create(data_dir: &Path) -> io::Result<OperatorToken> {
         let token = OperatorToken::generate()?;
         files::create_private_dir(data_dir)?;
-        files::write_atomic(
-            &data_dir.join(TOKEN_FILE),
-            format!("{}\n", token.0).as_bytes(),
-            0o600,
-        )?;
+        let path = data_dir.join(TOKEN_FILE);
+        let line = format!("{}\n", token.0).into_bytes();
+        match files::write_atomic(&path, &line, 0o600) {
+            // Overwriting needs no space.
+            Err(error) if error.kind() == ErrorKind::StorageFull && path.exists() => {
+                File::options().write(true).open(path)?.write_all(&line)?;
+            }
+            result => result?,
+        }
         Ok(token)
     }
 

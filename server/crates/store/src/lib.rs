@@ -46,7 +46,7 @@ pub use page::Page;
 pub use postgres::{Postgres, PostgresUrl, Timeline, TimelineFence};
 pub use repository::retention::{Budget, ChannelPredicate, Expiry};
 pub use sql::{FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
-pub use sqlite::{CheckReport, Sqlite, SqliteReader, check};
+pub use sqlite::{CheckReport, Sqlite, SqliteReader, check, make_room};
 pub use traits::{
     BatchSize, Database, DiskSpace, Durability, HlcRange, Reader, Replication, Transaction,
     Urgency, Watch, WriteIntent, snapshot,

@@ -66,8 +66,15 @@ pub(super) fn open(
             } else {
                 Sqlite::open
             };
-            let database = retry(|| open(&sqlite.directory))
-                .map_err(|error| with_recovery_hint(error, &sqlite.directory, None))?;
+            let open = || match open(&sqlite.directory) {
+                Err(error) if error.kind == ErrorKind::Full => {
+                    log::error!("{error}; backups will fail until the next start");
+                    Sqlite::open_exclusive(&sqlite.directory)
+                }
+                opened => opened,
+            };
+            let database =
+                retry(open).map_err(|error| with_recovery_hint(error, &sqlite.directory, None))?;
             let description = sqlite.directory.join(SQLITE_FILE).display().to_string();
             prepare(Box::new(database), &sqlite.directory, None, description)?
         }

@@ -6,10 +6,8 @@
 
 mod database;
 mod locate;
-mod reserve;
 
 pub(crate) use database::{load_retention, with_recovery_hint};
-pub(crate) use reserve::StartReserve;
 
 use super::Resources;
 use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
@@ -76,9 +74,9 @@ pub(crate) fn start(
             config.cluster.run_dir.display()
         )
     };
-    let reserve = StartReserve::new(&config.data_dir.value);
-    let runtime_dir =
-        reserve.spend_on(|| RuntimeDir::open(&config.cluster.run_dir).with_context(context))?;
+    let database_dir = config.database_dir.as_ref();
+    hubbub_store::make_room(database_dir.unwrap_or(&config.data_dir.value));
+    let runtime_dir = RuntimeDir::open(&config.cluster.run_dir).with_context(context)?;
     // Serializes concurrent startups until this server has registered its name and ports.
     let startup_lock = runtime_dir.lock().with_context(context)?;
     runtime_dir
@@ -92,13 +90,13 @@ pub(crate) fn start(
         .pid_file
         .clone()
         .unwrap_or_else(|| data_dir.join(PID_FILE));
-    let pid_file = reserve.spend_on(|| PidFile::acquire(&pid_path))?;
+    let pid_file = PidFile::acquire(&pid_path)?;
     hubbub_runtime::files::create_private_dir(&data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     let data_dir_lock = hubbub_runtime::files::data_dir::lock(&data_dir)?;
     hubbub_runtime::files::data_dir::restrict_permissions(&data_dir)
         .with_context(|| format!("cannot read {}", data_dir.display()))?;
-    let database = reserve.spend_on(|| database::open(config, &data_dir, &name, &running))?;
+    let database = database::open(config, &data_dir, &name, &running)?;
 
     let inherited = RefCell::new(sockets);
     let proxy_protocol = Arc::new(ProxyProtocol::new(config.proxy_protocol.clone()));
@@ -116,7 +114,7 @@ pub(crate) fn start(
     let client_addr = local_addr(&listener)?;
     log_fallback_port("clients", client_addr, &busy_ports, &running);
     let host = config.web.host();
-    let enable = |tls| reserve.spend_on(|| enable_tls(tls, &mut listener, &name, host, &data_dir));
+    let enable = |tls| enable_tls(tls, &mut listener, &name, host, &data_dir);
     let certificate = config.tls.as_ref().map(enable).transpose()?;
 
     let mut extra_listeners = Vec::new();
@@ -166,8 +164,7 @@ pub(crate) fn start(
 
     // Create the operator token last. Otherwise a failed startup could overwrite the token of a
     // running server that uses the same directory.
-    let token = reserve
-        .spend_on(|| OperatorToken::create(&data_dir))
+    let token = OperatorToken::create(&data_dir)
         .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
 
     let is_local = |addr: &SocketAddr| addr.ip().is_loopback();
@@ -213,9 +210,9 @@ pub(crate) fn start(
         pid_file: absolute_utf8(&pid_path)?,
     };
 
-    // The runtime directory may be on another full disk, which has no reserve.
-    let registration = reserve
-        .spend_on(|| runtime_dir.register(&run_file, &startup_lock))
+    // The runtime directory may be on a full disk.
+    let registration = runtime_dir
+        .register(&run_file, &startup_lock)
         .inspect_err(|error| log::warn!("{}: {error}; commands may need --data-dir", context()));
     let guards = Guards {
         _registration: registration.ok(),

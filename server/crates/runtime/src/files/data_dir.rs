@@ -156,7 +156,7 @@ pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
         // `fleet` holds the test reports of the legacy Fleet protocol.
         let is_data = name.starts_with(SQLITE_FILE)
             || name.starts_with("acme-") && name.ends_with(".pem")
-            || [MARKER_FILE, "fleet", "tls-key.pem"].contains(&name);
+            || [MARKER_FILE, "fleet", "operator.token", "tls-key.pem"].contains(&name);
         let mode = path
             .metadata()
             .map_or(0, |metadata| metadata.permissions().mode());

@@ -4,7 +4,7 @@ use super::dialect::CACHED_STATEMENTS;
 use super::files::Files;
 use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID};
-use super::space::{Purpose, SpaceLimit};
+use super::space::{BALLAST_SUFFIX, Purpose, SpaceLimit, length};
 use super::transaction::WriterState;
 use super::{SqliteReader, SqliteTransaction, staging};
 use crate::migrations::{LATEST_VERSION, MIGRATIONS, check_version};
@@ -67,13 +67,26 @@ impl Sqlite {
     /// unchanged. The check covers the whole file if it is small or was previously reported as
     /// corrupt, and otherwise only the access control tables.
     pub fn open(dir: &Path) -> Result<Sqlite, Error> {
-        Sqlite::open_with(dir, true)
+        Sqlite::open_with(dir, true, "unix")
     }
 
     /// Like [`Sqlite::open`], but fails with [`ErrorKind::Corrupt`] if the database is missing or
     /// empty.
     pub fn open_existing(dir: &Path) -> Result<Sqlite, Error> {
-        Sqlite::open_with(dir, false)
+        Sqlite::open_with(dir, false, "unix")
+    }
+
+    /// Like [`Sqlite::open`], but needs no disk space: the log's index is in memory, and an empty log
+    /// is replaced with the ballast. No other process can open the database meanwhile. Fails with
+    /// [`ErrorKind::InUse`] if one already has.
+    pub fn open_exclusive(dir: &Path) -> Result<Sqlite, Error> {
+        Sqlite::check_unused(dir)?;
+        let files = Files::new(dir);
+        if length(&files.companion("-wal")) == 0 {
+            // SQLite takes a file of zeros for an empty log. There may be no ballast.
+            let _ = std::fs::rename(files.companion(BALLAST_SUFFIX), files.companion("-wal"));
+        }
+        Sqlite::open_with(dir, true, "unix-excl")
     }
 
     /// Creates an in-memory database that lives until it and all its readers are dropped. Writes
@@ -117,16 +130,16 @@ impl Sqlite {
         Ok(slot.is_alone(&self.writer.files, &lock.acquire(BUSY_TIMEOUT)?))
     }
 
-    fn open_with(dir: &Path, may_create: bool) -> Result<Sqlite, Error> {
+    fn open_with(dir: &Path, may_create: bool, vfs: &str) -> Result<Sqlite, Error> {
         let files = Files::new(dir);
         // Check before opening any file, because opening has side effects. SQLite deletes the
         // write-ahead log of an empty database file, and creating the lock file would mark the
         // directory as used.
-        if !may_create && !files.database.metadata().is_ok_and(|file| file.len() > 0) {
+        if !may_create && length(&files.database) == 0 {
             return Err(missing_error(&files));
         }
         let mut lock = WriteLock::open(&files)?;
-        let connection = connect(&files, may_create, lock.acquire(BUSY_TIMEOUT)?)?;
+        let connection = connect(&files, may_create, vfs, lock.acquire(BUSY_TIMEOUT)?)?;
 
         let guard = lock.acquire(BUSY_TIMEOUT)?;
         let slot = Slot::acquire(&files, &guard)?;
@@ -341,7 +354,10 @@ impl Database for Sqlite {
     }
 
     fn scrub(&mut self) -> Result<(), Error> {
+        // On a full disk, the log might not get its space back, so this waits.
+        self.writer.space.measure(&self.writer.files);
         if self.writer.needs_scrub
+            && !self.writer.space.is_log_cramped
             && let Some((lock, _)) = &mut self.locks
         {
             // `secure_delete` has zeroed the content, but only in the latest version of each page.
@@ -409,13 +425,18 @@ impl Database for Sqlite {
 }
 
 /// Opens the file, creates or migrates the schema, and checks for corruption.
-fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connection, Error> {
+fn connect(
+    files: &Files,
+    may_create: bool,
+    vfs: &str,
+    guard: WriteGuard,
+) -> Result<Connection, Error> {
     if may_create {
         files.create()?;
     }
 
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags(&files.database, flags)?;
+    let connection = Connection::open_with_flags_and_vfs(&files.database, flags, vfs)?;
     if connection.is_readonly("main")? {
         let message = format!(
             "permission denied: cannot write to {}",

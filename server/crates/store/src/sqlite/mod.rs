@@ -16,4 +16,5 @@ mod watch;
 pub use check::{CheckReport, check};
 pub use database::Sqlite;
 pub use reader::SqliteReader;
+pub use space::make_room;
 pub(crate) use transaction::SqliteTransaction;

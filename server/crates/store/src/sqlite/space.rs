@@ -8,7 +8,8 @@ use super::files::{Files, private_file_options};
 use crate::{DiskSpace, Durability, Urgency};
 use hubbub_shared::clock;
 use rusqlite::{Connection, Result};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::process::geteuid;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -37,7 +38,11 @@ const UNLIMITED: u64 = 0xffff_fffe;
 /// flap.
 const MIN_FREE_BYTES: u64 = 512 << 10;
 /// The ballast's file name is that of the database with this suffix.
-const BALLAST_SUFFIX: &str = ".reserve";
+pub(super) const BALLAST_SUFFIX: &str = ".reserve";
+/// The space that is released first, to see who gets it.
+const PROBE_BYTES: u64 = 32 << 10;
+/// Enough for the files that a server writes when it starts.
+const START_BYTES: u64 = 256 << 10;
 
 /// The purpose of a transaction, which determines how much of the reserved space it may use: none
 /// for messages, a sixteenth for other writes, and all of it for deletions.
@@ -71,9 +76,11 @@ pub(super) struct SpaceLimit {
     /// A saturating counter, which scattered messages increment and all others decrement.
     scattered: u8,
     /// Whether the write-ahead log may lack the space to record the zeroing of freed pages.
-    is_log_cramped: bool,
+    pub is_log_cramped: bool,
     /// Whether the connection currently zeroes freed pages.
     zeroes_pages: bool,
+    /// Whether [`release_space`] has gained nothing since the disk last had room.
+    is_ballast_spent: bool,
 }
 
 impl SpaceLimit {
@@ -92,6 +99,7 @@ impl SpaceLimit {
             scattered: 0,
             is_log_cramped: false,
             zeroes_pages: true,
+            is_ballast_spent: false,
         };
         limit.set_checkpoint_threshold(connection)?;
         Ok(limit)
@@ -108,11 +116,12 @@ impl SpaceLimit {
         }
         self.measured_at = Some(clock::now());
 
-        self.pages = rustix::fs::statvfs(&files.database).ok().and_then(|disk| {
+        self.pages = statvfs(&files.database).ok().and_then(|disk| {
             let free = disk.f_bavail * disk.f_frsize;
             let total = disk.f_blocks * disk.f_frsize;
             self.free = free;
             self.total = total;
+            self.is_ballast_spent &= free == 0;
             // Some file systems report no size.
             self.is_log_cramped = free <= MAX_RESERVE && total > 0;
             (free < AMPLE_FREE_BYTES && total > 0).then(|| {
@@ -142,22 +151,24 @@ impl SpaceLimit {
             let file = private_file_options().open(path)?;
             fallocate(file, FallocateFlags::empty(), 0, size)?;
         }
+        // If root fills the disk, the log can use only the space that it already has.
+        if self.free > self.reserve() {
+            let log = private_file_options().open(files.companion("-wal"))?;
+            fallocate(log, FallocateFlags::KEEP_SIZE, 0, self.reserve() / 8)?;
+        }
         Ok(())
     }
 
     /// Frees an eighth of the ballast if the last write was critical. Whatever has filled the disk
     /// would take the rest too. Returns `true` if it did.
-    pub(super) fn release_ballast(&self, files: &Files) -> io::Result<bool> {
-        let path = files.companion(BALLAST_SUFFIX);
-        let size = length(&path);
-        if self.urgency != Urgency::Critical || size == 0 {
+    pub(super) fn release_ballast(&mut self, files: &Files) -> io::Result<bool> {
+        if self.urgency != Urgency::Critical || self.is_ballast_spent {
             return Ok(false);
         }
         let step = self.reserve() / 16;
-        let file = private_file_options().open(path)?;
         let log = private_file_options().open(files.companion("-wal"))?;
         let log_end = log.metadata()?.len();
-        file.set_len(size.saturating_sub(step))?;
+        self.is_ballast_spent = !release_space(&files.companion(BALLAST_SUFFIX), step)?;
         // The log takes its share at once, or the step might last for only one commit.
         let _ = fallocate(log, FallocateFlags::KEEP_SIZE, log_end, step / 2);
         Ok(true)
@@ -257,8 +268,32 @@ impl SpaceLimit {
     }
 }
 
+/// Releases the space for one start from the ballast of the database in `dir`, if the disk lacks it.
+pub fn make_room(dir: &Path) {
+    if statvfs(dir).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < START_BYTES) {
+        // There may be no ballast.
+        let _ = release_space(&Files::new(dir).companion(BALLAST_SUFFIX), START_BYTES);
+    }
+}
+
+/// Shortens the file at `path` by up to `bytes`. Returns `false` if that gains no space, because the
+/// file is empty, or because root has filled the disk: on ext4, what is freed then goes to root's
+/// share, so only a little is given up. Fails if the file cannot be written.
+fn release_space(path: &Path, bytes: u64) -> io::Result<bool> {
+    let size = length(path);
+    let free_blocks = statvfs(path)?.f_bfree;
+    let file = private_file_options().open(path)?;
+    file.set_len(size.saturating_sub(PROBE_BYTES))?;
+    let disk = statvfs(path)?;
+    if disk.f_bfree > free_blocks && disk.f_bavail == 0 && !geteuid().is_root() {
+        return Ok(false);
+    }
+    file.set_len(size.saturating_sub(bytes.max(PROBE_BYTES)))?;
+    Ok(size > 0)
+}
+
 /// Returns the size of a file in bytes, or 0 if it does not exist.
-fn length(path: &Path) -> u64 {
+pub(super) fn length(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |file| file.len())
 }
 
