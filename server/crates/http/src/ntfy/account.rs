@@ -29,19 +29,12 @@ impl Health {
     }
 }
 
-/// Whether a load balancer should send clients to this server.
+/// The result of a health check.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Readiness {
-    /// `false` if this server cannot store messages while another one can.
-    pub ready: bool,
-}
-
-/// Whether the hub can page.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct PagingHealth {
-    /// Whether the database accepts alerts, and no timer or page is overdue.
+pub(crate) struct CheckResult {
+    /// Whether the check has passed.
     pub healthy: bool,
-    /// Why the hub cannot page. Omitted if it can.
+    /// Why it has failed. Omitted if it has passed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<&'static str>,
 }

@@ -139,11 +139,18 @@ impl HttpSession {
     /// Turns a client away at once if it should use another server. If it waited for the database, the
     /// load balancer might end its connection, after which curl does not retry.
     fn require_ready(&self) -> Result<(), ProtocolError> {
-        if self.shared.server.cluster.is_ready() {
-            return Ok(());
-        }
-        let message = "this server has lost the database; try again or use another one";
-        Err(ProtocolError::new(Code::Storage, message))
+        self.readiness()
+            .map_err(|reason| ProtocolError::new(Code::Storage, reason))
+    }
+
+    fn readiness(&self) -> Result<(), &'static str> {
+        let reason = "this server has lost the database; try again or use another one";
+        self.shared
+            .server
+            .cluster
+            .is_ready()
+            .then_some(())
+            .ok_or(reason)
     }
 
     /// Handles an inbound webhook, a ping, an acknowledgment link or a calendar feed.
@@ -402,20 +409,8 @@ impl HttpSession {
                 Ok(response)
             }
             ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
-            ("GET", ["health", "ready"]) => {
-                let ready = self.shared.server.cluster.is_ready();
-                let response = response::json(&account::Readiness { ready });
-                Ok(match ready {
-                    true => response,
-                    false => response.with_status(StatusCode::SERVICE_UNAVAILABLE),
-                })
-            }
-            ("GET", ["health", "paging"]) => {
-                let reason = self.shared.server.paging_health().err();
-                let healthy = reason.is_none();
-                let status = reason.map_or(StatusCode::OK, |_| StatusCode::SERVICE_UNAVAILABLE);
-                Ok(response::json(&account::PagingHealth { healthy, reason }).with_status(status))
-            }
+            ("GET", ["health", "ready"]) => Ok(check_response(self.readiness())),
+            ("GET", ["health", "paging"]) => Ok(check_response(self.shared.server.paging_health())),
             ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
             ("GET", ["gotify", .., "version"]) => Ok(gotify::version()),
             ("GET", ["gotify", .., "health"]) => Ok(gotify::health(&self.shared.server)),
@@ -887,6 +882,14 @@ fn error_format(endpoint: Endpoint<'_>, is_drill: bool) -> ErrorFormat {
         Endpoint::Ack { .. } if is_drill => |error| ack::error_response(error, true),
         Endpoint::Ack { .. } => |error| ack::error_response(error, false),
     }
+}
+
+/// Returns status 200 for a health check that has passed, and otherwise 503.
+fn check_response(result: Result<(), &'static str>) -> Response {
+    let reason = result.err();
+    let healthy = reason.is_none();
+    let status = reason.map_or(StatusCode::OK, |_| StatusCode::SERVICE_UNAVAILABLE);
+    response::json(&account::CheckResult { healthy, reason }).with_status(status)
 }
 
 /// Returns `true` if a request is meant as a publish, a webhook or a ping.

@@ -8,7 +8,7 @@ use super::commands::supported_commands;
 use super::inbound::{gotify, pagerduty};
 use crate::error::ErrorBody;
 use crate::ntfy::account::{
-    AccountResponse, Authorized, Health, PagingHealth, Readiness, Stats, VersionResponse,
+    AccountResponse, Authorized, CheckResult, Health, Stats, VersionResponse,
 };
 use crate::ntfy::message::JsonEvent;
 use crate::ntfy::stream::{self, STREAM_KINDS};
@@ -179,20 +179,16 @@ impl Builder {
             "health",
             "check the server and its database",
         );
-        let responses = &mut self.add_json::<Readiness>(
-            "GET /v1/health/ready",
-            "health_ready",
-            "check that this server should get clients",
-        )["responses"];
-        responses["503"] = responses["200"].clone();
-        responses["503"]["description"] = "Another server should get them.".into();
-        let responses = &mut self.add_json::<PagingHealth>(
-            "GET /v1/health/paging",
-            "health_paging",
-            "check that the hub can page",
-        )["responses"];
-        responses["503"] = responses["200"].clone();
-        responses["503"]["description"] = "The hub cannot page.".into();
+        for (name, summary) in [
+            ("ready", "check that this server should get clients"),
+            ("paging", "check that the hub can page"),
+        ] {
+            let route = format!("GET /v1/health/{name}");
+            let id = format!("health_{name}");
+            let responses = &mut self.add_json::<CheckResult>(&route, &id, summary)["responses"];
+            responses["503"] = responses["200"].clone();
+            responses["503"]["description"] = "The check has failed.".into();
+        }
         self.add_json::<VersionResponse>("GET /v1/version", "version", "show the server's version");
         self.add_json::<AccountResponse<'_>>("GET /v1/account", "account_get", "show your account");
         self.add_json::<Authorized>(
