@@ -189,24 +189,15 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     );
     let failures = ConstCounter::new(counters.failed_commits.get());
     registry.register("store_commit_failures", "Failed transactions", failures);
-    let queued = ConstGauge::new(store.queued_bytes() as i64);
-    registry.register(
-        "store_queued_bytes",
-        "Bytes waiting to be committed",
-        queued,
-    );
-    let is_writable = ConstGauge::new(i64::from(store.is_writable()));
-    registry.register(
-        "store_writable",
-        "Whether the database accepts commits",
-        is_writable,
-    );
-    let in_flight = ConstGauge::new(in_flight as i64);
-    registry.register(
-        "queue_jobs_in_flight",
-        "Jobs being processed by clients of this server",
-        in_flight,
-    );
+    let mut gauge = |name: &str, help: &str, value: usize| {
+        registry.register(name, help, ConstGauge::new(value as i64));
+    };
+    let help = "Bytes waiting to be committed";
+    gauge("store_queued_bytes", help, store.queued_bytes());
+    let help = "Whether the database accepts commits";
+    gauge("store_writable", help, usize::from(store.is_writable()));
+    let help = "Jobs being processed by clients of this server";
+    gauge("queue_jobs_in_flight", help, in_flight);
 
     let is_replica_down = store.is_replica_down();
     let counts = store.query(tenant, move |sql| StoredCounts::read(sql, is_replica_down));
