@@ -381,16 +381,11 @@ impl Store {
         if let Some(info) = health::describe(replication)
             && previous != Some(replication)
         {
-            let is_degraded = previous.is_some() && replication != Replication::Sync;
-            log::log!(
-                if is_degraded {
-                    log::Level::Warn
-                } else {
-                    log::Level::Info
-                },
-                "{}",
-                info.description
-            );
+            if !info.writable || previous.is_some() && replication != Replication::Sync {
+                log::warn!("{}", info.description);
+            } else {
+                log::info!("{}", info.description);
+            }
         }
     }
 

@@ -292,13 +292,12 @@ impl OutageDetector {
             return;
         }
         self.streak += 1;
-        if self.streak
-            == if self.is_down {
-                RECOVERY_CHECKS
-            } else {
-                OUTAGE_CHECKS
-            }
-        {
+        let needed = if self.is_down {
+            RECOVERY_CHECKS
+        } else {
+            OUTAGE_CHECKS
+        };
+        if self.streak == needed {
             self.is_down = !self.is_down;
             self.streak = 0;
             let _ = self.notices.try_send(self.notice());
@@ -306,23 +305,23 @@ impl OutageDetector {
     }
 
     fn notice(&self) -> ItemBuf<'static> {
-        let cause = match self.server.store.is_replica_down() {
-            true => "is waiting for its synchronous replica",
-            false => "does not work",
-        };
-        let (title, priority, state) = if self.is_down {
-            let state = format!(
-                "{cause}, so new alerts are rejected and open ones page nobody. You get this \
-                 message only once"
-            );
-            ("The hub cannot page", "5", state)
+        let state = if !self.is_down {
+            "works again"
+        } else if self.server.store.is_replica_down() {
+            "is waiting for its synchronous replica"
         } else {
-            ("The hub can page again", "2", "works again".to_owned())
+            "does not work"
         };
-        let text = format!(
-            "The database of the server {} {state}.",
-            self.server.hub.name
-        );
+        let name = &self.server.hub.name;
+        let mut text = format!("The database of the server {name} {state}");
+        let (title, priority) = if self.is_down {
+            text += ", so new alerts are rejected and open ones page nobody. You get this message \
+                     only once.";
+            ("The hub cannot page", "5")
+        } else {
+            text += ".";
+            ("The hub can page again", "2")
+        };
 
         let mut headers = Headers::default();
         headers.set("title", title);
