@@ -81,8 +81,11 @@ impl Tmpfs {
 
     /// Mounts a new ext4 file system instead, which keeps 5% of its blocks for root.
     pub fn mount_ext4(mount_point: &Path, bytes: u64, block_bytes: u32) -> Tmpfs {
-        let image = tempfile::NamedTempFile::new().unwrap();
-        image.as_file().set_len(bytes).unwrap();
+        let image = tempfile::NamedTempFile::new().expect("failed to create an image");
+        image
+            .as_file()
+            .set_len(bytes)
+            .expect("failed to size the image");
         let mut mkfs = program("mkfs.ext4");
         mkfs.arg(format!("-qFb{block_bytes}")).arg(image.path());
         require("an ext4 image", succeeds(&mut mkfs));
