@@ -200,7 +200,7 @@ fn failures_of_devices_are_logged_with_their_reason() {
     send_and_leave(&hub, "mqtt", [&connect[..], b"\xe0\0"].concat());
     send_and_leave(&hub, "nats", "CONNECT {}\r\nPING\r\n");
 
-    let failures: [(&str, Vec<u8>, &str); 10] = [
+    let failures: [(&str, Vec<u8>, &str); 11] = [
         (
             "smtp",
             envelope.replace("@hub", "@gmail.com").into(),
@@ -211,6 +211,11 @@ fn failures_of_devices_are_logged_with_their_reason() {
             "smtp",
             "STARTTLS\r\nHELO a\r\nSTARTTLS\r\n".into(),
             "STARTTLS needs",
+        ),
+        (
+            "smtp",
+            "EHLO a\r\nQUIT\r\n".into(),
+            "if it requires STARTTLS",
         ),
         ("smtp", old_client_hello(), "unexpected TLS handshake"),
         (
@@ -239,6 +244,18 @@ fn failures_of_devices_are_logged_with_their_reason() {
     let first = log.lines().find(|line| line.contains("client failed"));
     assert!(first.unwrap().contains("does not relay"), "{log}");
     assert!(!log.contains("PAYLOAD"), "{log}");
+}
+
+#[test]
+fn denied_mail_is_logged_with_its_channel() {
+    let hub = hub_for_devices(&[]);
+    hub.operator().call("deny everyone payroll").ok();
+    let envelope = "HELO nas\r\nMAIL FROM:<a@nas>\r\nRCPT TO:<payroll@hub>\r\n";
+    send_and_leave(&hub, "smtp", envelope);
+    let is_wanted = |line: &str| line.contains("client failed") && line.contains("payroll");
+    wait::until("the denial", || {
+        hub.log().lines().any(is_wanted).then_some(())
+    });
 }
 
 #[test]
