@@ -2,12 +2,9 @@
 
 use crate::http::alerts::{FOREIGN_HOST, add_ann, alerts, last_message};
 use crate::http::pings::add_monitor;
-use flate2::Compression;
-use flate2::read::{GzEncoder, ZlibEncoder};
 use hubbub_tests::client::http::request_on;
 use hubbub_tests::{Backend, Hub};
 use serde_json::{Value, json};
-use std::io::Read;
 
 /// Returns an Alertmanager notification with one alert per fingerprint.
 fn group(status: &str, fingerprints: &[&str]) -> Value {
@@ -377,16 +374,6 @@ fn file_of_a_form_is_attached_or_named() {
     assert!(text.contains("door.jpg: not stored"), "{text}");
 }
 
-fn read_all(mut reader: impl Read) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    reader.read_to_end(&mut bytes).unwrap();
-    bytes
-}
-
-fn gzip(bytes: &[u8]) -> Vec<u8> {
-    read_all(GzEncoder::new(bytes, Compression::fast()))
-}
-
 #[test]
 fn body_is_decoded_as_its_headers_say() {
     let hub = Hub::start();
@@ -400,13 +387,10 @@ fn body_is_decoded_as_its_headers_say() {
         ("/v1/gotify/ops/message", json),
     ] {
         let bytes = body.as_bytes();
-        let deflated = read_all(ZlibEncoder::new(bytes, Compression::fast()));
         let utf16 = body.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let (start, end) = body.split_once("Да").unwrap();
         let cyrillic = [start.as_bytes(), b"\xc4\xe0", end.as_bytes()].concat();
         for (header, encoded) in [
-            ("Content-Encoding: gzip", gzip(bytes)),
-            ("Content-Encoding: Deflate", deflated),
             ("Content-Encoding: UTF-8", bytes.to_vec()),
             (
                 "Content-Type: text/plain; charset=ISO-8859-1",
@@ -430,8 +414,7 @@ fn body_that_cannot_be_read_whole_is_refused() {
     let hub = Hub::start();
     for (encoding, body, status) in [
         ("br", b"x".to_vec(), 415),
-        ("gzip", gzip(b"text=disk full")[..20].to_vec(), 400),
-        ("gzip", gzip(&vec![b'x'; 5 << 20]), 413),
+        ("GZIP", b"text=x".to_vec(), 415),
         (
             "identity",
             b"{\"text\":\"a\"}\n{\"text\":\"b\"}".to_vec(),

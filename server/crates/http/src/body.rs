@@ -3,7 +3,6 @@
 use super::error::HttpError;
 use super::transport::HttpActivity;
 use bytes::Bytes;
-use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use http_body_util::BodyExt;
 use hubbub_hub::Client;
 use hubbub_hub::quota::{QuotaLease, memory};
@@ -11,26 +10,20 @@ use hubbub_net::connection_handler::lease_input;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::HeaderValue;
 use parking_lot::Mutex;
-use std::io::Read;
 use std::sync::Arc;
 
 /// The number of body frames to read before yielding to other connections. Reading this many is
 /// estimated to take well under a millisecond.
 const FRAMES_PER_YIELD: usize = 128;
-/// The maximum size in bytes of a body that is decompressed, or converted from another character set.
-pub(super) const MAX_DECODED_BYTES: usize = 4 << 20;
 
 /// A request body. If the client sent `Expect: 100-continue`, the first read makes hyper send
 /// `100 Continue`.
 ///
 /// Reads fail with 400 if the body is malformed or truncated, and with 429 if there is no memory to
-/// buffer it. They also fail like [`decompress`].
+/// buffer it.
 pub(super) struct RequestBody {
     incoming: Incoming,
-    /// The `Content-Encoding`, until the first read undoes it.
-    encoding: Option<HeaderValue>,
     client: Arc<Client>,
     activity: Arc<Mutex<HttpActivity>>,
     /// Bytes received but not yet consumed.
@@ -45,7 +38,6 @@ pub(super) struct RequestBody {
 impl RequestBody {
     pub(super) fn new(
         incoming: Incoming,
-        encoding: Option<HeaderValue>,
         client: &Arc<Client>,
         activity: &Arc<Mutex<HttpActivity>>,
     ) -> Self {
@@ -53,7 +45,6 @@ impl RequestBody {
             has_started_reading: false,
             is_fully_received: incoming.is_end_stream(),
             incoming,
-            encoding: encoding.filter(is_compression),
             client: client.clone(),
             activity: activity.clone(),
             buffer: Bytes::new(),
@@ -68,7 +59,7 @@ impl RequestBody {
     }
 
     /// Returns a lower bound on the number of bytes not yet consumed. It is exact unless a chunked
-    /// or compressed body is still arriving.
+    /// body is still arriving.
     pub(super) fn known_length(&self) -> usize {
         let declared = usize::try_from(self.incoming.size_hint().lower()).unwrap_or(usize::MAX);
         self.buffer.len().saturating_add(declared)
@@ -85,7 +76,6 @@ impl RequestBody {
     /// `max` bytes.
     pub(super) async fn discard_if_unread(&mut self, max: usize) {
         if !self.has_started_reading {
-            self.encoding = None;
             let _ = self.peek_all(max).await;
         }
     }
@@ -114,14 +104,6 @@ impl RequestBody {
         }
 
         self.has_started_reading = true;
-        if let Some(encoding) = self.encoding.take() {
-            let compressed = Box::pin(self.peek_all(MAX_DECODED_BYTES)).await?;
-            rt::acquire_time_slice().await;
-            self.buffer = decompress(&compressed, &encoding)?;
-            self.lease = lease_buffer(&self.client, self.buffer.len())?;
-            return Ok(());
-        }
-
         let mut buffer = std::mem::take(&mut self.buffer).to_vec();
         while !self.is_fully_received && buffer.len() < length {
             let data = self.next_frame().await?;
@@ -168,29 +150,6 @@ impl RequestBody {
             .and_then(|frame| frame.into_data().ok())
             .unwrap_or_default())
     }
-}
-
-/// Returns `false` for Web Push's encryption, and for the character sets that senders put here.
-fn is_compression(encoding: &HeaderValue) -> bool {
-    let name = encoding.as_bytes().to_ascii_lowercase();
-    !matches!(
-        &name[..],
-        b"" | b"identity" | b"none" | b"aes128gcm" | b"aesgcm"
-    ) && charset::Charset::for_label(&name).is_none()
-}
-
-/// Fails with 415 if `encoding` is unknown, 400 if `body` is not in it, and 413 above
-/// [`MAX_DECODED_BYTES`].
-fn decompress(body: &[u8], encoding: &HeaderValue) -> Result<Bytes, HttpError> {
-    let decoder: &mut dyn Read = match &encoding.as_bytes().to_ascii_lowercase()[..] {
-        b"gzip" | b"x-gzip" => &mut MultiGzDecoder::new(body),
-        b"deflate" => &mut ZlibDecoder::new(body),
-        _ => return Err(HttpError::new(41500, "compress with gzip, or not at all")),
-    };
-    let mut bytes = Vec::new();
-    let result = Read::take(decoder, MAX_DECODED_BYTES as u64 + 1).read_to_end(&mut bytes);
-    result.map_err(|_| HttpError::new(40000, "the body does not match its Content-Encoding"))?;
-    check_length(bytes.len(), MAX_DECODED_BYTES).map(|()| bytes.into())
 }
 
 /// Fails with 413 if a body of `length` bytes exceeds `max`.

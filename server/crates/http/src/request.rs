@@ -1,6 +1,5 @@
 //! Accessors for a request head: its path, headers and query parameters.
 
-use super::body::MAX_DECODED_BYTES;
 use super::error::HttpError;
 use bytes::Bytes;
 use charset::Charset;
@@ -12,6 +11,8 @@ use hyper::http::request::Parts;
 use hyper::{Method, Version};
 use std::borrow::Cow;
 
+/// The maximum size in bytes of a body that is converted from another character set.
+const MAX_DECODED_BYTES: usize = 4 << 20;
 /// The maximum size of the request line and headers together, in bytes. Browsers and proxies send
 /// less than half as much.
 pub(crate) const MAX_HEAD: usize = 16 << 10;
@@ -202,6 +203,18 @@ impl<'a> HttpRequest<'a> {
     /// Returns the decoded query parameters.
     pub(crate) fn query_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
         form_pairs(self.query.as_bytes())
+    }
+
+    /// Fails with 415 if the body is compressed, because it would be published as garbage.
+    pub(crate) fn require_uncompressed(&self) -> Result<(), HttpError> {
+        let encoding = self.header("content-encoding").unwrap_or_default();
+        // Web Push names its encryption here, and some senders their character set.
+        match encoding.to_ascii_lowercase().as_str() {
+            "br" | "compress" | "deflate" | "gzip" | "snappy" | "x-gzip" | "zstd" => {
+                Err(HttpError::new(41500, "send the body without compression"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Converts a body from the character set that `Content-Type` names. A body that is UTF-8 in spite

@@ -64,13 +64,13 @@ impl HttpSession {
         self.writer.input_gate.wait().await;
         let (parts, incoming) = request.into_parts();
         self.has_large_body = false;
-        let encoding = parts.headers.get(header::CONTENT_ENCODING).cloned();
-        let mut body = RequestBody::new(incoming, encoding, &self.client, &self.activity);
+        let mut body = RequestBody::new(incoming, &self.client, &self.activity);
         let mut should_close = true;
         let mut error_response: ErrorFormat = response::error;
         let mut secret = None;
         let result = async {
             let request = HttpRequest::new(&parts)?;
+            request.require_uncompressed()?;
             self.caller.hops = request.hops()?;
             let result = if let Some(endpoint) = Endpoint::parse(&request) {
                 error_response = error_format(endpoint, self.shared.server.is_drill());
