@@ -8,8 +8,9 @@ use std::borrow::Cow;
 /// The fields that senders use for settings, or that have a place of their own.
 const SETTINGS: &str = "appid as_user channel firebase icon_emoji icon_url link_names mrkdwn parse \
     priority template thread_ts title unfurl_links unfurl_media unifiedpush username";
-/// How the names of credentials end, as in `api_key`.
-const CREDENTIALS: &str = "auth authorization key pass passwd password pwd secret token";
+/// How the names of credentials end, in lower case and without separators.
+const CREDENTIALS: &str =
+    "accesskey apikey auth authorization password privatekey secret secretkey token";
 
 /// Parses the value in `bytes`, and ignores what follows unless that is another one. Invalid UTF-8 is
 /// read as Latin-1, and an unpaired surrogate as U+FFFD.
@@ -59,7 +60,7 @@ pub(crate) fn describe(name: &str, value: &Value) -> Option<String> {
 }
 
 fn is_credential(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
+    let name = name.to_ascii_lowercase().replace(['_', '-'], "");
     CREDENTIALS.split(' ').any(|suffix| name.ends_with(suffix))
 }
 
@@ -117,10 +118,13 @@ mod tests {
     #[test]
     fn credentials_are_not_described() {
         let fields = serde_json::json!({
-            "Token": "s", "api_key": "s", "config": [{"host": "db", "Password": "s"}], "lost key": "",
+            "Token": "s", "api_key": "s", "config": [{"host": "db", "Password": "s"}], "lost token": "", "key": "OPS-1",
         });
         let text = describe_all(fields.as_object().expect("an object"));
-        assert_eq!(text, "config: [{\"host\":\"db\"}]\nlost key\n");
+        assert_eq!(
+            text,
+            "config: [{\"host\":\"db\"}]\nkey: OPS-1\nlost token\n"
+        );
     }
 
     #[test]
