@@ -57,6 +57,14 @@ impl HttpError {
         }
     }
 
+    /// Returns the message, unless it may quote an action's credentials for another service.
+    pub(crate) fn log_message(&self) -> &str {
+        match self.code {
+            40018 => "the actions are invalid",
+            _ => &self.message,
+        }
+    }
+
     /// Serializes the response body, with a trailing newline.
     pub(crate) fn to_json(&self) -> Vec<u8> {
         let body = ErrorBody {

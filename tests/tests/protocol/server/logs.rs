@@ -259,6 +259,14 @@ fn denied_mail_is_logged_with_its_channel() {
 }
 
 #[test]
+fn credentials_in_an_invalid_action_are_not_logged() {
+    let hub = hub_for_devices(&[]);
+    let action = "Actions: http, Open, https://x/y, Authorization: Bearer SECRET";
+    assert_eq!(hub.http("POST /ops", &[action], "hi").code(), 40018);
+    assert!(!hub.wait_for_log("client failed").contains("SECRET"));
+}
+
+#[test]
 fn failed_handshakes_are_logged_with_their_reason() {
     let hub = hub_for_devices(&["--tls", "self-signed"]);
     send_and_leave(&hub, "mqtt", old_client_hello());

@@ -103,7 +103,7 @@ impl HttpSession {
             let server = &self.shared.server;
             server.hub.counters.errors.add(1);
             if is_publish(&parts) {
-                server.hub.log_failure(&self.client, &error.message);
+                server.hub.log_failure(&self.client, error.log_message());
             }
             // Only failures are throttled, so that nobody can block the pings of a shared address.
             if let Some(secret) = &secret
