@@ -133,7 +133,7 @@ def ntfy_api():
     call("post", headers={"At": "1h"}, content="later")
     call("post_json", json={"topic": "ops", "message": "as JSON"})
     call("trigger", params={"message": "by GET"})
-    for id in ("replace", "clear", "retract", "auth", "health", "health_paging", "version", "account_get"):
+    for id in ("replace", "clear", "retract", "auth", "health", "health_ready", "health_paging", "version", "account_get"):
         call(id)
 
     poll = {"poll": "1", "scheduled": "1"}
