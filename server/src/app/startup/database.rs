@@ -318,6 +318,7 @@ pub(crate) fn with_recovery_hint(
              instead, move any files that match {file}* and delete {marker}. To recover \
              without a backup, see docs/guides/retention.md"
         ),
+        (None, ErrorKind::Full) => anyhow!("cannot open {file}: {error}; free some space"),
         (None, _) => anyhow!(error).context("cannot open the database"),
     }
 }
