@@ -351,6 +351,19 @@ class DebianPackage(PackageTests, RestoreTests, DocumentationTests, unittest.Tes
         self.exec("apt-get", "purge", "--yes", "hubbub")
         self.assertFalse(self.data_dir.exists())
 
+    def test_service_waits_for_a_late_address(self):
+        self.install()
+        self.config.write_text(self.config.read_text() + 'listen = "192.0.2.77:7411"\ntls = "self-signed"\n')
+        self.exec("systemctl", "restart", "--no-block", "hubbubd")
+
+        def restarts():
+            return int(self.exec("systemctl", "show", "--value", "--property=NRestarts", "hubbubd"))
+
+        # By default, systemd gives up after five.
+        wait_until("several attempts", lambda: restarts() > 6)
+        run("nsenter", f"--net={self.namespace}", "ip", "address", "add", "192.0.2.77/32", "dev", "lo")
+        wait_until("the service", lambda: self.exec("systemctl", "is-active", "hubbubd"))
+
     def test_socket_activation(self):
         self.install()
         self.exec("sh", "-ec", documented("operations.md", "hubbubd.socket").replace("sudo ", ""))
