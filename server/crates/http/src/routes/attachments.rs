@@ -69,7 +69,7 @@ impl HttpSession {
     /// checked up front and again for each chunk. Call [`Upload::accept`] to keep the file.
     ///
     /// Fails with 413 if the file is too large or exceeds the tenant's quota, 429 if it exceeds
-    /// another limit, and 507 on a database error.
+    /// another limit, and 503 on a database error.
     pub(crate) async fn store_file(
         &mut self,
         file: NewFile<'_>,
