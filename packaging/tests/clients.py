@@ -62,7 +62,10 @@ class Native:
         self.call(op="publish", channel=channel, data=text)
 
     def receive(self):
-        return self.next_with("data")["data"]
+        # A direct message, such as the notice of a new token, has no channel.
+        while "channel" not in (event := self.next_with("data")):
+            pass
+        return event["data"]
 
     def close(self):
         self.lines.close()

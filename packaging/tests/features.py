@@ -1,6 +1,7 @@
 """Checks of the features that depend on how the server is built, packaged and confined."""
 
 import json
+import re
 import ssl
 import uuid
 from datetime import datetime
@@ -96,10 +97,12 @@ class Features:
 
     def check_web_client(self):
         web = REPOSITORY / "server/web"
-        self.assertEqual(self.request("GET", "/", headers={"Accept": "text/html"}).content, (web / "index.html").read_bytes())
+        page = self.request("GET", "/", headers={"Accept": "text/html"}).text
+        # The page names its files under a hash of all of them.
+        [prefix] = set(re.findall(r"/static/v[0-9a-f]{16}", page))
         for path in web.rglob("*"):
             if path.suffix in [".js", ".css", ".png", ".svg"]:
-                self.assertEqual(self.request("GET", f"/static/{path.relative_to(web)}").content, path.read_bytes(), path)
+                self.assertEqual(self.request("GET", f"{prefix}/{path.relative_to(web)}").content, path.read_bytes(), path)
 
     def check_search(self):
         self.hubbub("pub", "notes", "Die Übergabe ist erledigt")
