@@ -85,14 +85,15 @@ fn handle_datagram(
     match received {
         Ok((length, from)) => {
             let packet = &packet[..length];
-            if let Some(newest) = driver.store.as_ref().and_then(|store| store.fence.newest())
-                && let Some(answer) = timeline::answer(&driver.keys, packet, newest)
-            {
-                return drop(driver.udp.get_ref().send_to(&answer, from));
-            }
             driver.with_node(|node, now| {
-                if let Err(error) = node.handle_packet(now, from, packet) {
-                    driver.log_rejected_packet(from, &error, now);
+                let Err(error) = node.handle_packet(now, from, packet) else {
+                    return;
+                };
+                // What is not gossip may be a starting server's question.
+                let newest = driver.store.as_ref().and_then(|store| store.fence.newest());
+                match newest.and_then(|newest| timeline::answer(&driver.keys, packet, newest)) {
+                    Some(answer) => drop(driver.udp.get_ref().send_to(&answer, from)),
+                    None => driver.log_rejected_packet(from, &error, now),
                 }
             });
         }
