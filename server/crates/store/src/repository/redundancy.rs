@@ -26,11 +26,13 @@ pub struct Sighting<'a> {
 
 /// Records which parts are present. Writes nothing unless that has changed.
 pub fn update(sql: &mut dyn Sql, sighting: &Sighting<'_>) -> Result<(), Error> {
-    if current(sql, sighting)? == load(sql)? {
+    let stored = load(sql)?;
+    if reconcile(sql, stored.clone(), sighting)? == stored {
         return Ok(());
     }
     lock_hub(sql)?;
-    let parts = current(sql, sighting)?;
+    let stored = load(sql)?;
+    let parts = reconcile(sql, stored, sighting)?;
     save(sql, &parts)
 }
 
@@ -57,8 +59,8 @@ pub fn record_stop(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
     save(sql, &parts)
 }
 
-/// Returns the stored parts, corrected by what is present now.
-fn current(sql: &mut dyn Sql, sighting: &Sighting<'_>) -> Result<Parts, Error> {
+/// Returns the stored `parts`, corrected by what is present now.
+fn reconcile(sql: &mut dyn Sql, mut parts: Parts, sighting: &Sighting<'_>) -> Result<Parts, Error> {
     let now_ms = now_ms(sql)?;
     let mut servers = peers::list(sql)?;
     servers.retain(|server| server.name == sighting.own_name || server.is_fresh(now_ms));
@@ -67,7 +69,6 @@ fn current(sql: &mut dyn Sql, sighting: &Sighting<'_>) -> Result<Parts, Error> {
         present.push(REPLICA.to_owned());
     }
 
-    let mut parts = load(sql)?;
     parts.retain(|_, lost_ms| lost_ms.is_none() || *lost_ms > sighting.accepted_ms);
     for (name, lost_ms) in &mut parts {
         *lost_ms = (!present.contains(name)).then(|| lost_ms.unwrap_or(now_ms + GRACE_MS));
