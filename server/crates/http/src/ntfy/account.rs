@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Health {
     /// Whether the server accepts durable messages.
-    pub healthy: bool,
+    healthy: bool,
     /// The state of the database. Omitted if the database is SQLite and is working normally.
     #[serde(skip_serializing_if = "Option::is_none")]
     store: Option<StoreInfo>,

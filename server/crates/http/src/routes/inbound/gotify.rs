@@ -4,7 +4,6 @@
 use super::lenient::{self, to_text};
 use super::{Converted, InboundMessage};
 use crate::error::HttpError;
-use crate::ntfy::account::Health;
 use crate::ntfy::json;
 use crate::ntfy::template::webhooks::text;
 use crate::request::HttpRequest;
@@ -63,7 +62,7 @@ pub(crate) fn version() -> Response {
 
 /// Answers `GET /health`.
 pub(crate) fn health(server: &Server) -> Response {
-    let is_healthy = Health::new(server).healthy;
+    let is_healthy = server.store.is_writable();
     let database = if is_healthy { "green" } else { "red" };
     response::json(&json!({"health": "green", "database": database}))
 }
