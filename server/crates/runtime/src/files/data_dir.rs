@@ -6,6 +6,7 @@
 
 use crate::files;
 use anyhow::{Context, bail};
+use hubbub_shared::run_file::TOKEN_FILE;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -156,7 +157,7 @@ pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
         // `fleet` holds the test reports of the legacy Fleet protocol.
         let is_data = name.starts_with(SQLITE_FILE)
             || name.starts_with("acme-") && name.ends_with(".pem")
-            || [MARKER_FILE, "fleet", "operator.token", "tls-key.pem"].contains(&name);
+            || [MARKER_FILE, "fleet", TOKEN_FILE, "tls-key.pem"].contains(&name);
         let mode = path
             .metadata()
             .map_or(0, |metadata| metadata.permissions().mode());
