@@ -319,7 +319,7 @@ pub(crate) fn with_recovery_hint(
              without a backup, see docs/guides/retention.md"
         ),
         (None, ErrorKind::Full) => anyhow!("cannot open {file}: {error}; free some space"),
-        (None, _) => anyhow!(error).context("cannot open the database"),
+        (None, _) => anyhow!("cannot open the database: {error}"),
     }
 }
 
