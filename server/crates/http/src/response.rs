@@ -32,7 +32,7 @@ pub(super) static REPLY_FORMAT: Format = Format::replies_only("http", encode_rep
 /// value (or [`NO_RETRY_AFTER`]) and the body length.
 const REPLY_HEADER_LEN: usize = 2 + 8 + 8;
 const NO_RETRY_AFTER: u64 = u64::MAX;
-/// The default `Retry-After` of status 503. Three retries then outlast a restart of the database, or
+/// The default `Retry-After` of status 503. A few retries then outlast a restart of the database, or
 /// the checks of a load balancer.
 const RETRY_AFTER_S: u64 = 5;
 

@@ -2,8 +2,7 @@
 
 use crate::error::HttpError;
 use crate::ntfy::json;
-use crate::request::check_json_size;
-use crate::request::form_pairs;
+use crate::request::{check_json_size, form_pairs};
 use bytes::Bytes;
 use futures::FutureExt;
 use hubbub_shared::encoding::lossy;
