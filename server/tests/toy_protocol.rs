@@ -83,7 +83,7 @@ impl ToyProtocol {
                     .authorize_publish(&self.caller, first, turn.now)?;
                 let items = [Item::new(Payload::Text(second))];
                 self.server
-                    .publish(&self.caller, &grant, Messages::new(&items), Vec::new, turn)
+                    .publish(&self.caller, &grant, Messages::new(&items), turn)
                     .map(drop)
             }
             _ => Err(ProtocolError::new(

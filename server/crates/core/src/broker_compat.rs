@@ -122,7 +122,9 @@ impl<'b> PublishBatch<'b> {
             session: session.as_ref(),
             ..Messages::new(items)
         };
-        server.publish(caller, grant, messages, Vec::new, turn)
+        server
+            .publish(caller, grant, messages, turn)?
+            .into_outcome()
     }
 }
 

@@ -48,8 +48,9 @@ pub use paging::pings::{MAX_PING_BYTES, PingSignal};
 pub use people::invitations::parse_channels;
 pub use people::sso::finish_sso;
 pub use publish::effects::EffectContext;
-pub use publish::submission::PublishAck;
-pub use publish::{Messages, PublishFuture, PublishGrant, needs_own_batch, publish_one};
+pub use publish::single::{PublishFuture, SingleMessage};
+pub use publish::submission::Acks;
+pub use publish::{Messages, PublishGrant, Published, Segment, needs_own_batch, publish_one};
 pub use replay::latest::replay_latest;
 pub use replay::{ReplayMode, ReplayStart, replay};
 pub use schedules::{

@@ -6,8 +6,8 @@
 mod idempotency;
 
 use hubbub_core::{
-    Call, Caller, CommandSlot, Messages, Outcome, PublishAck, PublishGrant, RequestContext, Server,
-    reply_done, validate_short_text,
+    Acks, Call, Caller, CommandSlot, Messages, Outcome, PublishGrant, Published, RequestContext,
+    Segment, Server, reply_done, validate_short_text,
 };
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
@@ -544,70 +544,38 @@ impl NativeSession {
             return;
         }
 
-        let PendingBatch {
-            items,
-            ids,
-            idempotency_keys,
-            receive_buffer,
-            ..
-        } = &*batch;
-        let ids_in = |range: &Range<usize>| {
-            let [from, to] =
-                [range.start, range.end].map(|at| ids.partition_point(|(n, _)| *n < at));
-            &ids[from..to]
-        };
-        // Text clients get a reply to every publish, with or without an ID.
-        let ack_all = self.encoding() == Encoding::Text && !self.quiet;
-        let acks = |range: &Range<usize>| -> Vec<PublishAck> {
-            if ack_all {
-                (0..range.len())
-                    .map(|n| PublishAck { index: n, id: None })
-                    .collect()
-            } else {
-                ids_in(range)
-                    .iter()
-                    .map(|(n, id)| PublishAck {
-                        index: n - range.start,
-                        id: Some((*id).into()),
-                    })
-                    .collect()
-            }
-        };
-
-        let caller = &self.caller;
-        let messages = Messages {
-            echo: self.echo,
-            receive_buffer: *receive_buffer,
-            ..Messages::new(items)
-        };
-        if idempotency_keys.is_empty() {
-            let all = 0..items.len();
-            match server.publish(caller, &grant, messages, || acks(&all), turn) {
-                Ok(Some(published)) if ack_all || !ids.is_empty() => {
-                    let receipt = PublishReceipt {
-                        origin: None,
-                        published,
-                    };
-                    self.send_receipts(&grant, all, ids, Ok(receipt), server, turn);
-                }
-                Ok(_) => {}
-                Err(error) => self.send_receipts(&grant, all, ids, Err(error), server, turn),
-            }
+        // Text clients get a reply to every publish. Their commands have no IDs.
+        let acks = if self.encoding() == Encoding::Text && !self.quiet {
+            Acks::All(None)
         } else {
-            for (range, receipt) in
-                server.publish_idempotent(caller, &grant, messages, idempotency_keys, acks, turn)
-            {
-                if let Some(receipt) = receipt.transpose() {
-                    self.send_receipts(
-                        &grant,
-                        range.clone(),
-                        ids_in(&range),
-                        receipt,
-                        server,
-                        turn,
-                    );
+            Acks::ById(&batch.ids)
+        };
+        let messages = Messages {
+            keys: &batch.idempotency_keys,
+            acks,
+            echo: self.echo,
+            receive_buffer: batch.receive_buffer,
+            ..Messages::new(&batch.items)
+        };
+        let all = 0..batch.items.len();
+        match server.publish(&self.caller, &grant, messages, turn) {
+            Ok(Published::Delivered(published)) => {
+                let receipt = PublishReceipt {
+                    origin: None,
+                    published,
+                };
+                self.acknowledge(&grant, acks, all, &receipt, turn);
+            }
+            Ok(Published::Enqueuing(_) | Published::Committing) => {}
+            Ok(Published::Segments(segments)) => {
+                for Segment { messages, result } in segments {
+                    match result {
+                        Ok(receipt) => self.acknowledge(&grant, acks, messages, &receipt, turn),
+                        Err(error) => self.reject_publishes(&batch.ids, messages, &error, turn),
+                    }
                 }
             }
+            Err(error) => self.reject_publishes(&batch.ids, all, &error, turn),
         }
 
         batch.items.clear();
@@ -615,51 +583,46 @@ impl NativeSession {
         batch.idempotency_keys.clear();
     }
 
-    /// Replies to the publishes whose indexes in the batch are in `range`.
-    fn send_receipts(
+    /// Acknowledges the publishes in `range`, the first of which has this `receipt`.
+    #[inline]
+    fn acknowledge(
         &self,
         grant: &PublishGrant,
+        acks: Acks<'_>,
         range: Range<usize>,
-        ids: &[(usize, &str)],
-        receipt: Result<PublishReceipt, ProtocolError>,
-        server: &Server,
+        receipt: &PublishReceipt,
         turn: &mut TurnContext,
     ) {
-        match receipt {
-            Ok(PublishReceipt { origin, published }) => {
-                let encoding = self.encoding();
-                let origin = origin.as_deref().unwrap_or(&server.hub.origin);
-                let reply = |id, n: usize, out: &mut Vec<u8>| {
-                    let published = PublishedRef {
-                        origin,
-                        seq: published.first_seq + (n - range.start) as u64,
-                        id: published.first_id.offset_by(n - range.start),
-                        subscribers: published.receivers,
-                    };
-                    (self.client.format().encode_output)(
-                        &Outgoing::Published(id, grant.name(), published),
-                        out,
-                    );
+        if acks.count(&range) == 0 {
+            return;
+        }
+        let origin = receipt.origin.as_deref().unwrap_or(&self.server.hub.origin);
+        let encode = self.client.format().encode_output;
+        turn.write(&self.client, 0, |out| {
+            acks.for_each(range, |index, id| {
+                let published = PublishedRef {
+                    origin,
+                    seq: receipt.published.first_seq + index as u64,
+                    id: receipt.published.first_id.offset_by(index),
+                    subscribers: receipt.published.receivers,
                 };
-                if encoding == Encoding::Text && !self.quiet {
-                    turn.write(&self.client, 0, |out| {
-                        range.clone().for_each(|n| reply(None, n, out))
-                    });
-                } else if !ids.is_empty() {
-                    turn.write(&self.client, 0, |out| {
-                        for (n, id) in ids {
-                            reply(Some(*id), *n, out);
-                        }
-                    });
-                }
-            }
-            Err(error) => {
-                let mut ids = ids.iter().peekable();
-                for n in range {
-                    let id = ids.next_if(|(at, _)| *at == n).map(|(_, id)| *id);
-                    self.reject(id, &error, server, turn);
-                }
-            }
+                encode(&Outgoing::Published(id, grant.name(), published), out);
+            });
+        });
+    }
+
+    /// Sends `error` once for each publish in `range`, whether or not it is among the `ids`.
+    fn reject_publishes(
+        &self,
+        ids: &[(usize, &str)],
+        range: Range<usize>,
+        error: &ProtocolError,
+        turn: &mut TurnContext,
+    ) {
+        for index in range {
+            let position = ids.binary_search_by_key(&index, |(index, _)| *index);
+            let id = position.ok().map(|position| ids[position].1);
+            self.reject(id, error, &self.server, turn);
         }
     }
 

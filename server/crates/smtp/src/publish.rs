@@ -242,7 +242,7 @@ impl Smtp {
                 receipt: Some(&receipt),
                 ..Messages::new(&items)
             };
-            server.publish(&caller, &grant, messages, Vec::new, turn)
+            server.publish(&caller, &grant, messages, turn)
         });
         published.await?;
 

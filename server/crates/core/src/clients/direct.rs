@@ -9,10 +9,13 @@ use crate::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, payload, scatter_gather,
     scatter_gather_then, spawn_then,
 };
+use crate::publish::idempotency::scope_keys;
 use crate::publish::parse_headers;
+use crate::publish::single::{PublishFuture, SingleMessage};
 use hubbub_auth::{account_key, digest};
 use hubbub_cluster::rpc::{self, DirectReceipt, ForwardedDirect, PeerRequest};
-use hubbub_hub::{Client, Item, check_size};
+use hubbub_hub::dedup::IdempotencyKeys;
+use hubbub_hub::{Client, Item, TurnContext, check_size};
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use hubbub_runtime::rt;
 use hubbub_services::GatheredResponses;
@@ -25,6 +28,7 @@ use hubbub_shared::names::{ClientName, fold_case};
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::reply::{MsgReply, Reply};
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -104,7 +108,7 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
         ..Item::new(payload)
     };
     let from = ClientName::parse(&from.name)?;
-    let commit = server.publish_direct(call.caller, &channel, &from, item, once, call.turn)?;
+    let commit = commit(server, call.caller, &channel, &from, item, once, call.turn)?;
     let deadline = (!is_offline(server, &direct)).then(|| call.turn.now.instant + MAX_STORE_WAIT);
     let committed = async move {
         match deadline {
@@ -143,6 +147,27 @@ pub(crate) fn charge_storage(server: &Server, caller: &Caller, bytes: usize) -> 
     let size = (ROW_BYTES + bytes) as u64;
     server.access.is_admin(caller.login.as_deref())
         || server.direct_quota.consume(&account, size, clock::now())
+}
+
+/// Commits a direct message to the channel of its conversation. A repeated idempotency `key` yields
+/// the outcome of the original.
+fn commit(
+    server: &Server,
+    caller: &Caller,
+    channel: &str,
+    from: &ClientName,
+    item: Item<'_>,
+    key: Option<Cow<'_, str>>,
+    turn: &mut TurnContext,
+) -> Result<PublishFuture> {
+    let channel = server.open_channel_for(caller, channel, 1, turn.now)?;
+    let mut message = SingleMessage::new(channel, from, item);
+    message.is_durable = true;
+    if let Some(key) = key {
+        let key = IdempotencyKeys::new(key, 0)?;
+        message.key = Some(scope_keys(&server.key_scope(caller), &key));
+    }
+    server.publish_message(message, turn)
 }
 
 /// Returns the payload of a `direct` event, which has no headers to describe an attachment.

@@ -5,11 +5,9 @@
 //! deletes it from that queue. A crash can therefore neither lose nor duplicate a dead letter.
 
 use crate::context::{Result, Server};
-use crate::publish::PublishFuture;
-use crate::publish::effects::AlertAuthor;
+use crate::publish::single::{PublishFuture, SingleMessage};
 use hubbub_engine::{Envelope, JobFailure};
 use hubbub_hub::groups::ConsumerGroup;
-use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Principal, TurnContext};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -164,14 +162,8 @@ impl Server {
         let from = ClientName::parse(&from).unwrap_or_else(|_| ClientName::relay());
         turn.consume_budget(job.payload.len());
         turn.record_command();
-        let author = AlertAuthor::publisher(Tenant::default(), None);
-        self.publish_authorized(
-            &channel,
-            &from,
-            message.item(),
-            author,
-            Some(job.lease),
-            turn,
-        )
+        let mut dead_letter = SingleMessage::new(channel, &from, message.item());
+        dead_letter.job = Some(job.lease);
+        self.publish_message(dead_letter, turn)
     }
 }

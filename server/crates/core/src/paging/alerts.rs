@@ -6,7 +6,8 @@
 use super::{arguments, lists, timers};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_pattern};
 use crate::publish::effects::AlertAuthor;
-use crate::publish::{PublishFuture, parse_headers};
+use crate::publish::parse_headers;
+use crate::publish::single::{PublishFuture, SingleMessage};
 use futures::future::try_join_all;
 use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
@@ -274,8 +275,10 @@ async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
 
     let selector = AlertRef::Key(channel.clone(), key_of(&message.item()));
     let OwnedCall { server, caller, .. } = &*call;
-    let published =
-        call.turn(|turn| server.publish_message(caller, &channel, &message, None, turn))?;
+    let published = call.turn(|turn| {
+        let message = server.authorize_message(caller, &channel, &message, turn.now)?;
+        server.publish_message(message, turn)
+    })?;
     reply_after(&call, published, selector, AlertState::Open).await
 }
 
@@ -445,14 +448,10 @@ fn resolve_for_deletion(
     };
     let server = &call.server;
     let channel = server.hub.channels.open(&alert.channel, turn.now)?;
-    server.publish_authorized(
-        &channel,
-        &ClientName::hub(),
-        message.item(),
-        author,
-        None,
-        turn,
-    )
+    let from = ClientName::hub();
+    let mut message = SingleMessage::new(channel, &from, message.item());
+    message.author = author;
+    server.publish_message(message, turn)
 }
 
 /// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
@@ -611,6 +610,8 @@ impl Server {
             })),
         };
         let channel = self.hub.channels.open(&alert.channel, turn.now)?;
-        self.publish_authorized(&channel, &from, message.item(), author, None, turn)
+        let mut message = SingleMessage::new(channel, &from, message.item());
+        message.author = author;
+        self.publish_message(message, turn)
     }
 }

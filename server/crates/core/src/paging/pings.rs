@@ -6,7 +6,7 @@
 use super::monitors::check_reuse;
 use crate::channels::team::CHAT_AGENTS;
 use crate::context::{Caller, Result, Server};
-use crate::publish::PublishFuture;
+use crate::publish::single::PublishFuture;
 use hubbub_auth::records::Role;
 use hubbub_auth::{constant_time_eq, token_id_and_hash};
 use hubbub_hub::{AccountId, Login, Principal, TurnContext};
@@ -187,7 +187,15 @@ impl Server {
             sender.client = None;
         }
         sender.charge_rate_limit(1, || message.byte_len(), turn.now)?;
-        self.commit_ping(&sender, channel, &from, message.item(), turn)
+
+        let mut ping = self.authorize_message(&sender, channel, message, turn.now)?;
+        ping.from = &from;
+        ping.is_durable = true;
+        // A note does not affect its monitor, so it must not use up the disk's reserve for pings.
+        if message.headers.get(alert::HEARTBEAT).as_deref() != Some("log") {
+            ping.source = Source::Ping;
+        }
+        self.publish_message(ping, turn)
     }
 
     async fn load_monitor(&self, channel: &str, tenant: u64) -> Result<Option<Monitor>> {

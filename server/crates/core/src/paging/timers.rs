@@ -4,8 +4,8 @@
 //! until the transaction of its message, which checks the state again and sets the timer anew.
 
 use crate::context::{Result, Server};
-use crate::publish::PublishFuture;
 use crate::publish::effects::{AlertAuthor, Precondition};
+use crate::publish::single::{PublishFuture, SingleMessage};
 use hubbub_hub::TurnContext;
 use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
 use hubbub_paging::alerts::monitor::{self, Step};
@@ -152,13 +152,14 @@ impl Server {
         }: TimerMessage,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
-        let author = AlertAuthor {
+        let channel = self.hub.channels.open(&channel, turn.now)?;
+        let mut message = SingleMessage::new(channel, &from, message.item());
+        message.author = AlertAuthor {
             tenant: None,
             actor: None,
             precondition: Some(precondition),
         };
-        let channel = self.hub.channels.open(&channel, turn.now)?;
-        self.publish_authorized(&channel, &from, message.item(), author, None, turn)
+        self.publish_message(message, turn)
     }
 }
 

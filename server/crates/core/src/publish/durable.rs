@@ -3,19 +3,17 @@
 //! A batch is committed to the database before it is delivered and acknowledged. If the commit
 //! fails, no subscriber receives it.
 
-use super::effects::{AlertAuthor, BatchEffects, EffectAdmission, EffectContext, alert_state};
+use super::effects::{BatchEffects, EffectAdmission, alert_state};
 use super::enqueue::matching_groups;
-use super::publish_authorized;
 use super::submission::{Partition, Submission};
 use hubbub_engine::{Envelope, GroupJob};
 use hubbub_hub::channel::tail::LocalPublisher;
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::{
-    AcceptedBatch, CloseReason, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item,
-    PendingCommand, PublishOutcome, Publisher, TurnContext,
+    AcceptedBatch, CloseReason, CommitInfo, CommitReceipt, DeliveryScope, Hub, PendingCommand,
+    PublishOutcome, Publisher, TurnContext,
 };
-use hubbub_paging::alerts::monitor::Source;
 use hubbub_persistence::{WriteOp, to_stored_record, to_stored_retention};
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
@@ -26,7 +24,6 @@ use hubbub_store::repository::mqtt::sessions::{self, Fence, Mutation};
 use hubbub_store::repository::{channels, queue};
 use hubbub_store::{self as store, Error, Transaction, WriteIntent};
 use std::ops::Range;
-use std::sync::Arc;
 
 /// A batch of messages for a durable channel, queued as one operation for the database writer.
 #[derive(Clone)]
@@ -44,10 +41,10 @@ pub(crate) struct DurableBatch {
     rejection: Option<ProtocolError>,
     /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
     /// rejected if another connection has taken over the session.
-    session: Option<(Fence, Vec<Mutation>)>,
-    /// Shared by the batches of a publisher whose messages must stay in order. See
-    /// [`DurableBatch::with_pipeline_receipt`].
-    pipeline_receipt: Option<CommitReceipt>,
+    pub(super) session: Option<(Fence, Vec<Mutation>)>,
+    /// Makes the batch fail if an earlier batch with the same receipt has failed, so that a
+    /// publisher's messages are never committed out of order.
+    pub(super) pipeline_receipt: Option<CommitReceipt>,
 }
 
 /// A [`Partition`] after it has been written.
@@ -62,17 +59,11 @@ struct WrittenPartition {
 }
 
 impl DurableBatch {
-    /// Creates the operation for `batch`, which is a copy of `items`.
-    pub(super) fn new(
-        batch: Submission,
-        items: &[Item<'_>],
-        from: &ClientName,
-        context: &Arc<EffectContext>,
-    ) -> DurableBatch {
+    pub(super) fn new(batch: Submission, from: ClientName, effects: BatchEffects) -> DurableBatch {
         DurableBatch {
-            effects: BatchEffects::new(context, &batch.channel, items, &batch.messages),
             batch,
-            from: from.clone(),
+            from,
+            effects,
             rejection: None,
             first_id: MessageId::default(),
             segments: Vec::new(),
@@ -80,38 +71,6 @@ impl DurableBatch {
             session: None,
             pipeline_receipt: None,
         }
-    }
-
-    /// Makes the batch fail if an earlier batch with the same receipt has failed, so that a
-    /// publisher's messages are never committed out of order.
-    pub(crate) fn with_pipeline_receipt(
-        self,
-        pipeline_receipt: Option<CommitReceipt>,
-    ) -> DurableBatch {
-        DurableBatch {
-            pipeline_receipt,
-            ..self
-        }
-    }
-
-    /// Sets on whose behalf the batch changes alerts, if it does.
-    pub(crate) fn with_alert_author(
-        mut self,
-        author: impl FnOnce() -> AlertAuthor,
-    ) -> DurableBatch {
-        self.effects.set_author(author);
-        self
-    }
-
-    /// Sets where the messages come from. By default, no monitor counts them as a sign of life.
-    pub(crate) fn with_source(mut self, source: Source) -> DurableBatch {
-        self.effects.source = source;
-        self
-    }
-
-    /// Commits changes to the publisher's MQTT session together with the batch.
-    pub(crate) fn with_session(self, session: Option<(Fence, Vec<Mutation>)>) -> DurableBatch {
-        DurableBatch { session, ..self }
     }
 
     /// Delivers the new messages, and acknowledges both new and duplicate ones. Returns the outcome
@@ -160,7 +119,7 @@ impl DurableBatch {
             };
             if !segment.is_duplicate {
                 let items = &items[messages.clone()];
-                published = publish_authorized(hub, &batch.channel, &publisher, items, turn)?;
+                published = hub.publish(&batch.channel, &publisher, items, turn)?;
                 // The `alert` command, which has no connection here, reports routes separately.
                 if batch.client().is_some() {
                     published.receivers += self.effects.route_count();

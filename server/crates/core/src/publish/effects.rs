@@ -1,12 +1,13 @@
 //! The effects of a durable batch besides storing its messages: changes to alerts, the signals of a
 //! monitor, and deliveries on routes. All are written in the batch's transaction.
 
+use super::submission::Submission;
 use hubbub_auth::AccessControl;
 use hubbub_cluster::ClusterView;
 use hubbub_engine::Envelope;
 use hubbub_engine::channel_sync::ChannelSync;
 use hubbub_hub::quota::{Quotas, Tenant};
-use hubbub_hub::{Channel, Hub, Item, Principal, RecordBuffer};
+use hubbub_hub::{Hub, Item, Principal, RecordBuffer};
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, AlertMessage};
 use hubbub_paging::alerts::{make_durable, monitor, quota};
@@ -131,7 +132,7 @@ pub(super) enum EffectAdmission {
 #[derive(Clone)]
 pub(super) struct BatchEffects {
     pub context: Arc<EffectContext>,
-    pub source: monitor::Source,
+    source: monitor::Source,
     /// Whether a route may take one of the ordinary messages.
     is_routed: bool,
     /// The number of messages that change an alert.
@@ -151,30 +152,27 @@ pub(super) struct BatchEffects {
 }
 
 impl BatchEffects {
-    /// Determines the effects of `items`, which are packed in `messages`. Alerts are charged to the
-    /// operator unless [`BatchEffects::set_author`] is called.
+    /// Determines the effects of `batch`, which is a copy of `items`. `author` is called only if
+    /// the batch changes alerts.
     pub(super) fn new(
         context: &Arc<EffectContext>,
-        channel: &Channel,
+        batch: &Submission,
         items: &[Item<'_>],
-        messages: &RecordBuffer,
+        source: monitor::Source,
+        author: impl FnOnce() -> AlertAuthor,
     ) -> Self {
+        let channel = &batch.channel;
         let alert_count = items
             .iter()
             .filter(|item| alert_state(&channel.name, item).is_some())
             .count();
         Self {
             context: context.clone(),
-            source: monitor::Source::Other,
+            source,
             is_routed: is_direct_channel(&channel.name)
                 || context.delivery.jobs_per_message(channel, items) > 0,
             alert_count,
-            alerts: (alert_count > 0).then(|| {
-                Box::new((
-                    messages.clone(),
-                    AlertAuthor::publisher(Tenant::default(), None),
-                ))
-            }),
+            alerts: (alert_count > 0).then(|| Box::new((batch.messages.clone(), author()))),
             wakeups: Wakeups::default(),
             audit_entries: Vec::new(),
             new_settings: None,
@@ -192,12 +190,6 @@ impl BatchEffects {
     /// Returns `true` if the batch changes an alert or is a ping.
     pub(super) fn is_paging(&self) -> bool {
         self.alert_count > 0 || self.source == monitor::Source::Ping
-    }
-
-    pub(super) fn set_author(&mut self, author: impl FnOnce() -> AlertAuthor) {
-        if let Some(alerts) = &mut self.alerts {
-            alerts.1 = author();
-        }
     }
 
     /// Decides whether the batch may be published, and makes its channel durable if it changes

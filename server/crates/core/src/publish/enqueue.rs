@@ -1,62 +1,41 @@
-//! Enqueues the jobs of consumer groups and routes for published messages.
+//! Enqueues the jobs of consumer groups and routes for messages on a non-durable channel.
 //!
-//! On a durable channel, the jobs are committed in the same transaction as the messages. On a
-//! non-durable channel, the messages are delivered first, and the publisher then waits for
-//! [`EnqueueJobs`].
+//! The messages are delivered first, and the publisher is acknowledged once [`EnqueueJobs`] is
+//! committed. On a durable channel, the jobs are committed together with the messages instead.
 
-use super::submission::{Partition, Submission};
+use super::submission::Submission;
 use hubbub_engine::{Envelope, GroupJob};
-use hubbub_hub::dedup::PublishReceipt;
 use hubbub_hub::groups::GroupId;
-use hubbub_hub::{Hub, PublishOutcome, TurnContext};
+use hubbub_hub::{Hub, Item, PublishOutcome, TurnContext};
 use hubbub_paging::delivery::{DeliveryService, Wakeups, enqueue_messages};
-use hubbub_persistence::{WriteOp, to_stored_record};
+use hubbub_persistence::WriteOp;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::{self, JOB_OVERHEAD};
-use hubbub_store::{self as store, Error, Transaction, WriteIntent};
+use hubbub_store::{Error, Transaction, WriteIntent};
 use std::sync::Arc;
 
-/// Returns the consumer groups whose pattern matches a channel. Reads them from the database if
-/// this server's cache is out of date.
-pub(crate) fn matching_groups(
-    transaction: &mut dyn Transaction,
-    hub: &Hub,
-    channel: &str,
-) -> Result<Vec<GroupId>, Error> {
-    let is_private = hub.channels.matcher.is_private(channel);
-    let (cached, version) = hub.groups.matching(channel, is_private);
-    if version == Some(transaction.groups_version()?) {
-        return Ok(cached);
-    }
-    let matches_channel = |group: &groups::GroupRow| {
-        group.pattern == channel
-            || !is_private && Pattern::parse(&group.pattern).is_ok_and(|p| p.matches(channel))
-    };
-    Ok(groups::candidates(transaction, channel)?
-        .into_iter()
-        .filter(matches_channel)
-        .map(|group| group.queue)
-        .collect())
-}
-
-/// A database operation that enqueues the jobs for a batch. The batch has already
-/// been delivered on a non-durable channel.
+/// A database operation that enqueues the jobs for a batch that has been delivered.
 ///
 /// The idempotency keys are committed together with the jobs, so that a retried publish enqueues the
 /// jobs only if the first attempt did not.
 pub(super) struct EnqueueJobs {
     batch: Submission,
-    receipt: PublishReceipt,
-    /// The id of the first job. The other jobs have consecutive ids.
-    first_id: MessageId,
-    /// The number of groups and routes that each message has matched.
+    /// The outcome of the batch's delivery.
+    published: PublishOutcome,
+    /// The origin of the batch's sequence numbers, or `None` if it is this server.
+    origin: Option<Arc<str>>,
+    /// The ID of the first message's jobs. The following messages have consecutive IDs.
+    first_job_id: MessageId,
+    /// The number of consumer groups and routes that each message has matched.
     queue_count: usize,
-    groups: Vec<GroupId>,
     /// `None` if the hub had no routes when it accepted the batch.
     delivery: Option<Arc<DeliveryService>>,
+    /// The consumer groups to wake after the commit.
+    groups: Vec<GroupId>,
+    /// The routes to wake after the commit.
     wakeups: Wakeups,
 }
 
@@ -68,29 +47,76 @@ impl EnqueueJobs {
         queue_count: usize,
         delivery: &Arc<DeliveryService>,
     ) -> EnqueueJobs {
+        let has_routes = !delivery.table().is_empty();
         EnqueueJobs {
             batch,
-            receipt: PublishReceipt {
-                origin: None,
-                published,
-            },
-            first_id: published.first_id,
+            published,
+            origin: None,
+            first_job_id: published.first_id,
             queue_count,
+            delivery: has_routes.then(|| delivery.clone()),
             groups: Vec::new(),
-            delivery: (!delivery.table().is_empty()).then(|| delivery.clone()),
             wakeups: Wakeups::default(),
         }
     }
 
-    /// Marks the batch as a retry of the one with `receipt`, and assigns new ids to its jobs.
+    /// Adapts the operation to duplicates of messages that `origin` has delivered earlier.
     ///
-    /// The ids in such a receipt are only estimates, so they could collide with those of other
-    /// jobs. A collision would drop the new job as a duplicate.
-    pub(super) fn retry_of(mut self, receipt: PublishReceipt, hub: &Hub) -> EnqueueJobs {
+    /// Their jobs get new IDs. The deduplication cache only estimates the IDs of the originals, and
+    /// a job whose ID collided with another's would be dropped as a duplicate.
+    pub(super) fn into_retry(self, origin: Option<Arc<str>>, hub: &Hub) -> EnqueueJobs {
         let history = &hub.channels.history;
-        self.first_id = history.next_id(self.batch.at.unix_ms(), self.batch.messages.len());
-        self.receipt = receipt;
-        self
+        EnqueueJobs {
+            origin,
+            first_job_id: history.next_id(self.batch.at.unix_ms(), self.batch.messages.len()),
+            ..self
+        }
+    }
+
+    fn origin<'a>(&'a self, hub: &'a Hub) -> &'a str {
+        self.origin.as_deref().unwrap_or(&hub.origin)
+    }
+
+    /// Stores the batch's idempotency keys, and returns the messages whose keys were not stored
+    /// before.
+    fn claim_new_messages(
+        &self,
+        transaction: &mut dyn Transaction,
+        hub: &Hub,
+    ) -> Result<Vec<(Envelope, Item<'_>)>, Error> {
+        let records = Vec::from_iter(self.batch.messages.iter().map(|(_, record)| record));
+        let mut messages = Vec::new();
+        for partition in self.batch.partition(transaction)? {
+            if partition.original.is_some() {
+                continue;
+            }
+            let first = self.published.advanced_by(partition.messages.start);
+            self.batch
+                .save_keys(transaction, &partition.messages, first)?;
+            messages.reserve(partition.messages.len());
+            for index in partition.messages {
+                let record = &records[index];
+                let envelope = Envelope {
+                    id: self.first_job_id.offset_by(index),
+                    origin: self.origin(hub).to_owned(),
+                    seq: self.published.first_seq + index as u64,
+                    at_ms: record.at_ms,
+                    from: record.from.to_owned(),
+                    failure: None,
+                };
+                messages.push((envelope, record.item.clone()));
+            }
+        }
+        Ok(messages)
+    }
+
+    /// Acknowledges the batch to its publisher. Each route with a new job counts as a receiver.
+    fn acknowledge(&self, hub: &Hub, turn: &mut TurnContext) {
+        let mut published = self.published;
+        published.receivers += self.wakeups.destination_count();
+        let all = 0..self.batch.messages.len();
+        self.batch
+            .acknowledge(&all, published, self.origin(hub), hub, turn);
     }
 }
 
@@ -108,43 +134,20 @@ impl WriteOp for EnqueueJobs {
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        let batch = &self.batch;
-        let channel = &batch.channel.name;
-        if let Some(lease) = batch.job {
+        if let Some(lease) = self.batch.job {
             queue::ack(transaction, &[lease])?;
         }
+        let channel = &self.batch.channel.name;
         self.groups = matching_groups(transaction, hub, channel)?;
+        let messages = self.claim_new_messages(transaction, hub)?;
 
-        let origin = self.receipt.origin.as_deref().unwrap_or(&hub.origin);
-        let first = self.receipt.published;
-        let records: Vec<_> = batch.messages.iter().map(|(_, record)| record).collect();
-        let mut new = Vec::new();
-        for Partition { messages, original } in batch.partition(transaction)? {
-            if original.is_some() {
-                continue;
-            }
-            batch.save_keys(transaction, &messages, first.advanced_by(messages.start))?;
-            new.extend(messages.map(|index| {
-                let record = &records[index];
-                let stored = to_stored_record(first.first_seq + index as u64, origin, record);
-                let MessageId { hlc, server } = self.first_id.offset_by(index);
-                let envelope = Envelope::new(&store::Record { hlc, ..stored }, server);
-                (envelope, record.item.clone())
-            }));
-        }
-
-        self.wakeups = Wakeups::default();
+        let mut wakeups = Wakeups::default();
         if let Some(delivery) = &self.delivery {
-            enqueue_messages(transaction, delivery, channel, &new, &mut self.wakeups)?;
+            enqueue_messages(transaction, delivery, channel, &messages, &mut wakeups)?;
         }
-        if self.groups.is_empty() {
-            return Ok(());
-        }
-        let jobs: Vec<_> = new
-            .into_iter()
-            .map(|(envelope, item)| GroupJob::encode(channel, &envelope, item))
-            .collect();
-        GroupJob::enqueue(transaction, &self.groups, &jobs)
+        enqueue_for_groups(transaction, &self.groups, channel, messages)?;
+        self.wakeups = wakeups;
+        Ok(())
     }
 
     fn finish(
@@ -153,24 +156,61 @@ impl WriteOp for EnqueueJobs {
         hub: &Hub,
         turn: &mut TurnContext,
     ) {
-        let batch = self.batch;
         if result.is_err() {
-            return batch.finish(Err(enqueue_error()), hub, turn);
+            return self.batch.finish(Err(unconfirmed_error()), hub, turn);
         }
 
-        let mut published = self.receipt.published;
-        published.receivers += self.wakeups.destination_count();
         hub.groups.notify_new_jobs(&self.groups);
+        self.acknowledge(hub, turn);
         if let Some(delivery) = self.delivery {
             delivery.wake(self.wakeups);
         }
-        let origin = self.receipt.origin.as_deref().unwrap_or(&hub.origin);
-        batch.acknowledge(&(0..batch.messages.len()), published, origin, hub, turn);
-        batch.finish(Ok(Some(self.receipt.published)), hub, turn);
+        self.batch.finish(Ok(Some(self.published)), hub, turn);
     }
 }
 
-fn enqueue_error() -> ProtocolError {
+/// Returns the consumer groups whose pattern matches a channel. Reads them from the database if
+/// this server's cache is out of date.
+pub(super) fn matching_groups(
+    transaction: &mut dyn Transaction,
+    hub: &Hub,
+    channel: &str,
+) -> Result<Vec<GroupId>, Error> {
+    let is_private = hub.channels.matcher.is_private(channel);
+    let (cached, version) = hub.groups.matching(channel, is_private);
+    if version == Some(transaction.groups_version()?) {
+        return Ok(cached);
+    }
+
+    let mut candidates = groups::candidates(transaction, channel)?;
+    candidates.retain(|group| matches(&group.pattern, channel, is_private));
+    Ok(candidates.into_iter().map(|group| group.queue).collect())
+}
+
+/// Returns `true` if `pattern` matches `channel`. A wildcard never matches a private channel.
+fn matches(pattern: &str, channel: &str, is_private: bool) -> bool {
+    pattern == channel || !is_private && Pattern::parse(pattern).is_ok_and(|it| it.matches(channel))
+}
+
+/// Enqueues one job for each message in each of `groups`.
+fn enqueue_for_groups(
+    transaction: &mut dyn Transaction,
+    groups: &[GroupId],
+    channel: &str,
+    messages: Vec<(Envelope, Item<'_>)>,
+) -> Result<(), Error> {
+    if groups.is_empty() {
+        return Ok(());
+    }
+    let jobs: Vec<_> = messages
+        .into_iter()
+        .map(|(envelope, item)| GroupJob::encode(channel, &envelope, item))
+        .collect();
+    GroupJob::enqueue(transaction, groups, &jobs)
+}
+
+/// Returns the error for a batch that was delivered, but whose jobs may not be committed.
+fn unconfirmed_error() -> ProtocolError {
     let message = "the message was delivered to live subscribers, but the database did not \
                    confirm its jobs for routes or groups with ack=on; try again later with the same \
                    idempotency key to avoid a duplicate";

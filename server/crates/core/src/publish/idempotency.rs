@@ -1,17 +1,154 @@
-//! Scopes idempotency keys, so that the keys of different accounts never collide.
+//! Deduplicates publishes by idempotency key, and scopes the keys, so that those of different
+//! accounts never collide.
 //!
 //! Clients choose their own keys, so keys are predictable. Without a scope, one account could
 //! suppress another's messages or read the cached replies to its requests. A scoped key has the
 //! form `SCOPE<TAB>KEY`. A client cannot forge one, because its own keys cannot contain a tab.
 
+use super::enqueue::EnqueueJobs;
+use super::submission::{Submission, submit};
+use super::{Messages, PublishGrant, Published, Segment};
 use crate::context::{Caller, Result, Server};
 use hubbub_auth::digest;
-use hubbub_hub::Principal;
-use hubbub_hub::dedup::IdempotencyKeys;
+use hubbub_hub::dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
 use hubbub_hub::quota::network;
+use hubbub_hub::{Channel, DeliveryScope, Item, Principal, Publisher, TurnContext};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use std::borrow::Cow;
 
+/// The arguments that all segments of a batch with idempotency keys share.
+struct KeyedBatch<'a> {
+    server: &'a Server,
+    caller: &'a Caller,
+    grant: &'a PublishGrant,
+    dedup: &'a mut DedupCache,
+    turn: &'a mut TurnContext,
+}
+
+impl KeyedBatch<'_> {
+    /// Publishes new messages, which start at `offset` in the batch, and records their keys.
+    /// Returns `None` if they wait for a commit.
+    fn accept_new(
+        &mut self,
+        messages: Messages<'_>,
+        offset: usize,
+    ) -> Result<Option<PublishReceipt>> {
+        let accepted =
+            (self.server).accept(self.caller, self.grant, messages, offset, self.turn)?;
+        let (Published::Delivered(published) | Published::Enqueuing(published)) = accepted else {
+            return Ok(None);
+        };
+
+        let receipt = PublishReceipt {
+            origin: None,
+            published,
+        };
+        let now = self.turn.now.instant;
+        self.dedup
+            .record(self.grant.name(), messages.keys, &receipt, now);
+        Ok(matches!(accepted, Published::Delivered(_)).then_some(receipt))
+    }
+
+    /// Returns the `receipt` of the originals for duplicates, which start at `offset` in the batch.
+    ///
+    /// The originals were delivered, but may have failed to enqueue their jobs. If they have any,
+    /// this submits those again and returns `None`.
+    fn accept_duplicates(
+        &mut self,
+        messages: Messages<'_>,
+        offset: usize,
+        receipt: PublishReceipt,
+    ) -> Result<Option<PublishReceipt>> {
+        let KeyedBatch { server, caller, .. } = *self;
+        let channel = &self.grant.channel;
+        let items = messages.items;
+        let queue_count = server.queue_count(channel, items);
+        if queue_count == 0 {
+            return Ok(Some(receipt));
+        }
+
+        for keys in messages.keys {
+            self.dedup.renew(&channel.name, keys, self.turn.now.instant);
+        }
+        caller.authorize(
+            Permission::Write,
+            SubjectKind::Channel,
+            &channel.name,
+            &server.access,
+        )?;
+        let publisher = Publisher {
+            client: caller.client.as_ref(),
+            receipt: messages.receipt,
+            idempotency_keys: messages.keys,
+            ..Publisher::named(caller.name.as_str(), DeliveryScope::Cluster)
+        };
+        let acks = messages.acks.to_pending(offset..offset + items.len());
+        let batch = Submission::new(channel, &publisher, items, acks, self.turn.timestamp);
+        let jobs = EnqueueJobs::new(batch, receipt.published, queue_count, &server.delivery);
+        submit(jobs.into_retry(receipt.origin, &server.hub), server)?;
+        Ok(None)
+    }
+}
+
 impl Server {
+    /// Splits a batch into segments of new messages and of duplicates, and publishes the new ones.
+    /// Returns the segments that do not wait for a commit.
+    pub(super) fn deduplicate(
+        &self,
+        caller: &Caller,
+        grant: &PublishGrant,
+        messages: Messages<'_>,
+        turn: &mut TurnContext,
+    ) -> Vec<Segment> {
+        let scope = self.key_scope(caller);
+        let keys = Vec::from_iter(messages.keys.iter().map(|keys| scope_keys(&scope, keys)));
+
+        // Held until the messages are published, so that a concurrent publish with the same key
+        // waits.
+        let mut dedup = self.hub.dedup.lock();
+        let segments = dedup.partition(grant.name(), &keys, messages.items.len(), turn.now.instant);
+        let mut batch = KeyedBatch {
+            server: self,
+            caller,
+            grant,
+            dedup: &mut dedup,
+            turn,
+        };
+
+        let mut answered = Vec::new();
+        for segment in segments {
+            let range = segment.messages;
+            let keys = Vec::from_iter(keys.iter().filter_map(|keys| keys.slice(&range)));
+            let messages = Messages {
+                items: &messages.items[range.clone()],
+                keys: &keys,
+                ..messages
+            };
+            let result = match segment.receipt {
+                Some(receipt) => batch.accept_duplicates(messages, range.start, receipt),
+                None => batch.accept_new(messages, range.start),
+            };
+            if let Some(result) = result.transpose() {
+                answered.push(Segment {
+                    messages: range,
+                    result,
+                });
+            }
+        }
+        answered
+    }
+
+    /// Returns the number of consumer groups and routes whose jobs for `items` are committed after
+    /// the delivery. It is 0 on a durable channel.
+    fn queue_count(&self, channel: &Channel, items: &[Item<'_>]) -> usize {
+        if channel.is_durable() {
+            return 0;
+        }
+        let is_private = self.access.is_private(&channel.name);
+        let (groups, _) = self.hub.groups.matching(&channel.name, is_private);
+        groups.len() + self.delivery.jobs_per_message(channel, items)
+    }
+
     /// Returns the scope of a caller's keys: its account, or its address. It is empty on a hub
     /// without accounts.
     pub(crate) fn key_scope(&self, caller: &Caller) -> String {

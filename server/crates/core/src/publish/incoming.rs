@@ -7,7 +7,7 @@
 //! application's privileges.
 
 use super::durable::{DurableBatch, InDoubtCommit};
-use super::effects::{AlertAuthor, EffectContext};
+use super::effects::{AlertAuthor, BatchEffects, EffectContext};
 use super::submission::Submission;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{
@@ -99,17 +99,9 @@ impl WriteOp for PublishIncoming {
                 ..to_item(&record)
             }];
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), at);
-            let batch =
-                DurableBatch::new(batch, &items, &from, context).with_source(Source::Program);
-            batches.push(batch.with_alert_author(|| {
-                let actor = Actor {
-                    id: "$database".to_owned(),
-                    name: from.to_string(),
-                    principal: Principal::Operator,
-                    addr: None,
-                };
-                AlertAuthor::publisher(Tenant::default(), Some(actor))
-            }));
+            let effects =
+                BatchEffects::new(context, &batch, &items, Source::Program, || author(&from));
+            batches.push(DurableBatch::new(batch, from, effects));
         };
         transaction.take_incoming(&names, Self::MAX_MESSAGES, MAX_BYTES, &mut add_batch)?;
         batches
@@ -138,6 +130,17 @@ impl WriteOp for PublishIncoming {
         }
         let _ = self.committed_tx.send(result.is_ok());
     }
+}
+
+/// Returns the author of the alerts that an application publishes under the name `from`.
+fn author(from: &ClientName) -> AlertAuthor {
+    let actor = Actor {
+        id: "$database".to_owned(),
+        name: from.to_string(),
+        principal: Principal::Operator,
+        addr: None,
+    };
+    AlertAuthor::publisher(Tenant::default(), Some(actor))
 }
 
 fn to_item<'a>(record: &Record<'a>) -> Item<'a> {

@@ -1,46 +1,46 @@
 //! The publish path that all protocols share.
 //!
-//! A protocol obtains a [`PublishGrant`] from [`Server::authorize_publish`] and passes it to
-//! [`Server::publish`]. If the ACLs or the caller's login have changed since the grant was issued,
-//! the caller is authorized again.
+//! There are two entries:
+//!
+//! - A connection obtains a [`PublishGrant`] from [`Server::authorize_publish`], and passes it to
+//!   [`Server::publish`] with a batch of [`Messages`]. Nothing waits: if the batch needs a commit,
+//!   its acknowledgments are sent to the connection afterwards.
+//! - A task or a command passes one message to [`Server::publish_message`], and awaits the commit.
 
 pub(crate) mod durable;
 pub(crate) mod effects;
 pub(crate) mod enqueue;
 pub(crate) mod idempotency;
 pub(crate) mod incoming;
+pub(crate) mod single;
 pub(crate) mod submission;
 
 use self::durable::DurableBatch;
-use self::effects::{AlertAuthor, alert_state};
+use self::effects::{AlertAuthor, BatchEffects, alert_state};
 use self::enqueue::EnqueueJobs;
 use self::idempotency::scope_keys;
-use self::submission::{PublishAck, Submission, submit};
+use self::submission::{Acks, Submission, submit};
 use super::context::{Caller, Outcome, RequestContext, Server, payload, scatter_gather};
-use futures::future::{BoxFuture, FutureExt};
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;
 use hubbub_cluster::rpc::{PeerRequest, RemoteReceipt};
-use hubbub_hub::dedup::{BatchSegment, IdempotencyKeys, PublishReceipt};
+use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
 use hubbub_hub::{
-    Channel, CommitReceipt, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
+    Channel, CommitReceipt, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext,
     check_size,
 };
-use hubbub_paging::alerts::monitor::Source;
 use hubbub_services::GatherTargets;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::alert::{AlertState, HEARTBEAT};
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{ClientName, strip_hash, validate_channel_name};
+use hubbub_shared::names::{strip_hash, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Done, PublishedReply, Reply};
 use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
-use hubbub_store::repository::queue::{self, Lease};
-use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -82,6 +82,10 @@ impl PublishGrant {
 #[derive(Clone, Copy)]
 pub struct Messages<'a> {
     pub items: &'a [Item<'a>],
+    /// The messages' idempotency keys. A message whose key is known is not published again.
+    pub keys: &'a [IdempotencyKeys<'a>],
+    /// The messages to acknowledge to the caller's connection if they have to wait for a commit.
+    pub acks: Acks<'a>,
     /// Whether the publisher also receives the messages if it is subscribed.
     pub echo: bool,
     /// The receive buffer that contains the payloads. If it is set, large payloads are referenced
@@ -96,10 +100,12 @@ pub struct Messages<'a> {
 }
 
 impl<'a> Messages<'a> {
-    /// Creates a batch with echo enabled, for delivery to the whole cluster.
+    /// Creates a batch for the whole cluster, with echo, and without keys or acknowledgments.
     pub fn new(items: &'a [Item<'a>]) -> Messages<'a> {
         Messages {
             items,
+            keys: &[],
+            acks: Acks::ById(&[]),
             echo: true,
             receive_buffer: None,
             receipt: None,
@@ -119,35 +125,43 @@ pub fn needs_own_batch(headers: Option<&str>) -> bool {
     AlertState::from_headers(headers).is_some()
 }
 
-/// The pending result of [`Server::publish_message`].
-///
-/// Resolves to `None` if the publish was meant to complete a queue job, but another consumer has
-/// taken that job over. Nothing is published in that case.
-pub type PublishFuture = BoxFuture<'static, Result<Option<PublishOutcome>, ProtocolError>>;
-
-/// The state of an accepted batch.
-enum PublishState {
-    /// The batch was delivered.
+/// The state of a batch that [`Server::publish`] has accepted.
+pub enum Published {
+    /// The batch was delivered, and the protocol acknowledges it now.
     Delivered(PublishOutcome),
-    /// The batch was delivered, and will be acknowledged once its jobs are committed.
+    /// The batch was delivered, and will be acknowledged once the jobs for its consumer groups and
+    /// routes are committed.
     Enqueuing(PublishOutcome),
     /// The batch will be delivered and acknowledged once it is committed.
     Committing,
+    /// The batch has idempotency keys, so it was split into segments of new messages and of
+    /// duplicates. The protocol answers these segments now. Any others wait for a commit.
+    Segments(Vec<Segment>),
 }
 
-impl PublishState {
-    /// Returns the result if it can be sent to the publisher immediately.
-    fn immediate_result(&self) -> Option<PublishOutcome> {
+/// Consecutive messages of a batch that have the same result.
+pub struct Segment {
+    /// The indexes of the messages in the batch.
+    pub messages: Range<usize>,
+    /// For duplicates, the receipt of the originals.
+    pub result: Result<PublishReceipt, ProtocolError>,
+}
+
+impl Published {
+    /// Returns the outcome of a batch that has no keys or only one message, or `None` if it waits
+    /// for a commit.
+    #[inline]
+    pub fn into_outcome(self) -> Result<Option<PublishOutcome>, ProtocolError> {
         match self {
-            PublishState::Delivered(published) => Some(*published),
-            PublishState::Enqueuing(_) | PublishState::Committing => None,
+            Published::Delivered(outcome) => Ok(Some(outcome)),
+            Published::Enqueuing(_) | Published::Committing => Ok(None),
+            Published::Segments(mut segments) => match segments.pop() {
+                Some(segment) => Ok(Some(segment.result?.published)),
+                None => Ok(None),
+            },
         }
     }
 }
-
-/// A range of messages in a batch, and its result. The receipt is `None` while the commit is
-/// pending.
-pub(super) type SegmentResult = (Range<usize>, Result<Option<PublishReceipt>, ProtocolError>);
 
 impl Server {
     /// Checks that a caller may publish to a channel, and creates the channel if it does not exist.
@@ -173,12 +187,8 @@ impl Server {
 
         self.require_admitted(caller.client.as_ref())?;
         self.hub.channels.check_memory_for_publish(bare_name)?;
-        let channel =
-            self.hub
-                .channels
-                .open_for_publish(name, 0, || self.tenant_of(caller), now)?;
         Ok(PublishGrant {
-            channel,
+            channel: self.open_channel_for(caller, name, 0, now)?,
             acl_version,
             max_batch_len: caller.max_batch_len(),
         })
@@ -222,112 +232,6 @@ impl Server {
             .min(outbox_limit)
             .min(route_limit)
             .min(grant.max_batch_len)
-    }
-
-    /// Publishes a batch with idempotency keys. The batch is split into segments of consecutive
-    /// messages that are all new or all duplicates, and each segment gets its own result.
-    ///
-    /// Duplicates are not published again, and get the receipt of the original. A segment that must
-    /// be committed first has no receipt yet. For such a segment, `acks` supplies the replies to
-    /// send after the commit.
-    pub fn publish_idempotent(
-        &self,
-        caller: &Caller,
-        grant: &PublishGrant,
-        messages: Messages<'_>,
-        batch_keys: &[IdempotencyKeys<'_>],
-        acks: impl Fn(&Range<usize>) -> Vec<PublishAck>,
-        turn: &mut TurnContext,
-    ) -> Vec<SegmentResult> {
-        let scope = self.key_scope(caller);
-        let batch_keys: &[IdempotencyKeys<'_>] = &batch_keys
-            .iter()
-            .map(|keys| scope_keys(&scope, keys))
-            .collect::<Vec<_>>();
-
-        // Held until the messages are published, so that a concurrent publish with the same key
-        // waits.
-        let mut dedup = self.hub.dedup.lock();
-        let segments = dedup.partition(
-            grant.name(),
-            batch_keys,
-            messages.items.len(),
-            turn.now.instant,
-        );
-
-        let publish = |segment: BatchSegment| {
-            let range = segment.messages;
-            let keys: Vec<_> = batch_keys
-                .iter()
-                .filter_map(|keys| keys.slice(&range))
-                .collect();
-            let messages = Messages {
-                items: &messages.items[range.clone()],
-                ..messages
-            };
-            if let Some(receipt) = segment.receipt {
-                let channel = &grant.channel;
-                let queue_count = if channel.is_durable() {
-                    0
-                } else {
-                    let is_private = self.access.is_private(&channel.name);
-                    self.hub.groups.matching(&channel.name, is_private).0.len()
-                        + self.delivery.jobs_per_message(channel, messages.items)
-                };
-                if queue_count == 0 {
-                    return (range, Ok(Some(receipt)));
-                }
-
-                // The first attempt was delivered, but may have failed to enqueue its jobs.
-                for segment_keys in &keys {
-                    dedup.renew(grant.name(), segment_keys, turn.now.instant);
-                }
-                let publisher = Publisher {
-                    client: caller.client.as_ref(),
-                    receipt: messages.receipt,
-                    idempotency_keys: &keys,
-                    ..Publisher::named(caller.name.as_str(), DeliveryScope::Cluster)
-                };
-                let submitted = caller
-                    .authorize(
-                        Permission::Write,
-                        SubjectKind::Channel,
-                        &channel.name,
-                        &self.access,
-                    )
-                    .and_then(|()| {
-                        let at = turn.timestamp;
-                        let batch =
-                            Submission::new(channel, &publisher, messages.items, acks(&range), at);
-                        let jobs =
-                            EnqueueJobs::new(batch, receipt.published, queue_count, &self.delivery);
-                        submit(jobs.retry_of(receipt, &self.hub), self)
-                    });
-                return (range, submitted.map(|()| None));
-            }
-
-            let accepted =
-                self.publish_with_keys(caller, grant, messages, &keys, || acks(&range), turn);
-            let to_receipt = |published| PublishReceipt {
-                origin: None,
-                published,
-            };
-            if let Ok(PublishState::Delivered(published) | PublishState::Enqueuing(published)) =
-                accepted
-            {
-                dedup.record(
-                    grant.name(),
-                    &keys,
-                    &to_receipt(published),
-                    turn.now.instant,
-                );
-            }
-            (
-                range,
-                accepted.map(|accepted| accepted.immediate_result().map(to_receipt)),
-            )
-        };
-        segments.into_iter().map(publish).collect()
     }
 
     /// Queries the peers for messages that they have accepted under `keys`, or under keys with the
@@ -413,140 +317,25 @@ impl Server {
         outcome.is_ok()
     }
 
-    /// Publishes a batch of messages.
+    /// Publishes a batch of messages. The caller is authorized again if the ACLs or its login have
+    /// changed since `grant` was issued.
     ///
-    /// Returns `None` if the channel is durable or has a consumer group or a route. The replies in `acks` are
-    /// then sent once the messages or their jobs are committed.
+    /// # Errors
+    /// `not-allowed`, `too-large` or `rate-limited` if the batch is refused, and `too-many` if the
+    /// server is out of memory.
     #[inline(always)]
     pub fn publish(
         &self,
         caller: &Caller,
         grant: &PublishGrant,
         messages: Messages<'_>,
-        acks: impl FnOnce() -> Vec<PublishAck>,
         turn: &mut TurnContext,
-    ) -> Result<Option<PublishOutcome>, ProtocolError> {
-        self.publish_with_keys(caller, grant, messages, &[], acks, turn)
-            .map(|accepted| accepted.immediate_result())
-    }
-
-    /// Authorizes and publishes one message. The caller does not need a connection.
-    ///
-    /// `job` is the lease (time-limited claim) on a queue job that this publish completes, such as
-    /// a schedule. On a durable channel, the job is acknowledged in the same transaction, so the
-    /// message is published exactly once. On other channels, the job is acknowledged after
-    /// delivery.
-    ///
-    /// # Errors
-    /// Fails immediately if the message is invalid or permission is denied. The future can fail
-    /// with `storage`.
-    pub fn publish_message(
-        &self,
-        caller: &Caller,
-        channel: &str,
-        message: &ItemBuf<'_>,
-        job: Option<Lease>,
-        turn: &mut TurnContext,
-    ) -> Result<PublishFuture, ProtocolError> {
-        message
-            .reply
-            .as_deref()
-            .map(validate_channel_name)
-            .transpose()?;
-        let grant = self.authorize_publish(caller, channel, turn.now)?;
-        let item = message.item();
-        check_size(item.payload, item.headers, &self.hub.limits)?;
-        let author = AlertAuthor::publisher(self.tenant_of(caller), Some(caller.actor()));
-        self.publish_authorized(&grant.channel, &caller.name, item, author, job, turn)
-    }
-
-    /// Like [`Server::publish_message`], for a message that the hub generated or that is already
-    /// authorized. If the message changes an alert, it does so on behalf of `author`.
-    pub(crate) fn publish_authorized(
-        &self,
-        channel: &Arc<Channel>,
-        from: &ClientName,
-        item: Item<'_>,
-        author: AlertAuthor,
-        job: Option<Lease>,
-        turn: &mut TurnContext,
-    ) -> Result<PublishFuture, ProtocolError> {
-        let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
-        let items = [item];
-        if channel.is_durable() || alert_state(&channel.name, &items[0]).is_some() {
-            let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
-            return Ok(batch.submit_and_wait(job, self, |batch| {
-                DurableBatch::new(batch, &items, from, &self.effects).with_alert_author(|| author)
-            }));
+    ) -> Result<Published, ProtocolError> {
+        if messages.keys.is_empty() {
+            return self.accept(caller, grant, messages, 0, turn);
         }
-
-        turn.matched_queues = self.delivery.jobs_per_message(channel, &items);
-        let published = publish_authorized(&self.hub, channel, &publisher, &items, turn)?;
-        if turn.matched_queues > 0 {
-            let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
-            return Ok(batch.submit_and_wait(job, self, |batch| {
-                EnqueueJobs::new(batch, published, turn.matched_queues, &self.delivery)
-            }));
-        }
-        Ok(self.ack_job(Some(published), job))
-    }
-
-    /// Commits a request to a ping URL as a message of `from`, with the permissions of `caller`.
-    /// Fails like [`Server::publish_message`].
-    pub(crate) fn commit_ping(
-        &self,
-        caller: &Caller,
-        channel: &str,
-        from: &ClientName,
-        item: Item<'_>,
-        turn: &mut TurnContext,
-    ) -> Result<PublishFuture, ProtocolError> {
-        let grant = self.authorize_publish(caller, channel, turn.now)?;
-        check_size(item.payload, item.headers, &self.hub.limits)?;
-        // A note does not affect its monitor, so it must not use up the disk's reserve for pings.
-        let source = match Headers::trusted(item.headers).get(HEARTBEAT).as_deref() {
-            Some("log") => Source::Other,
-            _ => Source::Ping,
-        };
-        let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
-        let items = [item];
-        let batch = Submission::new(
-            &grant.channel,
-            &publisher,
-            &items,
-            Vec::new(),
-            turn.timestamp,
-        );
-        Ok(batch.submit_and_wait(None, self, |batch| {
-            DurableBatch::new(batch, &items, from, &self.effects).with_source(source)
-        }))
-    }
-
-    /// Commits a direct message, which is already authorized, to the channel of its conversation.
-    /// A repeated idempotency `key` yields the outcome of the original.
-    pub(crate) fn publish_direct(
-        &self,
-        caller: &Caller,
-        channel: &str,
-        from: &ClientName,
-        item: Item<'_>,
-        key: Option<Cow<'_, str>>,
-        turn: &mut TurnContext,
-    ) -> Result<PublishFuture, ProtocolError> {
-        let tenant = || self.tenant_of(caller);
-        let channels = &self.hub.channels;
-        let channel = channels.open_for_publish(channel, 1, tenant, turn.now)?;
-        let key = key.map(|key| IdempotencyKeys::new(key, 0)).transpose()?;
-        let key = key.map(|key| scope_keys(&self.key_scope(caller), &key));
-        let publisher = Publisher {
-            idempotency_keys: key.as_slice(),
-            ..Publisher::named(from.as_str(), DeliveryScope::Cluster)
-        };
-        let items = [item];
-        let batch = Submission::new(&channel, &publisher, &items, Vec::new(), turn.timestamp);
-        Ok(batch.submit_and_wait(None, self, |batch| {
-            DurableBatch::new(batch, &items, from, &self.effects)
-        }))
+        let segments = self.deduplicate(caller, grant, messages, turn);
+        Ok(Published::Segments(segments))
     }
 
     /// Tells the clients of the account with this name, on all servers, that one of its
@@ -569,41 +358,22 @@ impl Server {
             let publisher = Publisher::named(&account.name, DeliveryScope::Transient);
             let items = [Item::new(Payload::Json(&json))];
             // Clients reload their conversations after a reconnect, so a failure is harmless.
-            let _ = publish_authorized(&self.hub, &channel, &publisher, &items, turn);
+            let _ = self.hub.publish(&channel, &publisher, &items, turn);
         }
     }
 
-    /// Acknowledges `job`, if any, in a transaction of its own. The future then resolves to
-    /// `published`.
-    pub(super) fn ack_job(
-        &self,
-        published: Option<PublishOutcome>,
-        job: Option<Lease>,
-    ) -> PublishFuture {
-        let acked = job.map(|lease| {
-            self.store
-                .transact_without_fsync(move |sql| queue::ack(sql, &[lease]))
-        });
-        async move {
-            if let Some(acked) = acked {
-                acked.await?;
-            }
-            Ok(published)
-        }
-        .boxed()
-    }
-
+    /// Checks messages that are not duplicates, and delivers them or submits them for a commit.
+    /// `offset` is the index of the first message in the batch that `messages.acks` refers to.
     // Copying the arguments and the result between stack frames took a tenth of a publish.
     #[inline(always)]
-    fn publish_with_keys(
+    fn accept(
         &self,
         caller: &Caller,
         grant: &PublishGrant,
         messages: Messages<'_>,
-        keys: &[IdempotencyKeys<'_>],
-        acks: impl FnOnce() -> Vec<PublishAck>,
+        offset: usize,
         turn: &mut TurnContext,
-    ) -> Result<PublishState, ProtocolError> {
+    ) -> Result<Published, ProtocolError> {
         let renewed;
         let grant = if grant.acl_version == self.access.acl_version(caller.login.as_ref()) {
             grant
@@ -616,14 +386,7 @@ impl Server {
         // command instead, because the elapsed time is charged to the budget after every few
         // commands.
         turn.record_command();
-        let Messages {
-            items,
-            echo,
-            receive_buffer,
-            receipt,
-            session,
-            delivery_scope,
-        } = messages;
+        let items = messages.items;
         let mut has_alert = false;
         let mut max_payload_len = 0;
         for item in items {
@@ -631,35 +394,23 @@ impl Server {
             check_size(item.payload, item.headers, &self.hub.limits)?;
             has_alert |= alert_state(grant.name(), item).is_some();
         }
-        let size = |item: &Item<'_>| {
-            item.payload.len()
-                + item.headers.map_or(0, str::len)
-                + item.reply.as_deref().map_or(0, str::len)
-        };
-        let bytes = || items.iter().map(size).sum();
-        caller.charge_rate_limit(items.len(), bytes, turn.now)?;
+        charge(caller, items, turn.now)?;
 
         let client = caller.client.as_ref();
         let publisher = Publisher {
             name: caller.name.as_str(),
             client,
-            receipt,
-            echo,
+            receipt: messages.receipt,
+            echo: messages.echo,
             // Without it, messages can be encoded directly into the outboxes.
-            receive_buffer: receive_buffer.filter(|buffer| buffer.should_share(max_payload_len)),
-            idempotency_keys: keys,
-            scope: delivery_scope,
+            receive_buffer: (messages.receive_buffer)
+                .filter(|buffer| buffer.should_share(max_payload_len)),
+            idempotency_keys: messages.keys,
+            scope: messages.delivery_scope,
             commit: None,
         };
-        if let Some(client) = client {
-            // Only the client's own task writes this counter, so it needs no atomic increment.
-            let count = client.messages_in.load(Ordering::Relaxed);
-            client
-                .messages_in
-                .store(count + items.len() as u64, Ordering::Relaxed);
-        }
 
-        let is_transient = delivery_scope == DeliveryScope::Transient;
+        let is_transient = messages.delivery_scope == DeliveryScope::Transient;
         turn.matched_queues = if is_transient {
             0
         } else {
@@ -668,34 +419,19 @@ impl Server {
         let reopened;
         let channel = if has_alert || grant.channel.needs_slow_path() {
             // The channel may have been removed and recreated as a durable channel.
-            let tenant = || self.tenant_of(caller);
-            reopened =
-                self.hub
-                    .channels
-                    .open_for_publish(grant.name(), items.len(), tenant, turn.now)?;
+            reopened = self.open_channel_for(caller, grant.name(), items.len(), turn.now)?;
             if has_alert || reopened.is_durable() && !is_transient {
-                let batch = Submission::new(&reopened, &publisher, items, acks(), turn.timestamp);
-                // After a failed commit, the pipeline receipt makes all publishes fail until the
-                // client retries. Clients retry only publishes with idempotency keys, so it applies
-                // only to those.
-                let pipeline_receipt = if keys.is_empty() {
-                    None
-                } else {
-                    caller.pipeline_receipt.clone()
-                };
-                let batch = DurableBatch::new(batch, items, &caller.name, &self.effects)
-                    .with_pipeline_receipt(pipeline_receipt)
-                    .with_session(session.cloned())
-                    .with_source(self.source_of(caller))
-                    .with_alert_author(|| AlertAuthor::publisher(tenant(), Some(caller.actor())));
-                return submit(batch, self).map(|()| PublishState::Committing);
+                let acks = messages.acks.to_pending(offset..offset + items.len());
+                let batch = Submission::new(&reopened, &publisher, items, acks, turn.timestamp);
+                self.submit_durable(caller, batch, items, messages.session)?;
+                return Ok(Published::Committing);
             }
             &reopened
         } else {
             &grant.channel
         };
 
-        let published = publish_authorized(&self.hub, channel, &publisher, items, turn)?;
+        let published = self.hub.publish(channel, &publisher, items, turn)?;
         // Chat clients log in and ask for ids. None of these checks takes a lock.
         if caller.login.is_some()
             && client.is_some_and(|client| client.format().has_ids)
@@ -704,26 +440,74 @@ impl Server {
             self.keep_chat(caller, channel, turn.now);
         }
         if turn.matched_queues == 0 {
-            return Ok(PublishState::Delivered(published));
+            return Ok(Published::Delivered(published));
         }
 
-        let batch = Submission::new(channel, &publisher, items, acks(), turn.timestamp);
+        let acks = messages.acks.to_pending(offset..offset + items.len());
+        let batch = Submission::new(channel, &publisher, items, acks, turn.timestamp);
         let jobs = EnqueueJobs::new(batch, published, turn.matched_queues, &self.delivery);
         submit(jobs, self)?;
-        Ok(PublishState::Enqueuing(published))
+        Ok(Published::Enqueuing(published))
+    }
+
+    /// Submits a caller's batch, which is a copy of `items`, to be committed and then delivered.
+    fn submit_durable(
+        &self,
+        caller: &Caller,
+        batch: Submission,
+        items: &[Item<'_>],
+        session: Option<&(Fence, Vec<Mutation>)>,
+    ) -> Result<(), ProtocolError> {
+        let has_keys = !batch.keys.is_empty();
+        let effects =
+            BatchEffects::new(&self.effects, &batch, items, self.source_of(caller), || {
+                self.alert_author(caller)
+            });
+        let mut batch = DurableBatch::new(batch, caller.name.clone(), effects);
+        batch.session = session.cloned();
+        // After a failed commit, the pipeline receipt makes all publishes fail until the client
+        // retries. Clients retry only publishes with idempotency keys, so it applies only to those.
+        if has_keys {
+            batch.pipeline_receipt = caller.pipeline_receipt.clone();
+        }
+        submit(batch, self)
+    }
+
+    /// Opens the channel to which `caller` is about to publish `count` messages.
+    pub(crate) fn open_channel_for(
+        &self,
+        caller: &Caller,
+        name: &str,
+        count: usize,
+        now: Now,
+    ) -> Result<Arc<Channel>, ProtocolError> {
+        let channels = &self.hub.channels;
+        channels.open_for_publish(name, count, || self.tenant_of(caller), now)
+    }
+
+    /// Returns the author of the changes that a caller's messages make to alerts.
+    fn alert_author(&self, caller: &Caller) -> AlertAuthor {
+        AlertAuthor::publisher(self.tenant_of(caller), Some(caller.actor()))
     }
 }
 
-/// Delivers messages that have already been authorized.
+/// Charges `items` to the caller's rate limit, and counts them for its connection.
 #[inline(always)]
-pub(super) fn publish_authorized(
-    hub: &Hub,
-    channel: &Arc<Channel>,
-    publisher: &Publisher<'_>,
-    items: &[Item<'_>],
-    turn: &mut TurnContext,
-) -> Result<PublishOutcome, ProtocolError> {
-    hub.publish(channel, publisher, items, turn)
+fn charge(caller: &Caller, items: &[Item<'_>], now: Now) -> Result<(), ProtocolError> {
+    caller.charge_rate_limit(items.len(), || items.iter().map(byte_len).sum(), now)?;
+    if let Some(client) = &caller.client {
+        // Only the client's own task writes this counter, so it needs no atomic increment.
+        let count = client.messages_in.load(Ordering::Relaxed) + items.len() as u64;
+        client.messages_in.store(count, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+#[inline]
+fn byte_len(item: &Item<'_>) -> usize {
+    item.payload.len()
+        + item.headers.map_or(0, str::len)
+        + item.reply.as_deref().map_or(0, str::len)
 }
 
 /// Runs a single `publish` command, for protocols that do not batch.
@@ -737,30 +521,17 @@ pub fn publish_one(
     let message = parse_message(caller, command)?;
     let grant = server.authorize_publish(caller, &command.required("channel")?, turn.now)?;
     let items = [message.item()];
-    let acks = || {
-        vec![PublishAck {
-            index: 0,
-            id: command.id.map(Box::from),
-        }]
-    };
+    // `once` is the protocol's name for the idempotency key.
+    let key = command.text("once")?;
+    let key = key.map(|key| IdempotencyKeys::new(key, 0)).transpose()?;
     let messages = Messages {
+        keys: key.as_slice(),
+        acks: Acks::All(command.id),
         delivery_scope,
         ..Messages::new(&items)
     };
-
-    // `once` is the protocol's name for the idempotency key.
-    let published = match command.text("once")? {
-        None => server.publish(caller, &grant, messages, acks, turn)?,
-        Some(key) => {
-            let keys = [IdempotencyKeys::new(key, 0)?];
-            let mut segments =
-                server.publish_idempotent(caller, &grant, messages, &keys, |_| acks(), turn);
-            segments
-                .pop()
-                .map_or(Ok(None), |(_, receipt)| receipt)?
-                .map(|receipt| receipt.published)
-        }
-    };
+    let published = server.publish(caller, &grant, messages, turn)?;
+    let published = published.into_outcome()?;
 
     Ok(published.map_or(Outcome::Deferred, |published| {
         let PublishOutcome {

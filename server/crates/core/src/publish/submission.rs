@@ -1,7 +1,7 @@
 //! The steps that all publishes with a commit share: submission to the database writer, idempotency
 //! keys, and replies.
 
-use super::PublishFuture;
+use super::single::PublishFuture;
 use crate::context::Server;
 use futures::FutureExt;
 use hubbub_hub::dedup::IdempotencyKeys;
@@ -19,13 +19,64 @@ use hubbub_store::{DedupRecord, Error, Transaction, WriteIntent};
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The messages of a batch that the publisher expects an acknowledgment for.
+#[derive(Clone, Copy)]
+pub enum Acks<'a> {
+    /// All of them, each with this command ID. Text commands have none.
+    All(Option<&'a str>),
+    /// Those with these indexes, which ascend, each with its own command ID.
+    ById(&'a [(usize, &'a str)]),
+}
+
+impl<'a> Acks<'a> {
+    /// Calls `visit` for each acknowledged message in `range`, with its index within the range and
+    /// its command ID.
+    #[inline]
+    pub fn for_each(self, range: Range<usize>, mut visit: impl FnMut(usize, Option<&'a str>)) {
+        match self {
+            Acks::All(id) => (0..range.len()).for_each(|index| visit(index, id)),
+            Acks::ById(ids) => {
+                for (index, id) in ids_within(ids, &range) {
+                    visit(index - range.start, Some(id));
+                }
+            }
+        }
+    }
+
+    /// Returns the number of acknowledged messages in `range`.
+    #[inline]
+    pub fn count(self, range: &Range<usize>) -> usize {
+        match self {
+            Acks::All(_) => range.len(),
+            Acks::ById(ids) => ids_within(ids, range).len(),
+        }
+    }
+
+    /// Copies the acknowledgments of the messages in `range`, for use after their commit.
+    pub(super) fn to_pending(self, range: Range<usize>) -> Vec<PendingAck> {
+        let mut pending = Vec::with_capacity(self.count(&range));
+        self.for_each(range, |index, id| {
+            let id = id.map(Box::from);
+            pending.push(PendingAck { index, id });
+        });
+        pending
+    }
+}
+
+#[inline]
+fn ids_within<'a>(ids: &'a [(usize, &'a str)], range: &Range<usize>) -> &'a [(usize, &'a str)] {
+    let start = ids.partition_point(|(index, _)| *index < range.start);
+    let end = ids.partition_point(|(index, _)| *index < range.end);
+    &ids[start..end]
+}
+
 /// An acknowledgment that is owed to the publisher for one message of a batch.
 #[derive(Clone)]
-pub struct PublishAck {
+pub(super) struct PendingAck {
     /// The message's index in the batch.
-    pub index: usize,
-    /// The id of the publish command. Text commands have none.
-    pub id: Option<Box<str>>,
+    index: usize,
+    /// The ID of the publish command.
+    id: Option<Box<str>>,
 }
 
 /// A batch of messages whose publisher is waiting for a commit.
@@ -41,7 +92,7 @@ pub(super) struct Submission {
     pub pending: Option<PendingCommand>,
     /// Whether that connection receives its own messages.
     pub echo: bool,
-    acks: Vec<PublishAck>,
+    acks: Vec<PendingAck>,
     result_tx: Option<async_channel::Sender<Result<Option<PublishOutcome>, ProtocolError>>>,
 }
 
@@ -58,7 +109,7 @@ impl Submission {
         channel: &Arc<Channel>,
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
-        acks: Vec<PublishAck>,
+        acks: Vec<PendingAck>,
         at: Timestamp,
     ) -> Submission {
         let keys = publisher.idempotency_keys.iter();

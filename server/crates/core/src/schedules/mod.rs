@@ -8,7 +8,8 @@ pub(crate) mod scheduler;
 use super::context::{
     Call, Caller, Outcome, OwnedCall, RequestContext, Result, Server, spawn_then, text_reply,
 };
-use super::publish::{PublishFuture, parse_message};
+use super::publish::parse_message;
+use super::publish::single::PublishFuture;
 use chrono::DateTime;
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, ScheduleSender, Schedules, scoped_key};
@@ -502,7 +503,7 @@ impl Server {
     ///
     /// # Errors
     /// `not-allowed` if the sender was revoked or may no longer write to the channel, and any error
-    /// of [`Server::publish_message`].
+    /// of [`Server::authorize_message`] or [`Server::publish_message`].
     fn publish_scheduled(
         &self,
         schedule: &Schedule,
@@ -520,13 +521,10 @@ impl Server {
             turn.now.unix_ms,
         )?;
         turn.record_command();
-        self.publish_message(
-            &caller,
-            schedule.channel(),
-            &schedule.message,
-            Some(lease),
-            turn,
-        )
+        let mut message =
+            self.authorize_message(&caller, schedule.channel(), &schedule.message, turn.now)?;
+        message.job = Some(lease);
+        self.publish_message(message, turn)
     }
 
     /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with

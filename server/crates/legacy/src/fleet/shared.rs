@@ -296,9 +296,7 @@ impl Fleet {
         let item = Item::new(Payload::Json(data));
         let published = server
             .authorize_publish(caller, channel, turn.now)
-            .and_then(|grant| {
-                server.publish(caller, &grant, Messages::new(&[item]), Vec::new, turn)
-            });
+            .and_then(|grant| server.publish(caller, &grant, Messages::new(&[item]), turn));
         if let Err(error) = published {
             // For example, the channel limit was reached. The run continues regardless.
             log::debug!(channel; "cannot publish fleet event: {error}");

@@ -103,7 +103,9 @@ impl Mqtt {
             if is_retained {
                 self.retained.check(owner, &channel, &message)?;
             }
-            server.publish_message(&caller, &channel, &message, timer, turn)
+            let mut will = server.authorize_message(&caller, &channel, &message, turn.now)?;
+            will.job = timer;
+            server.publish_message(will, turn)
         };
         let receipt = publish()
             .inspect_err(|error| self.log_loss(&name, error, turn))

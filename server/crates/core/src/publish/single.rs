@@ -1,0 +1,138 @@
+//! Publishes one message for a task or a command, which can then await its commit.
+
+use super::durable::DurableBatch;
+use super::effects::{AlertAuthor, BatchEffects, alert_state};
+use super::enqueue::EnqueueJobs;
+use super::submission::Submission;
+use crate::context::{Caller, Result, Server};
+use futures::future::{BoxFuture, FutureExt};
+use hubbub_hub::dedup::IdempotencyKeys;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{
+    Channel, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext, check_size,
+};
+use hubbub_paging::alerts::monitor::Source;
+use hubbub_shared::message::ItemBuf;
+use hubbub_shared::names::{ClientName, validate_channel_name};
+use hubbub_store::repository::queue::{self, Lease};
+use std::sync::Arc;
+
+/// The pending result of [`Server::publish_message`].
+///
+/// Resolves to `None` if nothing was published, because another consumer has taken over the
+/// message's job, or because its author's precondition does not hold.
+pub type PublishFuture = BoxFuture<'static, Result<Option<PublishOutcome>>>;
+
+/// A message that the hub has generated, or that [`Server::authorize_message`] has authorized.
+pub struct SingleMessage<'a> {
+    pub(crate) channel: Arc<Channel>,
+    pub(crate) from: &'a ClientName,
+    pub(crate) item: Item<'a>,
+    /// On whose behalf the message changes an alert, if it does.
+    pub(crate) author: AlertAuthor,
+    /// Determines whether the channel's monitor counts the message as a sign of life.
+    pub(crate) source: Source,
+    /// Whether to commit the message before it is delivered, even if its channel is not durable.
+    pub(crate) is_durable: bool,
+    /// The scoped idempotency key of a durable message. A duplicate gets the original's outcome.
+    pub(crate) key: Option<IdempotencyKeys<'a>>,
+    /// The lease on a job that the message completes, such as a schedule. A durable message
+    /// acknowledges the job in the same transaction, so it is published exactly once. Any other
+    /// does so after its delivery.
+    pub job: Option<Lease>,
+}
+
+impl<'a> SingleMessage<'a> {
+    /// Creates a message that needs no authorization, and whose alerts are charged to the operator.
+    pub(crate) fn new(channel: Arc<Channel>, from: &'a ClientName, item: Item<'a>) -> Self {
+        SingleMessage {
+            channel,
+            from,
+            item,
+            author: AlertAuthor::publisher(Tenant::default(), None),
+            source: Source::Other,
+            is_durable: false,
+            key: None,
+            job: None,
+        }
+    }
+}
+
+impl Server {
+    /// Checks that a caller may publish `message` to `channel`. The caller needs no connection, and
+    /// its rate limit is not charged.
+    ///
+    /// # Errors
+    /// Those of [`Server::authorize_publish`], `too-large`, and `bad-channel` for the reply channel.
+    pub fn authorize_message<'a>(
+        &self,
+        caller: &'a Caller,
+        channel: &str,
+        message: &'a ItemBuf<'_>,
+        now: Now,
+    ) -> Result<SingleMessage<'a>> {
+        if let Some(reply) = &message.reply {
+            validate_channel_name(reply)?;
+        }
+        let grant = self.authorize_publish(caller, channel, now)?;
+        let item = message.item();
+        check_size(item.payload, item.headers, &self.hub.limits)?;
+        Ok(SingleMessage {
+            author: self.alert_author(caller),
+            ..SingleMessage::new(grant.channel, &caller.name, item)
+        })
+    }
+
+    /// Publishes one message. The future resolves once everything that depends on the message is
+    /// committed. Dropping it does not cancel the publish.
+    ///
+    /// # Errors
+    /// Fails immediately if the channel refuses the message. The future fails with `storage` if the
+    /// commit fails, and with `too-many` if the server is out of memory.
+    pub fn publish_message(
+        &self,
+        message: SingleMessage<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
+        let channel = &message.channel;
+        let publisher = Publisher {
+            idempotency_keys: message.key.as_slice(),
+            ..Publisher::named(message.from.as_str(), DeliveryScope::Cluster)
+        };
+        let is_alert = alert_state(&channel.name, &message.item).is_some();
+        let items = [message.item];
+        if message.is_durable || channel.is_durable() || is_alert {
+            let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
+            let effects = BatchEffects::new(&self.effects, &batch, &items, message.source, || {
+                message.author
+            });
+            return Ok(batch.submit_and_wait(message.job, self, |batch| {
+                DurableBatch::new(batch, message.from.clone(), effects)
+            }));
+        }
+
+        turn.matched_queues = self.delivery.jobs_per_message(channel, &items);
+        let published = self.hub.publish(channel, &publisher, &items, turn)?;
+        if turn.matched_queues == 0 {
+            return Ok(self.ack_job(Some(published), message.job));
+        }
+        let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
+        Ok(batch.submit_and_wait(message.job, self, |batch| {
+            EnqueueJobs::new(batch, published, turn.matched_queues, &self.delivery)
+        }))
+    }
+
+    /// Acknowledges `job`, if any, in a transaction of its own. The future then resolves to
+    /// `published`.
+    pub(crate) fn ack_job(
+        &self,
+        published: Option<PublishOutcome>,
+        job: Option<Lease>,
+    ) -> PublishFuture {
+        let Some(lease) = job else {
+            return std::future::ready(Ok(published)).boxed();
+        };
+        let acked = (self.store).transact_without_fsync(move |sql| queue::ack(sql, &[lease]));
+        acked.map(move |acked| acked.and(Ok(published))).boxed()
+    }
+}
