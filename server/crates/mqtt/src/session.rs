@@ -187,6 +187,17 @@ impl LiveSession {
         self.fence.is_some()
     }
 
+    /// Returns `true` if an incoming QoS 2 message with this packet ID awaits its `PUBREL`.
+    pub(super) fn is_unreleased(&self, packet_id: u16) -> bool {
+        self.state.lock().unreleased_packet_ids.contains(&packet_id)
+    }
+
+    /// Releases a QoS 2 packet ID, so that its next use is treated as a new message. Returns `true`
+    /// if it was in use.
+    pub(super) fn release_packet_id(&self, packet_id: u16) -> bool {
+        self.state.lock().unreleased_packet_ids.remove(&packet_id)
+    }
+
     /// Adds a subscription, or replaces the one with the same filter text. `check_quota` is called
     /// only for a new subscription, and can reject it.
     pub(super) fn subscribe(

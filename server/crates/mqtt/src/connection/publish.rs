@@ -1,15 +1,18 @@
 //! Handling of incoming `PUBLISH` packets: batching, retained updates and acknowledgments.
 
-use super::super::filter::SHARE_PREFIX;
-use super::{ActiveConnection, MAX_TOPIC_ALIASES, PendingPublishes, QueuedResponse};
+use super::responses::Response;
+use super::{ActiveConnection, MAX_TOPIC_ALIASES};
 use crate::codec::decode::{ApplicationMessage, validate_topic};
 use crate::codec::message;
 use crate::codec::packet::reason::*;
 use crate::codec::packet::*;
+use crate::filter::SHARE_PREFIX;
 use crate::sessions::packet_ids::PacketIds;
 use hubbub_core::translate::TOPICS;
 use hubbub_core::{PublishBatch, Server};
+use hubbub_hub::outbox::buffers::ReceiveBuffer;
 use hubbub_hub::{CommitReceipt, PendingCommand, PublishOutcome, TurnContext, check_size};
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ENCODED_CHANNEL_BYTES;
 use hubbub_store::repository::mqtt::sessions::PACKET_BYTES;
@@ -18,6 +21,31 @@ use std::borrow::Cow;
 /// The number of QoS 2 packet IDs that a persistent session may hold while awaiting `PUBREL`, even
 /// if it is over quota. A typical client has about this many messages in flight.
 const UNCHARGED_PACKET_IDS: usize = 64;
+
+/// Consecutive messages to one topic, and the acknowledgments that they require.
+pub(super) struct PendingPublishes<'b> {
+    batch: PublishBatch<'b>,
+    /// `(packet type, packet ID)` for each message with QoS 1 or 2.
+    acks: Vec<(u8, u16)>,
+    /// Records whether the batch's commit fails. `None` if no message requires an acknowledgment.
+    receipt: Option<CommitReceipt>,
+}
+
+impl<'b> PendingPublishes<'b> {
+    pub(super) fn new(receive_buffer: Option<&'b ReceiveBuffer>) -> Self {
+        PendingPublishes {
+            batch: PublishBatch::new(receive_buffer),
+            acks: Vec::new(),
+            receipt: None,
+        }
+    }
+
+    /// Returns the packet IDs of the messages with QoS 2.
+    fn qos2_ids(&self) -> impl Iterator<Item = u16> {
+        let acks = self.acks.iter().filter(|(kind, _)| *kind == PUBREC);
+        acks.map(|(_, packet_id)| *packet_id)
+    }
+}
 
 impl ActiveConnection {
     /// Returns the message's topic, registering or resolving its topic alias if it has one.
@@ -64,30 +92,15 @@ impl ActiveConnection {
         turn: &mut TurnContext,
     ) -> Result<(), MqttError> {
         let topic = self.resolve_topic(incoming)?;
-        // Checked early, so that an oversized message does not fail the rest of its batch.
-        let mut message =
-            message::to_hub_message(incoming, Some(turn.now.unix_ms)).and_then(|message| {
-                check_size(
-                    message.payload.get(),
-                    message.headers.as_json(),
-                    &server.hub.limits,
-                )
-                .map(|()| message)
-            });
-        let is_duplicate = incoming.qos == 2
-            && self
-                .session
-                .state
-                .lock()
-                .unreleased_packet_ids
-                .contains(&packet_id);
+        let mut message = convert(incoming, server, turn);
+        let is_duplicate = incoming.qos == 2 && self.session.is_unreleased(packet_id);
         let fits = (message.as_ref()).is_ok_and(|message| pending.batch.accepts(&topic, message));
         if !fits || incoming.retain || is_duplicate {
             self.flush(pending, server, turn)?;
             validate_topic(&topic)?;
             if is_duplicate {
                 self.responses
-                    .push(QueuedResponse::Ack(PUBREC, packet_id, SUCCESS));
+                    .push(Response::ack(PUBREC, packet_id, SUCCESS));
                 return Ok(());
             }
             message = if topic.starts_with(SHARE_PREFIX) {
@@ -104,54 +117,60 @@ impl ActiveConnection {
         }
 
         if incoming.qos == 2 {
-            let unreleased = self.session.state.lock().unreleased_packet_ids.len();
-            if self.session.is_persistent() && unreleased >= UNCHARGED_PACKET_IDS {
-                self.mqtt
-                    .check_session_quota(self.client.tenant(), PACKET_BYTES * unreleased)?;
-            }
-            self.session
-                .state
-                .lock()
-                .unreleased_packet_ids
-                .insert(packet_id);
+            self.hold_packet_id(packet_id)?;
         }
-
-        let PendingPublishes {
-            batch,
-            acks,
-            receipt,
-        } = pending;
         if incoming.qos > 0 {
-            acks.push((if incoming.qos == 1 { PUBACK } else { PUBREC }, packet_id));
-            receipt.get_or_insert_default();
+            let kind = if incoming.qos == 1 { PUBACK } else { PUBREC };
+            pending.acks.push((kind, packet_id));
+            pending.receipt.get_or_insert_default();
         }
 
         let published = match message {
-            Ok(message) if incoming.retain => {
-                turn.record_command();
-                let retained = &self.mqtt.retained;
-                let owner = self.client.tenant();
-                retained
-                    .check(owner, batch.channel(), &message)
-                    .and_then(|()| {
-                        batch.messages.push(message.clone());
-                        let Some(receipt) = self.track_packet_ids(acks, receipt) else {
-                            let published = self.publish_batch(batch, None, server, turn);
-                            return published
-                                .inspect(|_| retained.set(owner, batch.channel(), message));
-                        };
-                        let publisher = PendingCommand::with_receipt(&self.client, Some(&receipt));
-                        let staged = retained.stage(owner, batch.channel(), message, publisher);
-                        self.publish_batch(batch, Some(&staged), server, turn)
-                    })
-            }
+            Ok(message) if incoming.retain => self.publish_retained(message, pending, server, turn),
             Ok(message) => {
-                batch.messages.push(message);
+                pending.batch.messages.push(message);
                 return Ok(());
             }
             Err(error) => Err(error),
         };
         self.finish_batch(published, pending, turn)
+    }
+
+    /// Marks a QoS 2 packet ID as in use until its `PUBREL`. Fails if the session is over quota.
+    fn hold_packet_id(&self, packet_id: u16) -> Result<(), ProtocolError> {
+        let state = &self.session.state;
+        let unreleased = state.lock().unreleased_packet_ids.len();
+        if unreleased >= UNCHARGED_PACKET_IDS {
+            self.check_quota(PACKET_BYTES * unreleased)?;
+        }
+        state.lock().unreleased_packet_ids.insert(packet_id);
+        Ok(())
+    }
+
+    /// Publishes `message` as the only one in its batch, and retains it.
+    fn publish_retained<'b>(
+        &self,
+        message: ItemBuf<'b>,
+        pending: &mut PendingPublishes<'b>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<Option<PublishOutcome>, ProtocolError> {
+        turn.record_command();
+        let retained = &self.mqtt.retained;
+        let owner = self.client.tenant();
+        retained.check(owner, pending.batch.channel(), &message)?;
+
+        let receipt = self.track_packet_ids(pending);
+        let batch = &mut pending.batch;
+        batch.messages.push(message.clone());
+        let Some(receipt) = receipt else {
+            let published = self.publish_batch(batch, None, server, turn)?;
+            retained.set(owner, batch.channel(), message);
+            return Ok(published);
+        };
+        let publisher = PendingCommand::with_receipt(&self.client, Some(&receipt));
+        let staged = retained.stage(owner, batch.channel(), message, publisher);
+        self.publish_batch(batch, Some(&staged), server, turn)
     }
 
     /// Publishes the pending batch and queues its acknowledgments.
@@ -165,13 +184,8 @@ impl ActiveConnection {
         if pending.batch.messages.is_empty() {
             return Ok(());
         }
-        let PendingPublishes {
-            batch,
-            acks,
-            receipt,
-        } = pending;
-        let receipt = self.track_packet_ids(acks, receipt);
-        let published = self.publish_batch(batch, receipt.as_ref(), server, turn);
+        let receipt = self.track_packet_ids(pending);
+        let published = self.publish_batch(&mut pending.batch, receipt.as_ref(), server, turn);
         self.finish_batch(published, pending, turn)
     }
 
@@ -202,23 +216,17 @@ impl ActiveConnection {
         published
     }
 
-    /// Returns a receipt that wraps `receipt` and persists the batch's QoS 2 packet IDs. Returns
-    /// `None` if no message requires an acknowledgment.
+    /// Returns a receipt that wraps the batch's, and persists its QoS 2 packet IDs. Returns `None`
+    /// if no message requires an acknowledgment.
     #[inline]
-    fn track_packet_ids(
-        &self,
-        acks: &[(u8, u16)],
-        receipt: &Option<CommitReceipt>,
-    ) -> Option<CommitReceipt> {
-        let packet_ids = acks
-            .iter()
-            .filter(|(kind, _)| *kind == PUBREC)
-            .map(|(_, packet_id)| *packet_id);
+    fn track_packet_ids(&self, pending: &PendingPublishes<'_>) -> Option<CommitReceipt> {
+        let receipt = pending.receipt.as_ref()?;
+        let ids = pending.qos2_ids();
         Some(PacketIds::track(
-            packet_ids,
+            ids,
             &self.session,
             self.wire.is_v5,
-            receipt.as_ref()?,
+            receipt,
         ))
     }
 
@@ -232,8 +240,8 @@ impl ActiveConnection {
         pending.batch.messages.clear();
         if let Err(error) = &published {
             self.mqtt.log_rejection(&self.client, error, turn);
-            for (_, packet_id) in pending.acks.iter().filter(|(kind, _)| *kind == PUBREC) {
-                self.release_packet_id(*packet_id);
+            for packet_id in pending.qos2_ids() {
+                self.session.release_packet_id(packet_id);
             }
         }
 
@@ -250,16 +258,34 @@ impl ActiveConnection {
                     } else {
                         SUCCESS
                     };
-                    QueuedResponse::Accepted(kind, packet_id, code, receipt.clone())
+                    Response::Ack {
+                        kind,
+                        packet_id,
+                        code,
+                        commit: Some(receipt.clone()),
+                    }
                 }
                 // Before MQTT 5, an acknowledgment cannot report a failure. Only an unauthorized
                 // message may be acknowledged and dropped (MQTT 3.1.1, section 3.3.5).
                 Err(error) if !self.wire.is_v5 && error.code != Code::NotAllowed => {
                     return Err(error.clone().into());
                 }
-                Err(error) => QueuedResponse::Ack(kind, packet_id, reason_code(error.code)),
+                Err(error) => Response::ack(kind, packet_id, reason_code(error.code)),
             });
         }
         Ok(())
     }
+}
+
+/// Converts an incoming message, and checks its size, so that it cannot fail the rest of its batch.
+#[inline]
+fn convert<'b>(
+    incoming: &ApplicationMessage<'b>,
+    server: &Server,
+    turn: &TurnContext,
+) -> Result<ItemBuf<'b>, ProtocolError> {
+    let message = message::to_hub_message(incoming, Some(turn.now.unix_ms))?;
+    let limits = &server.hub.limits;
+    check_size(message.payload.get(), message.headers.as_json(), limits)?;
+    Ok(message)
 }
