@@ -264,5 +264,8 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         fn enqueue_for_groups(groups: &[QueueId], jobs: &[NewJob<'_>]) -> ();
         fn set_message_size(channel: &str, id: MessageId, size: u64) -> ();
         fn skip_zeroing() -> ();
+        fn savepoint() -> ();
+        fn release_savepoint() -> ();
+        fn roll_back_to_savepoint() -> ();
     }
 }

@@ -1,11 +1,13 @@
 //! Conformance tests for the store crate, run against SQLite and PostgreSQL without a server.
 
 use hubbub_shared::message::Seq;
-use hubbub_shared::message::id::{MessageId, Position};
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, NewJob, QueueId};
 use hubbub_store::repository::usage::{self, StoredResource};
 use hubbub_store::repository::{alerts, channels, history, monitors, schedule};
-use hubbub_store::{Database, Durability, Error, Record, SqlValue, Transaction, WriteIntent};
+use hubbub_store::{
+    Database, Durability, Error, Record, SqlExt, SqlValue, Transaction, WriteIntent,
+};
 use hubbub_tests::{Storage, on_every_store};
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ on_every_store!(
     last_position_survives_message_deletion,
     usage_counters_follow_their_rows,
     several_queues_are_filled_and_claimed_together,
+    savepoint_undoes_only_its_own_writes,
 );
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -315,6 +318,53 @@ fn several_queues_are_filled_and_claimed_together(storage: &Storage) {
         assert_eq!(summary(&claims[0]), [("3", 1), ("4", 1)]);
         assert_eq!(claims[1], []);
         assert_eq!(summary(&claims[2]), [("1", 1), ("2", 1), ("3", 1)]);
+        Ok(())
+    });
+}
+
+fn savepoint_undoes_only_its_own_writes(storage: &Storage) {
+    let database = &mut *storage.open("alpha");
+    let origin = database.origin().to_owned();
+    let append = |sql: &mut dyn Transaction, channel, hlc| {
+        let record = Record {
+            hlc: Hlc::new(hlc),
+            origin: &origin,
+            server: Some(MessageId::DURABLE),
+            ..Record::default()
+        };
+        sql.append(channel, Seq::ZERO, &record).map(Seq::get)
+    };
+    commit(database, |sql| {
+        assert_eq!(append(sql, "ops", 10)?, 1);
+
+        sql.savepoint()?;
+        assert_eq!(append(sql, "ops", 20)?, 2);
+        queue::open(sql, "undone")?;
+        assert_eq!(append(sql, "new", 30)?, 1);
+        sql.roll_back_to_savepoint()?;
+        assert_eq!(sql.last_position()?, Position::new(10));
+        assert_eq!(sql.channel_state("ops")?.messages, 1);
+
+        sql.savepoint()?;
+        assert_eq!(append(sql, "ops", 11)?, 2);
+        queue::open(sql, "kept")?;
+        sql.release_savepoint()?;
+
+        sql.savepoint()?;
+        assert_eq!(append(sql, "ops", 40)?, 3);
+        sql.roll_back_to_savepoint()
+    });
+
+    commit(database, |sql| {
+        assert_eq!(queue::find(sql, "undone")?, None);
+        assert!(queue::find(sql, "kept")?.is_some());
+        assert!(!sql.exists("SELECT 1 FROM channel WHERE name = 'new'", &[])?);
+        assert_eq!(
+            sql.query_one_as::<i64>("SELECT count(*) FROM message", &[])?,
+            2
+        );
+        assert_eq!(sql.last_position()?, Position::new(11));
+        assert_eq!(append(sql, "ops", 12)?, 3);
         Ok(())
     });
 }

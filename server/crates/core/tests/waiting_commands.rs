@@ -12,8 +12,9 @@ use hubbub_runtime::rt;
 use hubbub_shared::protocol::access::Access;
 use hubbub_shared::protocol::command::{Command, CommandSpec, Value};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_shared::{Code, clock};
-use hubbub_store::Sqlite;
+use hubbub_shared::{Code, ProtocolError, clock};
+use hubbub_store::repository::queue;
+use hubbub_store::{Sqlite, Transaction};
 use std::future::poll_fn;
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
@@ -225,4 +226,30 @@ fn closed_client_leaves_the_hashing_queue() {
     let _outcome = fixture.start("account", &arguments).unwrap();
     assert!(fixture.client.pending_commands() > 1);
     fixture.close(1);
+}
+
+#[test]
+fn refusal_rolls_back_only_its_own_part_of_a_group_commit() {
+    let fixture = Fixture::new();
+    let store = &fixture.server.store;
+    let refusal = || ProtocolError::bad_argument("refused");
+    let refuse = move |sql: &mut dyn Transaction| {
+        queue::open(sql, "undone")?;
+        Err::<(), _>(refusal().into())
+    };
+
+    let busy = fixture.block_writer();
+    let before = store.transact(|sql| queue::open(sql, "before"));
+    let refused = store.transact(refuse);
+    let refused_without_savepoint = store.transact_without_fsync(refuse);
+    let after = store.transact(|sql| queue::open(sql, "after"));
+    drop(busy);
+
+    assert_eq!(block_on(refused), Err(refusal()));
+    assert_eq!(block_on(refused_without_savepoint), Err(refusal()));
+    let find = |name| block_on(store.query(0, move |sql| queue::find(sql, name))).unwrap();
+    assert_eq!(Some(block_on(before).unwrap()), find("before"));
+    assert_eq!(Some(block_on(after).unwrap()), find("after"));
+    assert_eq!(find("undone"), None);
+    assert_eq!(fixture.server.hub.counters.failed_commits.get(), 0);
 }

@@ -104,21 +104,14 @@ impl AclSync {
         let transaction = self.engine.store.transact_acl(
             move |sql| {
                 acl::lock(sql, &access)?;
-                let mut changes = match plan(&access) {
-                    Ok(changes) => changes,
-                    Err(error) => return Ok(Err(error)),
-                };
+                let mut changes = plan(&access)?;
                 access.cache().cascade(&mut changes);
                 let (version, output) = write(sql, &changes)?;
-                Ok(Ok((version, output, changes)))
+                Ok((version, output, changes))
             },
-            |output| {
-                output
-                    .as_ref()
-                    .is_ok_and(|(.., changes)| changes.affects_acl() || changes.revokes_token())
-            },
+            |(.., changes)| changes.affects_acl() || changes.revokes_token(),
         );
-        let (version, output, changes) = transaction.await??;
+        let (version, output, changes) = transaction.await?;
         on_commit(&changes, &output);
         self.cluster.access.apply(version, changes);
         drop(guard);

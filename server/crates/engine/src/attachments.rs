@@ -318,16 +318,16 @@ impl Upload {
             ..
         } = *self.attachments;
         let _guard = write_lock.lock().await;
+        // A refusal without a savepoint would let one client make the others' commits repeat.
         let write = store.transact_without_fsync(move |sql| {
             if !FileUsage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
-                return Ok(Err(over_quota_error()));
+                return Ok(Some(over_quota_error()));
             }
             attachment::touch(sql, id)?;
-            Ok(attachment::write_chunk(sql, id, offset, &chunk)?
-                .then_some(())
-                .ok_or_else(upload_deleted_error))
+            let is_written = attachment::write_chunk(sql, id, offset, &chunk)?;
+            Ok((!is_written).then(upload_deleted_error))
         });
-        write.await?
+        write.await?.map_or(Ok(()), Err)
     }
 
     /// Appends the final chunk of at most [`CHUNK_BYTES`] bytes and makes the attachment visible.
@@ -369,12 +369,12 @@ impl Upload {
         // precede it in the write-ahead log.
         let complete = store.transact(move |sql| {
             if !FileUsage::lock(sql, tenant, budget)?.fits_after_eviction(size) {
-                return Ok(Err(over_quota_error()));
+                return Err(over_quota_error().into());
             }
-            Ok(attachment::complete(sql, id, size)?.ok_or_else(upload_deleted_error))
+            Ok(attachment::complete(sql, id, size)?.ok_or_else(upload_deleted_error)?)
         });
         self.size = size;
-        let expires_ms = complete.await?? + RETENTION_MS;
+        let expires_ms = complete.await? + RETENTION_MS;
         Ok(Attachment {
             size: Some(size as u64),
             expires: u64::try_from(expires_ms / 1000).ok(),

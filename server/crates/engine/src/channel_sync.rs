@@ -95,10 +95,7 @@ impl ChannelSync {
         self: Arc<Self>,
         tenant: u64,
         name: String,
-        plan: impl Fn(
-            &mut dyn Sql,
-            &StoredChannel,
-        ) -> Result<Result<ChannelChange, ProtocolError>, Error>
+        plan: impl Fn(&mut dyn Sql, &StoredChannel) -> Result<ChannelChange, Error>
         + Send
         + Sync
         + 'static,
@@ -106,7 +103,7 @@ impl ChannelSync {
         let channel = name.clone();
         let plan = Arc::new(move |sql: &mut dyn Sql| {
             let previous = channels::get(sql, &channel)?;
-            Ok(plan(sql, &previous)?.map(|change| (previous, change)))
+            plan(sql, &previous).map(|change| (previous, change))
         });
         // Do a dry run first, so that a rejected command takes no lock. On PostgreSQL, locking a
         // channel creates its row.
@@ -114,7 +111,7 @@ impl ChannelSync {
         self.engine
             .store
             .query(tenant, move |sql| dry_run(sql))
-            .await??;
+            .await?;
 
         let transaction = self
             .engine
@@ -123,20 +120,20 @@ impl ChannelSync {
                 // Write the channel's buffered messages first, so that `plan` can tell whether the
                 // channel has been used.
                 sql.flush_channel(&name)?;
-                let planned = plan(sql)?;
-                match &planned {
-                    Ok((previous, ChannelChange::Put(new))) if *new != previous.metadata => {
-                        channels::put(sql, &previous.name, new)?;
+                let (previous, change) = plan(sql)?;
+                match &change {
+                    ChannelChange::Put(new) if *new == previous.metadata => {}
+                    ChannelChange::Put(new) => {
+                        channels::put(sql, &name, new)?;
                         if previous.metadata.topic.is_some() {
                             sql.request_scrub();
                         }
                     }
-                    Ok((previous, ChannelChange::Delete)) => channels::delete(sql, &previous.name)?,
-                    _ => {}
+                    ChannelChange::Delete => channels::delete(sql, &name)?,
                 }
-                Ok(planned)
+                Ok((previous, change))
             });
-        let (previous, change) = transaction.await??;
+        let (previous, change) = transaction.await?;
         let affects_messages = match change {
             ChannelChange::Put(new) => new.retention != previous.metadata.retention,
             ChannelChange::Delete => {

@@ -180,14 +180,12 @@ impl Schedules {
                 });
             }
             let bytes = new_schedule.bytes();
-            if let Err(error) = check_quota(bytes, tenant_bytes, total_bytes, tenant) {
-                return Ok(Err(error));
-            }
+            check_quota(bytes, tenant_bytes, total_bytes, tenant)?;
 
             new_schedule.write(sql, queue)?;
-            Ok(Ok((new_schedule.value.id, new_schedule.due_ms)))
+            Ok((new_schedule.value.id, new_schedule.due_ms))
         });
-        transaction.await?
+        transaction.await
     }
 
     /// Looks up a schedule by ID.

@@ -105,10 +105,10 @@ impl Writer {
         let commit_result =
             if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
                 // The commit would block indefinitely while holding its channel locks.
-                Err(Error {
-                    kind: ErrorKind::Unavailable,
-                    message: "the replica is unavailable".to_owned(),
-                })
+                Err(Error::new(
+                    ErrorKind::Unavailable,
+                    "the replica is unavailable",
+                ))
             } else {
                 self.transact(durability, &intents, |transaction| {
                     for op in &mut ops {
@@ -125,8 +125,12 @@ impl Writer {
 
         if let Err(error) = &commit_result {
             self.in_doubt.extend(ops.drain(..in_doubt_count));
-            if matches!(error.kind, ErrorKind::Other | ErrorKind::Full) && ops.len() > 1 {
-                // Bisect, so that one faulty or oversized operation does not fail the rest.
+            let may_be_one_op = matches!(
+                error.kind,
+                ErrorKind::Other | ErrorKind::Full | ErrorKind::Refused
+            );
+            if may_be_one_op && ops.len() > 1 {
+                // Bisect, so that one faulty, oversized or refused operation does not fail the rest.
                 let second_half = ops.split_off(ops.len() / 2);
                 self.commit(ops);
                 return self.commit(second_half);

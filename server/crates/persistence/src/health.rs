@@ -64,6 +64,9 @@ pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
 
 /// Converts a failed write into the error reported to the client.
 pub(super) fn client_error(error: &Error) -> ProtocolError {
+    if let Some(refusal) = error.refusal() {
+        return refusal;
+    }
     let message = match error.kind {
         ErrorKind::InDoubt => {
             "the database did not confirm the write, so it may or may not be stored; try again \

@@ -364,6 +364,8 @@ impl Writer {
                 });
             attempts += 1;
             let may_succeed = match result.as_ref().map_err(|error| error.kind) {
+                // This says nothing about the health of the database.
+                Err(ErrorKind::Refused) => return result,
                 _ if attempts == MAX_ATTEMPTS => false,
                 Err(ErrorKind::InUse) => clock::since(started) < MAX_RETRY_TIME,
                 Err(ErrorKind::Full) => self.database.release_reserve(),

@@ -17,12 +17,12 @@ impl Store {
     ///
     /// The work is queued immediately, in call order, and runs even if the future is dropped. It
     /// shares a group commit with other work, and runs again if that commit is rolled back. It must
-    /// therefore have no side effects outside the transaction. If it decides to reject a request,
-    /// it must do so before writing anything, because its writes are committed regardless.
+    /// therefore have no side effects outside the transaction.
     ///
     /// # Errors
     ///
-    /// Fails with [`Code::Storage`] if the commit failed or its outcome is unknown.
+    /// If `work` refuses with a [`ProtocolError`], its writes are rolled back and that error is
+    /// returned. Fails with [`Code::Storage`] if the commit failed or its outcome is unknown.
     pub fn transact<T, W>(
         &self,
         work: W,
@@ -63,6 +63,9 @@ impl Store {
 
     /// Like [`Store::transact`], but without an fsync. The commit survives a crash of the server,
     /// but not a power failure.
+    ///
+    /// This is meant for frequent bookkeeping, and therefore sets no savepoint. A refusal is
+    /// expensive: it rolls back the whole group commit, which is then repeated in parts.
     pub fn transact_without_fsync<T, W>(
         &self,
         work: W,
@@ -81,7 +84,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Fails with [`Code::Storage`] if the database cannot be read.
+    /// Returns the refusal of `work`, or fails with [`Code::Storage`] if the database cannot be read.
     pub fn query<T, W>(
         &self,
         tenant: u64,
@@ -94,11 +97,7 @@ impl Store {
         let (sender, receiver) = oneshot::channel();
         self.read_for(tenant, move |reader| {
             if !sender.is_canceled() {
-                let result = work(reader).map_err(|error| {
-                    log::debug!("cannot read from the database: {error}");
-                    crate::read_error()
-                });
-                let _ = sender.send(result);
+                let _ = sender.send(work(reader).map_err(|error| query_error(&error)));
             }
         });
         receive(receiver)
@@ -124,6 +123,15 @@ impl Store {
     }
 }
 
+/// Converts the error of a query into the one that is reported to the client.
+fn query_error(error: &Error) -> ProtocolError {
+    if let Some(refusal) = error.refusal() {
+        return refusal;
+    }
+    log::debug!("cannot read from the database: {error}");
+    crate::read_error()
+}
+
 /// Returns the result of queued work. Fails with `storage` if the store has discarded the work.
 fn receive<T>(
     receiver: oneshot::Receiver<Result<T, ProtocolError>>,
@@ -142,7 +150,8 @@ struct TransactionOp<T> {
     durability: Durability,
     channels: Vec<String>,
     writes_acl: fn(&T) -> bool,
-    output: Option<T>,
+    /// The output or the refusal of the latest run of `work`.
+    output: Option<Result<T, ProtocolError>>,
     sender: oneshot::Sender<Result<T, ProtocolError>>,
 }
 
@@ -166,16 +175,30 @@ impl<T: Send + 'static> WriteOp for TransactionOp<T> {
     }
 
     fn writes_acl(&self) -> bool {
-        self.output.as_ref().is_some_and(self.writes_acl)
+        matches!(&self.output, Some(Ok(output)) if (self.writes_acl)(output))
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
-        self.output = Some((self.work)(transaction)?);
-        Ok(())
+        if self.durability == Durability::Relaxed {
+            self.output = Some(Ok((self.work)(transaction)?));
+            return Ok(());
+        }
+
+        transaction.savepoint()?;
+        match (self.work)(transaction) {
+            Ok(output) => {
+                self.output = Some(Ok(output));
+                transaction.release_savepoint()
+            }
+            Err(error) => {
+                self.output = Some(Err(error.refusal().ok_or(error)?));
+                transaction.roll_back_to_savepoint()
+            }
+        }
     }
 
     fn finish(self: Box<Self>, result: Result<(), ProtocolError>, _: &Hub, _: &mut TurnContext) {
         let TransactionOp { output, sender, .. } = *self;
-        let _ = sender.send(result.map(|()| output.expect("a committed operation has an output")));
+        let _ = sender.send(result.and_then(|()| output.expect("committed work has an output")));
     }
 }

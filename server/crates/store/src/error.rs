@@ -1,15 +1,20 @@
 //! The error type for database operations.
 
+use hubbub_shared::protocol::error::ProtocolError;
 use rusqlite::{ErrorCode, ffi::SQLITE_IOERR_SHMSIZE};
 use std::io;
 
 /// A failed database operation. The [`crate::Database`] remains usable once the cause is resolved.
+///
+/// It can also be a *refusal*: a [`ProtocolError`] with which a transaction or a query rejects a
+/// request. The `?` operator thus works for both.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     pub kind: ErrorKind,
     /// A description for the operator.
     pub message: String,
+    refusal: Option<Box<ProtocolError>>,
 }
 
 /// The category of an [`Error`].
@@ -29,6 +34,8 @@ pub enum ErrorKind {
     InDoubt,
     /// The database belongs to another program, or to a version that this one cannot migrate.
     Incompatible,
+    /// The database works, but the request was rejected. See [`Error::refusal`].
+    Refused,
     /// Any other error.
     Other,
 }
@@ -39,7 +46,13 @@ impl Error {
         Error {
             kind,
             message: message.into(),
+            refusal: None,
         }
+    }
+
+    /// Returns the error for the client if this is a refusal, and `None` if the database has failed.
+    pub fn refusal(&self) -> Option<ProtocolError> {
+        self.refusal.as_deref().cloned()
     }
 
     /// Wraps a file system error with context, such as "cannot lock FILE".
@@ -50,6 +63,16 @@ impl Error {
             ErrorKind::Io
         };
         Error::new(kind, format!("{context}: {error}"))
+    }
+}
+
+impl From<ProtocolError> for Error {
+    fn from(refusal: ProtocolError) -> Error {
+        Error {
+            kind: ErrorKind::Refused,
+            message: refusal.message.to_string(),
+            refusal: Some(Box::new(refusal)),
+        }
     }
 }
 

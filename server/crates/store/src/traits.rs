@@ -283,6 +283,12 @@ pub trait Transaction: Sql {
     fn advance_sequences(&mut self) -> Result<(), Error> {
         Ok(())
     }
+    /// Sets a savepoint, which lasts until it is released or rolled back to. Savepoints do not nest.
+    fn savepoint(&mut self) -> Result<(), Error>;
+    /// Ends the savepoint, and keeps the writes that followed it.
+    fn release_savepoint(&mut self) -> Result<(), Error>;
+    /// Ends the savepoint, and undoes the writes that followed it.
+    fn roll_back_to_savepoint(&mut self) -> Result<(), Error>;
     /// Commits the transaction. After any error other than [`crate::ErrorKind::InDoubt`], nothing
     /// was written and no sequence numbers were consumed.
     fn commit(self: Box<Self>) -> Result<(), Error>;

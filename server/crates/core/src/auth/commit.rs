@@ -88,9 +88,7 @@ impl OwnedCall {
         let preview = self.query(move |sql, call| {
             let access = &call.server.access;
             let mut changes = AclChanges::default();
-            if let Err(error) = plan(call, &access.cache(), &mut changes) {
-                return Ok(Err(error));
-            }
+            plan(call, &access.cache(), &mut changes)?;
             access.cache().cascade(&mut changes);
             revocation::preview(
                 sql,
@@ -98,9 +96,8 @@ impl OwnedCall {
                 &changes,
                 call.caller.principal(),
             )
-            .map(Ok)
         });
-        done(format!("preview, not saved: {summary}"), preview.await??)
+        done(format!("preview, not saved: {summary}"), preview.await?)
     }
 }
 

@@ -142,12 +142,12 @@ pub(crate) fn check_takeover(
     access: &AccessControl,
     login: Option<&Login>,
     channel: &StoredChannel,
-) -> SqlResult<Result<()>> {
+) -> SqlResult<()> {
     let StoredChannel { name, metadata, .. } = channel;
     let has_personal_share =
         !matches!(metadata.disk_share.as_deref(), None | Some(TEAM_DISK_SHARE));
     if !access.is_admin(login) || metadata.owner.is_none() && !has_personal_share {
-        return Ok(Ok(()));
+        return Ok(());
     }
 
     let covers = |pattern: Pattern| access.private.matches(&pattern, name);
@@ -156,17 +156,21 @@ pub(crate) fn check_takeover(
     for silence in &silences {
         let author = serde_json::from_str(&silence.principal).unwrap_or(Principal::Anonymous);
         if outranks(access, login, &author) {
-            return Ok(Err(already_owned(
+            return Err(already_owned(
                 &format!("a silence of {name}"),
                 &silence.author,
                 &format!(
                     "to take the channel over, use {} first",
                     lift_command(silence)
                 ),
-            )));
+            )
+            .into());
         }
     }
-    Ok(monitors::get(sql, name)?.map_or(Ok(()), |monitor| check_reuse(access, login, &monitor)))
+    if let Some(monitor) = monitors::get(sql, name)? {
+        check_reuse(access, login, &monitor)?;
+    }
+    Ok(())
 }
 
 impl Server {

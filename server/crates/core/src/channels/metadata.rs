@@ -169,25 +169,23 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
         let name = &stored.name;
         if !is_in_memory && !stored.is_used() {
-            return Ok(Err(no_such_channel(name)));
+            return Err(no_such_channel(name).into());
         }
-        if let Err(error) = privileges.check_owner(&stored.metadata, "delete it") {
-            return Ok(Err(error));
-        }
+        privileges.check_owner(&stored.metadata, "delete it")?;
         // The deletion cascades to rows that other users may own.
         if !privileges.is_trusted && channels::has_pending_work(sql, name)? {
             let message = format!(
                 "{name} has schedules, jobs, a monitor or a retained message, so only an admin can \
                  delete it"
             );
-            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+            return Err(ProtocolError::new(Code::NotAllowed, message).into());
         }
         if !privileges.is_trusted && alerts::has_other_reporters(sql, name, &tenant.to_string())? {
             let message =
                 format!("{name} has unresolved alerts from others, so only an admin can delete it");
-            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+            return Err(ProtocolError::new(Code::NotAllowed, message).into());
         }
-        Ok(Ok(ChannelChange::Delete))
+        Ok(ChannelChange::Delete)
     };
     let engine = &server.engine;
     let cascade = Cascade {
@@ -199,13 +197,11 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let channel = name.clone();
     let check = call.query(move |sql, _| {
         let stored = channels::get(sql, &channel)?;
-        if let Err(error) = dry_run(sql, &stored)? {
-            return Ok(Err(error));
-        }
+        dry_run(sql, &stored)?;
         let losses = describe_paging(sql, &channel)?;
-        Ok(Ok((losses, alerts::paged_in(sql, &channel)?)))
+        Ok((losses, alerts::paged_in(sql, &channel)?))
     });
-    let (losses, paged) = check.await??;
+    let (losses, paged) = check.await?;
 
     // The dead letters go first, so that the command can be repeated after a crash.
     call.wait(cascade.clone().run(engine, tenant.id)).await??;
@@ -325,10 +321,8 @@ impl Server {
         let access = self.access.clone();
         let login = caller.and_then(|caller| caller.login.clone());
         let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
-            if plan.update.retention.is_some()
-                && let Err(error) = check_takeover(sql, &access, login.as_deref(), stored)?
-            {
-                return Ok(Err(error));
+            if plan.update.retention.is_some() {
+                check_takeover(sql, &access, login.as_deref(), stored)?;
             }
             // `private create` makes the channel private after it has created this plan.
             let is_private = access.cache().private_channel(&stored.name).is_some();
@@ -390,13 +384,13 @@ impl UpdatePlan {
         sql: &mut dyn Sql,
         stored: &StoredChannel,
         is_private: bool,
-    ) -> SqlResult<Result<ChannelChange>> {
+    ) -> SqlResult<ChannelChange> {
         let is_started = !is_private && self.starts_team_channel(sql, stored)?;
         if self.update.cause == UpdateCause::Chat && !is_started {
-            return Ok(Ok(ChannelChange::Put(stored.metadata.clone())));
+            return Ok(ChannelChange::Put(stored.metadata.clone()));
         }
-        let metadata = self.updated_metadata(stored, is_started, is_private);
-        if metadata.as_ref().is_ok_and(|new| new.retention.is_none())
+        let metadata = self.updated_metadata(stored, is_started, is_private)?;
+        if metadata.retention.is_none()
             && stored.metadata.retention.is_some()
             && monitors::get(sql, &stored.name)?.is_some()
         {
@@ -404,10 +398,10 @@ impl UpdatePlan {
                 "{} must stay durable while it has a monitor; delete the monitor first",
                 stored.name
             );
-            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+            return Err(ProtocolError::new(Code::NotAllowed, message).into());
         }
-        if metadata.is_err() || stored.metadata.is_permanent {
-            return Ok(metadata.map(ChannelChange::Put));
+        if stored.metadata.is_permanent {
+            return Ok(ChannelChange::Put(metadata));
         }
         let usage = match &self.privileges.identity {
             Some(identity) if !self.is_default => {
@@ -422,10 +416,8 @@ impl UpdatePlan {
             }
             _ => None,
         };
-        Ok(self
-            .check_quota(usage)
-            .and(metadata)
-            .map(ChannelChange::Put))
+        self.check_quota(usage)?;
+        Ok(ChannelChange::Put(metadata))
     }
 
     /// Returns `true` if the update gives a public channel the retention of a team's.

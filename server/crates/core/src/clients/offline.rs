@@ -86,38 +86,39 @@ pub(super) fn store(
         let mut wakeups = Wakeups::default();
         lock_hub(sql)?;
         let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else {
-            return Ok(Err(account_deleted(&name)));
+            return Err(account_deleted(&name).into());
         };
         // A peer may already have stored this message, or this server may have done so before a
         // restart.
         if let Some(key) = &key
             && queue::get(sql, id, key)?.is_some()
         {
-            return Ok(Ok(wakeups));
+            return Ok(wakeups);
         }
         let Some(payload) = current_payload(sql, &direct)? else {
-            return Ok(Ok(wakeups));
+            return Ok(wakeups);
         };
         let usage = inbox::usage(sql, id, sender.id)?;
         if !is_within_quota(usage, sender, payload.get().len(), capacity) {
             if !is_copy || usage.messages >= MAX_MESSAGES {
-                return Ok(Err(over_quota(&name)));
+                return Err(over_quota(&name).into());
             }
             let (key, note) = overflow_note(&envelope);
-            return inbox::push(sql, id, sender.id, Some(&key), &note).map(|()| Ok(wakeups));
+            inbox::push(sql, id, sender.id, Some(&key), &note)?;
+            return Ok(wakeups);
         }
         let message = (envelope.clone(), Item::new(payload.get()).to_message());
         inbox::push(sql, id, sender.id, key.as_deref(), &message)?;
         if let Some(routed) = &routed {
             enqueue_direct(sql, &table, routed, None, &mut wakeups)?;
         }
-        Ok(Ok(wakeups))
+        Ok(wakeups)
     });
 
     // After the commit, send a hint (a best-effort notification) to all servers, in case the
     // recipient has logged in meanwhile.
     let stored = async move {
-        delivery.wake(transaction.await??);
+        delivery.wake(transaction.await?);
         if let Some(key) = idempotency_key {
             hub.record_direct_key(&key, clock::now());
         }

@@ -29,7 +29,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The result of a database operation.
+/// The result of work on the database. Its error is a failure of the database, or a refusal: a
+/// [`ProtocolError`] for the caller.
 pub(crate) type SqlResult<T> = std::result::Result<T, Error>;
 
 /// A [`Call`] that has been copied out of the connection's input buffer.
@@ -248,7 +249,8 @@ impl OwnedCall {
         Ok(output)
     }
 
-    /// Reads from the database. Fails with `storage` or, before a commit, with `not-allowed`.
+    /// Reads from the database. Fails with the refusal of `work`, with `storage` or, before a commit,
+    /// with `not-allowed`.
     pub(crate) async fn query<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&mut dyn Reader, &OwnedCall) -> SqlResult<T> + Send + 'static,
@@ -262,7 +264,8 @@ impl OwnedCall {
         self.wait(read).await?
     }
 
-    /// Commits a transaction to the database. Fails with `storage` or `not-allowed`.
+    /// Commits a transaction, or rolls it back if `work` fails. Fails with the refusal of `work`, or
+    /// with `storage` or `not-allowed`.
     pub(crate) async fn transact<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl Fn(&mut dyn Transaction, &OwnedCall) -> SqlResult<T> + Send + 'static,
@@ -278,11 +281,11 @@ impl OwnedCall {
     ) -> Result<T> {
         let call = self.clone();
         let store = &self.server.store;
-        let write = store.transact_channels(channels, move |sql| match call.reauthorize() {
-            Ok(()) => work(sql, &call).map(Ok),
-            Err(error) => Ok(Err(error)),
+        let write = store.transact_channels(channels, move |sql| {
+            call.reauthorize()?;
+            work(sql, &call)
         });
-        self.commit(write.map(|result| result?)).await
+        self.commit(write).await
     }
 
     /// Returns the responses of the peers to `request`, as JSON, and the names of those that are

@@ -137,11 +137,11 @@ impl AmendRequest {
                 })
         };
 
-        if let Some(content) = write(false).await?? {
+        if let Some(content) = write(false).await? {
             self.cascade(AmendedContent::Alert(self.id, content))
                 .run(engine, tenant)
                 .await?;
-            write(true).await??;
+            write(true).await?;
         }
         if self.payload.is_none() {
             // This frees the contents of the attachment.
@@ -168,19 +168,14 @@ impl AmendRequest {
         sql: &mut dyn Transaction,
         not_found: &ProtocolError,
         has_cascaded: bool,
-    ) -> SqlResult<Result<Option<AlertContent>>> {
+    ) -> SqlResult<Option<AlertContent>> {
         sql.flush_channel(&self.channel)?;
         let page = amendments::get(sql, &self.channel, self.id)?;
         let Some((_, old)) = page.iter().next() else {
-            return Ok(Err(not_found.clone()));
+            return Err(not_found.clone().into());
         };
-        let headers = match self
-            .authorize(sql, &old)?
-            .and_then(|()| self.new_headers(&old))
-        {
-            Ok(headers) => headers,
-            Err(error) => return Ok(Err(error)),
-        };
+        self.authorize(sql, &old)?;
+        let headers = self.new_headers(&old)?;
 
         let is_deletion = self.payload.is_none();
         let new = match &self.payload {
@@ -198,7 +193,7 @@ impl AmendRequest {
         let max_bytes = self.call.server.hub.limits.history_bytes;
         if growth > allowance && !channels::has_room(sql, &self.channel, growth, max_bytes)? {
             let message = "the channel's history has no room for a longer text; send a new message";
-            return Ok(Err(ProtocolError::new(Code::TooLarge, message)));
+            return Err(ProtocolError::new(Code::TooLarge, message).into());
         }
 
         lock_hub(sql)?;
@@ -216,22 +211,23 @@ impl AmendRequest {
         original.clear_monitor(sql)?;
 
         if !has_cascaded && let Some(content) = AlertContent::of(&original.item, old.from) {
-            return Ok(Ok(Some(content)));
+            return Ok(Some(content));
         }
         amendments::rewrite(sql, &self.channel, self.id, [&old, &new], is_deletion)?;
-        Ok(Ok(None))
+        Ok(None)
     }
 
-    fn authorize(&self, sql: &mut dyn Transaction, message: &Record<'_>) -> SqlResult<Result<()>> {
+    fn authorize(&self, sql: &mut dyn Transaction, message: &Record<'_>) -> SqlResult<()> {
         if self.is_sender(message)
             || self.payload.is_none() && (self.call.is_admin() || self.is_own_ping(sql, message)?)
         {
-            return Ok(Ok(()));
+            return Ok(());
         }
-        Ok(Err(ProtocolError::denied(
+        Err(ProtocolError::denied(
             DenialReason::AccessDenied,
             "only its sender can edit a message, and only its sender or an admin can delete it",
-        )))
+        )
+        .into())
     }
 
     /// Returns `true` if the hub has relayed `message` as a ping to a monitor of the caller.

@@ -153,7 +153,7 @@ impl CreateGroups {
         let private = &call.server.access.private;
         let tenant = call.tenant().id;
         let write = call.transact(move |sql, call| self.write(sql, call));
-        let (rows, backfills) = write.await??;
+        let (rows, backfills) = write.await?;
         engine.hints.broadcast(Hint::Groups);
 
         if !backfills.is_empty() {
@@ -167,7 +167,7 @@ impl CreateGroups {
         Ok(rows)
     }
 
-    fn write(&self, sql: &mut dyn Sql, call: &OwnedCall) -> SqlResult<Result<GroupRows>> {
+    fn write(&self, sql: &mut dyn Sql, call: &OwnedCall) -> SqlResult<GroupRows> {
         repository::lock_hub(sql)?;
         let mut rows = Vec::new();
         let mut absent = Vec::new();
@@ -206,14 +206,14 @@ impl CreateGroups {
                 "the hub already has {total} groups with ack=on; an admin can remove one with \
                  group delete"
             );
-            return Ok(Err(ProtocolError::new(Code::TooMany, message)));
+            return Err(ProtocolError::new(Code::TooMany, message).into());
         }
         if absent.len() + ownerless.len() > max_owned.saturating_sub(owned) {
             let message = format!(
                 "an account may own at most {} groups with ack=on; reuse or delete one of yours",
                 max_owned
             );
-            return Ok(Err(ProtocolError::new(Code::TooMany, message)));
+            return Err(ProtocolError::new(Code::TooMany, message).into());
         }
 
         for row in ownerless {
@@ -236,6 +236,6 @@ impl CreateGroups {
             }
             rows.push(row);
         }
-        Ok(Ok((rows, backfills)))
+        Ok((rows, backfills))
     }
 }

@@ -15,7 +15,7 @@ use hubbub_paging::alerts::clock::elapsed_ms;
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
 use hubbub_paging::delivery::coverage::Coverage;
-use hubbub_paging::delivery::{DeliveryTable, Skip, Wakeups, authorize_ack, respond_permission};
+use hubbub_paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
@@ -324,15 +324,13 @@ async fn find_authorized(
     };
 
     let find = call.query(move |sql, call| {
-        let alert = match find_to_change(sql, &channel, selector.as_ref(), state)? {
-            Ok(alert) => alert,
-            Err(error) => return Ok(Err(error)),
-        };
-        let access = &call.server.access;
-        let allowed = authorize_ack(sql, access, call.login(), &alert)?;
-        Ok(allowed.map(|()| alert))
+        let alert = find_to_change(sql, &channel, selector.as_ref(), state)?;
+        match ack_denial(sql, &call.server.access, call.login(), &alert)? {
+            Some(denial) => Err(denial.into()),
+            None => Ok(alert),
+        }
     });
-    find.await?
+    find.await
 }
 
 /// Acknowledges or resolves an alert.
@@ -477,7 +475,7 @@ fn find_to_change(
     channel: &str,
     selector: Option<&AlertRef>,
     state: AlertState,
-) -> SqlResult<Result<Alert>> {
+) -> SqlResult<Alert> {
     let mut found = match selector {
         Some(selector) => {
             Vec::from_iter(selector.find(sql)?.filter(|alert| alert.channel == channel))
@@ -488,15 +486,16 @@ fn find_to_change(
         found.retain(|alert| alert.acked_ms.is_none());
     }
     let problem = match (found.len(), selector) {
-        (1, _) => return Ok(Ok(found.swap_remove(0))),
+        (1, _) => return Ok(found.swap_remove(0)),
         (0, Some(AlertRef::Key(_, key))) => format!("no alert with the key {}", quote(key)),
         (0, Some(AlertRef::Id(id))) => format!("no alert with the id {id}"),
         (0, None) => "no unresolved alert".to_owned(),
         _ => "several unresolved alerts, so name one by its key".to_owned(),
     };
-    Ok(Err(ProtocolError::bad_argument(format!(
+    Err(ProtocolError::bad_argument(format!(
         "the channel {channel} has {problem}; the alerts command lists each alert's channel and key"
-    ))))
+    ))
+    .into())
 }
 
 /// Replies with the state of an alert, once the message that requests `state` is committed.

@@ -61,15 +61,11 @@ pub(crate) async fn calendar(call: Arc<OwnedCall>) -> Result<Reply> {
         // A revocation that has committed in the meantime could not delete this feed.
         let newer = acl::load_if_changed(sql, &call.server.access)?;
         let access = newer.as_ref().unwrap_or(&call.server.access);
-        if let Err(error) =
-            access.check_not_revoked(call.caller.principal(), repository::now_ms(sql)?)
-        {
-            return Ok(Err(error));
-        }
+        access.check_not_revoked(call.caller.principal(), repository::now_ms(sql)?)?;
         let secret = calendars::ensure(sql, &key, &new, &digest(&[&new]))?;
-        Ok(Ok((secret == new, secret)))
+        Ok((secret == new, secret))
     });
-    let (is_new, secret) = write.await??;
+    let (is_new, secret) = write.await?;
     if is_new {
         call.audit(&object, "created");
     }

@@ -23,35 +23,6 @@ use hubbub_store::repository::destinations::{self, Definition, DestinationId, St
 use hubbub_store::repository::{self, alerts, lock_hub, oncall};
 use std::sync::Arc;
 
-/// Why a change has stopped. It must be refused before it writes anything.
-pub(super) enum ChangeError {
-    Refused(ProtocolError),
-    Storage(hubbub_store::Error),
-}
-
-pub(super) type ChangeResult<T> = std::result::Result<T, ChangeError>;
-
-impl From<ProtocolError> for ChangeError {
-    fn from(error: ProtocolError) -> ChangeError {
-        ChangeError::Refused(error)
-    }
-}
-
-impl From<hubbub_store::Error> for ChangeError {
-    fn from(error: hubbub_store::Error) -> ChangeError {
-        ChangeError::Storage(error)
-    }
-}
-
-/// Converts `result` to the output of a transaction, in which a refusal is not a failure.
-pub(super) fn nest<T>(result: ChangeResult<T>) -> SqlResult<Result<T>> {
-    match result {
-        Ok(value) => Ok(Ok(value)),
-        Err(ChangeError::Refused(error)) => Ok(Err(error)),
-        Err(ChangeError::Storage(error)) => Err(error),
-    }
-}
-
 /// A transaction that holds the hub lock.
 pub(super) struct Draft<'a> {
     pub sql: &'a mut dyn Transaction,
@@ -91,7 +62,7 @@ impl Changed<Done> {
 pub(super) async fn change<T: Send + 'static>(
     call: &Arc<OwnedCall>,
     is_dry_run: bool,
-    work: impl Fn(&mut Draft<'_>) -> ChangeResult<T> + Send + 'static,
+    work: impl Fn(&mut Draft<'_>) -> SqlResult<T> + Send + 'static,
 ) -> Result<Changed<T>> {
     // This also seeds the generator of webhook secrets, off the executor.
     let keys = rt::unblock(SigningKeys::generate).await;
@@ -100,9 +71,7 @@ pub(super) async fn change<T: Send + 'static>(
     let write = call.transact(move |sql, call| {
         lock_hub(sql)?;
         // A revocation may have committed while this transaction waited for the lock.
-        if let Err(error) = call.reauthorize() {
-            return Ok(Err(error));
-        }
+        call.reauthorize()?;
         let now_ms = repository::now_ms(sql)?;
         let table = call.server.delivery.current_table(sql)?;
         let mut draft = Draft {
@@ -116,10 +85,7 @@ pub(super) async fn change<T: Send + 'static>(
             keys: &keys,
             audit_entries: Vec::new(),
         };
-        let value = match nest(work(&mut draft))? {
-            Ok(value) => value,
-            Err(error) => return Ok(Err(error)),
-        };
+        let value = work(&mut draft)?;
 
         // After a member's change, the alerts catch up at a pace that members cannot force.
         if call.is_admin() && !draft.audit_entries.is_empty() {
@@ -128,10 +94,10 @@ pub(super) async fn change<T: Send + 'static>(
         let observations = Observations::load(draft.sql, &call.server.access)?;
         let tables = (table, draft.table);
         let effects = (draft.audit_entries, draft.wakeups);
-        Ok(Ok((value, tables, observations, now_ms, effects)))
+        Ok((value, tables, observations, now_ms, effects))
     });
 
-    let (value, (old_table, table), observations, now_ms, effects) = write.await??;
+    let (value, (old_table, table), observations, now_ms, effects) = write.await?;
     let (audit_entries, wakeups) = effects;
     for (object, change) in &audit_entries {
         call.audit(object, change);
@@ -201,7 +167,7 @@ impl Draft<'_> {
         &mut self,
         id: Option<DestinationId>,
         definition: Definition,
-    ) -> ChangeResult<DestinationId> {
+    ) -> SqlResult<DestinationId> {
         let old = id.and_then(|id| self.table.get(id));
         let is_new = old.is_none();
         let id = match old {
@@ -232,7 +198,7 @@ impl Draft<'_> {
     }
 
     /// Enables a destination again if it has ended.
-    pub(super) fn enable(&mut self, destination: &Destination) -> ChangeResult<()> {
+    pub(super) fn enable(&mut self, destination: &Destination) -> SqlResult<()> {
         let mut definition = destination.definition.clone();
         definition.is_ended = false;
         self.put_destination(Some(destination.id), definition)
@@ -240,7 +206,7 @@ impl Draft<'_> {
     }
 
     /// Deletes a destination with its waiting deliveries.
-    pub(super) fn delete_destination(&mut self, destination: &Destination) -> ChangeResult<()> {
+    pub(super) fn delete_destination(&mut self, destination: &Destination) -> SqlResult<()> {
         if !self.is_dry_run {
             destinations::delete(self.sql, &[destination.id])?;
         }
@@ -256,7 +222,7 @@ impl Draft<'_> {
         name: &str,
         policy: Option<Policy>,
         change: &str,
-    ) -> ChangeResult<()> {
+    ) -> SqlResult<()> {
         if !self.is_dry_run {
             let json = policy.as_ref().map(to_json);
             oncall::set_policy(self.sql, &fold_case(name), json.as_deref())?;
@@ -288,7 +254,7 @@ impl Draft<'_> {
         name: &str,
         rotation: Option<Rotation>,
         change: &str,
-    ) -> ChangeResult<()> {
+    ) -> SqlResult<()> {
         let key = fold_case(name);
         if !self.is_dry_run {
             oncall::set_rotation(self.sql, &key, rotation.as_ref().map(to_json).as_deref())?;

@@ -1,6 +1,6 @@
 //! The `contact`, `contacts` and `pushkey` commands.
 
-use super::change::{ChangeResult, Draft, change, to_json};
+use super::change::{Draft, change, to_json};
 use super::{arguments, lists, targets};
 use crate::auth::by_other;
 use crate::context::{OwnedCall, Result, SqlResult, Stage, validate_short_text};
@@ -52,7 +52,12 @@ pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Stage> {
         }
         Some("verify") => {
             let contact = find(&call, &table)?.ok_or_else(no_such_contact)?;
-            let mut reply = Box::new(change(&call, false, verify).await?.value);
+            let mut reply = match change(&call, false, verify).await?.value {
+                Verification::Done(reply) => reply,
+                Verification::WrongCode(problem) => {
+                    return Err(ProtocolError::bad_argument(problem));
+                }
+            };
             if reply.contact.status.state == TargetState::Unverified {
                 return Ok(Stage::Waiting(Box::pin(async move {
                     send_code(&call, &contact).await?;
@@ -210,7 +215,7 @@ fn describe(
     Ok(rows)
 }
 
-fn reply(draft: &mut Draft<'_>, id: DestinationId) -> ChangeResult<ContactReply> {
+fn reply(draft: &mut Draft<'_>, id: DestinationId) -> SqlResult<ContactReply> {
     let contact = describe(draft.sql, &draft.table, &[id])?.pop();
     Ok(ContactReply {
         contact: contact.ok_or_else(no_such_contact)?,
@@ -222,7 +227,7 @@ fn reply(draft: &mut Draft<'_>, id: DestinationId) -> ChangeResult<ContactReply>
 }
 
 /// Adds a contact method, or changes the options that the command gives.
-fn add(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
+fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     let call = draft.call;
     let command = &call.command();
     let old = find(call, &draft.table)?;
@@ -274,7 +279,7 @@ fn add(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
 }
 
 /// Tells `person` of a new contact method, in all other ways.
-fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> ChangeResult<()> {
+fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> SqlResult<()> {
     let account = arguments::account(draft.call, person)?;
     let contact = draft.table.get(id).ok_or_else(no_such_contact)?;
     let text = format!(
@@ -295,7 +300,7 @@ fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> ChangeRes
 }
 
 /// Checks that the caller may add the command's target, and returns its definition.
-fn define(draft: &mut Draft<'_>) -> ChangeResult<Definition> {
+fn define(draft: &mut Draft<'_>) -> SqlResult<Definition> {
     let call = draft.call;
     let (person, serial) = person(call)?;
     let text = call.command().required("target")?;
@@ -388,8 +393,15 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     }
 }
 
-/// Checks the command's code, if it has one. Unlike other refusals, a wrong code is recorded.
-fn verify(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
+/// The output of [`verify`].
+enum Verification {
+    Done(Box<ContactReply>),
+    /// Holds the error message. This is not a refusal, which would roll back the count of attempts.
+    WrongCode(String),
+}
+
+/// Checks the command's code, if it has one, and counts the attempt.
+fn verify(draft: &mut Draft<'_>) -> SqlResult<Verification> {
     let contact = find(draft.call, &draft.table)?.ok_or_else(no_such_contact)?;
     let id = contact.id;
     if let Some(entered) = draft.call.command().text("code")?
@@ -403,7 +415,7 @@ fn verify(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
             )),
         };
         if let Some(problem) = problem {
-            return Err(ProtocolError::bad_argument(problem).into());
+            return Ok(Verification::WrongCode(problem));
         }
         let definition = Definition {
             is_verified: true,
@@ -411,10 +423,10 @@ fn verify(draft: &mut Draft<'_>) -> ChangeResult<ContactReply> {
         };
         draft.put_destination(Some(id), definition)?;
     }
-    reply(draft, id)
+    Ok(Verification::Done(Box::new(reply(draft, id)?)))
 }
 
-fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
+fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
     let Some(contact) = find(draft.call, &draft.table)? else {
         return Ok(lists::nothing_deleted(no_such_contact()));
     };

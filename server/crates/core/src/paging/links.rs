@@ -10,12 +10,13 @@ use futures::future::try_join_all;
 use hubbub_auth::digest;
 use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_notify::LinkKey;
-use hubbub_paging::delivery::authorize_ack;
+use hubbub_paging::delivery::ack_denial;
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::delivery::AlertInfo;
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::alerts::{self, Alert};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -43,14 +44,14 @@ pub struct LinkedAlert {
     /// The path of a page with the open occurrence, if this one is resolved and has fired again.
     pub successor: Option<String>,
     row: Alert,
-    /// Whether the recipient may acknowledge it.
-    permission: Result<()>,
+    /// Why the recipient may not acknowledge it, or `None` if they may.
+    denial: Option<ProtocolError>,
 }
 
 impl AckLink {
     /// Iterates over the open alerts that the recipient may acknowledge.
     pub fn pending(&self) -> impl Iterator<Item = &LinkedAlert> {
-        self.open().filter(|alert| alert.permission.is_ok())
+        self.open().filter(|alert| alert.denial.is_none())
     }
 
     /// Iterates over the alerts that nobody has acknowledged or resolved.
@@ -101,7 +102,7 @@ impl Server {
                 linked.push(LinkedAlert {
                     info: describe(&row, &table, &HashMap::new(), usize::MAX),
                     successor,
-                    permission: authorize_ack(sql, &access, Some(&login), &row)?,
+                    denial: ack_denial(sql, &access, Some(&login), &row)?,
                     row,
                 });
             }
@@ -128,8 +129,10 @@ impl Server {
     /// if the database fails. Some alerts may then have been acknowledged.
     pub async fn acknowledge_link(&self, link: &AckLink, addr: Option<IpAddr>) -> Result<usize> {
         let pending: Vec<_> = link.pending().collect();
-        if let (Some(open), []) = (link.open().next(), pending.as_slice()) {
-            open.permission.clone()?;
+        if pending.is_empty()
+            && let Some(denial) = link.open().find_map(|alert| alert.denial.clone())
+        {
+            return Err(denial);
         }
 
         let ip = addr.unwrap_or(Ipv4Addr::UNSPECIFIED.into());

@@ -1,6 +1,5 @@
 //! The `monitor` and `monitors` commands.
 
-use super::change::{ChangeResult, nest};
 use super::{arguments, lists};
 use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
@@ -133,7 +132,7 @@ fn check_owner(call: &OwnedCall, monitor: &Monitor, is_change: bool) -> Result<(
 }
 
 /// Returns the monitor of `channel` if the caller may change it, and takes the hub lock.
-fn find_own(sql: &mut dyn Transaction, call: &OwnedCall, channel: &str) -> ChangeResult<Monitor> {
+fn find_own(sql: &mut dyn Transaction, call: &OwnedCall, channel: &str) -> SqlResult<Monitor> {
     call.authorize(Permission::Write, channel)?;
     lock_hub(sql)?;
     let monitor = monitors::get(sql, channel)?.ok_or_else(|| {
@@ -196,9 +195,9 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let channels = vec![requested.channel.clone()];
     let write = call.transact_channels(channels, move |sql, call| {
-        nest(write(sql, call, &requested, counts_activity))
+        write(sql, call, &requested, counts_activity)
     });
-    let (reply, is_change) = write.await??;
+    let (reply, is_change) = write.await?;
     if is_change {
         let change = if reply.created { "added" } else { "set" };
         call.audit(&format!("monitor/{}", reply.monitor.channel), change);
@@ -268,7 +267,7 @@ fn write(
     call: &OwnedCall,
     requested: &Monitor,
     counts_activity: Option<bool>,
-) -> ChangeResult<(MonitorReply, bool)> {
+) -> SqlResult<(MonitorReply, bool)> {
     let server = &call.server;
     call.authorize(Permission::Write, &requested.channel)?;
     // A hub without monitors writes no stamps, which must not look like an outage to this one.
@@ -308,7 +307,7 @@ fn write(
         }
         let channel = &requested.channel;
         let is_team = server.effects.is_team_channel(channel);
-        make_durable(sql, &server.hub, channel, call.tenant(), is_team)??;
+        make_durable(sql, &server.hub, channel, call.tenant(), is_team)?;
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
         let alert = alerts::latest(sql, &requested.channel, HEARTBEAT_KEY)?;
         let monitor = Monitor {
@@ -358,14 +357,12 @@ fn reply(
 async fn regenerate(call: Arc<OwnedCall>) -> Result<Reply> {
     let channel = monitored_channel(&call).await?;
     call.authorize(Permission::Write, &channel)?;
-    let write = move |sql: &mut dyn Transaction, call: &OwnedCall| {
+    let write = call.transact(move |sql, call| {
         let monitor = with_new_key(call, find_own(sql, call, &channel)?)?;
         monitors::set_ping_key(sql, &monitor)?;
-        Ok(reply(sql, call, monitor, false)?)
-    };
-    let reply = call
-        .transact(move |sql, call| nest(write(sql, call)))
-        .await??;
+        reply(sql, call, monitor, false)
+    });
+    let reply = write.await?;
     call.audit(
         &format!("monitor/{}", reply.monitor.channel),
         "new ping URL",
@@ -381,12 +378,11 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let summary = format!("deleted the monitor of {channel}");
     let object = format!("monitor/{channel}");
     let delete = call.transact_channels(vec![channel.clone()], move |sql, call| {
-        nest(find_own(sql, call, &channel).and_then(|monitor| {
-            monitors::delete(sql, &channel)?;
-            Ok(monitor.is_down)
-        }))
+        let monitor = find_own(sql, call, &channel)?;
+        monitors::delete(sql, &channel)?;
+        Ok(monitor.is_down)
     });
-    let was_down = delete.await??;
+    let was_down = delete.await?;
     call.audit(&object, "deleted");
     let warning = was_down.then(|| "its alert stays until somebody resolves it".to_owned());
     Ok(Reply::Done(Done::new(summary).with_warning(warning)))

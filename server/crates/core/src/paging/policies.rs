@@ -1,10 +1,10 @@
 //! The `policy` command.
 
-use super::change::{ChangeResult, Draft, change, describe_changes};
+use super::change::{Draft, change, describe_changes};
 use super::oncall::Viewer;
 use super::rotations::find_rotation;
 use super::{arguments, lists, targets};
-use crate::context::{OwnedCall, Result, Stage};
+use crate::context::{OwnedCall, Result, SqlResult, Stage};
 use hubbub_paging::delivery::forecast::example_channel;
 use hubbub_paging::delivery::{DeliveryTable, Purpose};
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy, PolicyStep, Recipient};
@@ -112,7 +112,7 @@ fn find_policy<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Policy> {
 
 /// Creates a policy, or changes what the command gives. Returns the changes, and the secrets of new
 /// webhooks.
-fn set(draft: &mut Draft<'_>) -> ChangeResult<(Vec<String>, Vec<String>)> {
+fn set(draft: &mut Draft<'_>) -> SqlResult<(Vec<String>, Vec<String>)> {
     let command = &draft.call.command();
     let name = command.required("name")?;
     let old = draft.table.policies.get(validate_name(&name)?).cloned();
@@ -366,7 +366,7 @@ fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String);
 }
 
 /// Deletes a policy. The default one pages the admins again.
-fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
+fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
     let name = draft.call.command().required("name")?;
     if let Err(missing) = find_policy(&draft.table, &name) {
         return Ok(lists::nothing_deleted(missing));

@@ -1,6 +1,6 @@
 //! The `provider` and `providers` commands, and the task that notices when a provider works again.
 
-use super::change::{ChangeResult, Draft, change};
+use super::change::{Draft, change};
 use super::{arguments, lists, targets};
 use crate::context::{OwnedCall, Result, Server, SqlResult, Stage};
 use hubbub_hub::quota::Tenant;
@@ -215,7 +215,7 @@ fn dependents(table: &DeliveryTable, kind: &str) -> Vec<DestinationId> {
 }
 
 /// Sets a provider. The secret is part of the URL, so it cannot be kept for another host.
-fn set(draft: &mut Draft<'_>, kind: &str) -> ChangeResult<Done> {
+fn set(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
     let command = draft.call.command();
     let old = providers::get(draft.sql, kind)?;
     let url = match (command.text("url")?, &old) {
@@ -253,7 +253,7 @@ async fn resume(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) {
     }
 }
 
-fn delete(draft: &mut Draft<'_>, kind: &str) -> ChangeResult<Done> {
+fn delete(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
     if providers::get(draft.sql, kind)?.is_none() {
         return Ok(lists::nothing_deleted(no_such_provider(kind)));
     }

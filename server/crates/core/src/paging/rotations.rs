@@ -1,10 +1,10 @@
 //! The `rotation` and `rotations` commands.
 
-use super::change::{ChangeResult, Draft, change, describe_changes};
+use super::change::{Draft, change, describe_changes};
 use super::contacts::require_account;
 use super::oncall::{Viewer, view};
 use super::{arguments, lists};
-use crate::context::{OwnedCall, Result};
+use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::forecast::HORIZON_MS;
 use hubbub_paging::oncall::policy::DEFAULT_POLICY;
@@ -140,7 +140,7 @@ fn time_text(unix_ms: i64) -> String {
 }
 
 /// Creates a rotation, or changes the people and the options that the command gives.
-fn set(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
+fn set(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     let call = draft.call;
     call.require_admin("changing a rotation")?;
     let command = &call.command();
@@ -270,7 +270,7 @@ fn find_for_override(draft: &Draft<'_>) -> Result<Rotation> {
     Ok(rotation.clone())
 }
 
-fn add_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
+fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     let call = draft.call;
     let command = &call.command();
     let now_ms = draft.now_ms;
@@ -337,7 +337,7 @@ fn add_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
     Ok(vec![change])
 }
 
-fn cancel_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
+fn cancel_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     let mut rotation = find_for_override(draft)?;
     let id = match &arguments::list(&draft.call.command(), "people")?[..] {
         [id] => id.parse().ok(),
@@ -354,7 +354,7 @@ fn cancel_override(draft: &mut Draft<'_>) -> ChangeResult<Vec<String>> {
     Ok(vec![change])
 }
 
-fn delete(draft: &mut Draft<'_>) -> ChangeResult<Done> {
+fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
     let call = draft.call;
     call.require_admin("deleting a rotation")?;
     let name = call.command().required("name")?;

@@ -1,6 +1,6 @@
 //! The `route` and `routes` commands.
 
-use super::change::{ChangeResult, Draft, change, to_json};
+use super::change::{Draft, change, to_json};
 use super::{arguments, lists, targets};
 use crate::context::{OwnedCall, Result, SqlResult, Stage, optional_pattern, text_reply};
 use hubbub_hub::is_server_local;
@@ -127,7 +127,7 @@ fn parse_source(text: &str) -> Result<Pattern> {
     Pattern::parse(text)
 }
 
-fn add(draft: &mut Draft<'_>) -> ChangeResult<RouteReply> {
+fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
     let OwnedCall { server, caller, .. } = draft.call;
     let command = &draft.call.command();
     let source = parse_source(&command.required("source")?)?;
@@ -206,7 +206,7 @@ fn check_route(call: &OwnedCall, source: &Pattern, target: &str) -> Result<()> {
     call.authorize(Permission::Read, name)
 }
 
-fn delete(draft: &mut Draft<'_>) -> ChangeResult<Reply> {
+fn delete(draft: &mut Draft<'_>) -> SqlResult<Reply> {
     let route = find(draft.call, &draft.table)?;
     if route.definition.source.as_deref() == Some(watchdog::SOURCE) {
         let message =

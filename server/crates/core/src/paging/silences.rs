@@ -60,7 +60,7 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
             now_ms,
         ) {
             let message = format!("a silence requires read-write access to {pattern}");
-            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+            return Err(ProtocolError::new(Code::NotAllowed, message).into());
         }
 
         let change = Change::new(
@@ -69,13 +69,11 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
             pattern.as_str(),
             silences::current(sql)?,
             now_ms,
-        );
-        if let Ok(change) = &change {
-            change.write(sql, &pattern)?;
-        }
+        )?;
+        change.write(sql, &pattern)?;
         Ok(change)
     });
-    let change = write.await??;
+    let change = write.await?;
 
     let mut clauses = vec![match &change.new {
         Some(new) => format!("set {}", describe_period(new)),

@@ -142,7 +142,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
     let is_unused = is_unused(call, channel).await?;
     let queried = request.clone();
     let read = call.query(move |sql, call| queried.stored_use(sql, call));
-    let stored = read.await??;
+    let stored = read.await?;
     let is_free = is_unused
         && !stored.has_data
         && stored.other_followers.is_empty()
@@ -384,19 +384,17 @@ impl PrivacyChange {
         ))
     }
 
-    fn stored_use(&self, sql: &mut dyn Reader, call: &OwnedCall) -> SqlResult<Result<StoredUse>> {
+    fn stored_use(&self, sql: &mut dyn Reader, call: &OwnedCall) -> SqlResult<StoredUse> {
         let channel = &self.channel;
         let stored = channels::get(sql, channel)?;
-        if let Err(error) = check_takeover(sql, &call.server.access, call.login(), &stored)? {
-            return Ok(Err(error));
-        }
+        check_takeover(sql, &call.server.access, call.login(), &stored)?;
 
         let privileges = ChannelPrivileges::of(&call.server, &call.caller, channel);
         let tenant = call.tenant();
         let namespace = call.caller.principal().namespace();
         let mut other_followers = conversations::followers(sql, channel)?;
         other_followers.retain(|name| !self.names.contains(name));
-        Ok(Ok(StoredUse {
+        Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
             monitor_owner: monitors::get(sql, channel)?.map(|monitor| monitor.owner),
             has_other_alerts: alerts::has_other_reporters(sql, channel, &tenant.to_string())?,
@@ -407,7 +405,7 @@ impl PrivacyChange {
                 || !history::newest(sql, channel, HlcRange::ALL, 1, usize::MAX)?.is_empty()
                 || channels::has_pending_work(sql, channel)?,
             other_followers,
-        }))
+        })
     }
 
     /// Returns `true` if somebody other than the members subscribes to the channel's exact name.

@@ -3,7 +3,7 @@
 //! A batch is committed to the database before it is delivered and acknowledged. If the commit
 //! fails, no subscriber receives it.
 
-use super::effects::{BatchEffects, EffectAdmission, alert_state};
+use super::effects::{BatchEffects, alert_state};
 use super::enqueue::matching_groups;
 use super::submission::{Partition, Submission};
 use hubbub_engine::{Envelope, GroupJob};
@@ -164,11 +164,11 @@ impl WriteOp for DurableBatch {
         self.rejection = None;
         let batch = &mut self.batch;
         let name = &batch.channel.name;
-        match self.effects.admit(transaction, hub, name)? {
-            EffectAdmission::Publish => {}
-            EffectAdmission::Skip => return Ok(()),
-            EffectAdmission::Reject(error) => {
-                self.rejection = Some(error);
+        match self.effects.admit(transaction, hub, name) {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(error) => {
+                self.rejection = Some(error.refusal().ok_or(error)?);
                 return Ok(());
             }
         }

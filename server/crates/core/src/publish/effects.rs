@@ -12,7 +12,7 @@ use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, AlertMessage};
 use hubbub_paging::alerts::{make_durable, monitor, quota};
 use hubbub_paging::delivery::{
-    DeliveryService, Wakeups, authorize_ack, enqueue_messages, enqueue_stored_direct,
+    DeliveryService, Wakeups, ack_denial, enqueue_messages, enqueue_stored_direct,
 };
 use hubbub_persistence::acl;
 use hubbub_runtime::logging::audit::Actor;
@@ -96,7 +96,7 @@ impl EffectContext {
         let login = access.login(author.clone());
         let now_ms = repository::now_ms(sql)?;
         Ok(access.check_not_revoked(author, now_ms).is_err()
-            || authorize_ack(sql, access, Some(&login), &alert)?.is_err())
+            || ack_denial(sql, access, Some(&login), &alert)?.is_some())
     }
 }
 
@@ -118,14 +118,6 @@ fn urgency(item: &Item<'_>, author: &AlertAuthor) -> Urgency {
         Some(AlertState::Open) if author.tenant.is_some() && priority < 5 => Urgency::Alert,
         Some(_) => Urgency::Critical,
     }
-}
-
-/// The result of [`BatchEffects::admit`].
-pub(super) enum EffectAdmission {
-    Publish,
-    /// The precondition does not hold.
-    Skip,
-    Reject(ProtocolError),
 }
 
 /// The effects of one batch.
@@ -192,14 +184,16 @@ impl BatchEffects {
         self.alert_count > 0 || self.source == monitor::Source::Ping
     }
 
-    /// Decides whether the batch may be published, and makes its channel durable if it changes
-    /// alerts. Must be the first step of the batch's transaction.
+    /// Makes the batch's channel durable if it changes alerts. Returns `false` if the batch must be
+    /// skipped, because its precondition does not hold. Must be the first step of its transaction.
+    ///
+    /// A refusal, with `too-many` or `not-allowed`, precedes any write, so it needs no savepoint.
     pub(super) fn admit(
         &mut self,
         transaction: &mut dyn Transaction,
         hub: &Hub,
         channel: &str,
-    ) -> Result<EffectAdmission, Error> {
+    ) -> Result<bool, Error> {
         (self.wakeups, self.new_settings) = Default::default();
         self.snoozes = 0;
         self.added_bytes = 0;
@@ -208,7 +202,7 @@ impl BatchEffects {
             transaction.set_urgency(Urgency::Alert)?;
         }
         let Some((messages, author)) = self.alerts.as_deref() else {
-            return Ok(EffectAdmission::Publish);
+            return Ok(true);
         };
 
         let urgencies = messages
@@ -218,10 +212,7 @@ impl BatchEffects {
         lock_hub(transaction)?;
         if let Some(tenant) = author.tenant {
             for (_, record) in messages.iter() {
-                let checked = quota::check(transaction, channel, &record.item, tenant)?;
-                if let Err(error) = checked {
-                    return Ok(EffectAdmission::Reject(error));
-                }
+                quota::check(transaction, channel, &record.item, tenant)?;
             }
         }
         if let Some(Actor { principal, .. }) = &author.actor {
@@ -229,28 +220,20 @@ impl BatchEffects {
             for (_, record) in messages.iter() {
                 if context.is_revoked_ack(transaction, channel, &record.item, principal)? {
                     let message = format!("you may no longer acknowledge the alerts of {channel}");
-                    let error = ProtocolError::new(Code::NotAllowed, message);
-                    return Ok(EffectAdmission::Reject(error));
+                    return Err(ProtocolError::new(Code::NotAllowed, message).into());
                 }
             }
         }
         if let Some(precondition) = &author.precondition
             && !precondition(transaction)?
         {
-            return Ok(EffectAdmission::Skip);
+            return Ok(false);
         }
 
         let tenant = author.tenant.unwrap_or_default();
         let is_team = self.context.is_team_channel(channel);
-        Ok(
-            match make_durable(transaction, hub, channel, tenant, is_team)? {
-                Ok(settings) => {
-                    self.new_settings = settings.map(Box::new);
-                    EffectAdmission::Publish
-                }
-                Err(error) => EffectAdmission::Reject(error),
-            },
-        )
+        self.new_settings = make_durable(transaction, hub, channel, tenant, is_team)?.map(Box::new);
+        Ok(true)
     }
 
     /// Applies the batch's messages to their alerts, except for those whose index `is_duplicate`.

@@ -18,7 +18,6 @@ pub mod transition;
 use hubbub_hub::quota::{Tenant, exceeded};
 use hubbub_hub::{Hub, Retention};
 use hubbub_persistence::to_stored_retention;
-use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{
     Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, TEAM_HISTORY_BYTES,
 };
@@ -42,9 +41,9 @@ pub fn make_durable(
     channel: &str,
     tenant: Tenant,
     is_team: bool,
-) -> Result<Result<Option<StoredChannel>, ProtocolError>, Error> {
+) -> Result<Option<StoredChannel>, Error> {
     if sql.channel_state(channel)?.is_durable {
-        return Ok(Ok(None));
+        return Ok(None);
     }
     sql.flush_channel(channel)?;
     let mut metadata = channels::get(sql, channel)?.metadata;
@@ -65,7 +64,7 @@ pub fn make_durable(
             || own >= MAX_CHANNELS_PER_TENANT
             || !tenant.may_hold(own + 1, total, MAX_PERMANENT_CHANNELS)
         {
-            return Ok(Err(exceeded("channels with alerts or monitors")));
+            return Err(exceeded("channels with alerts or monitors").into());
         }
         (metadata.is_permanent, metadata.tenant) = (true, charged);
     }
@@ -91,5 +90,5 @@ pub fn make_durable(
     };
     metadata.retention = Some(to_stored_retention(retention));
     channels::put(sql, channel, &metadata)?;
-    channels::get(sql, channel).map(|stored| Ok(Some(stored)))
+    channels::get(sql, channel).map(Some)
 }

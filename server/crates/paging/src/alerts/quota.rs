@@ -23,17 +23,17 @@ pub fn check(
     channel: &str,
     item: &Item<'_>,
     tenant: Tenant,
-) -> Result<Result<(), ProtocolError>, Error> {
+) -> Result<(), Error> {
     if AlertState::from_headers(item.headers) != Some(AlertState::Open) {
-        return Ok(Ok(()));
+        return Ok(());
     }
     let usage = usage(sql, tenant)?;
     let Some(message) = describe_excess(usage, tenant) else {
-        return Ok(Ok(()));
+        return Ok(());
     };
     if alerts::latest(sql, channel, &key_of(item))?.is_some_and(|alert| alert.resolved_ms.is_none())
     {
-        return Ok(Ok(()));
+        return Ok(());
     }
 
     let priority = requested_priority(&Headers::trusted(item.headers));
@@ -43,9 +43,9 @@ pub fn check(
         && tenant.may_hold(usage.own + 1, usage.total, capacity)
         && alerts::count_urgent(sql, &tenant.to_string(), priority)? < RESERVED_ALERTS_PER_PRIORITY
     {
-        return Ok(Ok(()));
+        return Ok(());
     }
-    Ok(Err(ProtocolError::new(Code::TooMany, message)))
+    Err(ProtocolError::new(Code::TooMany, message).into())
 }
 
 /// Returns `true` if only its reserve is left to `tenant`.

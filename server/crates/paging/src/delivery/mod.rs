@@ -26,7 +26,7 @@ pub use enqueue::{
     DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
     fit_payload,
 };
-pub use responders::{Skip, authorize_ack, respond_permission};
+pub use responders::{Skip, ack_denial, respond_permission};
 pub use table::{DeliveryTable, SigningKeys};
 pub use wakeups::Wakeups;
 

@@ -67,19 +67,21 @@ pub fn respond_permission(channel: &str) -> Permission {
     }
 }
 
-/// Checks that `login` may respond in an alert's channel, or that it may read the channel and the
-/// alert's policy has paged its account, if only in open clients.
-pub fn authorize_ack(
+/// Returns why `login` may not acknowledge an alert, or `None` if it may.
+///
+/// It may if it can respond in the alert's channel, or if it can read the channel and the alert's
+/// policy has paged its account, if only in open clients.
+pub fn ack_denial(
     sql: &mut dyn Sql,
     access: &AccessControl,
     login: Option<&Login>,
     alert: &Alert,
-) -> Result<Result<(), ProtocolError>, Error> {
+) -> Result<Option<ProtocolError>, Error> {
     let channel = &alert.channel;
     let authorize =
         |permission| access.authorize(login, None, permission, SubjectKind::Channel, channel);
-    let allowed = authorize(respond_permission(channel));
-    if allowed.is_err()
+    let denial = authorize(respond_permission(channel)).err();
+    if denial.is_some()
         && authorize(Permission::Read).is_ok()
         && let Some(name) = login.and_then(Login::account)
     {
@@ -94,8 +96,8 @@ pub fn authorize_ack(
         if Skip::all(alert).iter().any(has_rung)
             || alerts::has_paged(sql, alert.id, &fold_case(name), since_ms)?
         {
-            return Ok(Ok(()));
+            return Ok(None);
         }
     }
-    Ok(allowed)
+    Ok(denial)
 }

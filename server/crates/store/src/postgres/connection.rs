@@ -10,7 +10,7 @@ use super::tls::Connector;
 use super::url::{Host, PostgresUrl};
 use crate::sql::SqlDialect;
 use crate::{Error, ErrorKind, Param, Sql, ToParam};
-use futures::future::poll_fn;
+use futures::future::{join, poll_fn};
 use futures::stream::FuturesOrdered;
 use futures::{StreamExt, TryStreamExt};
 use hubbub_shared::clock;
@@ -59,6 +59,8 @@ pub(super) struct PgConnection {
     client: Client,
     driver: PgDriver,
     statements: HashMap<&'static str, Statement>,
+    /// See [`PgConnection::execute_with_next`].
+    queued: String,
     /// `None` if the server does not reveal it.
     timeline: Option<Timeline>,
     fence: Arc<TimelineFence>,
@@ -213,6 +215,7 @@ impl PgConnection {
             client,
             driver,
             statements: HashMap::new(),
+            queued: String::new(),
             timeline: None,
             fence: url.fence.clone(),
             is_closed: false,
@@ -288,7 +291,16 @@ impl PgConnection {
             ));
         }
 
-        let mut work = pin!(work(&self.client));
+        let queued = std::mem::take(&mut self.queued);
+        let client = &self.client;
+        let mut work = pin!(async {
+            if queued.is_empty() {
+                return work(client).await;
+            }
+            // Each request is sent when it is first polled, and `join` polls in order.
+            let (queued_result, result) = join(client.batch_execute(&queued), work(client)).await;
+            queued_result.and(result)
+        });
         let response = poll_fn(|context| -> Poll<Result<T, Error>> {
             // Poll the response first, because it may have arrived before the connection
             // closed.
@@ -351,6 +363,12 @@ impl PgConnection {
     /// Runs one or more statements without parameters.
     pub(super) fn execute_batch(&mut self, sql: &str) -> Result<(), Error> {
         self.run(STATEMENT_TIMEOUT, |client| client.batch_execute(sql))
+    }
+
+    /// Queues a statement without parameters. It is sent ahead of the next request, in the same round
+    /// trip, and its failure is reported as that request's.
+    pub(super) fn execute_with_next(&mut self, sql: &str) {
+        self.queued.extend([sql, ";"]);
     }
 
     /// Pipelines several statements in one round trip and returns the rows of each, or the first

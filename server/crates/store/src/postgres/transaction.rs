@@ -20,6 +20,7 @@ use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
+use std::rc::Rc;
 use tokio_postgres::Row;
 
 /// A PostgreSQL write transaction. Rolled back if it is dropped.
@@ -30,9 +31,10 @@ pub(super) struct PostgresTransaction<'a> {
     /// A cache of the `origin` table, which assigns an id to each [`Record::origin`] (the name of a
     /// source of sequence numbers).
     origins: &'a mut HashMap<Box<str>, i32>,
-    channels: HashMap<Box<str>, LockedChannel>,
-    /// The known idempotency keys, by channel and key prefix.
-    dedup_records: HashMap<(Box<str>, Box<str>), Vec<DedupRecord>>,
+    /// Copied on write, so that a savepoint costs nothing unless its work touches a channel.
+    locked: Rc<LockedRows>,
+    /// The value of `locked` at the savepoint, while there is one.
+    locked_at_savepoint: Option<Rc<LockedRows>>,
     rows: BufferedRows,
     /// Statements to send after the buffered rows, in order.
     deferred: Vec<(&'static str, Values)>,
@@ -40,10 +42,18 @@ pub(super) struct PostgresTransaction<'a> {
     /// acquired, so that a publish needs no further round trip.
     groups_version: i64,
     sessions_version: i64,
+    is_committed: bool,
+}
+
+/// The rows that a transaction has locked, including its buffered changes.
+#[derive(Clone, Default)]
+struct LockedRows {
+    channels: HashMap<Box<str>, LockedChannel>,
+    /// The known idempotency keys, by channel and key prefix.
+    dedup_records: HashMap<(Box<str>, Box<str>), Vec<DedupRecord>>,
     /// The position of the last durable message in the global order, and whether this transaction
     /// has advanced it. `None` until the `durable_position` row is locked.
     position: Option<(Position, bool)>,
-    is_committed: bool,
 }
 
 /// A locked channel row, including this transaction's buffered changes.
@@ -115,13 +125,12 @@ impl<'a> PostgresTransaction<'a> {
             connection,
             server,
             origins,
-            channels: HashMap::new(),
-            dedup_records: HashMap::new(),
+            locked: Rc::default(),
+            locked_at_savepoint: None,
             rows: BufferedRows::default(),
             deferred: Vec::new(),
             groups_version: 0,
             sessions_version: 0,
-            position: None,
             is_committed: false,
         };
         let mut missing = this.begin_and_lock(durability, intents)?;
@@ -181,14 +190,14 @@ impl<'a> PostgresTransaction<'a> {
         statements.extend(lookups.take());
         let mut results = self.connection.pipeline(&statements)?.into_iter().skip(1);
 
-        self.channels.clear();
-        self.dedup_records.clear();
+        self.locked = Rc::default();
         let position = results
             .next()
             .unwrap_or_default()
             .first()
             .and_then(|row| row.get::<_, Option<i64>>(0));
-        self.position = position.map(|position| (Position::new(position as u64), false));
+        self.locked_mut().position =
+            position.map(|position| (Position::new(position as u64), false));
         self.cache_channels(&results.next().unwrap_or_default());
         let versions = results.next().unwrap_or_default();
         (self.groups_version, self.sessions_version) = versions
@@ -204,14 +213,19 @@ impl<'a> PostgresTransaction<'a> {
                 hlc: Hlc::new(number(5)),
                 server: Some(row.get::<_, i32>(6) as u16),
             };
-            self.dedup_records
+            self.locked_mut()
+                .dedup_records
                 .entry((row.get::<_, &str>(0).into(), row.get::<_, &str>(1).into()))
                 .or_default()
                 .push(record);
         }
 
-        names.retain(|name| !self.channels.contains_key(name.as_str()));
+        names.retain(|name| !self.locked.channels.contains_key(name.as_str()));
         Ok(names)
+    }
+
+    fn locked_mut(&mut self) -> &mut LockedRows {
+        Rc::make_mut(&mut self.locked)
     }
 
     fn cache_channels(&mut self, rows: &[Row]) {
@@ -226,14 +240,16 @@ impl<'a> PostgresTransaction<'a> {
                 is_monitored: row.get(8),
                 deleted_version: row.get(7),
             };
-            self.channels.insert(row.get::<_, &str>(0).into(), locked);
+            self.locked_mut()
+                .channels
+                .insert(row.get::<_, &str>(0).into(), locked);
         }
     }
 
     /// Returns a channel's row. If no [`WriteIntent`] declared the channel, the row is locked now,
     /// and created if necessary.
     fn channel(&mut self, name: &str) -> Result<&mut LockedChannel, Error> {
-        if !self.channels.contains_key(name) {
+        if !self.locked.channels.contains_key(name) {
             let names = || -> Values { vec![Box::new(vec![name.to_owned()])] };
             let results = self
                 .connection
@@ -242,7 +258,7 @@ impl<'a> PostgresTransaction<'a> {
                 self.cache_channels(rows);
             }
         }
-        self.channels.get_mut(name).ok_or_else(|| {
+        self.locked_mut().channels.get_mut(name).ok_or_else(|| {
             Error::new(
                 ErrorKind::InUse,
                 format!("channel {name} was deleted concurrently"),
@@ -392,11 +408,12 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn last_position(&mut self) -> Result<Position, Error> {
-        if self.position.is_none() {
+        if self.locked.position.is_none() {
             let row = self.connection.fetch_one(LOCK_POSITION, &[])?;
-            self.position = Some((Position::new(row.get::<_, i64>(0) as u64), false));
+            self.locked_mut().position = Some((Position::new(row.get::<_, i64>(0) as u64), false));
         }
         Ok(self
+            .locked
             .position
             .map_or(Position::ZERO, |(position, _)| position))
     }
@@ -407,7 +424,7 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
         if record.server == Some(MessageId::DURABLE) && record.hlc > self.last_position()?.hlc() {
-            self.position = Some((Position::from_hlc(record.hlc), true));
+            self.locked_mut().position = Some((Position::from_hlc(record.hlc), true));
         } else {
             self.rows.may_conflict = true;
         }
@@ -475,7 +492,7 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
         self.flush()?;
-        self.channels.remove(name);
+        self.locked_mut().channels.remove(name);
         Ok(())
     }
 
@@ -521,6 +538,7 @@ impl Transaction for PostgresTransaction<'_> {
         numbers: Range<u64>,
     ) -> Result<Vec<DedupRecord>, Error> {
         let records = self
+            .locked
             .dedup_records
             .get(&(channel.into(), prefix.into()))
             .map(Vec::as_slice)
@@ -551,7 +569,8 @@ impl Transaction for PostgresTransaction<'_> {
             server,
             now_ms,
         );
-        self.dedup_records
+        self.locked_mut()
+            .dedup_records
             .entry((channel.into(), prefix.into()))
             .or_default()
             .push(*record);
@@ -611,8 +630,30 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
+    fn savepoint(&mut self) -> Result<(), Error> {
+        self.flush()?;
+        self.connection.execute_with_next("SAVEPOINT work");
+        self.locked_at_savepoint = Some(self.locked.clone());
+        Ok(())
+    }
+
+    fn release_savepoint(&mut self) -> Result<(), Error> {
+        self.connection.execute_with_next("RELEASE work");
+        self.locked_at_savepoint = None;
+        Ok(())
+    }
+
+    fn roll_back_to_savepoint(&mut self) -> Result<(), Error> {
+        self.connection.execute_with_next("ROLLBACK TO work");
+        self.rows = BufferedRows::default();
+        self.deferred.clear();
+        self.origins.clear();
+        self.locked = self.locked_at_savepoint.take().expect("a savepoint is set");
+        self.release_savepoint()
+    }
+
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
-        if let Some((position, true)) = self.position {
+        if let Some((position, true)) = self.locked.position {
             self.deferred.push((
                 "UPDATE hubbub.durable_position SET position = $1",
                 vec![Box::new(position.get() as i64)],

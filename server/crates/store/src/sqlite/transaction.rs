@@ -83,6 +83,14 @@ impl WriterState {
         }
     }
 
+    /// Discards the cached rows, after a rollback or a commit by another connection.
+    fn clear_caches(&mut self) {
+        self.channels.clear();
+        self.versions = None;
+        self.last_origin = None;
+        self.last_staged_id = None;
+    }
+
     /// Returns the id of an origin, inserting it if necessary.
     pub(super) fn origin_id(&mut self, connection: &Connection, name: &str) -> SqliteResult<i64> {
         if let Some((_, id)) = self
@@ -120,6 +128,8 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(super) has_merged_oldest: bool,
     /// The watermarks of the search index, once they have been read.
     watermarks: Option<Watermarks>,
+    /// The number of rows that the connection had changed when the savepoint was set.
+    changes_at_savepoint: u64,
     state: TransactionState,
     /// Released after the rollback in [`Drop::drop`].
     _guard: Option<WriteGuard>,
@@ -157,6 +167,7 @@ impl<'a> SqliteTransaction<'a> {
             staged_rows: None,
             has_merged_oldest: false,
             watermarks: None,
+            changes_at_savepoint: 0,
             state: TransactionState::Open,
             _guard: guard,
         };
@@ -165,9 +176,7 @@ impl<'a> SqliteTransaction<'a> {
             .prepare_cached("PRAGMA data_version")?
             .query_row([], |row| row.get(0))?;
         if std::mem::replace(&mut transaction.writer.data_version, data_version) != data_version {
-            transaction.writer.channels.clear();
-            transaction.writer.versions = None;
-            transaction.writer.last_staged_id = None;
+            transaction.writer.clear_caches();
         }
         Ok(transaction)
     }
@@ -188,6 +197,15 @@ impl<'a> SqliteTransaction<'a> {
             let error = self.writer.files.convert_error(error);
             self.writer.needs_wal_reset |= error.kind == ErrorKind::Io;
             error
+        })
+    }
+
+    /// Writes back the cached channel rows, and then runs a transaction control statement.
+    fn flush_and_execute(&mut self, statement: &str) -> Result<(), Error> {
+        self.run(|this| {
+            this.writer.channels.flush(this.connection)?;
+            this.connection.prepare_cached(statement)?.execute([])?;
+            Ok(())
         })
     }
 
@@ -589,12 +607,29 @@ impl Transaction for SqliteTransaction<'_> {
         self.run(|this| this.writer.space.disk_space(this.connection))
     }
 
+    fn savepoint(&mut self) -> Result<(), Error> {
+        self.flush_and_execute("SAVEPOINT work")?;
+        self.changes_at_savepoint = self.connection.total_changes();
+        Ok(())
+    }
+
+    fn release_savepoint(&mut self) -> Result<(), Error> {
+        self.flush_and_execute("RELEASE work")
+    }
+
+    fn roll_back_to_savepoint(&mut self) -> Result<(), Error> {
+        self.flush_and_execute("ROLLBACK TO work")?;
+        // Most refusals precede any write, and must not cost the publishers their caches.
+        if self.connection.total_changes() != self.changes_at_savepoint {
+            self.writer.clear_caches();
+            self.staged_rows = None;
+            self.watermarks = None;
+        }
+        self.release_savepoint()
+    }
+
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
-        self.run(|this| {
-            this.writer.channels.flush(this.connection)?;
-            this.connection.prepare_cached("COMMIT")?.execute([])?;
-            Ok(())
-        })?;
+        self.flush_and_execute("COMMIT")?;
         self.writer.last_hlc = self.last_hlc;
         self.state = TransactionState::Committed;
         Ok(())
@@ -606,10 +641,7 @@ impl Drop for SqliteTransaction<'_> {
         if self.state == TransactionState::Committed {
             return;
         }
-        self.writer.channels.clear();
-        self.writer.versions = None;
-        self.writer.last_origin = None;
-        self.writer.last_staged_id = None;
+        self.writer.clear_caches();
         // Some errors make SQLite roll back automatically.
         if !self.connection.is_autocommit()
             && let Err(error) = self.connection.execute_batch("ROLLBACK")

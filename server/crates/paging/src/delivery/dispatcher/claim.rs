@@ -7,7 +7,7 @@ use super::scheduler::MAX_WAIT;
 use crate::delivery::coverage::Coverage;
 use crate::delivery::emergency::{self, EmergencyTimer};
 use crate::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job_key};
-use crate::delivery::{Destination, authorize_ack, hand_over, watchdog};
+use crate::delivery::{Destination, ack_denial, hand_over, watchdog};
 use hubbub_auth::digest;
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
 use hubbub_shared::encoding::Payload;
@@ -415,7 +415,7 @@ fn ack_token(recorder: &mut Recorder<'_>, attempt: &Attempt) -> Result<Option<St
         let counted = bundle::paged_alerts(recorder.sql, &attempt.bundled)?;
         for &id in [alert.id].iter().chain(&counted) {
             if let Some(any) = alerts::get(recorder.sql, id)?
-                && authorize_ack(recorder.sql, access, Some(&login), &any)?.is_ok()
+                && ack_denial(recorder.sql, access, Some(&login), &any)?.is_none()
             {
                 let context = destination.link_context(alert.opened_ms, &counted);
                 let token = key.sign(alert.id, destination.id, &context);
