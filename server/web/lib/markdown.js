@@ -1,4 +1,4 @@
-// Parses the subset of Markdown that is common in chat into element trees for dom.js.
+// Parses the subset of Markdown that is common in chat into element trees.
 //
 // People paste commands, globs and code into chat, so formatting must not remove their characters.
 // The only markup that is hidden is `**`, `~~` and backticks in pairs around whole words, code
@@ -12,6 +12,7 @@
 import { ESCAPE, parseAnsi, stripAnsi } from "./ansi.js";
 import { parseUrl } from "./sanitize.js";
 import { escapeControls, escapeRegExp, phrasePatterns } from "./text.js";
+import { h } from "./tree.js";
 
 /** The element limit for one text. A text that exceeds it is displayed without formatting. */
 export const MAX_ELEMENTS = 500;
@@ -41,11 +42,8 @@ const CHANNEL_MENTION =
 const LIST_MARKER = /^\s{0,8}(?:[-*+]|(?<number>\d{1,9})[.)]) (?=\s*\S)/;
 const OPENING_FENCE = /^```[\w+#-]{0,20}\s*$/;
 
-/**
- * @param {string} text
- * @returns {Tree}
- */
-const marker = (text) => ["span", { class: "marker" }, text];
+/** @param {string} text */
+const marker = (text) => h("span", { class: "marker" }, text);
 
 /**
  * @param {Tree} tree
@@ -90,7 +88,7 @@ export function link(url, props, ...label) {
     .replace(/\p{Cf}/gu, "");
   const claimedHost = /(?:https?:\/\/|(?=www\.))([^\s/?#]+)/i.exec(labelText)?.[1];
   if (claimedHost && claimedHost.toLowerCase() !== host) label.push(` (${host})`);
-  return ["a", { href, target: "_blank", rel: "noopener noreferrer", ...props }, ...label];
+  return h("a", { href, target: "_blank", rel: "noopener noreferrer", ...props }, ...label);
 }
 
 /**
@@ -140,7 +138,7 @@ export function highlight(text, pattern) {
   const parts = pattern ? text.split(pattern) : [text];
   if (parts.length > 2 * MAX_HIGHLIGHTS) parts.push(parts.splice(2 * MAX_HIGHLIGHTS).join(""));
   return parts
-    .map(/** @returns {Child} */ (part, index) => (index % 2 ? ["mark", {}, part] : part))
+    .map((part, index) => (index % 2 ? h("mark", {}, part) : part))
     .filter((part) => part !== "");
 }
 
@@ -174,9 +172,8 @@ export function linkify(text, highlightPattern) {
   /** @param {string} run */
   const parseRun = (run) =>
     replaceSpans(escapeControls(run), BARE_URL, highlightPattern, ([url]) => autolink(url));
-  /** @type {Child[]} */
   const nodes = text.includes(ESCAPE)
-    ? parseAnsi(text).map((run) => ["samp", { class: run.className }, ...parseRun(run.text)])
+    ? parseAnsi(text).map((run) => h("samp", { class: run.className }, ...parseRun(run.text)))
     : parseRun(text);
   return countElements(nodes) > MAX_ELEMENTS ? [escapeControls(stripAnsi(text))] : nodes;
 }
@@ -200,11 +197,11 @@ export function linkChannels(nodes, urls) {
     if (typeof node === "string") {
       return replaceSpans(node, CHANNEL_MENTION, undefined, ([text, name = ""]) => {
         const href = urls.get(name);
-        return [href ? ["a", { href }, text] : text];
+        return [href ? h("a", { href }, text) : text];
       });
     }
     if (!Array.isArray(node) || ["a", "code", "pre"].includes(node[0])) return [node];
-    return [[node[0], node[1], ...linkChannels(childrenOf(node), urls)]];
+    return [h(node[0], node[1], ...linkChannels(childrenOf(node), urls))];
   });
 }
 
@@ -216,14 +213,14 @@ export function linkChannels(nodes, urls) {
 function parseInline(text, highlightPattern) {
   return replaceSpans(text, INLINE_SPAN, highlightPattern, (match) => {
     const { code, bold, italic, deleted, delimiter = "", label, target } = match.groups ?? {};
-    if (code) return [["code", {}, code]];
-    if (bold) return [["b", {}, ...parseInline(bold, highlightPattern)]];
+    if (code) return [h("code", {}, code)];
+    if (bold) return [h("b", {}, ...parseInline(bold, highlightPattern))];
     if (italic) {
       // Emphasis cannot be told from a glob such as `*cache*`.
       const content = parseInline(italic.slice(1, -1), highlightPattern);
-      return [["em", {}, marker(delimiter), ...content, marker(delimiter)]];
+      return [h("em", {}, marker(delimiter), ...content, marker(delimiter))];
     }
-    if (deleted) return [["s", {}, ...parseInline(deleted, highlightPattern)]];
+    if (deleted) return [h("s", {}, ...parseInline(deleted, highlightPattern))];
     if (target) return [parseUrl(target) ? link(target, {}, label) : match[0]];
     return autolink(match[0]);
   });
@@ -237,8 +234,7 @@ function parseInline(text, highlightPattern) {
  */
 export function parseMarkdown(text, highlightPattern) {
   const lines = escapeControls(stripAnsi(text)).split("\n");
-  /** @type {Tree[]} */
-  const unformatted = [["p", {}, lines.join("\n")]];
+  const unformatted = [h("p", {}, lines.join("\n"))];
   if (lines.length > 4 * MAX_ELEMENTS) return unformatted;
 
   /** @param {string} content */
@@ -250,32 +246,27 @@ export function parseMarkdown(text, highlightPattern) {
     const previous = blocks.at(-1);
     if (OPENING_FENCE.test(line) && lines.length) {
       const fence = lines.findIndex((next) => next.trimEnd() === "```");
-      blocks.push(["pre", {}, lines.splice(0, fence < 0 ? lines.length : fence).join("\n")]);
+      blocks.push(h("pre", {}, lines.splice(0, fence < 0 ? lines.length : fence).join("\n")));
       lines.shift();
     } else if (listItem) {
       const tag = listItem.groups?.number ? "ol" : "ul";
-      /** @type {Tree} */
-      const item = ["li", {}, marker(listItem[0]), ...inline(line.slice(listItem[0].length))];
+      const item = h("li", {}, marker(listItem[0]), ...inline(line.slice(listItem[0].length)));
       if (previous?.[0] === tag) previous.push(item);
-      else blocks.push([tag, {}, item]);
+      else blocks.push(h(tag, {}, item));
     } else if (/^#{1,6} /.test(line)) {
       const end = line.indexOf(" ");
-      blocks.push([
-        "p",
-        { class: "title" },
-        marker(line.slice(0, end)),
-        ...inline(line.slice(end)),
-      ]);
+      const content = inline(line.slice(end));
+      blocks.push(h("p", { class: "title" }, marker(line.slice(0, end)), ...content));
     } else if (/^>( |$)/.test(line)) {
       const quote = [marker(">"), ...inline(line.slice(1))];
       if (previous?.[0] === "blockquote") previous.push("\n", ...quote);
-      else blocks.push(["blockquote", {}, ...quote]);
+      else blocks.push(h("blockquote", {}, ...quote));
     } else if (!line.trim()) {
       blocks.push(null);
     } else if (previous?.[0] === "p" && !previous[1].class) {
       previous.push("\n", ...inline(line));
     } else {
-      blocks.push(["p", {}, ...inline(line)]);
+      blocks.push(h("p", {}, ...inline(line)));
     }
   }
   if (countElements(blocks) > MAX_ELEMENTS) return unformatted;
