@@ -7,7 +7,7 @@
 // Raw HTML is never interpreted, and links are limited to HTTP and HTTPS. Inline spans have a
 // maximum length, which bounds regex backtracking on hostile input.
 
-/** @import { Child, Props, Tree } from "./dom.js" */
+/** @import { Child, Props, Tree } from "./tree.js" */
 
 import { ESCAPE, parseAnsi, stripAnsi } from "./ansi.js";
 import { parseUrl } from "./sanitize.js";

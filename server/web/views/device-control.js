@@ -1,23 +1,23 @@
 // The control that turns push notifications for this device on and off.
 
 /** @import { ViewContext } from "../core/app.js" */
-/** @import { Child } from "../lib/dom.js" */
+/** @import { Child } from "../lib/tree.js" */
 
-import { $$, el, linkButton, toNodes } from "../lib/dom.js";
 import { formatRelative } from "../lib/format.js";
+import { h } from "../lib/tree.js";
+import { button, textButton } from "./delivery/controls.js";
 import { HINTS } from "./hints.js";
 
 /** The user is asked to log in again this long before the login expires. */
 const LOGIN_WARNING_MS = 7 * 86_400_000;
+let controlCount = 0;
 
 export class DeviceControl {
-  #content = el("div");
-  #status = el("output");
-  element = el("div", { class: "device" }, this.#content, this.#status);
-
   #state;
   #actions;
   #onLogIn;
+  #id = `device-${controlCount++}`;
+  /** The inputs of the last render that determine the buttons. */
   #signature = "";
 
   /**
@@ -34,62 +34,60 @@ export class DeviceControl {
     const { device, user, serverAddresses, loginExpiresAt } = this.#state;
     const { contactId, obstacle, isBusy, status } = device;
     // The account is unknown until the first handshake.
-    if (!serverAddresses) return;
+    if (!serverAddresses) return h("div", { class: "device" });
 
-    this.#content.ariaBusy = String(isBusy);
-    const text = isBusy ? "Working…" : (status?.text ?? "");
-    if (this.#status.dataset.text !== text) this.#status.replaceChildren(...toNodes([text]));
-    this.#status.dataset.text = text;
-    this.#status.className = status?.isError ? "error" : "";
-
+    // When the buttons are replaced while one has the focus, the first new one receives it.
     const signature = JSON.stringify([contactId, obstacle, user.account, loginExpiresAt]);
-    if (signature === this.#signature) return;
+    const hasFocus = Boolean(document.activeElement?.closest(`#${this.#id}`));
+    const content = this.#renderContent(hasFocus && signature !== this.#signature);
     this.#signature = signature;
-    const hadFocus = this.#content.contains(document.activeElement);
-    this.#content.replaceChildren(...toNodes(this.#renderContent()));
-    if (hadFocus) $$("button", this.#content)[0]?.focus();
+    return h(
+      "div",
+      { class: "device", id: this.#id },
+      h("div", { key: signature, "aria-busy": String(isBusy) }, ...content),
+      h("output", { class: status?.isError && "error" }, isBusy ? "Working…" : status?.text),
+    );
   }
 
-  /** @returns {Child[]} */
-  #renderContent() {
+  /**
+   * @param {boolean} autofocus Whether the first button takes the focus.
+   * @returns {Child[]}
+   */
+  #renderContent(autofocus) {
     const { device, user, loginExpiresAt } = this.#state;
     const actions = this.#actions.device;
-    if (device.obstacle) return [el("p", {}, HINTS.deviceObstacle[device.obstacle])];
-    if (!user.account) return [el("p", {}, HINTS.device.noAccount)];
+    if (device.obstacle) return [h("p", {}, HINTS.deviceObstacle[device.obstacle])];
+    if (!user.account) return [h("p", {}, HINTS.device.noAccount)];
 
-    /**
-     * @param {string} label
-     * @param {() => void} run
-     */
-    const button = (label, run) =>
-      el(
-        "button",
-        { type: "button", class: "button", onclick: () => device.isBusy || run() },
-        label,
-      );
     if (!device.contactId) {
-      return [
-        el(
-          "div",
-          { class: "row" },
-          button("Notify this device", () => actions.enable()),
-        ),
-        el("p", {}, HINTS.device.off),
-      ];
+      const enable = this.#renderButton("Notify this device", () => actions.enable(), autofocus);
+      return [h("div", { class: "row" }, enable), h("p", {}, HINTS.device.off)];
     }
 
     const isExpiring = loginExpiresAt !== null && loginExpiresAt - Date.now() < LOGIN_WARNING_MS;
     return [
-      el(
+      h(
         "div",
         { class: "row" },
-        el("span", { class: "badge good" }, "On"),
-        button("Send a test", () => actions.sendTest()),
-        button("Turn off", () => actions.disable()),
+        h("span", { class: "badge good" }, "On"),
+        this.#renderButton("Send a test", () => actions.sendTest(), autofocus),
+        this.#renderButton("Turn off", () => actions.disable()),
       ),
-      el("p", {}, HINTS.device.on),
+      h("p", {}, HINTS.device.on),
       isExpiring && this.#renderLoginWarning(loginExpiresAt),
     ];
+  }
+
+  /**
+   * Renders a button that does nothing while a request is running.
+   * @param {string} label
+   * @param {() => void} run
+   */
+  #renderButton(label, run, autofocus = false) {
+    const onclick = () => {
+      if (!this.#state.device.isBusy) run();
+    };
+    return button(label, onclick, "", { autofocus });
   }
 
   /** @param {number} expiresAt */
@@ -98,11 +96,11 @@ export class DeviceControl {
       this.#onLogIn?.();
       this.#actions.session.promptLogin();
     };
-    return el(
+    return h(
       "p",
       {},
       `${HINTS.device.loginExpires(formatRelative(expiresAt))} `,
-      linkButton(`Log in for ${this.#state.hasPassword ? 90 : 30} days`, logIn),
+      textButton(`Log in for ${this.#state.hasPassword ? 90 : 30} days`, logIn),
     );
   }
 }

@@ -1,10 +1,11 @@
 // The icons and names that tell channels, private channels, patterns and people apart.
 
 /** @import { ReadonlyState } from "../core/app.js" */
+/** @import { Child } from "../lib/tree.js" */
 
 import { HEALTH_CHANNEL, isHubConversation, kindOf, nameOf } from "../core/names.js";
 import { conversationName, displayName, findPerson, foldName } from "../core/people.js";
-import { el, icon } from "../lib/dom.js";
+import { h, icon } from "../lib/tree.js";
 
 /**
  * @param {boolean} isOnline
@@ -52,17 +53,25 @@ export const conversationLabel = (state, key) =>
   isHubConversation(key) ? conversationName(state, key) : key;
 
 /**
+ * Renders an icon and a name. The name is isolated, so that right-to-left text cannot reorder others.
+ * @param {Child} symbol
+ * @param {...Child} name
+ */
+export const renderLabel = (symbol, ...name) =>
+  h("span", { class: "label" }, symbol, h("bdi", {}, ...name));
+
+/**
  * Renders a person's presence and display name, followed by the account name if that differs.
  * @param {ReadonlyState} state
  * @param {string} name
  */
 export function personLabel(state, name) {
   const shown = displayName(state, name);
-  return el(
+  return h(
     "span",
     { class: "label" },
     personIcon(state, name),
-    el("bdi", {}, shown),
-    shown !== name && el("i", {}, ` ${name}`),
+    h("bdi", {}, shown),
+    shown !== name && h("i", {}, ` ${name}`),
   );
 }

@@ -1,8 +1,8 @@
 // A list of options that is controlled from a text input, which retains the focus.
 
-/** @import { Child } from "../lib/dom.js" */
+/** @import { Child } from "../lib/tree.js" */
 
-import { el, setChildren } from "../lib/dom.js";
+import { h, renderTree } from "../lib/tree.js";
 
 /** @template {{ label: Child, hint?: Child }} Option */
 export class Listbox {
@@ -42,15 +42,8 @@ export class Listbox {
   show(options) {
     this.options = options;
     this.#list.hidden = !options.length;
-    const rows = options.map((option, index) =>
-      el(
-        "li",
-        { role: "option", id: `${this.#list.id}-${index}`, onclick: () => this.#onSelect(option) },
-        el("span", {}, option.label),
-        option.hint && el("small", {}, option.hint),
-      ),
-    );
-    setChildren(this.#list, rows);
+    // Screen readers announce the active option only if it is a new element.
+    this.#list.replaceChildren();
     this.#activate(0);
   }
 
@@ -78,10 +71,22 @@ export class Listbox {
   /** @param {number} index */
   #activate(index) {
     this.#activeIndex = index;
-    const rows = [...this.#list.children];
-    const active = rows[index];
-    for (const row of rows) row.setAttribute("aria-selected", String(row === active));
+    const rows = this.options.map((option, position) =>
+      h(
+        "li",
+        {
+          role: "option",
+          id: `${this.#list.id}-${position}`,
+          "aria-selected": String(position === index),
+          onclick: () => this.#onSelect(option),
+        },
+        h("span", {}, option.label),
+        option.hint && h("small", {}, option.hint),
+      ),
+    );
+    renderTree(this.#list, rows);
 
+    const active = this.#list.children[index];
     if (active) {
       active.scrollIntoView({ block: "nearest" });
       this.#input.setAttribute("aria-activedescendant", active.id);

@@ -3,8 +3,9 @@
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Composer } from "./composer/composer.js" */
 
-import { $, el, onSubmit, query } from "../lib/dom.js";
+import { $, onSubmit, query } from "../lib/dom.js";
 import { errorMessage } from "../lib/format.js";
+import { h, renderTree } from "../lib/tree.js";
 import { HINTS } from "./hints.js";
 
 export class LoginForm {
@@ -27,15 +28,12 @@ export class LoginForm {
     this.#sso = actions.sso;
     this.#composer = composer;
     $(".login h1").textContent = location.hostname;
-    $("#forgotten-password").append(
-      el("p", {}, HINTS.login.askAdmin),
-      el(
-        "p",
-        {},
-        `${HINTS.login.ownHub} `,
-        el("code", {}, "hubbub account change NAME --password"),
-      ),
-    );
+    const command = h("code", {}, "hubbub account change NAME --password");
+    renderTree($("#forgotten-password"), [
+      h("summary", {}, "Forgot your password?"),
+      h("p", {}, HINTS.login.askAdmin),
+      h("p", {}, `${HINTS.login.ownHub} `, command),
+    ]);
     $("#login-method").onclick = () => this.#setMethod(!this.#usesToken);
     $("#login-cancel").onclick = () => this.#close();
     on("showLogin", (error) => this.#open(error));

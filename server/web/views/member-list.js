@@ -5,8 +5,9 @@
 
 import { channelSettingsUrl, channelTitle, isBot, kindOf, nameOf, urlOf } from "../core/names.js";
 import { displayName, findPerson, foldName, fullName } from "../core/people.js";
-import { $, el, morph } from "../lib/dom.js";
+import { $ } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
+import { h, renderTree } from "../lib/tree.js";
 import { presenceIcon } from "./labels.js";
 
 /**
@@ -74,7 +75,7 @@ export class MemberList {
     const all = this.#collectMembers();
     const persons = all.filter((member) => !member.isBot);
     const bots = all.filter((member) => member.isBot);
-    morph($("#member-groups"), [
+    renderTree($("#member-groups"), [
       ...this.#renderGroup(persons, pluralize(persons.length, "person", "people")),
       ...this.#renderGroup(bots, pluralize(bots.length, "program")),
     ]);
@@ -135,18 +136,18 @@ export class MemberList {
     const rows = members.slice(0, MAX_ROWS).map((member) => {
       const { name, address, awayMessage } = member;
       const detail = awayMessage || member.detail;
-      return el(
+      return h(
         "li",
         { class: awayMessage ? "away" : member.isBot && "bot" },
-        el(
+        h(
           "a",
           { class: "label", href: urlOf(`@${address}`), title: fullName(this.#state, name) },
           presenceIcon(member.isOnline, member.isBot),
-          el("bdi", {}, displayName(this.#state, name)),
+          h("bdi", {}, displayName(this.#state, name)),
         ),
-        detail && el("small", {}, detail),
+        detail && h("small", {}, detail),
       );
     });
-    return [el("h2", {}, heading), el("ul", {}, ...rows)];
+    return [h("h2", {}, heading), h("ul", {}, ...rows)];
   }
 }

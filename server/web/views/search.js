@@ -5,8 +5,9 @@
 
 import { sortConversations } from "../core/conversations.js";
 import { showsConversation } from "../core/names.js";
-import { $, $$, el, onEscape, onSubmit, query } from "../lib/dom.js";
+import { $, $$, onEscape, onSubmit, query } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
+import { h, renderTree } from "../lib/tree.js";
 import { conversationLabel } from "./labels.js";
 
 /** The pause in typing after which the hub is asked. */
@@ -137,19 +138,15 @@ export class SearchBar {
     const selected = this.#scope.value;
     const keys = new Set([current, ...sortConversations(conversations)].map(({ key }) => key));
     keys.delete("");
-    this.#scope.replaceChildren(
-      el("option", { value: "" }, "Everywhere"),
-      ...[...keys].map((key) =>
-        el(
-          "option",
-          { value: key, selected: key === selected },
-          conversationLabel(this.#state, key),
-        ),
-      ),
+    const scopes = [...keys].map((key) =>
+      h("option", { value: key }, conversationLabel(this.#state, key)),
     );
+    renderTree(this.#scope, [h("option", { value: "" }, "Everywhere"), ...scopes]);
+    this.#scope.value = keys.has(selected) ? selected : "";
 
     const names = new Set([...[...people.values()].map(({ name }) => name), ...knownNames.users]);
-    $("#search-senders").replaceChildren(...[...names].map((value) => el("option", { value })));
+    const senders = [...names].map((value) => h("option", { value }));
+    renderTree($("#search-senders"), senders);
   }
 
   #search() {

@@ -2,26 +2,38 @@
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { SettingsPanel } from "../core/store.js" */
+/** @import { Child } from "../lib/tree.js" */
 /** @import { Composer } from "./composer/composer.js" */
+/** @import { Options } from "./delivery/controls.js" */
 
 import { isAnonymous } from "../core/names.js";
 import { findPerson, hasSessionToken } from "../core/people.js";
-import { closeOnBackdropClick, el, linkButton, onSubmit, query, setChildren } from "../lib/dom.js";
-import { errorMessage } from "../lib/format.js";
-import { renderTree } from "../lib/tree.js";
-import { copyable } from "./delivery/controls.js";
+import { $$, closeOnBackdropClick } from "../lib/dom.js";
+import { h } from "../lib/tree.js";
+import {
+  bind,
+  copyable,
+  form,
+  formError,
+  select,
+  submitButton,
+  textButton,
+} from "./delivery/controls.js";
 import { rephrase } from "./delivery/descriptions.js";
+import { Task } from "./delivery/requests.js";
 import { DeviceControl } from "./device-control.js";
+import { Dialog } from "./dialog.js";
 import { HINTS } from "./hints.js";
 import { renderShortcutHelp } from "./shortcuts.js";
 
+/** @type {Options} */
 const THEMES = [
-  { value: "", label: "System" },
-  { value: "light", label: "Light" },
-  { value: "dark", label: "Dark" },
+  ["", "System"],
+  ["light", "Light"],
+  ["dark", "Dark"],
 ];
 
-/** Phones and tablets show notifications only through push. */
+/** Whether an open tab can show notifications. Phones and tablets show them only through push. */
 export const canNotifyFromPage = () =>
   "Notification" in window && !matchMedia("(pointer: coarse)").matches;
 
@@ -31,7 +43,7 @@ export class SettingsDialog {
   #people;
   #composer;
   #device;
-  #dialog = query("#settings", HTMLDialogElement);
+  #dialog = new Dialog("#settings");
 
   /**
    * @param {ViewContext} context
@@ -43,32 +55,30 @@ export class SettingsDialog {
     this.#session = actions.session;
     this.#people = actions.people;
     this.#composer = composer;
-    this.#device = new DeviceControl(context, () => this.#dialog.close());
-    closeOnBackdropClick(this.#dialog);
+    this.#device = new DeviceControl(context, this.#dialog.close);
+    closeOnBackdropClick(this.#dialog.element);
     on("showSettings", (panel) => this.open(panel));
     this.#applyTheme();
   }
 
   /** @param {SettingsPanel} panel */
   open(panel = "general") {
-    if (panel === "shortcuts") this.#show("Keyboard shortcuts", renderShortcutHelp());
-    else if (panel === "password") this.#show("Password", this.#renderPasswordForm());
-    else if (panel === "token") this.#show("Command line", this.#renderTokenForm());
-    else this.#show("Settings", this.#renderGeneralForm());
-    if (!this.#dialog.open) this.#dialog.showModal();
-    this.render();
+    if (panel === "shortcuts") this.#show("Keyboard shortcuts", renderShortcutHelp);
+    else if (panel === "password") this.#show("Password", this.#passwordPanel());
+    else if (panel === "token") this.#show("Command line", this.#tokenPanel());
+    else this.#show("Settings", this.#generalPanel());
   }
 
   render() {
-    if (this.#dialog.open) this.#device.render();
+    this.#dialog.render();
   }
 
   /**
    * @param {string} title
-   * @param {HTMLElement} content
+   * @param {() => Child} renderPanel
    */
-  #show(title, content) {
-    setChildren(this.#dialog, [el("h2", {}, title), content]);
+  #show(title, renderPanel) {
+    this.#dialog.show(() => [h("h2", {}, title), renderPanel()]);
   }
 
   #applyTheme() {
@@ -77,101 +87,103 @@ export class SettingsDialog {
     else delete document.documentElement.dataset.theme;
   }
 
-  #renderGeneralForm() {
+  /** Creates the state of the general panel, and returns the function that renders it. */
+  #generalPanel() {
     const { name, account } = this.#state.user;
     // Without a database, even an account has no display name.
     const person = account ? findPerson(this.#state, account) : undefined;
-    const error = el("p", { class: "error", role: "alert" });
-    const nameInput = el("input", {
-      class: "field",
+    const chosenName = isAnonymous(name) ? "" : name;
+    const draft = {
+      name: person ? (person.display_name ?? "") : chosenName,
+      notify: this.#state.preferences.notify,
+      theme: this.#state.preferences.theme,
+    };
+    const task = new Task();
+    const nameProps = {
       id: "own-name",
-      value: person ? person.display_name : !isAnonymous(name) && name,
+      defaultValue: draft.name,
       placeholder: name,
       maxlength: person ? 64 : 32,
       autofocus: true,
       autocapitalize: person ? "words" : "none",
       autocomplete: person ? "name" : "nickname",
       spellcheck: "false",
-    });
-    const form = el(
-      "form",
-      { class: "form-grid" },
-      el("label", { for: "own-name" }, person ? "Display name" : "Name"),
-      el("div", { class: "row" }, nameInput, el("button", { class: "button" }, "Save")),
-      error,
-      el("label", { for: "theme" }, "Theme"),
-      this.#renderThemeSelect(),
-      ...(canNotifyFromPage() ? this.#renderNotifyOption(error) : []),
-      el("span", { class: "device-label" }, "Push"),
-      this.#device.element,
-      el("span", {}, "Account"),
-      this.#renderAccountRow(),
-      el("span"),
-      el(
-        "div",
-        { class: "row" },
-        el("a", { href: "/?admin=tokens", onclick: () => this.#dialog.close() }, "Tokens"),
-        linkButton("Keyboard shortcuts", () => this.open("shortcuts")),
-        account && linkButton("Use the command line", () => this.open("token")),
-      ),
-    );
+    };
 
-    onSubmit(form, async () => {
-      try {
-        if (person) await this.#people.setDisplayName(nameInput.value.trim());
-        else await this.#session.rename(nameInput.value.trim());
-        this.#dialog.close();
-        this.#composer.focus();
-      } catch (cause) {
-        error.textContent = errorMessage(cause);
-      }
-    });
-    return form;
-  }
-
-  #renderThemeSelect() {
-    const { theme } = this.#state.preferences;
-    const options = THEMES.map(({ value, label }) =>
-      el("option", { value, selected: value === theme }, label),
-    );
-    const select = el("select", { class: "field", id: "theme" }, ...options);
-    select.onchange = () => {
-      this.#session.setPreferences({ theme: select.value });
+    const save = async () => {
+      if (person) await this.#people.setDisplayName(draft.name.trim());
+      else await this.#session.rename(draft.name.trim());
+      this.#dialog.close();
+      this.#composer.focus();
+    };
+    const saveTheme = () => {
+      this.#session.setPreferences({ theme: draft.theme });
       this.#applyTheme();
     };
-    return select;
+
+    return () =>
+      form(
+        { submit: () => task.run(save), className: "form-grid" },
+        h("label", { for: nameProps.id }, person ? "Display name" : "Name"),
+        h(
+          "div",
+          { class: "row" },
+          h("input", { ...bind(draft, "name"), ...nameProps }),
+          submitButton("Save", ""),
+        ),
+        formError(task.error),
+        h("label", { for: "theme" }, "Theme"),
+        select(draft, "theme", "Theme", THEMES, { id: "theme", onchange: saveTheme }),
+        ...(canNotifyFromPage() ? this.#renderNotifyOption(draft, task) : []),
+        h("span", { class: "device-label" }, "Push"),
+        this.#device.render(),
+        h("span", {}, "Account"),
+        this.#renderAccountRow(),
+        h("span"),
+        h(
+          "div",
+          { class: "row" },
+          h("a", { href: "/?admin=tokens", onclick: this.#dialog.close }, "Tokens"),
+          textButton("Keyboard shortcuts", () => this.open("shortcuts")),
+          account && textButton("Use the command line", () => this.open("token")),
+        ),
+      );
   }
 
-  /** @param {HTMLElement} error */
-  #renderNotifyOption(error) {
-    const checkbox = el("input", {
-      type: "checkbox",
-      id: "notify",
-      checked: this.#state.preferences.notify,
-    });
-    checkbox.onchange = async () => {
-      const notify = checkbox.checked && (await Notification.requestPermission()) === "granted";
-      this.#session.setPreferences({ notify });
-      checkbox.checked = notify;
-      if (!notify && Notification.permission === "denied") {
-        error.textContent = "The browser blocks notifications from this site.";
+  /**
+   * @param {{ notify: boolean }} draft
+   * @param {Task} task
+   */
+  #renderNotifyOption(draft, task) {
+    const onchange = async () => {
+      draft.notify = !draft.notify;
+      if (draft.notify) draft.notify = (await Notification.requestPermission()) === "granted";
+      this.#session.setPreferences({ notify: draft.notify });
+      if (!draft.notify && Notification.permission === "denied") {
+        task.error = "The browser blocks notifications from this site.";
       }
     };
+    const checkbox = h("input", {
+      type: "checkbox",
+      id: "notify",
+      checked: draft.notify,
+      onchange,
+    });
     return [
-      el("label", { for: "notify" }, "Notifications"),
-      el("label", { class: "row" }, checkbox, HINTS.settings.notifications),
+      h("label", { for: "notify" }, "Notifications"),
+      h("label", { class: "row" }, checkbox, HINTS.settings.notifications),
     ];
   }
 
   #renderAccountRow() {
     const { user, hasToken, hasPassword, connection } = this.#state;
     const isLoggedIn = Boolean(user.account) || hasToken;
-    return el(
+    return h(
       "div",
       { class: "row" },
       user.account ?? "None",
-      user.account && hasPassword && linkButton("Change password", () => this.open("password")),
-      linkButton(isLoggedIn ? "Log out" : "Log in", () => {
+      user.account && hasPassword && textButton("Change password", () => this.open("password")),
+      textButton(isLoggedIn ? "Log out" : "Log in", () => {
         this.#dialog.close();
         if (isLoggedIn) this.#session.logOut();
         else this.#session.promptLogin();
@@ -179,81 +191,74 @@ export class SettingsDialog {
       user.account &&
         hasToken &&
         (!hasSessionToken(this.#state)
-          ? el("p", {}, HINTS.settings.enteredToken)
-          : !connection.isOnline && el("p", { class: "warning" }, HINTS.settings.offlineLogout)),
+          ? h("p", {}, HINTS.settings.enteredToken)
+          : !connection.isOnline && h("p", { class: "warning" }, HINTS.settings.offlineLogout)),
     );
   }
 
-  #renderTokenForm() {
-    const error = el("p", { class: "error", role: "alert" });
-    const result = el(
-      "div",
-      {},
-      el("button", { class: "button primary", autofocus: true }, "Create a token"),
-    );
-    const command = el("div");
-    renderTree(command, [copyable(`hubbub login ${location.origin} --with-token`)], () => {});
-    const form = el(
-      "form",
-      { class: "token-form" },
-      el("p", {}, HINTS.settings.commandLine),
-      command,
-      result,
-      error,
-    );
+  /** Creates the state of the token panel, and returns the function that renders it. */
+  #tokenPanel() {
+    /** @type {string | undefined} */
+    let token;
+    const task = new Task();
+    const createToken = async () => {
+      token = (await this.#session.createOwnToken()).token ?? "";
+      this.render();
+      $$(".token-form .copy button")[1]?.focus();
+    };
 
-    onSubmit(form, async () => {
-      try {
-        const { token = "" } = await this.#session.createOwnToken();
-        error.textContent = "";
-        renderTree(result, [copyable(token)], () => {});
-        result.querySelector("button")?.focus();
-      } catch (cause) {
-        error.textContent = errorMessage(cause);
-      }
-    });
-    return form;
+    // The key press that opened this panel from another one must not also create a token.
+    const autofocus = !this.#dialog.element.open;
+    const create = h("button", { class: "button primary", autofocus }, "Create a token");
+    return () =>
+      form(
+        { submit: () => task.run(createToken), className: "token-form" },
+        h("p", {}, HINTS.settings.commandLine),
+        h("div", {}, copyable(`hubbub login ${location.origin} --with-token`)),
+        h("div", {}, token === undefined ? create : copyable(token)),
+        formError(task.error),
+      );
   }
 
-  #renderPasswordForm() {
-    const field = { class: "field", type: "password", required: true };
-    const currentInput = el("input", {
-      ...field,
-      id: "current-password",
-      autocomplete: "current-password",
-      autofocus: true,
-    });
-    const newInput = el("input", {
-      ...field,
-      id: "new-password",
-      autocomplete: "new-password",
-      minlength: 8,
-      placeholder: HINTS.settings.password,
-    });
-    const error = el("p", { class: "error", role: "alert" });
-    const form = el(
-      "form",
-      { class: "form-grid" },
-      // Identifies the account to password managers.
-      el("input", { hidden: true, autocomplete: "username", value: this.#state.user.account }),
-      el("label", { for: currentInput.id }, "Current password"),
-      currentInput,
-      el("label", { for: newInput.id }, "New password"),
-      newInput,
-      error,
-      el("span"),
-      el("div", { class: "row" }, el("button", { class: "button primary" }, "Change password")),
-    );
+  /** Creates the state of the password panel, and returns the function that renders it. */
+  #passwordPanel() {
+    const draft = { current: "", next: "" };
+    let outcome = "";
+    const task = new Task();
+    const change = async () => {
+      const warning = await this.#session.changePassword(draft.current, draft.next);
+      outcome = `Your password has been changed.\n${rephrase(warning ?? "")}`;
+    };
 
-    onSubmit(form, async () => {
-      try {
-        const warning = await this.#session.changePassword(currentInput.value, newInput.value);
-        const text = `Your password has been changed.\n${rephrase(warning ?? "")}`;
-        this.#show("Password", el("p", { class: "lines", role: "status" }, text));
-      } catch (cause) {
-        error.textContent = errorMessage(cause);
-      }
-    });
-    return form;
+    const field = { type: "password", required: true };
+    const { account } = this.#state.user;
+    return () => {
+      if (outcome) return h("p", { class: "lines", role: "status" }, outcome);
+      return form(
+        { submit: () => task.run(change), className: "form-grid" },
+        // Identifies the account to password managers.
+        h("input", { hidden: true, autocomplete: "username", defaultValue: account }),
+        h("label", { for: "current-password" }, "Current password"),
+        h("input", {
+          ...bind(draft, "current"),
+          ...field,
+          id: "current-password",
+          autocomplete: "current-password",
+          autofocus: true,
+        }),
+        h("label", { for: "new-password" }, "New password"),
+        h("input", {
+          ...bind(draft, "next"),
+          ...field,
+          id: "new-password",
+          autocomplete: "new-password",
+          minlength: 8,
+          placeholder: HINTS.settings.password,
+        }),
+        formError(task.error),
+        h("span"),
+        h("div", { class: "row" }, submitButton("Change password")),
+      );
+    };
   }
 }

@@ -2,17 +2,16 @@
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { AlertInfo } from "../core/protocol.js" */
-/** @import { Child } from "../lib/dom.js" */
+/** @import { Child } from "../lib/tree.js" */
 /** @import { Page, PageView } from "./delivery/pane.js" */
 
 import { adminUrl, contactsUrl } from "../core/names.js";
 import { hasPaged } from "../core/notifications.js";
 import { displayName } from "../core/people.js";
 import { findEvidence, firstChannel, setupProgress } from "../core/setup.js";
-import { icon } from "../lib/dom.js";
 import { formatList, formatMoment } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
-import { h } from "../lib/tree.js";
+import { h, icon } from "../lib/tree.js";
 import { Invitations, TEAM_INVITATION } from "./admin/invitation.js";
 import { ProviderForm } from "./admin/providers.js";
 import { button, buttonLink, hint, inline, line, status } from "./delivery/controls.js";

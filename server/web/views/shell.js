@@ -1,6 +1,7 @@
 // The root view. Creates all other views, schedules rendering and handles internal links.
 
 /** @import { ViewContext } from "../core/app.js" */
+/** @import { Tree } from "../lib/tree.js" */
 
 import {
   acceptsScripts,
@@ -13,13 +14,14 @@ import {
 } from "../core/names.js";
 import { conversationName } from "../core/people.js";
 import { totalCounts } from "../core/unread.js";
-import { $, el, morph, query, toNodes } from "../lib/dom.js";
+import { $, query } from "../lib/dom.js";
 import { formatNumber, formatTime, localizeTimes } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
+import { h, renderTree } from "../lib/tree.js";
 import { ChannelBrowser } from "./channels/browser.js";
 import { ChannelDialog } from "./channels/dialog.js";
 import { RetainedValue } from "./channels/retained-value.js";
-import { ScriptDialog } from "./channels/script-dialog.js";
+import { createScriptDialog } from "./channels/script-dialog.js";
 import { Composer } from "./composer/composer.js";
 import { PagingBanners } from "./delivery/banners.js";
 import { DeliveryPane } from "./delivery/pane.js";
@@ -44,6 +46,13 @@ const HIDDEN_RENDER_DELAY_MS = 500;
 /** Shorter outages are not displayed. */
 const OFFLINE_GRACE_MS = 300;
 const MAX_WARNING_LENGTH = 10_000;
+
+/**
+ * Hides an icon from screen readers, so that its label is not part of a heading's accessible name.
+ * @param {Tree} tree
+ */
+const decorative = ([tag, props, ...children]) =>
+  h(tag, { ...props, "aria-hidden": "true" }, ...children);
 
 export class Shell {
   #state;
@@ -71,7 +80,7 @@ export class Shell {
     this.channelDialog = new ChannelDialog(context);
     this.channelBrowser = new ChannelBrowser(context, () => this.channelDialog.openNew());
     this.#retainedValue = new RetainedValue(context);
-    this.#scriptDialog = new ScriptDialog(context);
+    this.#scriptDialog = createScriptDialog(context);
     this.signupForm = new SignupForm(context);
     this.switcher = new Switcher(context, this);
     this.loginForm = new LoginForm(context, this.composer);
@@ -162,10 +171,8 @@ export class Shell {
     const { key, topic, isLoaded, items, isMuted = false, isPreview = false } = this.#state.current;
     const heading = $("#conversation h1");
     const name = conversationName(this.#state, key);
-    const kind = key && conversationIcon(this.#state, this.#state.current);
-    // The heading's accessible name is the name alone. The sidebar has the same icon, with a label.
-    if (kind) kind.ariaHidden = "true";
-    morph(heading, toNodes([kind, el("bdi", {}, name)]));
+    const kind = key && decorative(conversationIcon(this.#state, this.#state.current));
+    renderTree(heading, [kind, h("bdi", {}, name)]);
     heading.title = name;
 
     let hint = key && isLoaded && !items.length ? "No messages yet" : "";
@@ -210,11 +217,14 @@ export class Shell {
     if (text && label.textContent !== text) label.textContent = text;
   }
 
-  /** Its link opens a plain page of the hub, where the browser reveals errors that scripts cannot see. */
+  /**
+   * Shows why the connection failed. The bar links to a plain page of the hub, on which the browser
+   * displays errors that it hides from scripts, such as an invalid certificate.
+   */
   #renderConnectionFailure() {
     const { failure } = this.#state.connection;
     $("#connection-failure").hidden = !failure;
-    morph($("#connection-failure p"), toNodes([failure]));
+    renderTree($("#connection-failure p"), [failure]);
   }
 
   #offlineText() {

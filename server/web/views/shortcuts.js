@@ -3,7 +3,7 @@
 /** @import { Actions } from "../core/app.js" */
 /** @import { Shell } from "./shell.js" */
 
-import { el } from "../lib/dom.js";
+import { h } from "../lib/tree.js";
 
 /** @typedef {Pick<Shell, "loginForm" | "memberList" | "search" | "settings" | "signupForm"
  *   | "switcher">} Views */
@@ -133,7 +133,7 @@ export function installShortcuts(actions, views) {
 
 export function renderShortcutHelp() {
   const rows = [...SHORTCUTS, ...HELP_ONLY_KEYS].map(({ label, description }) =>
-    el("div", {}, el("dt", {}, el("kbd", {}, label)), el("dd", {}, description)),
+    h("div", {}, h("dt", {}, h("kbd", {}, label)), h("dd", {}, description)),
   );
-  return el("dl", { class: "shortcuts" }, ...rows);
+  return h("dl", { class: "shortcuts" }, ...rows);
 }

@@ -17,9 +17,11 @@ import { colleagues, conversationName, displayName, foldName, fullName } from ".
 import { isNewHub, offersSetup, setupProgress } from "../core/setup.js";
 import { latestMessage } from "../core/timeline.js";
 import { totalCounts } from "../core/unread.js";
-import { $, $$, classNames, el, icon, linkButton, morph, toNodes } from "../lib/dom.js";
+import { $, $$ } from "../lib/dom.js";
 import { formatNumber, formatRounded } from "../lib/format.js";
 import { singleLine, splitLastToken } from "../lib/text.js";
+import { classNames, h, icon, renderTree } from "../lib/tree.js";
+import { iconButton, textButton } from "./delivery/controls.js";
 import { canBePaged, groupProblems } from "./delivery/descriptions.js";
 import { conversationIcon } from "./labels.js";
 import { OPEN_ALERT_ICON, PRIORITY_ICONS } from "./messages/message.js";
@@ -45,12 +47,12 @@ const PAGE_LINKS = /** @type {const} */ ([
 function renderCount(count, kind) {
   const isMention = kind === "mention";
   const label = isMention ? ` mention${count === 1 ? "" : "s"}, ` : " unread";
-  return el(
+  return h(
     "span",
     { class: classNames("count", kind !== "unread" && "filled") },
-    isMention && el("span", { "aria-hidden": "true" }, "@"),
+    isMention && h("span", { "aria-hidden": "true" }, "@"),
     formatNumber(count),
-    el("span", { class: "visually-hidden" }, label),
+    h("span", { class: "visually-hidden" }, label),
   );
 }
 
@@ -66,16 +68,16 @@ function renderOpenAlerts(state) {
   const { isTruncated } = state.delivery.unresolved;
   const count = openAlerts(state).length;
   if (!count) return null;
-  return el(
+  return h(
     "span",
     { class: "count" },
     `${formatNumber(count)}${isTruncated ? "+" : ""}`,
-    el("span", { class: "visually-hidden" }, ` open alert${count === 1 ? "" : "s"}`),
+    h("span", { class: "visually-hidden" }, ` open alert${count === 1 ? "" : "s"}`),
   );
 }
 
 /**
- * Renders a sign and the number of things that are wrong on a page, if there are any.
+ * Renders an icon and the number of problems on a page, if there are any.
  * @param {ReadonlyState} state
  * @param {string} page
  */
@@ -87,12 +89,12 @@ function renderTrouble({ delivery: { problems, onCall, policies, monitors, conta
    */
   const render = ({ length }, sign, label) =>
     length > 0 &&
-    el(
+    h(
       "span",
       { class: "trouble" },
       icon(sign, "", sign),
       formatNumber(length),
-      el("span", { class: "visually-hidden" }, ` ${label}`),
+      h("span", { class: "visually-hidden" }, ` ${label}`),
     );
   if (page === "oncall") {
     const unused = [...onCall.items, ...policies.items].filter((it) => it.unused);
@@ -137,9 +139,9 @@ export class Sidebar {
     const isPage = page === "sidebar" && !$("#conversation").checkVisibility();
     $(".sidebar").role = isPage ? "main" : "navigation";
     $(".sidebar h1").hidden = !isPage;
-    morph($(".navigation"), this.#renderConversations());
-    morph($(".page-links"), this.#renderPageLinks());
-    for (const link of $$(".back")) morph(link, toNodes(this.#renderBackLink()));
+    renderTree($(".navigation"), this.#renderConversations());
+    renderTree($(".page-links"), this.#renderPageLinks());
+    for (const link of $$(".back")) renderTree(link, this.#renderBackLink());
 
     const { isOnline, lostAt, latencyMs } = connection;
     const latency = latencyMs === null ? "" : `, ${formatRounded(latencyMs)} ms`;
@@ -150,7 +152,7 @@ export class Sidebar {
     $(".session b").textContent = fullName(this.#state, user.name);
   }
 
-  /** Renders the content of the link to the sidebar, which sums up what a narrow screen hides. */
+  /** Renders the link to the sidebar on a narrow screen, with the counts of the other pages. */
   #renderBackLink() {
     const { conversations, current, page } = this.#state;
     const hidden = [...conversations.values()].filter(
@@ -160,9 +162,9 @@ export class Sidebar {
     const alerts = page !== "alerts" && renderOpenAlerts(this.#state);
     return [
       icon("back"),
-      el("span", { class: "visually-hidden" }, "Conversations "),
+      h("span", { class: "visually-hidden" }, "Conversations "),
       unread > 0 && renderCount(mentions || unread, mentions ? "direct" : "unread"),
-      alerts && el("span", { class: "trouble" }, icon("max", "", "max"), alerts),
+      alerts && h("span", { class: "trouble" }, icon("max", "", "max"), alerts),
     ];
   }
 
@@ -176,18 +178,18 @@ export class Sidebar {
     const isEditing = this.#state.page === "policy" || this.#state.page === "rotation";
     const current = isEditing ? "oncall" : this.#state.page;
     return links.map(({ page, iconName }) => {
-      const link = el(
+      const link = h(
         "a",
         { href: `/?${page}`, "aria-current": page === current && "page" },
         icon(iconName),
-        el("span", {}, PAGE_TITLES[page]),
+        h("span", {}, PAGE_TITLES[page]),
         page === "alerts" && renderOpenAlerts(this.#state),
         page === "setup" &&
           this.#state.setup &&
-          el("span", { class: "progress" }, `${done} of ${total}`),
+          h("span", { class: "progress" }, `${done} of ${total}`),
         !isNewHub(this.#state) && renderTrouble(this.#state, page),
       );
-      return el("li", {}, link);
+      return h("li", {}, link);
     });
   }
 
@@ -205,24 +207,19 @@ export class Sidebar {
     const others = sorted.filter(({ key }) => !isHubConversation(key));
     const channels = others.filter(({ key }) => kindOf(key) !== "direct");
     const direct = others.filter(({ key }) => kindOf(key) === "direct");
-    const onclick = () => this.#views.channelDialog.openNew();
-    const newButton = el(
-      "button",
-      { class: "icon-button", title: "New channel", onclick },
-      icon("plus"),
-    );
-    const findButton = linkButton("Find a person", () => this.#views.switcher.toggle("@"));
+    const newButton = iconButton("plus", "New channel", () => this.#views.channelDialog.openNew());
+    const findButton = textButton("Find a person", () => this.#views.switcher.toggle("@"));
 
     const alertedChannels = new Set(openAlerts(this.#state).map(({ channel }) => channel));
     /** @param {typeof sorted} conversations */
     const list = (conversations) =>
-      el("ul", {}, ...conversations.map((entry) => this.#renderEntry(entry, alertedChannels)));
+      h("ul", {}, ...conversations.map((entry) => this.#renderEntry(entry, alertedChannels)));
     return [
-      el("h2", {}, "Channels", newButton),
+      h("h2", {}, "Channels", newButton),
       list(channels),
-      ...(direct.length || people.length ? [el("h2", {}, "People"), list(direct)] : []),
+      ...(direct.length || people.length ? [h("h2", {}, "People"), list(direct)] : []),
       ...(listsEverybody ? [] : [findButton]),
-      ...(fromHub.length ? [el("h2", {}, "From the hub"), list(fromHub)] : []),
+      ...(fromHub.length ? [h("h2", {}, "From the hub"), list(fromHub)] : []),
     ];
   }
 
@@ -243,7 +240,7 @@ export class Sidebar {
     const name = conversationName(this.#state, key);
     const [prefix, lastToken] = isDirect ? ["", name] : splitLastToken(name);
 
-    const link = el(
+    const link = h(
       "a",
       {
         href: urlOf(key),
@@ -253,13 +250,13 @@ export class Sidebar {
           conversation === this.#state.current && showsConversation(this.#state.page) && "page",
       },
       conversationIcon(this.#state, conversation),
-      el("span", {}, prefix && el("i", {}, prefix), lastToken),
+      h("span", {}, prefix && h("i", {}, prefix), lastToken),
       priority && icon(priority.name, priority.label, priority.name),
       isMentioned && !isDirect && renderCount(mentionCount, "mention"),
       unreadCount > 0 && renderCount(unreadCount, isMentioned && isDirect ? "direct" : "unread"),
       isUnread && this.#renderPreview(conversation),
     );
-    return el("li", {}, link);
+    return h("li", {}, link);
   }
 
   /**
@@ -278,6 +275,6 @@ export class Sidebar {
     const card = alertCard(this.#state.delivery.alerts, message);
     const hasSender = kindOf(key) !== "direct" && (!card || card.state === "open");
     const sender = hasSender ? `${displayName(this.#state, message.from)}: ` : "";
-    return el("small", {}, sender + preview);
+    return h("small", {}, sender + preview);
   }
 }

@@ -1,11 +1,14 @@
 // The page on which an invited person, or the first admin, creates an account.
 
 /** @import { ViewContext } from "../core/app.js" */
-/** @import { Child, Props } from "../lib/dom.js" */
+/** @import { Child, Props } from "../lib/tree.js" */
 
-import { $, el, onSubmit, svg, toNodes } from "../lib/dom.js";
-import { errorMessage, formatList } from "../lib/format.js";
+import { $ } from "../lib/dom.js";
+import { formatList } from "../lib/format.js";
 import { searchForm, singleLine } from "../lib/text.js";
+import { createElement, h, mount, renderTree } from "../lib/tree.js";
+import { bind, button, buttonLink, form, formError, submitButton } from "./delivery/controls.js";
+import { Task } from "./delivery/requests.js";
 import { HINTS } from "./hints.js";
 
 /** The hub's rule for names. Patterns are compiled with the `v` flag, which needs these escapes. */
@@ -19,22 +22,56 @@ const suggestName = (displayName) =>
   /^\s*(\w{1,32})(\s|$)/.exec(searchForm(displayName))?.[1] ?? "";
 
 /**
+ * Renders an input with its label and hint.
  * @param {string} id
+ * @param {string} label
+ * @param {string} hint
  * @param {Props} props
  */
-const input = (id, props) =>
-  el("input", { class: "field", id, "aria-describedby": `${id}-hint`, ...props });
+const renderField = (id, label, hint, props) => [
+  h("label", { for: id }, label),
+  h("input", { id, "aria-describedby": `${id}-hint`, ...props }),
+  h("p", { class: "hint", id: `${id}-hint` }, hint),
+];
 
 /**
- * @param {string} label
- * @param {HTMLInputElement} field
- * @param {string} hint
+ * Renders the fields of the new account. The user name follows the display name until it is edited.
+ * @param {Record<"displayName" | "name" | "suggestedName" | "password", string>} draft
  */
-const renderField = (label, field, hint) => [
-  el("label", { for: field.id }, label),
-  field,
-  el("p", { class: "hint", id: `${field.id}-hint` }, hint),
-];
+function renderAccountFields(draft) {
+  /** @param {Event} event */
+  const onDisplayName = ({ target }) => {
+    draft.displayName = /** @type {HTMLInputElement} */ (target).value;
+    if (draft.name !== draft.suggestedName) return;
+    draft.suggestedName = suggestName(draft.displayName);
+    draft.name = draft.suggestedName;
+  };
+  return [
+    ...renderField("signup-display-name", "Display name", HINTS.signup.displayName, {
+      ...bind(draft, "displayName"),
+      oninput: onDisplayName,
+      autocomplete: "name",
+      maxlength: 64,
+    }),
+    ...renderField("signup-name", "User name", HINTS.signup.name, {
+      ...bind(draft, "name"),
+      autocomplete: "username",
+      autocapitalize: "none",
+      spellcheck: "false",
+      required: true,
+      maxlength: 32,
+      pattern: NAME_PATTERN,
+      title: HINTS.signup.nameRule,
+    }),
+    ...renderField("signup-password", "Password", HINTS.signup.password, {
+      ...bind(draft, "password"),
+      type: "password",
+      autocomplete: "new-password",
+      required: true,
+      minlength: 8,
+    }),
+  ];
+}
 
 /**
  * @param {string} title
@@ -42,19 +79,19 @@ const renderField = (label, field, hint) => [
  * @param {Child} action
  */
 const renderNotice = (title, text, action) =>
-  el(
+  h(
     "form",
     {},
-    el("h1", {}, title),
-    el("p", { class: "intro", role: "alert" }, text),
-    el("div", { class: "row" }, action),
+    h("h1", {}, title),
+    h("p", { class: "intro", role: "alert" }, text),
+    h("div", { class: "row" }, action),
   );
 
 export class SignupForm {
   #state;
   #actions;
   /** In the document only while there is an invitation. The stylesheet then hides all else. */
-  #page = el("main", { class: "login signup" });
+  #page = createElement(h("main", { class: "login signup" }));
   /** @type {string | undefined} */
   #renderedStep;
 
@@ -72,18 +109,18 @@ export class SignupForm {
     const step = this.#step();
     if (step === this.#renderedStep) return;
     this.#renderedStep = step;
+    this.#page.replaceChildren();
     if (!step) {
       this.#page.remove();
-      this.#page.replaceChildren();
       return;
     }
 
-    const logo = svg(
+    const logo = h(
       "svg",
       { class: "logo", viewBox: "0 0 82 24", "aria-hidden": "true" },
-      svg("use", { href: "#logo" }),
+      h("use", { href: "#logo" }),
     );
-    this.#page.replaceChildren(...toNodes([this.#renderStep(step), logo]));
+    renderTree(this.#page, [this.#renderStep(step), logo]);
     $(".frame").append(this.#page);
     [...this.#page.querySelectorAll("input")].find(({ value }) => !value)?.focus();
   }
@@ -102,37 +139,34 @@ export class SignupForm {
   /** @param {string} step */
   #renderStep(step) {
     const { invitation, user } = this.#state;
-    /** @param {string} label */
-    const homeLink = (label) => el("a", { class: "button", href: "/" }, label);
-    const onclick = () => this.#actions.signup.check();
     switch (step) {
       case "valid":
-        return this.#renderForm();
+        return mount(this.#accountForm());
       case "invalid":
         return renderNotice(
           "This invitation is no longer valid",
           "The link is used up, has expired or is incomplete. Ask the person who invited you " +
             "for a new one. If you have already signed up, log in instead.",
-          homeLink("Log in"),
+          buttonLink("Log in", "/"),
         );
       case "invalid code":
         return renderNotice(
           "This set-up link is not valid",
           "It works only until the hub has an account. If there is none yet, run hubbubd status " +
             "on the server to see the current link.",
-          homeLink("Log in"),
+          buttonLink("Log in", "/"),
         );
       case "unchecked":
         return renderNotice(
           "Could not check the invitation",
           `Reason: ${invitation?.error}`,
-          el("button", { class: "button", type: "button", onclick }, "Try again"),
+          button("Try again", () => this.#actions.signup.check()),
         );
       case "logged in":
         return renderNotice(
           "You are already logged in",
-          "To create another account with this invitation, log out and open the " + "link again.",
-          homeLink(`Continue as ${user.account ?? user.name}`),
+          "To create another account with this invitation, log out and open the link again.",
+          buttonLink(`Continue as ${user.account ?? user.name}`, "/"),
         );
       default:
         return null;
@@ -148,83 +182,66 @@ export class SignupForm {
     return `${opening} to ${location.hostname}, a hub for team chat and alerts.${start}`;
   }
 
-  #renderForm() {
+  /** Creates the state of the form, and returns the function that renders it. */
+  #accountForm() {
     const { invitation, connection } = this.#state;
     const setupCode = invitation?.setupCode;
     const isSetup = setupCode !== undefined;
-    const code = input("signup-code", {
-      value: setupCode,
-      autocomplete: "off",
-      autocapitalize: "none",
-      spellcheck: "false",
-      required: true,
-    });
+    const draft = {
+      code: setupCode ?? "",
+      displayName: "",
+      name: "",
+      suggestedName: "",
+      password: "",
+      stayLoggedIn: true,
+    };
+    const task = new Task();
+    const isBusy = () => task.isPending || this.#state.invitation?.status === "accepted";
+    const accept = async () => {
+      this.#actions.session.setPreferences({ stayLoggedIn: draft.stayLoggedIn });
+      await this.#actions.signup.accept({
+        name: draft.name,
+        displayName: draft.displayName.trim(),
+        password: draft.password,
+        code: isSetup ? draft.code.trim() : undefined,
+      });
+    };
+    const submit = async () => {
+      if (!isBusy()) await task.run(accept);
+    };
+    const toggleStay = () => {
+      draft.stayLoggedIn = !draft.stayLoggedIn;
+    };
+
     const codeHint = setupCode ? HINTS.signup.codeFilledIn : HINTS.signup.code;
+    const renderCode = () =>
+      renderField("signup-code", "Set-up code", codeHint, {
+        ...bind(draft, "code"),
+        autocomplete: "off",
+        autocapitalize: "none",
+        spellcheck: "false",
+        required: true,
+      });
     const intro = isSetup
       ? `${location.hostname} has no accounts yet.`
       : this.#describeInvitation();
-    const submit = el(
-      "button",
-      { class: "button primary" },
-      `Create ${isSetup ? "admin" : "account"}`,
-    );
-    const leave = el("a", { href: "/" }, connection.isOnline ? "Not now" : "Log in instead");
-
-    const displayName = input("signup-display-name", { autocomplete: "name", maxlength: 64 });
-    const name = input("signup-name", {
-      autocomplete: "username",
-      autocapitalize: "none",
-      spellcheck: "false",
-      required: true,
-      maxlength: 32,
-      pattern: NAME_PATTERN,
-      title: HINTS.signup.nameRule,
-    });
-    const password = input("signup-password", {
-      type: "password",
-      autocomplete: "new-password",
-      required: true,
-      minlength: 8,
-    });
-    const stay = el("input", { type: "checkbox", checked: true });
-    const error = el("p", { class: "error", role: "alert" });
-    const form = el(
-      "form",
-      {},
-      el("h1", {}, isSetup ? "Create the first admin" : "Welcome"),
-      el("p", { class: "intro" }, intro),
-      ...(isSetup ? renderField("Set-up code", code, codeHint) : []),
-      ...renderField("Display name", displayName, HINTS.signup.displayName),
-      ...renderField("User name", name, HINTS.signup.name),
-      ...renderField("Password", password, HINTS.signup.password),
-      el("label", { class: "row" }, stay, "Stay logged in on this device"),
-      error,
-      el("div", { class: "row" }, submit, setupCode === "" && leave),
-    );
-
-    let suggestion = "";
-    displayName.oninput = () => {
-      if (name.value !== suggestion) return;
-      suggestion = suggestName(displayName.value);
-      name.value = suggestion;
-    };
-    onSubmit(form, async () => {
-      if (form.ariaBusy) return;
-      form.ariaBusy = "true";
-      error.textContent = "";
-      this.#actions.session.setPreferences({ stayLoggedIn: stay.checked });
-      try {
-        await this.#actions.signup.accept({
-          name: name.value,
-          displayName: displayName.value.trim(),
-          password: password.value,
-          code: isSetup ? code.value.trim() : undefined,
-        });
-      } catch (cause) {
-        error.textContent = errorMessage(cause);
-        form.ariaBusy = null;
-      }
-    });
-    return form;
+    const create = submitButton(`Create ${isSetup ? "admin" : "account"}`);
+    const leave = h("a", { href: "/" }, connection.isOnline ? "Not now" : "Log in instead");
+    return () =>
+      form(
+        { submit, className: "", isBusy: isBusy() },
+        h("h1", {}, isSetup ? "Create the first admin" : "Welcome"),
+        h("p", { class: "intro" }, intro),
+        ...(isSetup ? renderCode() : []),
+        ...renderAccountFields(draft),
+        h(
+          "label",
+          { class: "row" },
+          h("input", { type: "checkbox", checked: draft.stayLoggedIn, onchange: toggleStay }),
+          "Stay logged in on this device",
+        ),
+        formError(task.error),
+        h("div", { class: "row" }, create, setupCode === "" && leave),
+      );
   }
 }

@@ -2,16 +2,17 @@
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Destination, PageDestination } from "../core/destinations.js" */
-/** @import { Child } from "../lib/dom.js" */
+/** @import { Child } from "../lib/tree.js" */
 /** @import { Shell } from "./shell.js" */
 
 import { findDestinations } from "../core/destinations.js";
 import { adminUrl, channelSettingsUrl, isHubConversation, kindOf, nameOf } from "../core/names.js";
 import { conversationName, findPerson } from "../core/people.js";
-import { $, closeOnBackdropClick, el, icon, query } from "../lib/dom.js";
+import { $, closeOnBackdropClick, query } from "../lib/dom.js";
 import { formatNumber } from "../lib/format.js";
+import { h, icon } from "../lib/tree.js";
 import { adminTabs } from "./admin/page.js";
-import { channelIcon, conversationIcon, personLabel } from "./labels.js";
+import { channelIcon, conversationIcon, personLabel, renderLabel } from "./labels.js";
 import { Listbox } from "./listbox.js";
 
 /** @typedef {{ label: Child, hint: string, open: () => void }} Option */
@@ -24,13 +25,6 @@ const PAGES = [
   { label: "How I am reached", hint: "devices, e-mail, phone", url: "/?contacts" },
   { label: "Set-up", hint: "first steps", url: "/?setup" },
 ];
-
-/**
- * @param {SVGElement} symbol
- * @param {...Child} text
- */
-const renderLabel = (symbol, ...text) =>
-  el("span", { class: "label" }, symbol, el("bdi", {}, ...text));
 
 export class Switcher {
   #state;
@@ -122,7 +116,7 @@ export class Switcher {
         const { name, isPrivate } = destination;
         const action = `Create ${isPrivate ? "private" : "public"} channel `;
         return {
-          label: renderLabel(channelIcon(isPrivate), action, el("b", {}, name), "…"),
+          label: renderLabel(channelIcon(isPrivate), action, h("b", {}, name), "…"),
           hint: isPrivate ? "only for its members" : "open to everyone",
           open: () => this.#views.channelDialog.openNew({ name, isPrivate }),
         };

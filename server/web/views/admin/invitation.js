@@ -6,7 +6,6 @@
 /** @import { Section } from "./page.js" */
 
 import { invitationUrl } from "../../core/names.js";
-import { svg } from "../../lib/dom.js";
 import { formatDateTime, formatList } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
@@ -48,10 +47,10 @@ function renderQrCode(rows) {
         `M${index + QUIET_ZONE} ${y + QUIET_ZONE}h${length}v1h-${length}z`,
     ),
   );
-  return svg(
+  return h(
     "svg",
     { class: "qr-code", viewBox: `0 0 ${size} ${size}`, role: "img", "aria-label": "QR code" },
-    svg("path", { d: runs.join("") }),
+    h("path", { d: runs.join("") }),
   );
 }
 

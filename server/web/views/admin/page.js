@@ -1,7 +1,7 @@
 // The admin area: its tabs, each of which is a list of sections.
 
 /** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { Page } from "../delivery/pane.js" */
 
 import { adminTabOf, adminUrl } from "../../core/names.js";

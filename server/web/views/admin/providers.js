@@ -2,14 +2,13 @@
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { ProviderInfo } from "../../core/protocol.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { Options } from "../delivery/controls.js" */
 /** @import { Section } from "./page.js" */
 
-import { icon } from "../../lib/dom.js";
 import { capitalize, formatMoment } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
-import { h } from "../../lib/tree.js";
+import { h, icon } from "../../lib/tree.js";
 import {
   button,
   form,

@@ -4,14 +4,14 @@
 /** @import { RouteInfo } from "../../core/protocol.js" */
 /** @import { Badge } from "../delivery/descriptions.js" */
 /** @import { Section } from "./page.js" */
-/** @import { RecordData } from "../delivery/record-list.js" */
+/** @import { RecordAction, RecordData } from "../delivery/record-list.js" */
 
 import { channelTitle } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
-import { el } from "../../lib/dom.js";
 import { formatNumber } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
+import { h } from "../../lib/tree.js";
 import {
   button,
   form,
@@ -27,7 +27,7 @@ import {
 import { describeConditions } from "../delivery/descriptions.js";
 import { renderFacts, timedFact } from "../delivery/parts.js";
 import { channelLine, OUTSIDE_KINDS, Picker, TargetFields } from "../delivery/pickers.js";
-import { confirmedAction, RecordList } from "../delivery/record-list.js";
+import { RecordList } from "../delivery/record-list.js";
 import { renderTestResults, Task } from "../delivery/requests.js";
 import { HINTS } from "../hints.js";
 
@@ -52,25 +52,27 @@ function routeRecord({ state, actions: { delivery } }, route) {
     route;
   const errorText = `: ${singleLine(last_error ?? "", MAX_TEXT_LENGTH)}`;
   const retry = { label: "Retry now", run: () => delivery.retryRoute(id) };
+  /** @type {RecordAction} */
+  const remove = { label: "Delete", style: "danger", run: () => delivery.deleteRoute(id) };
   return {
     key: String(id),
     badge: BADGES[route.state],
     content: [
-      el(
+      h(
         "p",
         { class: "title" },
-        el("bdi", {}, channelTitle(source)),
-        el("span", { class: "arrow", role: "img", "aria-label": "to" }, " → "),
-        el("bdi", {}, singleLine(target, MAX_TEXT_LENGTH)),
+        h("bdi", {}, channelTitle(source)),
+        h("span", { class: "arrow", role: "img", "aria-label": "to" }, " → "),
+        h("bdi", {}, singleLine(target, MAX_TEXT_LENGTH)),
       ),
-      el("p", { class: "text" }, describeConditions(route)),
+      h("p", { class: "text" }, describeConditions(route)),
       renderFacts(
-        waiting > 0 && el("b", {}, `${formatNumber(waiting)} waiting`),
+        waiting > 0 && h("b", {}, `${formatNumber(waiting)} waiting`),
         last_success_at ? timedFact("Last success", last_success_at) : "No success yet",
         added_by && `Added by ${displayName(state, added_by)}`,
       ),
       last_error_at &&
-        el(
+        h(
           "p",
           { class: route.state === "ok" ? "facts" : "facts error" },
           timedFact("Last error", last_error_at, errorText),
@@ -79,7 +81,7 @@ function routeRecord({ state, actions: { delivery } }, route) {
     actions: [
       ...(waiting > 0 && route.state === "failing" ? [retry] : []),
       { label: "Test", run: async () => renderTestResults(await delivery.testRoute(id)) },
-      confirmedAction("Delete", "Delete this route?", () => delivery.deleteRoute(id)),
+      { label: "Delete", prompt: { question: "Delete this route?", answers: [remove] } },
     ],
   };
 }
@@ -138,7 +140,9 @@ export function routesSection(context, redraw) {
   }
 
   return () => {
-    list.update(state.delivery.routes, (route) => routeRecord(context, route), ["No routes yet."]);
+    const routes = list.render(state.delivery.routes, (route) => routeRecord(context, route), [
+      "No routes yet.",
+    ]);
     return section(
       {
         title: "Routes",
@@ -146,7 +150,7 @@ export function routesSection(context, redraw) {
         controls: [!opened && button("New route", open)],
       },
       opened && renderForm(opened),
-      line(null, task.render(), list.element),
+      line(null, task.render(), routes),
     );
   };
 }

@@ -1,6 +1,6 @@
 // A small line chart without axes.
 
-import { svg } from "../../lib/dom.js";
+import { h } from "../../lib/tree.js";
 
 const WIDTH = 120;
 const HEIGHT = 24;
@@ -21,7 +21,7 @@ export function renderSparkline(values, max = Math.max(...values, 1)) {
     return `${x.toFixed(1)} ${y.toFixed(1)}`;
   });
   const line = `M${points.join(" ")}`;
-  return svg(
+  return h(
     "svg",
     {
       class: "sparkline",
@@ -29,7 +29,7 @@ export function renderSparkline(values, max = Math.max(...values, 1)) {
       preserveAspectRatio: "none",
       "aria-hidden": "true",
     },
-    svg("path", { class: "area", d: `${line} V${HEIGHT} H0z` }),
-    svg("path", { d: line }),
+    h("path", { class: "area", d: `${line} V${HEIGHT} H0z` }),
+    h("path", { d: line }),
   );
 }

@@ -1,6 +1,6 @@
 // The tables of the admin area. A row asks its questions, and shows its forms and errors, below itself.
 
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { Prompt, Work } from "../delivery/requests.js" */
 
 import { formatNumber } from "../../lib/format.js";

@@ -6,15 +6,18 @@
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { TreeNode } from "../../core/channels.js" */
 /** @import { ChannelInfo } from "../../core/protocol.js" */
+/** @import { Child } from "../../lib/tree.js" */
 
 import { partitionChannels, treeLevel } from "../../core/channels.js";
 import { hasJoined } from "../../core/conversations.js";
 import { channelKey, channelTitle, previewUrl } from "../../core/names.js";
-import { $, el, icon, morph, query, toNodes } from "../../lib/dom.js";
+import { $, query } from "../../lib/dom.js";
 import { formatNumber, pluralize } from "../../lib/format.js";
 import { searchForm, singleLine } from "../../lib/text.js";
+import { h, icon, renderTree } from "../../lib/tree.js";
+import { textButton } from "../delivery/controls.js";
 import { renderSection } from "../delivery/parts.js";
-import { channelIcon } from "../labels.js";
+import { channelIcon, renderLabel } from "../labels.js";
 
 const PAGE_SIZE = 100;
 /** A filter with at most this many matches shows them as a list instead of a tree. */
@@ -25,24 +28,19 @@ const TEAM_LIST = ".";
 /**
  * @param {Readonly<Pick<ChannelInfo, "name" | "private">>} channel
  * @param {string} label
- * @param {HTMLElement} detail
+ * @param {Child} detail
  * @param {string} [status]
  */
 const renderChannel = (channel, label, detail, status) =>
-  el(
+  h(
     "li",
     {},
-    el(
+    h(
       "a",
       { class: "tree-row", href: previewUrl(channelKey(channel.name)), title: channel.name },
-      el(
-        "span",
-        { class: "label" },
-        channelIcon(channel.private),
-        el("bdi", {}, channelTitle(label)),
-      ),
+      renderLabel(channelIcon(channel.private), channelTitle(label)),
       detail,
-      status && el("small", {}, status),
+      status && h("small", {}, status),
     ),
   );
 
@@ -68,11 +66,6 @@ export class ChannelBrowser {
     this.#actions = actions;
     $("#new-channel").onclick = onNewChannel;
     this.#filter.oninput = () => this.#update();
-    // One listener serves all rows, because `morph` reuses their elements.
-    this.#results.onclick = ({ target }) => {
-      const button = target instanceof Element && target.closest("button");
-      if (button) this.#onClick(button.dataset);
-    };
     on("route", () => {
       this.#pane.hidden = state.page !== "channels";
       this.#inputs = [];
@@ -95,15 +88,11 @@ export class ChannelBrowser {
     this.#update();
   }
 
-  /** @param {DOMStringMap} data The attributes of the clicked button. */
-  #onClick({ branch, more }) {
-    if (more !== undefined) {
-      this.#limits.set(more, (this.#limits.get(more) ?? PAGE_SIZE) + PAGE_SIZE);
-    } else if (branch && !this.#expanded.delete(branch)) {
-      this.#expanded.add(branch);
-      this.#actions.channels.loadValues(`#${branch}.>`);
-    }
-    this.#update();
+  /** @param {string} path */
+  #toggleBranch(path) {
+    if (this.#expanded.delete(path)) return;
+    this.#expanded.add(path);
+    this.#actions.channels.loadValues(`#${path}.>`);
   }
 
   #update() {
@@ -126,15 +115,13 @@ export class ChannelBrowser {
     const count = pluralize(team.length + machine.length, words.length ? "result" : "channel");
     const limit = channels.isTruncated ? ". The hub has more than it can list." : "";
     const status = channels.error ?? (availableChannels ? count + limit : "");
-    morph($("#channel-browser .topic"), toNodes([status]));
+    renderTree($("#channel-browser .topic"), [status]);
     const teamList = this.#renderList(TEAM_LIST, team, (row) => this.#renderTeamChannel(row));
-    morph(
-      this.#results,
-      toNodes([
-        team.length > 0 && renderSection("Team", null, teamList),
-        nodes.length > 0 && renderSection("Programs", null, this.#renderTree("", nodes)),
-      ]),
-    );
+    const sections = [
+      team.length > 0 && renderSection("Team", null, teamList),
+      nodes.length > 0 && renderSection("Programs", null, this.#renderBranch("", nodes)),
+    ];
+    renderTree(this.#results, sections, () => this.#update());
   }
 
   /**
@@ -142,14 +129,15 @@ export class ChannelBrowser {
    * @template T
    * @param {string} path
    * @param {readonly T[]} items
-   * @param {(item: T) => HTMLElement} renderItem
+   * @param {(item: T) => Child} renderItem
    */
   #renderList(path, items, renderItem) {
-    const rows = items.slice(0, this.#limits.get(path) ?? PAGE_SIZE).map(renderItem);
+    const limit = this.#limits.get(path) ?? PAGE_SIZE;
+    const rows = items.slice(0, limit).map(renderItem);
     const rest = items.length - rows.length;
-    const label = `Show more (${formatNumber(rest)})`;
-    const more = el("li", {}, el("button", { class: "link-button", "data-more": path }, label));
-    return el("ul", { class: "tree" }, ...rows, rest > 0 && more);
+    const showMore = () => this.#limits.set(path, limit + PAGE_SIZE);
+    const more = h("li", {}, textButton(`Show more (${formatNumber(rest)})`, showMore));
+    return h("ul", { class: "tree" }, ...rows, rest > 0 && more);
   }
 
   /** @param {Readonly<ChannelInfo>} channel */
@@ -159,35 +147,36 @@ export class ChannelBrowser {
       hasJoined(this.#state.conversations, channelKey(name)) && "joined",
       followers && pluralize(followers, "person", "people"),
     ];
-    const detail = topic ? el("span", {}, singleLine(topic)) : this.#renderValue(name);
+    const detail = topic ? h("span", {}, singleLine(topic)) : this.#renderValue(name);
     return renderChannel(channel, name, detail, status.filter(Boolean).join(" · "));
   }
 
   /** @param {string} channel */
   #renderValue(channel) {
-    return el("span", { class: "value" }, this.#state.channels.values.get(channel));
+    return h("span", { class: "value" }, this.#state.channels.values.get(channel));
   }
 
   /**
    * @param {string} parent
    * @param {TreeNode[]} nodes
-   * @returns {HTMLElement}
+   * @returns {Child}
    */
-  #renderTree(parent, nodes) {
+  #renderBranch(parent, nodes) {
     return this.#renderList(parent, nodes, ({ path, label, descendants }) => {
       if (!descendants) return renderChannel({ name: path }, label, this.#renderValue(path));
       const isExpanded = this.#expanded.has(path);
-      const button = el(
+      const onclick = () => this.#toggleBranch(path);
+      const button = h(
         "button",
-        { class: "tree-row", "data-branch": path, "aria-expanded": String(isExpanded) },
-        el("span", { class: "label" }, icon("forward", "", "kind"), el("bdi", {}, label)),
-        el("small", {}, pluralize(descendants.length, "channel")),
+        { class: "tree-row", "aria-expanded": String(isExpanded), onclick },
+        renderLabel(icon("forward", "", "kind"), label),
+        h("small", {}, pluralize(descendants.length, "channel")),
       );
-      return el(
+      return h(
         "li",
         {},
         button,
-        isExpanded && this.#renderTree(path, treeLevel(descendants, path)),
+        isExpanded && this.#renderBranch(path, treeLevel(descendants, path)),
       );
     });
   }

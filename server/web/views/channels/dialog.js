@@ -1,142 +1,148 @@
 // The dialog that creates a channel, or asks before the user leaves a private one.
 
 /** @import { ViewContext } from "../../core/app.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 
 import { describeRetention, TEAM_RETENTION } from "../../core/channels.js";
 import { channelKey, kindOf, nameOf } from "../../core/names.js";
-import { el, linkButton, onSubmit, query } from "../../lib/dom.js";
-import { errorMessage } from "../../lib/format.js";
 import { hasOnlyNameCharacters } from "../../lib/text.js";
+import { h } from "../../lib/tree.js";
+import { bind, form, formError, submitButton, textButton } from "../delivery/controls.js";
+import { Task } from "../delivery/requests.js";
+import { Dialog } from "../dialog.js";
 import { HINTS } from "../hints.js";
 import { channelIcon } from "../labels.js";
 import { PeoplePicker } from "./people-picker.js";
 
+/** @typedef {{ name: string, isPrivate: boolean }} Draft */
+
 /**
- * @param {HTMLInputElement} radio
+ * Renders the radio button for one visibility.
+ * @param {Draft} draft
  * @param {boolean} isPrivate
  * @param {string} description
  */
-const renderVisibility = (radio, isPrivate, description) =>
-  el(
+function renderVisibility(draft, isPrivate, description, disabled = false) {
+  const checked = draft.isPrivate === isPrivate;
+  const onchange = () => {
+    draft.isPrivate = isPrivate;
+  };
+  return h(
     "label",
     { class: "choice" },
-    radio,
-    el("span", { class: "label" }, channelIcon(isPrivate), isPrivate ? "Private" : "Public"),
-    el("small", {}, description),
+    h("input", { type: "radio", name: "visibility", checked, disabled, onchange }),
+    h("span", { class: "label" }, channelIcon(isPrivate), isPrivate ? "Private" : "Public"),
+    h("small", {}, description),
   );
+}
 
 export class ChannelDialog {
   #state;
   #actions;
-  #dialog = query("#channel-dialog", HTMLDialogElement);
-  /** @type {PeoplePicker | undefined} */
-  #picker;
+  #dialog = new Dialog("#channel-dialog");
 
   /** @param {ViewContext} context */
   constructor({ state, actions }) {
     this.#state = state;
     this.#actions = actions;
-    this.#dialog.onclose = () => {
-      if (!this.#dialog.open) this.#dialog.replaceChildren();
-    };
   }
 
   render() {
-    if (this.#dialog.open) this.#picker?.render();
+    this.#dialog.render();
   }
 
   /** Opens the form for a new channel, with these initial values. */
   openNew({ name = "", isPrivate = false } = {}) {
     const hasAccount = Boolean(this.#state.user.account);
-    const nameInput = el("input", {
-      class: "field",
-      id: "channel-name",
-      value: name,
-      required: true,
-      autofocus: true,
-      autocomplete: "off",
-      autocapitalize: "none",
-      spellcheck: "false",
-    });
-    const radio = { type: "radio", name: "visibility" };
-    const publicRadio = el("input", { ...radio, checked: !isPrivate });
-    const privateRadio = el("input", { ...radio, checked: isPrivate, disabled: !hasAccount });
+    const privateHint = hasAccount
+      ? HINTS.newChannel.private
+      : HINTS.newChannel.privateNeedsAccount;
+    const draft = { name, isPrivate };
     const picker = new PeoplePicker(this.#state);
-    const submitButton = el("button", { class: "button primary" });
-    const update = () => {
-      picker.element.hidden = !privateRadio.checked;
-      submitButton.textContent = `Create ${privateRadio.checked ? "private" : "public"} channel`;
-    };
-    update();
-
-    const fields = [
-      el("label", { for: nameInput.id }, "Name"),
-      nameInput,
-      el("span", { id: "channel-visibility", class: "group-label" }, "Visibility"),
-      el(
+    const renderFields = () => [
+      h("label", { for: "channel-name" }, "Name"),
+      h("input", {
+        ...bind(draft, "name"),
+        id: "channel-name",
+        defaultValue: name,
+        required: true,
+        autofocus: true,
+        autocomplete: "off",
+        autocapitalize: "none",
+        spellcheck: "false",
+      }),
+      h("span", { id: "channel-visibility", class: "group-label" }, "Visibility"),
+      h(
         "div",
-        { role: "radiogroup", "aria-labelledby": "channel-visibility", onchange: update },
-        renderVisibility(publicRadio, false, HINTS.newChannel.public),
-        renderVisibility(
-          privateRadio,
-          true,
-          hasAccount ? HINTS.newChannel.private : HINTS.newChannel.privateNeedsAccount,
-        ),
+        { role: "radiogroup", "aria-labelledby": "channel-visibility" },
+        renderVisibility(draft, false, HINTS.newChannel.public),
+        renderVisibility(draft, true, privateHint, !hasAccount),
       ),
-      el("p", { class: "note" }, HINTS.newChannel.history(describeRetention(TEAM_RETENTION))),
+      h("p", { class: "note" }, HINTS.newChannel.history(describeRetention(TEAM_RETENTION))),
+      draft.isPrivate && picker.render(),
     ];
-    this.#show("New channel", fields, picker, submitButton, async () => {
-      const channel = nameInput.value.trim().replace(/^#/, "").normalize();
-      const isValid = hasOnlyNameCharacters(channel) && !channel.split(".").includes("");
-      if (!isValid || kindOf(channelKey(channel)) !== "channel")
-        throw new Error(HINTS.newChannel.nameRule);
-      if (privateRadio.checked)
-        await this.#actions.channels.createPrivate(channel, picker.selected);
-      else await this.#actions.channels.createPublic(channel);
+    this.#show({
+      title: "New channel",
+      renderFields,
+      renderButton: () => submitButton(`Create ${draft.isPrivate ? "private" : "public"} channel`),
+      run: () => this.#create(draft, picker.selected),
     });
   }
 
   /** Asks for confirmation, because a person who has left a private channel cannot rejoin it. */
   openLeave() {
     const text = "You can no longer read this private channel, unless a member adds you again.";
-    this.#show(
-      `Leave ${nameOf(this.#state.current.key)}?`,
-      [el("p", { class: "note" }, text)],
-      undefined,
-      el("button", { class: "button danger" }, "Leave"),
-      () => this.#actions.channels.leavePrivate(),
-    );
+    this.#show({
+      title: `Leave ${nameOf(this.#state.current.key)}?`,
+      renderFields: () => [h("p", { class: "note" }, text)],
+      renderButton: () => submitButton("Leave", "danger"),
+      run: () => this.#actions.channels.leavePrivate(),
+    });
   }
 
   /**
-   * @param {string} title
-   * @param {Child[]} fields
-   * @param {PeoplePicker | undefined} picker
-   * @param {HTMLElement} submitButton
-   * @param {() => Promise<void>} submit The dialog closes, unless this throws.
+   * Creates a channel. Throws if its name is invalid or the hub refuses.
+   * @param {Draft} draft
+   * @param {string[]} members Used only for a private channel.
    */
-  #show(title, fields, picker, submitButton, submit) {
-    const error = el("p", { class: "error", role: "alert" });
-    const cancelButton = linkButton("Cancel", () => this.#dialog.close());
-    const buttons = el("div", { class: "row buttons" }, submitButton, cancelButton);
-    const form = el("form", { class: "form-grid" }, ...fields, picker?.element, error, buttons);
-    onSubmit(form, async () => {
-      if (form.ariaBusy) return;
-      form.ariaBusy = "true";
-      try {
-        await submit();
-        this.#dialog.close();
-      } catch (cause) {
-        error.textContent = errorMessage(cause);
-      }
-      form.ariaBusy = null;
-    });
+  async #create({ name, isPrivate }, members) {
+    const channel = name.trim().replace(/^#/, "").normalize();
+    const isValid = hasOnlyNameCharacters(channel) && !channel.split(".").includes("");
+    if (!isValid || kindOf(channelKey(channel)) !== "channel") {
+      throw new Error(HINTS.newChannel.nameRule);
+    }
+    if (isPrivate) await this.#actions.channels.createPrivate(channel, members);
+    else await this.#actions.channels.createPublic(channel);
+  }
 
-    this.#picker = picker;
-    this.#dialog.replaceChildren(el("h2", { id: "channel-dialog-title" }, title), form);
-    this.#dialog.showModal();
-    this.render();
+  /**
+   * @param {object} content
+   * @param {string} content.title
+   * @param {() => Child[]} content.renderFields
+   * @param {() => Child} content.renderButton
+   * @param {() => Promise<void>} content.run Runs on submit. The dialog closes, unless this throws.
+   */
+  #show({ title, renderFields, renderButton, run }) {
+    const task = new Task();
+    const submit = () =>
+      task.run(async () => {
+        await run();
+        this.#dialog.close();
+      });
+    this.#dialog.show(() => [
+      h("h2", { id: "channel-dialog-title" }, title),
+      form(
+        { submit, className: "form-grid", isBusy: task.isPending },
+        ...renderFields(),
+        formError(task.error),
+        h(
+          "div",
+          { class: "row buttons" },
+          renderButton(),
+          textButton("Cancel", this.#dialog.close),
+        ),
+      ),
+    ]);
     this.#actions.people.refresh();
   }
 }

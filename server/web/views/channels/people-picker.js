@@ -3,8 +3,9 @@
 /** @import { ReadonlyState } from "../../core/app.js" */
 
 import { foldName, fullName } from "../../core/people.js";
-import { el } from "../../lib/dom.js";
 import { searchForm } from "../../lib/text.js";
+import { h } from "../../lib/tree.js";
+import { bind } from "../delivery/controls.js";
 import { personLabel } from "../labels.js";
 
 const MAX_ROWS = 200;
@@ -13,36 +14,11 @@ export class PeoplePicker {
   #state;
   /** @type {Set<string>} */
   #selected = new Set();
-  #filter = el("input", {
-    class: "field",
-    id: "people-filter",
-    type: "search",
-    placeholder: "Filter by name",
-    autocomplete: "off",
-  });
-  #list = el("div", { class: "people-list", role: "group", "aria-label": "People" });
-  /** The inputs of the last render. Presence is not among them, so that the focus is not lost. */
-  #signature = "";
-
-  element = el(
-    "div",
-    { class: "people-picker" },
-    el("label", { for: this.#filter.id }, "Members"),
-    this.#filter,
-    this.#list,
-  );
+  #filter = { text: "" };
 
   /** @param {ReadonlyState} state */
   constructor(state) {
     this.#state = state;
-    this.#filter.oninput = () => this.render();
-    this.#filter.onkeydown = (event) => {
-      // Enter picks the first match instead of submitting the form.
-      if (event.key !== "Enter" || !this.#filter.value) return;
-      event.preventDefault();
-      this.#list.querySelector("input")?.click();
-      this.#filter.select();
-    };
   }
 
   get selected() {
@@ -50,32 +26,61 @@ export class PeoplePicker {
   }
 
   render() {
+    const rows = this.#matchingNames().map((name) => this.#renderRow(name));
+    return h(
+      "div",
+      { class: "people-picker" },
+      h("label", { for: "people-filter" }, "Members"),
+      h("input", {
+        ...bind(this.#filter, "text"),
+        id: "people-filter",
+        type: "search",
+        placeholder: "Filter by name",
+        autocomplete: "off",
+        onkeydown: (event) => this.#onKeyDown(/** @type {KeyboardEvent} */ (event)),
+      }),
+      h(
+        "div",
+        { class: "people-list", role: "group", "aria-label": "People" },
+        ...rows,
+        !rows.length && h("p", {}, "Nobody found"),
+      ),
+    );
+  }
+
+  /** Returns the other accounts that match the filter, people before programs. */
+  #matchingNames() {
     const { people, user } = this.#state;
-    const filter = searchForm(this.#filter.value.trim());
+    const filter = searchForm(this.#filter.text.trim());
     const accounts = [...people.values()].sort((a, b) => Number(!!a.bot) - Number(!!b.bot));
-    const names = accounts
+    return accounts
       .map(({ name }) => name)
       .filter((name) => foldName(name) !== foldName(user.account ?? ""))
       .filter((name) => searchForm(fullName(this.#state, name)).includes(filter))
       .slice(0, MAX_ROWS);
-    const signature = JSON.stringify(names);
-    if (signature === this.#signature) return;
-    this.#signature = signature;
-
-    const rows = names.map((name) => this.#renderRow(name));
-    this.#list.replaceChildren(...(rows.length ? rows : [el("p", {}, "Nobody found")]));
   }
 
   /** @param {string} name */
   #renderRow(name) {
-    const checkbox = el("input", {
-      type: "checkbox",
-      checked: this.#selected.has(name),
-    });
-    checkbox.onchange = () => {
-      if (checkbox.checked) this.#selected.add(name);
-      else this.#selected.delete(name);
-    };
-    return el("label", {}, checkbox, personLabel(this.#state, name));
+    const checked = this.#selected.has(name);
+    const checkbox = h("input", { type: "checkbox", checked, onchange: () => this.#toggle(name) });
+    return h("label", { key: name }, checkbox, personLabel(this.#state, name));
+  }
+
+  /**
+   * Enter toggles the first match instead of submitting the form.
+   * @param {KeyboardEvent} event
+   */
+  #onKeyDown(event) {
+    if (event.key !== "Enter" || !this.#filter.text) return;
+    event.preventDefault();
+    const [first] = this.#matchingNames();
+    if (first) this.#toggle(first);
+    /** @type {HTMLInputElement} */ (event.target).select();
+  }
+
+  /** @param {string} name */
+  #toggle(name) {
+    if (!this.#selected.delete(name)) this.#selected.add(name);
   }
 }

@@ -2,10 +2,11 @@
 
 /** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
 
-import { $, el, toNodes } from "../../lib/dom.js";
+import { $ } from "../../lib/dom.js";
 import { formatDateTime } from "../../lib/format.js";
 import { linkify } from "../../lib/markdown.js";
 import { isObject } from "../../lib/sanitize.js";
+import { h, renderTree } from "../../lib/tree.js";
 import { renderPayloadImage } from "../messages/attachment.js";
 import { renderKeyValues } from "../messages/command-output.js";
 import { columnsOf } from "../messages/layout.js";
@@ -14,7 +15,7 @@ import { columnsOf } from "../messages/layout.js";
 function renderValue({ data, headers }) {
   if (headers.image) return renderPayloadImage(headers.image, String(data), (update) => update());
   if (isObject(data) && columnsOf(data)) return renderKeyValues(Object.entries(data));
-  return el("p", {}, ...linkify(typeof data === "string" ? data : JSON.stringify(data)));
+  return h("p", {}, ...linkify(typeof data === "string" ? data : JSON.stringify(data)));
 }
 
 export class RetainedValue {
@@ -34,10 +35,10 @@ export class RetainedValue {
     this.#rendered = retained;
     this.#element.hidden = !retained;
     const children = retained && [
-      el("b", { title: "The value that new MQTT subscribers receive" }, "Retained"),
-      el("div", { class: "value", tabindex: 0 }, renderValue(retained)),
-      el("time", { datetime: retained.at }, formatDateTime(retained.at)),
+      h("b", { title: "The value that new MQTT subscribers receive" }, "Retained"),
+      h("div", { key: retained.at, class: "value", tabindex: 0 }, renderValue(retained)),
+      h("time", { datetime: retained.at }, formatDateTime(retained.at)),
     ];
-    this.#element.replaceChildren(...toNodes(children ?? []));
+    renderTree(this.#element, children ?? []);
   }
 }

@@ -6,11 +6,11 @@
 /** @import { Options } from "../delivery/controls.js" */
 
 import { adminUrl } from "../../core/names.js";
-import { $$, icon, query } from "../../lib/dom.js";
+import { $$ } from "../../lib/dom.js";
 import { formatList } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
-import { h, renderTree } from "../../lib/tree.js";
+import { h, icon } from "../../lib/tree.js";
 import {
   button,
   copyable,
@@ -25,6 +25,7 @@ import {
 import { canBePaged, describeMethods } from "../delivery/descriptions.js";
 import { Query, Task } from "../delivery/requests.js";
 import { DeviceControl } from "../device-control.js";
+import { Dialog } from "../dialog.js";
 import { HINTS } from "../hints.js";
 import { canNotifyFromPage } from "../settings.js";
 import { describeSenders } from "./senders.js";
@@ -33,12 +34,11 @@ const MAX_QUOTE_LENGTH = 80;
 
 const isLocal = () => /^(localhost|127\.0\.0\.1|\[::1\])$/.test(location.hostname);
 
-/** One visit to the dialog. The token is forgotten with it. */
+/** The dialog's content and state. It is discarded on closing, together with the token. */
 class ScriptForm {
   #context;
   #channel;
-  #redraw;
-  #close;
+  #dialog;
   #draft = { name: "", sender: "curl", notifiesAll: true };
   #task = new Task();
   /** @type {Query<MembersReply>} */
@@ -52,15 +52,14 @@ class ScriptForm {
   /**
    * @param {ViewContext} context
    * @param {string} channel
-   * @param {{ redraw: () => void, close: () => void }} dialog
+   * @param {Dialog} dialog
    */
-  constructor(context, channel, { redraw, close }) {
+  constructor(context, channel, dialog) {
     this.#context = context;
     this.#channel = channel;
-    this.#redraw = redraw;
-    this.#close = close;
-    this.#membership = new Query(redraw);
-    this.#device = new DeviceControl(context, close);
+    this.#dialog = dialog;
+    this.#membership = new Query(dialog.render);
+    this.#device = new DeviceControl(context, dialog.close);
   }
 
   render() {
@@ -69,14 +68,14 @@ class ScriptForm {
     return [title, this.#renderRefusal() ?? this.#renderForm()];
   }
 
-  /** Says why the user cannot connect a script, if that is so. */
+  /** Renders the reason why the user cannot connect a script, or returns `null` if they can. */
   #renderRefusal() {
     const { state, actions } = this.#context;
     const channel = this.#channel;
-    const close = button("Close", this.#close);
+    const close = button("Close", this.#dialog.close);
     if (!state.hasToken && !state.needsSetup) {
       const logIn = () => {
-        this.#close();
+        this.#dialog.close();
         actions.session.promptLogin();
       };
       const text = h("p", {}, HINTS.script.needsLogin);
@@ -121,7 +120,7 @@ class ScriptForm {
         h("input", { type: "checkbox", checked: draft.notifiesAll, onchange }),
         `Notify me of all messages in ${this.#channel}`,
       ),
-      inline(button("Cancel", this.#close, "bare"), submitButton("Connect")),
+      inline(button("Cancel", this.#dialog.close, "bare"), submitButton("Connect")),
     );
   }
 
@@ -131,7 +130,7 @@ class ScriptForm {
     this.#script = await this.#context.actions.scripts.connect(options);
     this.#script.firstMessage.then((message) => {
       this.#firstMessage = message;
-      this.#redraw();
+      this.#dialog.render();
     });
     requestAnimationFrame(() => $$("#script-dialog .copy button")[0]?.focus());
   }
@@ -160,7 +159,7 @@ class ScriptForm {
       draft.notifiesAll && this.#renderNotifications(),
       inline(
         this.#renderTerms(token),
-        button("Done", this.#close, this.#firstMessage ? "primary" : ""),
+        button("Done", this.#dialog.close, this.#firstMessage ? "primary" : ""),
       ),
     );
   }
@@ -191,9 +190,8 @@ class ScriptForm {
       return h("div", {}, h("p", {}, text), phone);
     }
 
-    this.#device.render();
     const title = h("h3", {}, "No device gets your notifications yet");
-    return h("div", {}, title, this.#device.element, phone);
+    return h("div", {}, title, this.#device.render(), phone);
   }
 
   /** Without an account, only an open tab can notify. */
@@ -212,7 +210,7 @@ class ScriptForm {
 
   /** @param {string | undefined} token */
   #renderTerms(token) {
-    const tokens = h("a", { href: adminUrl("tokens"), onclick: this.#close }, "Tokens");
+    const tokens = h("a", { href: adminUrl("tokens"), onclick: this.#dialog.close }, "Tokens");
     const terms = token
       ? [`${HINTS.script.token(this.#channel)} `, tokens, "."]
       : [HINTS.script.noToken];
@@ -220,28 +218,13 @@ class ScriptForm {
   }
 }
 
-export class ScriptDialog {
-  #dialog = query("#script-dialog", HTMLDialogElement);
-  /** @type {ScriptForm | null} */
-  #form = null;
-
-  /** @param {ViewContext} context */
-  constructor(context) {
-    const close = () => this.#dialog.close();
-    context.on("showScriptDialog", (channel) => {
-      this.#form = new ScriptForm(context, channel, { redraw: this.render, close });
-      this.render();
-      this.#dialog.showModal();
-    });
-    context.on("accountChanged", close);
-    this.#dialog.onclose = () => {
-      if (this.#dialog.open) return;
-      this.#form = null;
-      this.#dialog.replaceChildren();
-    };
-  }
-
-  render = () => {
-    if (this.#form) renderTree(this.#dialog, this.#form.render(), this.render);
-  };
+/** @param {ViewContext} context */
+export function createScriptDialog(context) {
+  const dialog = new Dialog("#script-dialog");
+  context.on("showScriptDialog", (channel) => {
+    const content = new ScriptForm(context, channel, dialog);
+    dialog.show(() => content.render());
+  });
+  context.on("accountChanged", dialog.close);
+  return dialog;
 }

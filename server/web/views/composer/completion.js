@@ -1,15 +1,15 @@
 // Computes the composer's suggestions for commands, channels, people and services.
 
 /** @import { ReadonlyState } from "../../core/app.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 
 import { partitionChannels } from "../../core/channels.js";
 import { CHAT_COMMANDS } from "../../core/chat-commands.js";
 import { findSpec, placeholders, quote } from "../../core/command-parser.js";
 import { displayName, findPerson } from "../../core/people.js";
-import { el } from "../../lib/dom.js";
 import { matchRank, Rank } from "../../lib/text.js";
-import { channelIcon, personLabel } from "../labels.js";
+import { h } from "../../lib/tree.js";
+import { channelIcon, personLabel, renderLabel } from "../labels.js";
 
 /** @typedef {{ text: string, label: Child, hint?: string }} Suggestion */
 
@@ -40,7 +40,7 @@ export function suggest(state, input, isExplicit) {
     return CHAT_COMMANDS.filter(({ name }) => `/${name}`.startsWith(prefix)).map(
       ({ name, usage, description }) => ({
         text: `/${name} `,
-        label: ["span", {}, ["b", {}, `/${name}`], ` ${usage.toLowerCase()}`],
+        label: h("span", {}, h("b", {}, `/${name}`), ` ${usage.toLowerCase()}`),
         hint: description,
       }),
     );
@@ -114,6 +114,6 @@ function suggestChannels(state, word) {
   }
   return [...completions].slice(0, MAX_SUGGESTIONS).map(([name, isPrivate]) => ({
     text: name.endsWith(".") ? name : `${quote(name)} `,
-    label: el("span", { class: "label" }, channelIcon(isPrivate), el("bdi", {}, name)),
+    label: renderLabel(channelIcon(isPrivate), name),
   }));
 }

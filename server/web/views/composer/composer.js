@@ -6,9 +6,10 @@
 import { containsSecret, escapeCommand } from "../../core/command-parser.js";
 import { isAnonymous, isDeletedPeer, isHubConversation, kindOf, nameOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
-import { $, $$, el, onEscape, onSubmit, query } from "../../lib/dom.js";
+import { $, $$, onEscape, onSubmit, query } from "../../lib/dom.js";
 import { formatDateTime } from "../../lib/format.js";
 import { containsMarkdown } from "../../lib/markdown.js";
+import { createElement, h } from "../../lib/tree.js";
 import { HINTS } from "../hints.js";
 import { Listbox } from "../listbox.js";
 import { announce } from "../notifications.js";
@@ -166,7 +167,7 @@ export class Composer {
   #showSuggestions({ isExplicit }) {
     const text = this.#textBeforeCursor;
     const suggestions = suggest(this.#state, text, isExplicit);
-    // A lone slash lists every command on offer.
+    // A lone slash lists all commands.
     this.#suggestions.show(text === "/" ? suggestions : suggestions.slice(0, MAX_SUGGESTIONS));
     return suggestions;
   }
@@ -287,7 +288,7 @@ export class Composer {
   }
 
   #chooseFiles() {
-    const picker = el("input", { type: "file", multiple: true });
+    const picker = createElement(h("input", { type: "file", multiple: true }));
     picker.onchange = () => this.#attach([...(picker.files ?? [])]);
     picker.click();
   }

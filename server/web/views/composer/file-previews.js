@@ -1,7 +1,9 @@
 // The files that wait in the composer until the user sends them.
 
-import { $, el, icon } from "../../lib/dom.js";
+import { $ } from "../../lib/dom.js";
 import { formatBytes } from "../../lib/format.js";
+import { h, icon, renderTree } from "../../lib/tree.js";
+import { iconButton } from "../delivery/controls.js";
 import { announce } from "../notifications.js";
 
 /** @typedef {{ file: File, thumbnailUrl: string | null }} PendingFile */
@@ -69,28 +71,27 @@ export class FilePreviews {
     else this.#pending.delete(this.#key);
 
     this.#list.hidden = !entries.length;
-    this.#list.replaceChildren(...entries.map((entry) => this.#renderEntry(entry)));
+    const rows = entries.map((entry) => this.#renderEntry(entry));
+    renderTree(this.#list, rows);
     this.#onChange(hasRemoved);
   }
 
   /** @param {PendingFile} entry */
   #renderEntry(entry) {
     const { file, thumbnailUrl } = entry;
-    const onclick = () =>
+    const remove = () =>
       this.#set(
         this.#entries.filter((other) => other !== entry),
         true,
       );
-    return el(
+    return h(
       "li",
       {},
-      thumbnailUrl ? el("img", { src: thumbnailUrl, alt: "" }) : icon("paperclip"),
-      el("span", {}, el("bdi", {}, file.name), el("small", {}, formatBytes(file.size))),
-      el(
-        "button",
-        { type: "button", class: "icon-button", title: `Remove ${file.name}`, onclick },
-        icon("close"),
-      ),
+      thumbnailUrl
+        ? h("img", { key: thumbnailUrl, src: thumbnailUrl, alt: "" })
+        : icon("paperclip"),
+      h("span", {}, h("bdi", {}, file.name), h("small", {}, formatBytes(file.size))),
+      iconButton("close", `Remove ${file.name}`, remove),
     );
   }
 }

@@ -9,7 +9,6 @@
 
 import { alertUrl } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
-import { el, icon, morph } from "../../lib/dom.js";
 import {
   formatDate,
   formatDateTime,
@@ -19,18 +18,11 @@ import {
 } from "../../lib/format.js";
 import { MAX_PAYLOAD_LENGTH } from "../../lib/sanitize.js";
 import { joinLines, singleLine, truncate } from "../../lib/text.js";
-import { h } from "../../lib/tree.js";
+import { h, icon } from "../../lib/tree.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
 import { button, textButton } from "./controls.js";
 import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
-import {
-  channelLink,
-  renderBadge,
-  renderEmpty,
-  renderFacts,
-  renderSection,
-  timedFact,
-} from "./parts.js";
+import { channelLink, renderBadge, renderFacts, renderSection, timedFact } from "./parts.js";
 import { RecordList } from "./record-list.js";
 import { Task } from "./requests.js";
 import { SilenceForm } from "./silences.js";
@@ -39,6 +31,11 @@ import { SilenceForm } from "./silences.js";
 
 const MAX_PREVIEW_LENGTH = 200;
 const ACK_DURATIONS = { "30m": "30 min", "2h": "2 h", "8h": "8 h", "1d": "1 day" };
+const ALL_CLEAR = [
+  h("p", { class: "title" }, "All clear"),
+  h("p", {}, "An alert is a message that stays open until somebody resolves it. To open one, run:"),
+  h("p", {}, h("code", {}, "hubbub alert ops 'disk full' --key db1")),
+];
 
 /**
  * @param {Alert} alert
@@ -82,11 +79,9 @@ function factsOf(state, alert) {
     count > 1 && `Reported ${pluralize(count, "time")}`,
     alert.state === "acked" && `Acknowledged by ${displayName(state, acked_by)}${until}`,
     resolved_at && timedFact("Resolved", resolved_at, ` by ${displayName(state, resolved_by)}`),
-    alert.successor_id
-      ? el("a", { href: alertUrl(alert.successor_id) }, "A new one is open")
-      : null,
+    alert.successor_id ? h("a", { href: alertUrl(alert.successor_id) }, "A new one is open") : null,
     alert.policy && `Policy ${alert.policy}`,
-    paging && (alert.paging === "nobody" ? el("strong", { class: "error" }, paging) : paging),
+    paging && (alert.paging === "nobody" ? h("strong", { class: "error" }, paging) : paging),
   ];
 }
 
@@ -103,13 +98,13 @@ function alertRecord(context, alert, { isExpanded }) {
   const heading = preview(title || text || key);
   const body = isExpanded ? truncate(text, MAX_PAYLOAD_LENGTH) : preview(text);
   const content = [
-    el(
+    h(
       "p",
       { class: "title" },
-      isExpanded ? heading : el("a", { href: alertUrl(id) }, heading),
+      isExpanded ? heading : h("a", { href: alertUrl(id) }, heading),
       priority && icon(priority.name, priority.label, priority.name),
     ),
-    body && body !== heading && el("p", { class: "text" }, body),
+    body && body !== heading && h("p", { class: "text" }, body),
     renderFacts(...factsOf(context.state, alert)),
   ];
   return {
@@ -132,29 +127,24 @@ function silenceRecord({ state, actions: { delivery } }, { channel, by, reason, 
     key: `${channel} ${since}`,
     badge: { label: from ? "Planned" : "Silenced", tone: "neutral" },
     content: [
-      el("p", { class: "title" }, channelLink(channel)),
-      reason && el("p", { class: "text" }, singleLine(reason, MAX_PREVIEW_LENGTH)),
+      h("p", { class: "title" }, channelLink(channel)),
+      reason && h("p", { class: "text" }, singleLine(reason, MAX_PREVIEW_LENGTH)),
       renderFacts(period, `Set by ${displayName(state, by)}`),
     ],
     actions: [{ label: from ? "Cancel" : "Lift", run: () => delivery.liftSilence(channel, from) }],
   };
 }
 
-/** The occurrences that the user has ticked. Alerts that arrive later are never among them. */
+/** The alerts that the user has selected. "Select all" does not include alerts that arrive later. */
 class AlertSelection {
   /** @type {Set<number>} */
   #ids = new Set();
   #task = new Task();
   #delivery;
-  #redraw;
 
-  /**
-   * @param {ViewContext} context
-   * @param {() => void} redraw
-   */
-  constructor({ actions }, redraw) {
+  /** @param {ViewContext} context */
+  constructor({ actions }) {
     this.#delivery = actions.delivery;
-    this.#redraw = redraw;
   }
 
   /**
@@ -164,7 +154,6 @@ class AlertSelection {
   checkboxOf({ id, title, text, key }) {
     const toggle = () => {
       if (!this.#ids.delete(id)) this.#ids.add(id);
-      this.#redraw();
     };
     const label = `Select ${preview(title || text || key)}`;
     return { label, isSelected: this.#ids.has(id), toggle };
@@ -203,30 +192,25 @@ class AlertSelection {
 /** @type {Page} */
 export function alertListPage(context, redraw) {
   const { state } = context;
-  const filter = el("nav", { class: "tabs", "aria-label": "Filter" });
   const alerts = new RecordList();
-  const selection = new AlertSelection(context, redraw);
+  const selection = new AlertSelection(context);
   const silences = new RecordList();
   const silenceForm = new SilenceForm(context, redraw);
 
   return () => {
     const { showsResolved } = state.alertsView;
-    morph(filter, [
-      el("a", { href: "/?alerts", "aria-current": !showsResolved && "true" }, "Unresolved"),
-      el("a", { href: "/?alerts&resolved", "aria-current": showsResolved && "true" }, "Resolved"),
-    ]);
+    const filter = h(
+      "nav",
+      { class: "tabs", "aria-label": "Filter" },
+      h("a", { href: "/?alerts", "aria-current": !showsResolved && "true" }, "Unresolved"),
+      h("a", { href: "/?alerts&resolved", "aria-current": showsResolved && "true" }, "Resolved"),
+    );
 
     const listing = showsResolved ? state.delivery.resolved : state.delivery.unresolved;
     const items = listing.items.toSorted((a, b) => urgencyOf(b) - urgencyOf(a));
-    const emptyContent = showsResolved
-      ? ["No alerts have been resolved recently."]
-      : renderEmpty(
-          "All clear",
-          "An alert is a message that stays open until somebody resolves it. To open one, run:",
-          "hubbub alert ops 'disk full' --key db1",
-        );
+    const emptyContent = showsResolved ? ["No alerts have been resolved recently."] : ALL_CLEAR;
     const canSelect = !showsResolved && items.length > 1;
-    alerts.update(
+    const alertList = alerts.render(
       { ...listing, items },
       (alert) => ({
         ...alertRecord(context, alert, { isExpanded: false }),
@@ -234,13 +218,15 @@ export function alertListPage(context, redraw) {
       }),
       emptyContent,
     );
-    silences.update(state.delivery.silences, (silence) => silenceRecord(context, silence), [
-      "None. A silence pauses the pages and routes of a channel, for example during maintenance.",
-    ]);
+    const silenceList = silences.render(
+      state.delivery.silences,
+      (silence) => silenceRecord(context, silence),
+      ["None. A silence pauses the pages and routes of a channel, for example during maintenance."],
+    );
     const add = textButton("New", () => silenceForm.open());
     const content = [
-      renderSection("Alerts", null, filter, canSelect && selection.render(items), alerts.element),
-      renderSection("Silences", add, silenceForm.render(), silences.element),
+      renderSection("Alerts", null, filter, canSelect && selection.render(items), alertList),
+      renderSection("Silences", add, silenceForm.render(), silenceList),
     ];
     return { content };
   };
@@ -253,16 +239,16 @@ export function alertListPage(context, redraw) {
 function renderStep({ at, text, badge, detail, error }, previous) {
   const date = formatDate(at);
   const isNewDay = date !== formatDate(previous?.at ?? Date.now());
-  return el(
+  return h(
     "li",
     {},
-    el("time", { datetime: at, title: formatDateTime(at) }, formatExactTime(at)),
-    el(
+    h("time", { datetime: at, title: formatDateTime(at) }, formatExactTime(at)),
+    h(
       "div",
       {},
-      el("p", { class: !badge && "title" }, text),
+      h("p", { class: !badge && "title" }, text),
       renderFacts(badge && renderBadge(badge), isNewDay && date, detail),
-      error && el("p", { class: "error" }, singleLine(error)),
+      error && h("p", { class: "error" }, singleLine(error)),
     ),
   );
 }
@@ -271,28 +257,29 @@ function renderStep({ at, text, badge, detail, error }, previous) {
 export function alertPage(context) {
   const { state } = context;
   const summary = new RecordList();
-  const steps = el("ol", { class: "timeline" });
   const back = h("nav", { class: "tabs" }, h("a", { href: "/?alerts" }, "All alerts"));
-  const top = renderSection("Alert", null, back, summary.element);
 
   return () => {
     const { selected } = state.delivery;
-    summary.update(selected, (alert) => alertRecord(context, alert, { isExpanded: true }), [
-      "There is no such alert. It may have been deleted, or you may not have access to it.",
-    ]);
+    const record = summary.render(
+      selected,
+      (alert) => alertRecord(context, alert, { isExpanded: true }),
+      ["There is no such alert. It may have been deleted, or you may not have access to it."],
+    );
+    const top = renderSection("Alert", null, back, record);
 
     const [alert] = selected.items;
     if (!alert) return { content: [top] };
-    morph(
-      steps,
-      timelineOf(state, alert).map((step, index, all) => renderStep(step, all[index - 1])),
+    const steps = timelineOf(state, alert).map((step, index, all) =>
+      renderStep(step, all[index - 1]),
     );
+    const timeline = h("ol", { class: "timeline" }, ...steps);
     const text = alert.deliveries?.length
       ? "A service can accept a notification that nobody sees. Only an acknowledgment shows that " +
         "somebody did."
       : "No notification has been sent about this alert.";
     return {
-      content: [top, renderSection("Timeline", null, steps, h("p", { class: "note" }, text))],
+      content: [top, renderSection("Timeline", null, timeline, h("p", { class: "note" }, text))],
     };
   };
 }

@@ -1,14 +1,14 @@
-// What the other pages show of paging: the page that calls for the user, the outcome of their response,
+// The banners for paging: the alert for which the user is being paged, the result of their response,
 // and the silences that cover the open conversation.
 
 /** @import { ViewContext } from "../../core/app.js" */
 
 import { alertUrl, channelTitle, kindOf, matchesPattern, nameOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
-import { $, icon } from "../../lib/dom.js";
+import { $ } from "../../lib/dom.js";
 import { formatMoment, pluralize } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
-import { h, renderTree } from "../../lib/tree.js";
+import { h, icon, renderTree } from "../../lib/tree.js";
 import { button, inline } from "./controls.js";
 import { Task } from "./requests.js";
 

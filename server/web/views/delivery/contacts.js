@@ -2,7 +2,7 @@
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { ContactInfo } from "../../core/protocol.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { Options } from "./controls.js" */
 /** @import { Page } from "./pane.js" */
 
@@ -10,10 +10,9 @@ import { adminUrl, contactsUrl } from "../../core/names.js";
 import { displayName, foldName, isOwnAccount } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
 import { isNewHub } from "../../core/setup.js";
-import { icon } from "../../lib/dom.js";
 import { capitalize, formatMoment, formatNumber } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
-import { h } from "../../lib/tree.js";
+import { h, icon } from "../../lib/tree.js";
 import { DeviceControl } from "../device-control.js";
 import { HINTS } from "../hints.js";
 import {
@@ -405,13 +404,12 @@ export function contactsPage(context, redraw) {
       });
     const label = isOwn && OWN_KINDS.includes(kind) ? "Add and send a code" : "Add";
     const hasAddress = kind !== "webpush" && !unavailable;
-    device.render();
     return section(
       { title: "Add a method", note: HINTS.contactMethod.privacy },
       form(
         { submit },
         ...fields.render(kinds, { mayUseOwnBot: isAdmin, unavailable }),
-        kind === "webpush" && line("This device", device.element),
+        kind === "webpush" && line("This device", device.render()),
         hasAddress && delayLine(draft),
         hasAddress && line(null, submitButton(label, ""), addition.render()),
       ),

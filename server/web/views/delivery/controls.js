@@ -1,13 +1,12 @@
-// The layout and the form controls of the pages for alerts and on-call duty. A control reads and
-// writes one field of a draft.
+// The layout and the form controls that views share. A control reads and writes one field of a
+// draft, which is an object that holds the user's input until the form is submitted.
 
 /** @import { HoursDraft } from "../../core/schedules.js" */
-/** @import { Child, Props } from "../../lib/dom.js" */
+/** @import { Child, Props } from "../../lib/tree.js" */
 
 import { DAYS, localZone } from "../../core/schedules.js";
-import { icon } from "../../lib/dom.js";
 import { formatInterval } from "../../lib/format.js";
-import { h } from "../../lib/tree.js";
+import { h, icon } from "../../lib/tree.js";
 import { describePriority } from "./descriptions.js";
 
 /** @typedef {[value: string, label: string][]} Options */
@@ -15,7 +14,7 @@ import { describePriority } from "./descriptions.js";
 const TONE_ICONS = { good: "check", warn: "high", bad: "max" };
 
 /**
- * A row with a key in the name column.
+ * A row of a form, with its label in the left column.
  * @param {Child} key
  * @param {...Child} content
  */
@@ -58,7 +57,7 @@ export const section = ({ title, note, controls }, ...content) =>
   );
 
 /**
- * Text with a sign that says how good it is.
+ * Text with an icon for success, a warning or an error.
  * @param {keyof typeof TONE_ICONS} tone
  * @param {...Child} text
  */
@@ -66,7 +65,7 @@ export const status = (tone, ...text) =>
   h("span", { class: `state ${tone}` }, icon(TONE_ICONS[tone]), h("span", {}, ...text));
 
 /**
- * What is wrong, what follows from it, and the controls that fix it.
+ * A warning with its consequence, and the controls that fix the problem.
  * @param {string} title
  * @param {Child} consequence
  * @param {...Child} controls
@@ -82,13 +81,15 @@ export const problem = (title, consequence, ...controls) =>
 
 /**
  * @param {string} label
- * @param {() => unknown} onclick
+ * @param {(event: Event) => unknown} onclick
  * @param {"primary" | "bare" | "danger" | ""} style
+ * @param {Props} [props]
  */
-export const button = (label, onclick, style = "") =>
-  h("button", { type: "button", class: `button ${style}`, onclick }, label);
+export const button = (label, onclick, style = "", props) =>
+  h("button", { type: "button", class: `button ${style}`, onclick, ...props }, label);
 
 /**
+ * A button that looks like a link.
  * @param {string} label
  * @param {() => unknown} onclick
  */
@@ -117,26 +118,33 @@ export const submitButton = (label, style = "primary") =>
   h("button", { class: `button ${style}` }, label);
 
 /**
- * @param {{ submit: () => unknown, id?: string, className?: string }} options
+ * @param {{ submit: () => unknown, id?: string, className?: string, isBusy?: boolean }} options
  * @param {...Child} content
  */
-export function form({ submit, id, className = "form" }, ...content) {
+export function form({ submit, id, className = "form", isBusy }, ...content) {
   /** @param {Event} event */
   const onsubmit = (event) => {
     event.preventDefault();
     return submit();
   };
-  return h("form", { class: className, id, onsubmit }, ...content);
+  return h("form", { class: className, id, "aria-busy": isBusy && "true", onsubmit }, ...content);
 }
 
 /**
+ * The error of a form. The element exists while it is empty, so that screen readers announce changes.
+ * @param {string} text
+ */
+export const formError = (text) => h("p", { class: "error", role: "alert" }, text);
+
+/**
+ * Returns the props of a control that displays and updates `draft[field]`.
  * @template {string} Field
  * @param {Record<NoInfer<Field>, string>} draft
  * @param {Field} field
- * @param {string} label
+ * @param {string} [label] The accessible name, for a control without a label element.
  * @returns {Props}
  */
-const bind = (draft, field, label) => ({
+export const bind = (draft, field, label) => ({
   class: "field",
   "aria-label": label,
   value: draft[field],
@@ -298,7 +306,7 @@ export const secretNotice = (secret, of = "the webhook") =>
   );
 
 /**
- * Says why a list has no current items to show, if that is so.
+ * Returns a list's error or loading message, or `false` if it is up to date.
  * @param {{ readonly isLoaded: boolean, readonly error?: string }} listing
  */
 export function listingNote({ isLoaded, error }) {

@@ -1,6 +1,6 @@
 // The frame that the editors of policies and rotations share: a form beside its preview.
 
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { PageView } from "./pane.js" */
 /** @import { Task } from "./requests.js" */
 

@@ -7,7 +7,6 @@
 
 import { alertUrl } from "../../core/names.js";
 import { displayName, findPerson, isOwnAccount } from "../../core/people.js";
-import { icon, svg } from "../../lib/dom.js";
 import {
   capitalize,
   formatDate,
@@ -19,7 +18,7 @@ import {
   formatTime,
   pluralize,
 } from "../../lib/format.js";
-import { h } from "../../lib/tree.js";
+import { h, icon } from "../../lib/tree.js";
 import { HINTS } from "../hints.js";
 import {
   button,
@@ -98,7 +97,7 @@ function drawRun(status, x, successHeight = 12) {
     excused: `M${x} 19.5a2.5 2.5 0 1 0 5 0a2.5 2.5 0 1 0-5 0`,
     none: bar(2),
   };
-  return svg("path", { class: status, d: shapes[status] });
+  return h("path", { class: status, d: shapes[status] });
 }
 
 /** @param {RunInfo[]} all Newest first. */
@@ -114,7 +113,7 @@ function drawRuns(all) {
     return count ? `${count} ${label.toLowerCase()}` : [];
   });
   const aria = { role: "img", "aria-label": counts.join(", ") || "No runs yet" };
-  return svg("svg", { class: "runs", viewBox: "0 0 240 24", ...aria }, ...shapes);
+  return h("svg", { class: "runs", viewBox: "0 0 240 24", ...aria }, ...shapes);
 }
 
 /**
@@ -406,7 +405,7 @@ export function monitorsPage(context, redraw) {
     };
     const legend = LEGEND.map(([status, text]) => {
       const attributes = { class: "runs", viewBox: "0 0 5 24", "aria-hidden": "true" };
-      return h("li", {}, svg("svg", attributes, drawRun(status, 0)), text);
+      return h("li", {}, h("svg", attributes, drawRun(status, 0)), text);
     });
     return h(
       "section",

@@ -9,7 +9,6 @@ import { channelTitle, contactsUrl, policyUrl, rotationUrl } from "../../core/na
 import { displayName, isOwnAccount } from "../../core/people.js";
 import { groupChannels, localZone } from "../../core/schedules.js";
 import { isNewHub } from "../../core/setup.js";
-import { icon } from "../../lib/dom.js";
 import {
   capitalize,
   formatDate,
@@ -18,7 +17,7 @@ import {
   formatTime,
   pluralize,
 } from "../../lib/format.js";
-import { h } from "../../lib/tree.js";
+import { h, icon } from "../../lib/tree.js";
 import { HINTS } from "../hints.js";
 import {
   button,

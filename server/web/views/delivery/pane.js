@@ -2,7 +2,7 @@
 // and admins.
 
 /** @import { ViewContext } from "../../core/app.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 
 import { isDeliveryPage, PAGE_TITLES } from "../../core/names.js";
 import { $ } from "../../lib/dom.js";
@@ -23,7 +23,10 @@ import { rotationPage } from "./rotation.js";
  * @typedef {{ title?: string, tabs?: Child[], topic?: Child, controls?: Child[], content: Child[] }
  *   } PageView
  */
-/** @typedef {(context: ViewContext, redraw: () => void) => () => PageView} Page */
+/**
+ * Creates a page's state when it opens, and returns the function that renders it.
+ * @typedef {(context: ViewContext, redraw: () => void) => () => PageView} Page
+ */
 
 const PAGES = {
   admin: adminPage,
@@ -86,7 +89,7 @@ export class DeliveryPane {
     if (current !== previous) current?.scrollIntoView({ block: "nearest", inline: "center" });
   }
 
-  /** Renders before the next event, so that its listener is never one with outdated values. */
+  /** Schedules a render in a microtask, so that the next event's listener sees current values. */
   #redraw = () => {
     if (this.#isRedrawScheduled) return;
     this.#isRedrawScheduled = true;
@@ -96,7 +99,7 @@ export class DeliveryPane {
     });
   };
 
-  /** Creates the page anew, so that a secret that it displayed does not outlive the visit. */
+  /** Creates the page for the current URL. The previous one is discarded with any secret in it. */
   #open() {
     const { page, alertsView } = this.#context.state;
     const hadFocus = this.#container.contains(document.activeElement);

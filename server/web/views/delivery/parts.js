@@ -1,19 +1,18 @@
 // The elements that the lists of alerts and routes have in common.
 
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { Badge } from "./descriptions.js" */
 
 import { channelKey, channelTitle, urlOf } from "../../core/names.js";
-import { el } from "../../lib/dom.js";
 import { formatDateTime, formatRelative } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
 
 /** @param {Badge} badge */
-export const renderBadge = ({ label, tone }) => el("span", { class: `badge ${tone}` }, label);
+export const renderBadge = ({ label, tone }) => h("span", { class: `badge ${tone}` }, label);
 
 /** @param {string} channel A channel or pattern. */
 export const channelLink = (channel) =>
-  el("a", { href: urlOf(channelKey(channel)) }, channelTitle(channel));
+  h("a", { href: urlOf(channelKey(channel)) }, channelTitle(channel));
 
 /**
  * Renders a fact such as "Opened 3 min ago", with the exact time as its tooltip.
@@ -21,15 +20,11 @@ export const channelLink = (channel) =>
  * @param {string} timestamp
  */
 export const timedFact = (prefix, timestamp, suffix = "") =>
-  el(
+  h(
     "span",
     {},
     `${prefix} `,
-    el(
-      "time",
-      { datetime: timestamp, title: formatDateTime(timestamp) },
-      formatRelative(timestamp),
-    ),
+    h("time", { datetime: timestamp, title: formatDateTime(timestamp) }, formatRelative(timestamp)),
     suffix,
   );
 
@@ -38,7 +33,7 @@ export const timedFact = (prefix, timestamp, suffix = "") =>
  * @param {...Child} facts
  */
 export const renderFacts = (...facts) =>
-  el("p", { class: "facts" }, ...facts.map((fact) => fact && el("span", {}, fact)));
+  h("p", { class: "facts" }, ...facts.map((fact) => fact && h("span", {}, fact)));
 
 /**
  * @param {string} title
@@ -52,15 +47,3 @@ export const renderSection = (title, control, ...content) =>
     h("h2", {}, title, control),
     h("div", {}, ...content),
   );
-
-/**
- * Renders the content of an empty list.
- * @param {string} title
- * @param {string} explanation
- * @param {string} [example] A shell command.
- */
-export const renderEmpty = (title, explanation, example) => [
-  el("p", { class: "title" }, title),
-  el("p", {}, explanation),
-  example && el("p", {}, el("code", {}, example)),
-];

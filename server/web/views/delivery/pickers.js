@@ -1,15 +1,15 @@
 // Controls that choose channels, people and targets, so that nobody has to know their notation.
 
 /** @import { ReadonlyState } from "../../core/app.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { Options } from "./controls.js" */
 
 import { kindOf } from "../../core/names.js";
 import { displayName, foldName } from "../../core/people.js";
-import { el, icon } from "../../lib/dom.js";
 import { searchForm } from "../../lib/text.js";
-import { h } from "../../lib/tree.js";
+import { createElement, h, icon } from "../../lib/tree.js";
 import { HINTS } from "../hints.js";
+import { renderLabel } from "../labels.js";
 import { Listbox } from "../listbox.js";
 import { hint, iconButton, input, line, segments, status } from "./controls.js";
 import { canBePaged, describeChannels } from "./descriptions.js";
@@ -31,23 +31,27 @@ let pickerCount = 0;
 const renderNote = ({ note, isTrouble }) =>
   note && (isTrouble ? status("warn", note) : h("i", {}, note));
 
-/** What has been chosen, and a list to search for more. */
+/** A combobox that shows the chosen items as chips, and suggests others as the user types. */
 export class Picker {
-  #list = el("ul", {
-    class: "popup",
-    role: "listbox",
-    id: `picker-${pickerCount++}`,
-    hidden: true,
-  });
-  #input = el("input", {
-    role: "combobox",
-    placeholder: "Add…",
-    autocomplete: "off",
-    autocapitalize: "none",
-    "aria-controls": this.#list.id,
-    "aria-autocomplete": "list",
-    "aria-expanded": "false",
-  });
+  #list = createElement(
+    h("ul", {
+      class: "popup",
+      role: "listbox",
+      id: `picker-${pickerCount++}`,
+      hidden: true,
+    }),
+  );
+  #input = createElement(
+    h("input", {
+      role: "combobox",
+      placeholder: "Add…",
+      autocomplete: "off",
+      autocapitalize: "none",
+      "aria-controls": this.#list.id,
+      "aria-autocomplete": "list",
+      "aria-expanded": "false",
+    }),
+  );
   /** @type {Listbox<{ label: Child, hint?: Child, value: string }>} */
   #listbox;
   /** @type {(text: string) => Item[]} */
@@ -134,7 +138,7 @@ export class Picker {
     this.#listbox.show(
       items.map((item) => ({
         value: item.value,
-        label: h("span", { class: "label" }, icon(item.icon, "", "kind"), h("bdi", {}, item.text)),
+        label: renderLabel(icon(item.icon, "", "kind"), item.text),
         hint: renderNote(item),
       })),
     );

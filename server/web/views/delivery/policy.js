@@ -10,9 +10,8 @@
 import { contactsUrl, kindOf, matchesPattern, policyUrl } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { groupChannels, hoursArguments, parseHours, toLocalInput } from "../../core/schedules.js";
-import { icon } from "../../lib/dom.js";
 import { capitalize, formatInterval, formatList, formatTime, pluralize } from "../../lib/format.js";
-import { h } from "../../lib/tree.js";
+import { h, icon } from "../../lib/tree.js";
 import { HINTS } from "../hints.js";
 import {
   button,

@@ -1,22 +1,15 @@
-// A list of records, each with a state, a description and buttons. Rows are keyed and reused across
-// updates, which preserves the focus, an open prompt and the result of the last action.
+// A list of records, each with a state, a description and buttons. Each row keeps its open prompt
+// and the result of its last action while the list changes.
 
 /** @import { Listing } from "../../core/controllers/delivery.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Badge } from "./descriptions.js" */
 
-import {
-  $$,
-  classNames,
-  el,
-  linkButton,
-  morph,
-  onEscape,
-  setChildren,
-  toNodes,
-} from "../../lib/dom.js";
+import { $ } from "../../lib/dom.js";
 import { errorMessage, formatNumber } from "../../lib/format.js";
+import { classNames, h } from "../../lib/tree.js";
+import { button } from "./controls.js";
 import { renderBadge } from "./parts.js";
 
 /**
@@ -37,106 +30,103 @@ import { renderBadge } from "./parts.js";
  */
 
 const ROWS_PER_PAGE = 50;
-
-/**
- * Returns an action that the user must confirm.
- * @param {string} label
- * @param {string} question
- * @param {RecordAction["run"]} run
- * @returns {RecordAction}
- */
-export const confirmedAction = (label, question, run) => ({
-  label,
-  prompt: { question, answers: [{ label, style: "danger", run }] },
-});
+let rowCount = 0;
 
 class RecordRow {
-  #checkbox = el("input", { type: "checkbox" });
-  #selector = el("label", { class: "record-selector" }, this.#checkbox);
-  #summary = el("div", { class: "record-summary" });
-  #buttons = el("div", { class: "record-actions" });
-  #output = el("output");
-  element = el(
-    "li",
-    { class: "record", tabindex: -1 },
-    this.#selector,
-    this.#summary,
-    this.#buttons,
-    this.#output,
-  );
-
-  /** @type {RecordAction[]} */
-  #actions = [];
+  #id = `record-${rowCount++}`;
+  /** The labels of the actions in the last render. */
+  #labels = "";
+  /** @type {{ question: string, answers: RecordAction[], takesFocus: boolean } | null} */
+  #prompt = null;
+  /** @type {Child} The result of the last action. */
+  #output = null;
   #isRunning = false;
 
-  constructor() {
-    onEscape(this.#buttons, () => this.#showButtons(this.#actions));
-  }
-
   /** @param {RecordData} data */
-  update({ badge, content, actions, selection }) {
-    this.#selector.hidden = !selection;
-    this.#checkbox.ariaLabel = selection?.label ?? null;
-    this.#checkbox.checked = selection?.isSelected ?? false;
-    this.#checkbox.onchange = selection?.toggle ?? null;
-    morph(this.#summary, [renderBadge(badge), el("div", {}, ...content)]);
-    /** @param {RecordAction[]} list */
-    const labels = (list) => list.map(({ label }) => label).join();
-    if (labels(actions) !== labels(this.#actions)) this.#showButtons(actions);
-    this.#actions = actions;
+  render({ key, badge, content, actions, selection }) {
+    const labels = actions.map(({ label }) => label).join();
+    if (labels !== this.#labels) this.#resetButtons();
+    this.#labels = labels;
+
+    const checkbox = h("input", {
+      type: "checkbox",
+      "aria-label": selection?.label,
+      checked: selection?.isSelected ?? false,
+      onchange: selection?.toggle,
+    });
+    return h(
+      "li",
+      { key, id: this.#id, class: "record", tabindex: -1 },
+      h("label", { class: "record-selector", hidden: !selection }, checkbox),
+      h("div", { class: "record-summary" }, renderBadge(badge), h("div", {}, ...content)),
+      this.#renderButtons(actions),
+      h("output", {}, this.#output),
+    );
   }
 
   /**
+   * Renders the open prompt with its answers, or else `actions`.
    * @param {RecordAction[]} actions
-   * @param {string} [question]
    */
-  #showButtons(actions, question) {
-    const hadFocus = this.#buttons.contains(document.activeElement);
-    const buttons = actions.map((action) => {
-      const onclick = () => this.#activate(action);
-      return el("button", { class: classNames("button", action.style), onclick }, action.label);
-    });
-    const prompt = question && el("span", { role: "alert" }, question);
-    this.#buttons.replaceChildren(...toNodes([prompt, ...buttons]));
-    this.#buttons.classList.toggle("prompt", Boolean(question));
-    // Without a question, the focus goes to the row, so that a repeated key press runs nothing.
-    if (hadFocus) (question ? $$("button", this.#buttons)[0] : this.element)?.focus();
+  #renderButtons(actions) {
+    const prompt = this.#prompt;
+    const buttons = (prompt?.answers ?? actions).map((action, index) =>
+      button(action.label, () => this.#activate(action), action.style, {
+        // The key ensures that a click that began on one button cannot run another action.
+        key: `${prompt ? "answer" : "action"} ${action.label}`,
+        autofocus: prompt?.takesFocus && index === 0,
+      }),
+    );
+    /** @param {Event} event */
+    const onkeydown = (event) => {
+      if (/** @type {KeyboardEvent} */ (event).key === "Escape") this.#resetButtons();
+    };
+    return h(
+      "div",
+      {
+        class: classNames("record-actions", prompt !== null && "prompt"),
+        "aria-busy": this.#isRunning && "true",
+        onkeydown,
+      },
+      prompt && h("span", { role: "alert" }, prompt.question),
+      ...buttons,
+    );
+  }
+
+  get #isButtonFocused() {
+    return Boolean(document.activeElement?.closest(`#${this.#id} > .record-actions`));
+  }
+
+  /** Closes the prompt. A button's focus moves to the row, so a repeated key press runs nothing. */
+  #resetButtons() {
+    this.#prompt = null;
+    if (this.#isButtonFocused) $(`#${this.#id}`).focus();
   }
 
   /** @param {RecordAction} action */
   async #activate({ run, prompt }) {
     if (this.#isRunning) return;
-    this.#output.replaceChildren();
+    this.#output = null;
     if (prompt) {
-      this.#showButtons([...prompt.answers, { label: "Cancel" }], prompt.question);
+      const answers = [...prompt.answers, { label: "Cancel" }];
+      this.#prompt = { question: prompt.question, answers, takesFocus: this.#isButtonFocused };
       return;
     }
 
     this.#isRunning = true;
-    this.#buttons.ariaBusy = "true";
     try {
-      this.#output.replaceChildren(...toNodes([(await run?.()) || null]));
+      this.#output = (await run?.()) || null;
     } catch (error) {
-      this.#output.replaceChildren(el("p", { class: "error" }, errorMessage(error)));
+      this.#output = h("p", { class: "error" }, errorMessage(error));
     }
     this.#isRunning = false;
-    this.#buttons.ariaBusy = null;
-    if (this.#buttons.classList.contains("prompt")) this.#showButtons(this.#actions);
+    if (this.#prompt) this.#resetButtons();
   }
 }
 
 export class RecordList {
-  #list = el("ul", { class: "records" });
-  #note = el("div", { class: "note" });
-  #moreButton = linkButton("", () => {
-    this.#limit += ROWS_PER_PAGE;
-    this.#render();
-  });
-  element = el("div", {}, this.#list, this.#moreButton, this.#note);
-
   #limit = ROWS_PER_PAGE;
-  #render = () => {};
-  /** @type {Map<string, RecordRow>} */
+  /** @type {Map<string, RecordRow>} The displayed rows by key. */
   #rows = new Map();
 
   /**
@@ -145,25 +135,25 @@ export class RecordList {
    * @param {(item: T) => RecordData} describe Called only for the displayed items.
    * @param {Child[]} emptyContent
    */
-  update(listing, describe, emptyContent) {
-    const { items, isLoaded, isTruncated, error } = listing;
-    this.#render = () => this.update(listing, describe, emptyContent);
-
+  render({ items, isLoaded, isTruncated, error }, describe, emptyContent) {
     const previous = this.#rows;
     this.#rows = new Map();
+    const rows = [];
     for (const data of items.slice(0, this.#limit).map(describe)) {
       const row = previous.get(data.key) ?? new RecordRow();
-      row.update(data);
       this.#rows.set(data.key, row);
+      rows.push(row.render(data));
     }
-    setChildren(
-      this.#list,
-      [...this.#rows.values()].map(({ element }) => element),
-    );
 
     const remaining = items.length - this.#limit;
-    this.#moreButton.hidden = remaining <= 0;
-    morph(this.#moreButton, toNodes([remaining > 0 && `${formatNumber(remaining)} more`]));
+    const showMore = () => {
+      this.#limit += ROWS_PER_PAGE;
+    };
+    const moreButton = h(
+      "button",
+      { type: "button", class: "link-button", hidden: remaining <= 0, onclick: showMore },
+      remaining > 0 && `${formatNumber(remaining)} more`,
+    );
 
     /** @type {Child[]} */
     let note = [];
@@ -171,6 +161,12 @@ export class RecordList {
     else if (!isLoaded) note = ["Loading…"];
     else if (!items.length) note = emptyContent;
     else if (isTruncated && remaining <= 0) note = ["The hub has more than it can list here."];
-    morph(this.#note, toNodes(note));
+    return h(
+      "div",
+      {},
+      h("ul", { class: "records" }, ...rows),
+      moreButton,
+      h("div", { class: "note" }, ...note),
+    );
   }
 }

@@ -1,7 +1,7 @@
 // The state of the requests that a page makes: commands of the user, and previews of their effect.
 
 /** @import { TestResult } from "../../core/protocol.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 
 import { errorMessage } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
@@ -44,6 +44,9 @@ export function renderTestResults(results) {
 
 /** Runs the commands of one form or row, one at a time, and displays the latest outcome. */
 export class Task {
+  /** The message of the last failure, for a form that displays it without `render`. */
+  error = "";
+
   #isRunning = false;
   #isAsking = false;
   /** @type {Child} */
@@ -70,7 +73,8 @@ export class Task {
     try {
       this.#outcome = (await work()) || null;
     } catch (error) {
-      this.#outcome = status("bad", rephrase(errorMessage(error)));
+      this.error = errorMessage(error);
+      this.#outcome = status("bad", rephrase(this.error));
       if (error instanceof FieldError) this.#field = error.field;
       requestAnimationFrame(() =>
         document.getElementById(this.#id)?.scrollIntoView({ block: "nearest" }),
@@ -85,13 +89,12 @@ export class Task {
    * @param {Work} work
    */
   ask({ question, consequence, answer, refusal = "Keep it" }, work) {
-    const onclick = () => this.clear();
     this.#isAsking = true;
     this.#outcome = problem(
       question,
       consequence,
       button(answer, () => this.run(work), "danger"),
-      h("button", { type: "button", class: "button", autofocus: true, onclick }, refusal),
+      button(refusal, () => this.clear(), "", { autofocus: true }),
     );
     return this.#outcome;
   }
@@ -119,6 +122,7 @@ export class Task {
   }
 
   clear() {
+    this.error = "";
     this.#isAsking = false;
     this.#outcome = null;
     this.#field = "";
@@ -136,8 +140,8 @@ export class Task {
 }
 
 /**
- * The answer to a request that follows a page's input. The previous answer stays while the next is
- * on its way, but not after a failure.
+ * A request that is sent again whenever its inputs change. `value` keeps the previous reply while
+ * the next one is loading, and is cleared by a failure.
  * @template T
  */
 export class Query {

@@ -2,7 +2,7 @@
 
 /** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
 /** @import { RotationInfo, RotationReply, ShiftInfo } from "../../core/protocol.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Options } from "./controls.js" */
 
@@ -16,9 +16,8 @@ import {
   toLocalInput,
   wallClock,
 } from "../../core/schedules.js";
-import { classNames, icon } from "../../lib/dom.js";
 import { formatDays, formatMoment, formatPeriod } from "../../lib/format.js";
-import { h } from "../../lib/tree.js";
+import { classNames, h, icon } from "../../lib/tree.js";
 import { HINTS } from "../hints.js";
 import {
   button,

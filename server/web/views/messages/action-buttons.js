@@ -6,10 +6,12 @@
 /** @import { Action, CopyAction, HttpAction } from "../../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
-import { closeOnBackdropClick, el } from "../../lib/dom.js";
+import { closeOnBackdropClick } from "../../lib/dom.js";
 import { link } from "../../lib/markdown.js";
 import { isAllowedActionUrl } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
+import { createElement, h, mount } from "../../lib/tree.js";
+import { button } from "../delivery/controls.js";
 
 /** The longest copied value that is displayed beside the button. Longer ones need confirmation. */
 const MAX_INLINE_COPY_LENGTH = 100;
@@ -20,22 +22,24 @@ const MAX_INLINE_COPY_LENGTH = 100;
  * @returns {Promise<boolean>}
  */
 function confirmAction({ title, explanation, details, confirmLabel }) {
-  const cancelButton = el("button", { class: "button" }, "Cancel");
-  const confirmButton = el("button", { class: "button primary" }, confirmLabel);
-  const dialog = el(
-    "dialog",
-    { class: "popup confirm", "aria-label": title },
-    el("h2", { tabindex: -1, autofocus: true }, title),
-    el("p", {}, explanation),
-    el("pre", {}, details),
-    el("div", { class: "row" }, cancelButton, confirmButton),
+  /** @param {Event} event */
+  const confirm = (event) => {
+    // The second half of a double click on the message's button must not confirm.
+    if (/** @type {MouseEvent} */ (event).detail <= 1) dialog.close(confirmLabel);
+  };
+  const cancel = button("Cancel", () => dialog.close());
+  /** @type {HTMLDialogElement} */
+  const dialog = createElement(
+    h(
+      "dialog",
+      { class: "popup confirm", "aria-label": title },
+      h("h2", { tabindex: -1, autofocus: true }, title),
+      h("p", {}, explanation),
+      h("pre", {}, details),
+      h("div", { class: "row" }, cancel, button(confirmLabel, confirm, "primary")),
+    ),
   );
   closeOnBackdropClick(dialog);
-  cancelButton.onclick = () => dialog.close();
-  confirmButton.onclick = ({ detail: clickCount }) => {
-    // The second half of a double click on the message's button must not confirm.
-    if (clickCount <= 1) dialog.close(confirmLabel);
-  };
 
   document.body.append(dialog);
   dialog.showModal();
@@ -108,15 +112,14 @@ async function sendRequest({ url, method, headers, body }, sender) {
  */
 export function renderActionButtons(actions, sender) {
   if (!actions.length) return null;
-  const status = el("output");
+  let status = "";
   const buttons = actions.map((action) => {
     if (action.type === "view") return link(action.url, { class: "button" }, action.label);
-    const onclick = async () => {
+    return button(action.label, async () => {
       const result =
         action.type === "copy" ? copyText(action, sender) : sendRequest(action, sender);
-      status.textContent = await result.catch(() => "Failed");
-    };
-    return el("button", { class: "button", onclick }, action.label);
+      status = await result.catch(() => "Failed");
+    });
   });
-  return el("div", { class: "actions" }, ...buttons, status);
+  return mount(() => h("div", { class: "actions" }, ...buttons, h("output", {}, status)));
 }

@@ -5,17 +5,19 @@
 
 import { alertUrl } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
-import { el, toNodes } from "../../lib/dom.js";
-import { errorMessage, pluralize } from "../../lib/format.js";
+import { pluralize } from "../../lib/format.js";
 import { Priority } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
+import { h, mount } from "../../lib/tree.js";
+import { button } from "../delivery/controls.js";
 import { ALERT_BADGES, PRIORITY_OPTIONS } from "../delivery/descriptions.js";
 import { renderBadge } from "../delivery/parts.js";
+import { Task } from "../delivery/requests.js";
 
 const MAX_COMMENT_LENGTH = 300;
 
 /**
- * Says who has handled an alert or, while it is open, what is unusual about its priority.
+ * Returns who has handled an alert or, while it is open, its priority unless that is the default.
  * @param {ReadonlyState} state
  * @param {AlertCard} card
  */
@@ -33,34 +35,27 @@ function describeState(state, { state: alertState, handledBy, comment, priority 
  * @param {Actions["delivery"]} delivery
  */
 export function renderAlertControls(state, card, delivery) {
-  const status = el("output", { class: "error" });
-  /**
-   * @param {string} label
-   * @param {() => Promise<void>} run
-   */
-  const button = (label, run) => {
-    const onclick = () => {
-      status.replaceChildren();
-      run().catch((error) => status.replaceChildren(...toNodes([errorMessage(error)])));
-    };
-    return el("button", { class: "button", onclick }, label);
-  };
+  const task = new Task();
+  /** @param {"ack" | "resolve"} action */
+  const respond = (action) => task.run(() => delivery.respond(action, [card]));
   const detail = describeState(state, card);
   const isUnresolved = card.state === "open" || card.state === "acked";
-  return el(
-    "div",
-    { class: "actions alert-controls" },
-    card.state &&
-      el(
-        "span",
-        {},
-        renderBadge(ALERT_BADGES[card.state]),
-        detail && el("small", {}, ` ${detail}`),
-      ),
-    card.state === "open" && button("Acknowledge", () => delivery.respond("ack", [card])),
-    isUnresolved && button("Resolve", () => delivery.respond("resolve", [card])),
-    el("a", { href: alertUrl(card.id) }, "Timeline"),
-    card.count > 1 && el("small", {}, `Reported ${pluralize(card.count, "time")}`),
-    status,
+  return mount(() =>
+    h(
+      "div",
+      { class: "actions alert-controls" },
+      card.state &&
+        h(
+          "span",
+          {},
+          renderBadge(ALERT_BADGES[card.state]),
+          detail && h("small", {}, ` ${detail}`),
+        ),
+      card.state === "open" && button("Acknowledge", () => respond("ack")),
+      isUnresolved && button("Resolve", () => respond("resolve")),
+      h("a", { href: alertUrl(card.id) }, "Timeline"),
+      card.count > 1 && h("small", {}, `Reported ${pluralize(card.count, "time")}`),
+      h("output", { class: "error" }, task.error),
+    ),
   );
 }

@@ -3,10 +3,11 @@
 /** @import { Attachment } from "../../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
-import { el, icon, linkButton } from "../../lib/dom.js";
 import { formatBytes } from "../../lib/format.js";
 import { link } from "../../lib/markdown.js";
 import { uploadPath } from "../../lib/sanitize.js";
+import { createElement, h, icon, renderTree } from "../../lib/tree.js";
+import { textButton } from "../delivery/controls.js";
 
 /**
  * Large enough for a photo from a phone. Larger images are displayed as links, because a small file
@@ -15,18 +16,28 @@ import { uploadPath } from "../../lib/sanitize.js";
 const MAX_PIXELS = 52e6;
 
 /**
+ * Loads an image outside the document, and passes it to `onLoad` unless it is too large.
+ * @param {string} src
+ * @param {string} alt
+ * @param {(image: HTMLElement) => void} onLoad
+ * @param {() => void} [onerror]
+ */
+function loadImage(src, alt, onLoad, onerror) {
+  const image = createElement(h("img", { class: "image", alt, src, onerror }));
+  image.onload = () => {
+    if (image.naturalWidth * image.naturalHeight <= MAX_PIXELS) onLoad(image);
+  };
+}
+
+/**
  * Renders a binary payload that is an image. Its description stays if it cannot be displayed.
  * @param {string} dataUrl
  * @param {string} description
  * @param {(update: () => void) => void} preserveScroll Runs an update that changes the height.
  */
 export function renderPayloadImage(dataUrl, description, preserveScroll) {
-  const container = el("div", {}, description);
-  const image = el("img", { class: "image", alt: description, src: dataUrl });
-  image.onload = () => {
-    if (image.naturalWidth * image.naturalHeight > MAX_PIXELS) return;
-    preserveScroll(() => container.replaceChildren(image));
-  };
+  const container = createElement(h("div", {}, description));
+  loadImage(dataUrl, description, (image) => preserveScroll(() => renderTree(container, [image])));
   return container;
 }
 
@@ -36,36 +47,38 @@ export function renderPayloadImage(dataUrl, description, preserveScroll) {
  */
 export function renderAttachment({ url, name, size, isImage }, preserveScroll) {
   if (!isImage) {
-    const sizeLabel = size !== null && el("small", {}, formatBytes(size));
-    return el("p", { class: "attachment" }, icon("paperclip"), link(url, {}, name), sizeLabel);
+    const sizeLabel = size !== null && h("small", {}, formatBytes(size));
+    return h("p", { class: "attachment" }, icon("paperclip"), link(url, {}, name), sizeLabel);
   }
 
-  const container = el("div", { class: "attachment" }, link(url, {}, name));
+  const nameLink = link(url, {}, name);
+  const container = createElement(h("div", { class: "attachment" }, nameLink));
   /**
    * Replaces the link once the image's size is known, so that the layout shifts only once.
    * @param {Readonly<URL>} source
    * @param {() => void} onError
    */
-  const loadImage = (source, onError) => {
-    const image = el("img", { class: "image", alt: name, src: source.href });
-    image.onerror = onError;
-    image.onload = () => {
-      if (image.naturalWidth * image.naturalHeight > MAX_PIXELS) return;
-      preserveScroll(() => container.replaceChildren(el(...link(source, {}, image))));
-    };
-  };
-  const offerExternalImage = () => {
+  function showImage(source, onError) {
+    /** @param {HTMLElement} image */
+    const onLoad = (image) =>
+      preserveScroll(() => renderTree(container, [link(source, {}, image)]));
+    loadImage(source.href, name, onLoad, onError);
+  }
+
+  function showFailure() {
+    renderTree(container, [nameLink, " ", h("small", {}, "Failed to load")]);
+  }
+
+  function offerExternalImage() {
     if (url.origin === location.origin) return;
-    const button = linkButton(`Load image from ${url.host}`, () => {
-      loadImage(url, () => button.replaceWith(el("small", {}, "Failed to load")));
-    });
-    container.append(" ", button);
-  };
+    const button = textButton(`Load image from ${url.host}`, () => showImage(url, showFailure));
+    renderTree(container, [nameLink, " ", button]);
+  }
 
   // The URL may refer to this hub by another host name, so first try its path on the page's own
   // origin.
   const path = uploadPath(url);
-  if (path) loadImage(new URL(path, location.origin), offerExternalImage);
+  if (path) showImage(new URL(path, location.origin), offerExternalImage);
   else offerExternalImage();
   return container;
 }

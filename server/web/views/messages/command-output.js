@@ -2,11 +2,12 @@
 
 /** @import { CommandOutput } from "../../core/conversations.js" */
 /** @import { PolicyInfo } from "../../core/protocol.js" */
+/** @import { Tree } from "../../lib/tree.js" */
 
-import { el } from "../../lib/dom.js";
 import { formatDateTime, formatInterval } from "../../lib/format.js";
 import { isObject, MAX_PAYLOAD_LENGTH, sanitizePayload } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
+import { classNames, h } from "../../lib/tree.js";
 import { copyable } from "../delivery/controls.js";
 
 const MAX_ROWS = 100;
@@ -36,9 +37,9 @@ const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;
 /** @param {[key: string, value: unknown][]} entries */
 export function renderKeyValues(entries) {
   const pairs = entries.map(([key, value]) =>
-    el("div", {}, el("dt", {}, key), el("dd", {}, value === "" ? "–" : String(value))),
+    h("div", {}, h("dt", {}, key), h("dd", {}, value === "" ? "–" : String(value))),
   );
-  return el("dl", { class: "key-values" }, ...pairs);
+  return h("dl", { class: "key-values" }, ...pairs);
 }
 
 /**
@@ -89,30 +90,32 @@ const isRecordList = (value) => Array.isArray(value) && value.length > 0 && valu
 
 /**
  * @param {Record<string, unknown>[]} records
- * @param {string[]} [keys] The columns. The default is every key.
+ * @param {string} listName The list's key in the reply.
  */
-function renderTable(records, keys) {
+function renderTable(records, listName) {
   const rows = records.slice(0, MAX_ROWS).map((record) => {
     const entries = Object.entries(record)
       .filter(([key]) => !NESTED_LISTS.includes(key))
       .slice(0, 2 * MAX_COLUMNS);
     return new Map(entries.map(([key, value]) => formatField(key, value)));
   });
-  const columns = (keys ?? [...new Set(rows.flatMap((row) => [...row.keys()]))])
+  const columns = (
+    COLUMNS_BY_LIST.get(listName) ?? [...new Set(rows.flatMap((row) => [...row.keys()]))]
+  )
     .filter((key) => !HIDDEN_COLUMNS.includes(key))
     .filter((key) => rows.some((row) => row.get(key) && !UUID.test(row.get(key) ?? "")))
     .slice(0, MAX_COLUMNS);
 
   const headings = columns.map((key) =>
-    el("th", {}, singleLine(key, MAX_CELL_LENGTH).replaceAll("_", " ")),
+    h("th", {}, singleLine(key, MAX_CELL_LENGTH).replaceAll("_", " ")),
   );
-  const body = rows.map((row) => el("tr", {}, ...columns.map((key) => el("td", {}, row.get(key)))));
-  return el(
+  const body = rows.map((row) => h("tr", {}, ...columns.map((key) => h("td", {}, row.get(key)))));
+  return h(
     "div",
-    { class: "table-scroll", tabindex: 0 },
-    el("table", {}, el("thead", {}, el("tr", {}, ...headings)), el("tbody", {}, ...body)),
+    { class: classNames("table-scroll", listName === "commands" && "wrapped"), tabindex: 0 },
+    h("table", {}, h("thead", {}, h("tr", {}, ...headings)), h("tbody", {}, ...body)),
     records.length > MAX_ROWS &&
-      el("p", { class: "remark" }, `and ${records.length - MAX_ROWS} more`),
+      h("p", { class: "remark" }, `and ${records.length - MAX_ROWS} more`),
   );
 }
 
@@ -121,26 +124,24 @@ function renderTable(records, keys) {
  * mostly of such lists, so each is rendered by itself.
  * @param {string} key
  * @param {Record<string, unknown>[]} records
- * @returns {HTMLElement[]}
+ * @returns {Tree[]}
  */
 function renderList(key, records) {
   if (["policies", "rotations"].includes(key) && records.length > 1)
     return records.slice(0, MAX_ROWS).flatMap((record) => renderList(key, [record]));
 
   const rows = key === "steps" ? flattenSteps(records) : records;
-  const table = renderTable(rows, COLUMNS_BY_LIST.get(key));
-  table.classList.toggle("wrapped", key === "commands");
   const details = NESTED_LISTS.flatMap((name) => {
     const list = records[0]?.[name];
     return isRecordList(list) ? renderList(name, list) : [];
   });
-  return [table, ...details];
+  return [renderTable(rows, key), ...details];
 }
 
 /** @param {Readonly<CommandOutput>} output */
 export function renderCommandOutput({ result, error }) {
-  if (error) return el("p", { class: "error" }, truncate(error, MAX_PAYLOAD_LENGTH));
-  if (typeof result === "string") return el("p", {}, truncate(result, MAX_PAYLOAD_LENGTH));
+  if (error) return h("p", { class: "error" }, truncate(error, MAX_PAYLOAD_LENGTH));
+  if (typeof result === "string") return h("p", {}, truncate(result, MAX_PAYLOAD_LENGTH));
 
   const tables = [];
   /** @type {[string, string][]} */
@@ -151,19 +152,19 @@ export function renderCommandOutput({ result, error }) {
   for (const [key, value] of entries) {
     if (key === "warning") {
       const lines = `Warning: ${value}`.split("\n");
-      tables.push(...lines.map((line) => el("p", { class: "warning" }, formatValue(line))));
+      tables.push(...lines.map((line) => h("p", { class: "warning" }, formatValue(line))));
       continue;
     }
     if (key === "unchanged") {
-      if (value) tables.push(el("p", { class: "remark" }, "Nothing changed"));
+      if (value) tables.push(h("p", { class: "remark" }, "Nothing changed"));
       continue;
     }
     if (key === "remark") {
-      tables.push(el("p", { class: "remark" }, formatValue(value)));
+      tables.push(h("p", { class: "remark" }, formatValue(value)));
       continue;
     }
     if (key === "link") {
-      tables.push(el(...copyable(formatValue(value))));
+      tables.push(copyable(formatValue(value)));
       continue;
     }
     if (!isRecordList(value)) {
@@ -174,6 +175,6 @@ export function renderCommandOutput({ result, error }) {
     if (key === "deliveries") continue;
     tables.push(...renderList(key, value));
   }
-  if (!tables.length && !pairs.length) return el("p", { class: "remark" }, "Done");
-  return el("div", {}, ...tables, pairs.length > 0 && renderKeyValues(pairs));
+  if (!tables.length && !pairs.length) return h("p", { class: "remark" }, "Done");
+  return h("div", {}, ...tables, pairs.length > 0 && renderKeyValues(pairs));
 }

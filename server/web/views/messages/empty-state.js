@@ -1,13 +1,13 @@
 // The content of an empty conversation: how to begin, or the start page's channel list.
 
 /** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
-/** @import { Child } from "../../lib/dom.js" */
+/** @import { Child } from "../../lib/tree.js" */
 
 import { partitionChannels } from "../../core/channels.js";
 import { acceptsScripts, channelKey, kindOf, nameOf, urlOf } from "../../core/names.js";
 import { fullName } from "../../core/people.js";
-import { el, icon } from "../../lib/dom.js";
 import { pluralize } from "../../lib/format.js";
+import { h, icon } from "../../lib/tree.js";
 import { channelIcon } from "../labels.js";
 
 const MAX_CHANNELS = 20;
@@ -18,8 +18,8 @@ const MAX_CHANNELS = 20;
  * @param {Child} [extra]
  */
 function renderIntro(title, text, extra) {
-  const content = el("div", { class: "content" }, el("h2", {}, title), el("p", {}, text), extra);
-  return el("li", { class: "message" }, content);
+  const content = h("div", { class: "content" }, h("h2", {}, title), h("p", {}, text), extra);
+  return h("li", { key: "intro", class: "message" }, content);
 }
 
 /**
@@ -32,20 +32,20 @@ function renderChannelList(state) {
   const links = (total <= MAX_CHANNELS ? [...team, ...machine] : team)
     .slice(0, MAX_CHANNELS)
     .map(({ name, topic, followers, private: isPrivate }) =>
-      el(
+      h(
         "a",
         { href: urlOf(channelKey(name)) },
-        el("b", { class: "label" }, channelIcon(isPrivate), el("bdi", {}, name)),
-        el("span", {}, topic),
-        el("small", {}, followers ? pluralize(followers, "person", "people") : ""),
+        h("b", { class: "label" }, channelIcon(isPrivate), h("bdi", {}, name)),
+        h("span", {}, topic),
+        h("small", {}, followers ? pluralize(followers, "person", "people") : ""),
       ),
     );
-  const browse = el("a", { href: "/?channels" }, `Browse all ${pluralize(total, "channel")}`);
-  return el(
+  const browse = h("a", { href: "/?channels" }, `Browse all ${pluralize(total, "channel")}`);
+  return h(
     "div",
     {},
-    el("div", { class: "channel-list" }, ...links),
-    links.length < total && el("p", { class: "browse" }, browse),
+    h("div", { class: "channel-list" }, ...links),
+    links.length < total && h("p", { class: "browse" }, browse),
   );
 }
 
@@ -81,7 +81,7 @@ export function renderEmptyState(state, actions) {
         : "";
       const text = `${readers}Type the first message below, or let a script send it.`;
       const onclick = () => actions.scripts.prompt(name);
-      const connect = el(
+      const connect = h(
         "button",
         { class: "button", onclick },
         icon("terminal"),

@@ -3,11 +3,13 @@
 // The list is virtualized: only a window of the conversation is in the DOM. While the list is
 // scrolled to the end, the window advances as messages arrive. Once the user scrolls up, new
 // messages no longer move it. At either end of the items in memory, the list loads another page.
+// Each row's element is cached, and created again only when its appearance changes.
 //
 // The container uses `column-reverse`, so `scrollTop` is 0 at the end and negative above it.
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { ScrollTarget } from "../../core/controllers/history.js" */
+/** @import { Child, Tree } from "../../lib/tree.js" */
 /** @import { Composer } from "../composer/composer.js" */
 /** @import { ItemRow, Row } from "./layout.js" */
 
@@ -16,8 +18,9 @@ import { channelTitle, kindOf } from "../../core/names.js";
 import { conversationName, displayName, isAutomated } from "../../core/people.js";
 import { isInRange, upperBound } from "../../core/timeline.js";
 import { skipsUnread } from "../../core/unread.js";
-import { $, $$, el, setChildren } from "../../lib/dom.js";
+import { $, $$ } from "../../lib/dom.js";
 import { formatNumber } from "../../lib/format.js";
+import { createElement, h, renderTree } from "../../lib/tree.js";
 import { conversationLabel } from "../labels.js";
 import { renderEmptyState } from "./empty-state.js";
 import { layoutRows } from "./layout.js";
@@ -69,7 +72,7 @@ export class MessageList {
    * @type {Map<string, { element: HTMLElement, signature: string, item?: ItemRow["item"] }>}
    */
   #rowCache = new Map();
-  /** @type {{ channels: unknown, rows: HTMLElement[] } | undefined} */
+  /** @type {{ channels: unknown, rows: Tree[] } | undefined} */
   #emptyStateCache;
   /** @type {WeakSet<object>} The items that the user has expanded or collapsed individually. */
   #toggledItems = new WeakSet();
@@ -127,7 +130,7 @@ export class MessageList {
     return !this.#state.search && this.#state.current.newer !== undefined;
   }
 
-  /** On a narrow screen, the sidebar or the member list can be in front. */
+  /** Whether the list is displayed. On a narrow screen, the sidebar or members can cover it. */
   get #isVisible() {
     return this.#container.checkVisibility() && !this.#container.closest(".members-overlay");
   }
@@ -181,17 +184,18 @@ export class MessageList {
     if (start === 0 && !search) rows.unshift(...this.#startOfHistory());
     const shown = items.slice(start, end).filter((item) => item.type === "message");
     this.#actions.delivery.watchAlerts(shown.flatMap((message) => alertOf(message) ?? []));
-    const elements = this.#renderRows(rows);
+    /** @type {Child[]} */
+    const children = this.#renderRows(rows);
     const isEmpty = !search && current.isLoaded && (!rows.length || !current.key);
-    if (isEmpty) elements.push(...this.#renderEmptyState());
+    if (isEmpty) children.push(...this.#renderEmptyState());
     // These rows stay when the user scrolls up. Removing them would move the list back to its end.
     const isNearNewest = !this.#hasNewerPage && items.length - end < PAGE_SIZE;
-    if (isNearNewest && !search) elements.push(...this.#scheduledRows.render());
+    if (isNearNewest && !search) children.push(...this.#scheduledRows.render());
     this.#list.className = isEmpty ? "empty-state" : "";
 
     const focusedId = this.#focusedRow()?.dataset.id;
     this.#preserveScroll(() => {
-      setChildren(this.#list, elements);
+      renderTree(this.#list, children);
       this.#menu.reattach();
     });
     if (focusedId && !this.#focusedRow()) {
@@ -240,7 +244,7 @@ export class MessageList {
       const { top } = this.#container.getBoundingClientRect();
       this.#container.scrollTop = divider.getBoundingClientRect().top - top - UNREAD_CONTEXT_PX;
     } else if (target.to === "message") {
-      // If a later notification has superseded the message, its neighbor shows the place.
+      // If a later notification has replaced the message, the previous row is highlighted.
       const row = this.#rowCache.get(items[Math.max(0, index - 1)]?.id ?? "")?.element;
       if (!row) return;
       row.scrollIntoView({ block: "center" });
@@ -342,8 +346,9 @@ export class MessageList {
 
   /** @param {Row} row */
   #renderRow(row) {
-    if (row.type === "divider")
-      return el("li", { class: `divider ${row.style}` }, el("span", {}, row.text));
+    if (row.type === "divider") {
+      return createElement(h("li", { class: `divider ${row.style}` }, h("span", {}, row.text)));
+    }
     const element = this.#renderItemOrPlaceholder(row);
     element.dataset.id = row.id;
     const result = this.#resultOf(row.item);
@@ -377,7 +382,7 @@ export class MessageList {
   #renderItemOrPlaceholder(row) {
     const { item } = row;
     try {
-      return renderItem(row, this.#state, {
+      const tree = renderItem(row, this.#state, {
         isExpanded: this.#isExpanded(item),
         card: this.#cardOf(item),
         delivery: this.#actions.delivery,
@@ -390,22 +395,22 @@ export class MessageList {
         },
         preserveScroll: (update) => this.#preserveScroll(update),
       });
+      return createElement(tree);
     } catch (error) {
       console.error(error);
-      return el(
-        "li",
-        { class: "message", tabindex: -1 },
-        el(
-          "b",
-          { class: "sender" },
-          item.type === "message" ? displayName(this.#state, item.from) : item.command,
+      const sender = item.type === "message" ? displayName(this.#state, item.from) : item.command;
+      return createElement(
+        h(
+          "li",
+          { class: "message", tabindex: -1 },
+          h("b", { class: "sender" }, sender),
+          h("div", { class: "content error" }, "This message cannot be displayed."),
         ),
-        el("div", { class: "content error" }, "This message cannot be displayed."),
       );
     }
   }
 
-  /** Reuses the elements between renders, because replacing one would cancel a click on it. */
+  /** Returns the rows of an empty list. They are cached, because listing the channels is slow. */
   #renderEmptyState() {
     const channels = this.#state.availableChannels;
     if (!this.#emptyStateCache?.rows.length || this.#emptyStateCache.channels !== channels) {

@@ -2,22 +2,41 @@
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Message } from "../../core/conversations.js" */
+/** @import { Tree } from "../../lib/tree.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
 import { isDirectChannel } from "../../core/names.js";
-import { $$, el, icon, onEscape, onSubmit, toNodes } from "../../lib/dom.js";
+import { $$, onEscape } from "../../lib/dom.js";
 import { errorMessage } from "../../lib/format.js";
+import { createElement, h, icon, mount } from "../../lib/tree.js";
+import { button, form, submitButton } from "../delivery/controls.js";
 
 /** @typedef {DeepReadonly<Message>} Target */
 
 const MAX_EDITOR_HEIGHT_PX = 320;
 
+/** @param {HTMLTextAreaElement} input */
+function fitHeight(input) {
+  input.style.height = "";
+  const borders = input.offsetHeight - input.clientHeight;
+  input.style.height = `${Math.min(input.scrollHeight + borders, MAX_EDITOR_HEIGHT_PX)}px`;
+}
+
 /**
- * @param {string} label
- * @param {() => void} onclick
+ * Creates a text area that grows with its text, and submits its form on Enter.
+ * @param {string} value
  */
-const button = (label, onclick, style = "") =>
-  el("button", { type: "button", class: `button ${style}`, onclick }, label);
+function createEditor(value) {
+  const props = { class: "field", rows: 1, "aria-label": "Edit message", value };
+  const input = createElement(h("textarea", props));
+  input.oninput = () => fitHeight(input);
+  input.onkeydown = (event) => {
+    if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
+    event.preventDefault();
+    input.form?.requestSubmit();
+  };
+  return input;
+}
 
 export class MessageMenu {
   #state;
@@ -25,7 +44,7 @@ export class MessageMenu {
   #rowOf;
   /**
    * The open panel. It outlives the message's row, which may be rendered again during an edit.
-   * @type {{ id: string, panel: HTMLElement, returnFocus?: () => void } | undefined}
+   * @type {{ id: string, panel: HTMLElement, returnFocus?: () => void, error?: string } | undefined}
    */
   #open;
 
@@ -62,7 +81,7 @@ export class MessageMenu {
   renderButton(message) {
     const onclick = () => (this.#open?.id === message.id ? this.#close() : this.#showMenu(message));
     const props = { class: "icon-button message-menu-button", title: "Message actions", onclick };
-    return el("button", props, icon("more"));
+    return h("button", props, icon("more"));
   }
 
   /** Moves the open panel into its row, if the row has been replaced. */
@@ -80,35 +99,24 @@ export class MessageMenu {
    * @param {() => void} [returnFocus] Runs afterwards. By default, the message gets the focus.
    */
   edit(message, returnFocus) {
-    const input = el("textarea", { class: "field", rows: 1, "aria-label": "Edit message" });
-    const status = el("output", { class: "error" });
-    const save = el("button", { class: "button primary" }, "Save");
-    const cancel = button("Cancel", () => this.#close());
-    const actions = el("div", { class: "actions" }, save, cancel, status);
-    const form = el("form", { class: "message-editor" }, input, actions);
-
-    const resize = () => {
-      input.style.height = "";
-      const borders = input.offsetHeight - input.clientHeight;
-      input.style.height = `${Math.min(input.scrollHeight + borders, MAX_EDITOR_HEIGHT_PX)}px`;
-    };
-    input.value = String(message.data);
-    input.oninput = resize;
-    input.onkeydown = (event) => {
-      if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
-      event.preventDefault();
-      form.requestSubmit();
-    };
-    onSubmit(form, () => {
+    const input = createEditor(String(message.data));
+    const submit = async () => {
       const text = input.value.trimEnd();
       if (text === message.data) this.#close();
       else if (!text) this.confirmDelete(message, returnFocus);
-      else this.#run(this.#messages.edit(message, text), status, "Not saved");
-    });
+      else await this.#run(this.#messages.edit(message, text), "Not saved");
+    };
+    const cancel = button("Cancel", () => this.#close());
+    const view = () =>
+      form(
+        { submit, className: "message-editor message-panel" },
+        input,
+        h("div", { class: "actions" }, submitButton("Save"), cancel, this.#renderError()),
+      );
 
-    this.#show(message, form, returnFocus);
-    resize();
-    form.scrollIntoView({ block: "nearest" });
+    this.#show(message, view, returnFocus);
+    fitHeight(input);
+    input.form?.scrollIntoView({ block: "nearest" });
   }
 
   /**
@@ -116,39 +124,45 @@ export class MessageMenu {
    * @param {() => void} [returnFocus]
    */
   confirmDelete(message, returnFocus) {
-    const status = el("output", { class: "error" });
-    const onConfirm = () => this.#run(this.#messages.delete(message), status, "Not deleted");
-    const panel = el(
-      "div",
-      { class: "actions" },
-      button("Delete for everyone", onConfirm, "danger"),
-      button("Cancel", () => this.#close()),
-      status,
-    );
-    this.#show(message, panel, returnFocus);
+    const onConfirm = () => this.#run(this.#messages.delete(message), "Not deleted");
+    const view = () =>
+      h(
+        "div",
+        { class: "actions message-panel" },
+        button("Delete for everyone", onConfirm, "danger"),
+        button("Cancel", () => this.#close()),
+        this.#renderError(),
+      );
+    this.#show(message, view, returnFocus);
   }
 
   /** @param {Target} message */
   #showMenu(message) {
-    const panel = el(
-      "div",
-      { class: "actions", role: "group", "aria-label": "Message actions" },
-      this.canEdit(message) && button("Edit", () => this.edit(message)),
-      button("Delete", () => this.confirmDelete(message)),
-      button("Cancel", () => this.#close()),
+    this.#show(message, () =>
+      h(
+        "div",
+        { class: "actions message-panel", role: "group", "aria-label": "Message actions" },
+        this.canEdit(message) && button("Edit", () => this.edit(message)),
+        button("Delete", () => this.confirmDelete(message)),
+        button("Cancel", () => this.#close()),
+      ),
     );
-    this.#show(message, panel);
+  }
+
+  #renderError() {
+    return h("output", { class: "error" }, this.#open?.error);
   }
 
   /**
+   * Opens a panel in the message's row, in place of any other panel.
    * @param {Target} message
-   * @param {HTMLElement} panel
+   * @param {() => Tree<"div" | "form">} view
    * @param {() => void} [returnFocus]
    */
-  #show({ id }, panel, returnFocus) {
+  #show({ id }, view, returnFocus) {
     this.#remove();
+    const panel = mount(view);
     this.#open = { id, panel, returnFocus };
-    panel.classList.add("message-panel");
     onEscape(panel, (event) => {
       event.preventDefault();
       this.#close();
@@ -161,16 +175,15 @@ export class MessageMenu {
   /**
    * Closes the panel once a command has succeeded, or else displays its error.
    * @param {Promise<void>} command
-   * @param {HTMLElement} status
-   * @param {string} failure
+   * @param {string} failure Precedes the error.
    */
-  async #run(command, status, failure) {
+  async #run(command, failure) {
     const open = this.#open;
     try {
       await command;
       if (open === this.#open) this.#close();
     } catch (error) {
-      status.replaceChildren(...toNodes([`${failure}: ${errorMessage(error)}`]));
+      if (open) open.error = `${failure}: ${errorMessage(error)}`;
     }
   }
 

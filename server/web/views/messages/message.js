@@ -3,7 +3,7 @@
 /** @import { AlertCard } from "../../core/alerts.js" */
 /** @import { Actions, ReadonlyState } from "../../core/app.js" */
 /** @import { Message } from "../../core/conversations.js" */
-/** @import { Child, Tree } from "../../lib/dom.js" */
+/** @import { Child, Tree } from "../../lib/tree.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { ItemRow } from "./layout.js" */
 
@@ -12,7 +12,6 @@ import { hasJoined } from "../../core/conversations.js";
 import { isAnonymous, previewUrl, urlOf } from "../../core/names.js";
 import { displayName, fullName, isAutomated } from "../../core/people.js";
 import { mentions } from "../../core/unread.js";
-import { classNames, el, icon, linkButton, toNodes } from "../../lib/dom.js";
 import { parseTags } from "../../lib/emoji.js";
 import { formatDateTime, formatTime } from "../../lib/format.js";
 import {
@@ -26,6 +25,8 @@ import {
 } from "../../lib/markdown.js";
 import { MAX_PAYLOAD_LENGTH, Priority } from "../../lib/sanitize.js";
 import { applyCarriageReturns, singleLine, truncate } from "../../lib/text.js";
+import { classNames, h, icon } from "../../lib/tree.js";
+import { textButton } from "../delivery/controls.js";
 import { renderActionButtons } from "./action-buttons.js";
 import { renderAlertControls } from "./alert-controls.js";
 import { renderAttachment, renderPayloadImage } from "./attachment.js";
@@ -37,12 +38,12 @@ import { columnsOf } from "./layout.js";
  * @property {boolean} isExpanded
  * @property {AlertCard | null} card Present if the message is about an alert.
  * @property {Actions["delivery"]} delivery
- * @property {string | undefined} source The label of the conversation or channel, where they mix.
- * @property {HTMLElement | false} menuButton
+ * @property {string | undefined} source The conversation or channel, in a list that has several.
+ * @property {Child} menuButton
  * @property {() => void} onToggleExpanded
  * @property {(update: () => void) => void} preserveScroll Runs an update that changes the height.
  */
-/** @typedef {{ blocks: HTMLElement[], isExpandable: boolean }} Body */
+/** @typedef {{ blocks: Child[], isExpandable: boolean }} Body */
 
 /** @type {ReadonlyMap<number, { name: string, label: string }>} */
 export const PRIORITY_ICONS = new Map([
@@ -50,7 +51,7 @@ export const PRIORITY_ICONS = new Map([
   [Priority.MAX, { name: "max", label: "Highest priority" }],
 ]);
 
-/** Whatever its priority, an open alert looks as urgent as the most urgent message. */
+/** An open alert has the icon of the highest priority, whatever its own priority is. */
 export const OPEN_ALERT_ICON = Object.freeze({ name: "max", label: "Open alert" });
 
 /** Text with more lines is collapsed to {@link COLLAPSED_LINES}. */
@@ -76,15 +77,16 @@ function renderJson(data, isExpanded) {
   if (isExpanded) {
     const indented = JSON.stringify(data, null, 2);
     const text = indented.length > MAX_PAYLOAD_LENGTH ? JSON.stringify(data) : indented;
-    return { blocks: [el("pre", {}, text)], isExpandable: true };
+    return { blocks: [h("pre", {}, text)], isExpandable: true };
   }
   const preview = singleLine(data, MAX_JSON_PREVIEW_LENGTH);
   const isExpandable = preview.length > SHORT_JSON_LENGTH;
-  return { blocks: [el("code", { class: "collapsed" }, preview)], isExpandable };
+  return { blocks: [h("code", { class: "collapsed" }, preview)], isExpandable };
 }
 
 /**
- * Returns the URLs of the channels that a payload mentions, by name. Following one joins nothing.
+ * Returns the URLs of the channels that a payload mentions, by name. A channel that the user has not
+ * joined opens as a preview.
  * @param {ReadonlyState} state
  * @param {unknown} data
  */
@@ -116,17 +118,23 @@ function renderBody(state, { data, headers }, isExpanded, highlightPattern) {
   const urls = channelUrls(state, text);
   if (text.startsWith("/me ")) {
     const action = linkify(text.slice("/me ".length), highlightPattern);
-    return { blocks: [el("p", { class: "remark" }, ...linkChannels(action, urls))], isExpandable };
+    return { blocks: [h("p", { class: "remark" }, ...linkChannels(action, urls))], isExpandable };
   }
   // The attachment already displays its name.
   if (!text || data === headers.attachment?.name) return { blocks: [], isExpandable: false };
 
-  /** @type {Tree[]} */
-  const trees = headers.isMarkdown
+  const blocks = headers.isMarkdown
     ? parseMarkdown(text, highlightPattern)
-    : [["p", {}, ...linkify(text, highlightPattern)]];
-  const blocks = /** @type {HTMLElement[]} */ (toNodes(linkChannels(trees, urls)));
-  return { blocks, isExpandable };
+    : [h("p", {}, ...linkify(text, highlightPattern))];
+  return { blocks: linkChannels(blocks, urls), isExpandable };
+}
+
+/**
+ * @param {Child} block
+ * @returns {block is Tree<"p">}
+ */
+function isParagraph(block) {
+  return Array.isArray(block) && block[0] === "p";
 }
 
 /**
@@ -145,7 +153,7 @@ function renderContent(message, state, options) {
       headers.deletedBy === from
         ? "Deleted"
         : `Deleted by ${displayName(state, headers.deletedBy)}`;
-    return [el("p", { class: "deleted" }, text)];
+    return [h("p", { class: "deleted" }, text)];
   }
 
   const { name, account = name } = user;
@@ -170,33 +178,34 @@ function renderContent(message, state, options) {
   if (title) {
     const label = [emoji, ...highlight(title, searchPattern)];
     const props = { class: "title" };
-    heading.push(click ? link(click, props, ...label) : el("span", props, ...label));
-  } else if (emoji && blocks[0] instanceof HTMLParagraphElement) {
-    blocks[0].prepend(emoji);
+    heading.push(click ? link(click, props, ...label) : h("span", props, ...label));
+  } else if (emoji && isParagraph(blocks[0])) {
+    const [tag, props, ...children] = blocks[0];
+    blocks[0] = h(tag, props, emoji, ...children);
   } else if (emoji) {
     heading.push(emoji);
   }
-  heading.push(...tags.map((tag) => el("span", { class: "tag" }, tag)));
+  heading.push(...tags.map((tag) => h("span", { class: "tag" }, tag)));
 
   if (headers.isEdited) {
-    const mark = el("small", { class: "edited" }, " (edited)");
+    const mark = h("small", { class: "edited" }, " (edited)");
     const last = blocks.at(-1);
-    if (last instanceof HTMLParagraphElement) last.append(mark);
+    if (isParagraph(last)) last.push(mark);
     else blocks.push(mark);
   }
 
   return [
-    options.source && el("span", { class: "tag source" }, options.source),
-    delivery && el("span", { class: "tag source" }, `/ack ${delivery}`),
-    heading.length > 0 && el("p", {}, ...heading),
+    options.source && h("span", { class: "tag source" }, options.source),
+    delivery && h("span", { class: "tag source" }, `/ack ${delivery}`),
+    heading.length > 0 && h("p", {}, ...heading),
     ...(showsBody ? blocks : []),
     click &&
       !title &&
-      el("p", {}, link(click, {}, click.host + truncate(click.pathname, MAX_PATH_LENGTH))),
+      h("p", {}, link(click, {}, click.host + truncate(click.pathname, MAX_PATH_LENGTH))),
     showsBody && attachment && renderAttachment(attachment, options.preserveScroll),
     showsBody && renderActionButtons(actions, fullName(state, from)),
     (isExpandable || isCollapsible) &&
-      linkButton(isExpanded ? "Show less" : "Show more", options.onToggleExpanded),
+      textButton(isExpanded ? "Show less" : "Show more", options.onToggleExpanded),
     card && renderAlertControls(state, card, options.delivery),
   ];
 }
@@ -209,13 +218,13 @@ function renderContent(message, state, options) {
 export function renderItem({ item, showsTime, showsSender, hasSameColumns }, state, options) {
   const time =
     showsTime &&
-    el("time", { datetime: item.at, title: formatDateTime(item.at) }, formatTime(item.at));
+    h("time", { datetime: item.at, title: formatDateTime(item.at) }, formatTime(item.at));
   if (item.type === "output") {
-    return el(
+    return h(
       "li",
       { class: "message", tabindex: -1 },
-      el("b", { class: "sender bot" }, item.command),
-      el("div", { class: "content" }, renderCommandOutput(item)),
+      h("b", { class: "sender bot" }, item.command),
+      h("div", { class: "content" }, renderCommandOutput(item)),
       time,
     );
   }
@@ -245,14 +254,14 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
     hasSameColumns && "same-columns",
   );
   const senderClass = classNames("sender", isBot && "bot", !showsSender && "visually-hidden");
-  return el(
+  return h(
     "li",
     { class: rowClass, tabindex: -1 },
-    el("b", { class: senderClass, title: fullName(state, from) }, displayName(state, from)),
+    h("b", { class: senderClass, title: fullName(state, from) }, displayName(state, from)),
     priority
       ? icon(priority.name, priority.label, "status-icon")
       : isQueued && icon("clock", "Waiting for connection", "status-icon"),
-    el("div", { class: "content" }, ...renderContent(message, state, options)),
+    h("div", { class: "content" }, ...renderContent(message, state, options)),
     time,
     options.menuButton,
   );

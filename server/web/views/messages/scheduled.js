@@ -1,12 +1,14 @@
 // Renders the scheduled messages at the end of a conversation.
 
 /** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
+/** @import { Tree } from "../../lib/tree.js" */
 /** @import { Composer } from "../composer/composer.js" */
 
-import { el, icon, linkButton } from "../../lib/dom.js";
 import { formatDate, formatTime } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
+import { h, icon } from "../../lib/tree.js";
+import { textButton } from "../delivery/controls.js";
 
 /** @typedef {ReadonlyState["scheduled"][number]} ScheduledMessage */
 
@@ -20,8 +22,7 @@ export class ScheduledRows {
   #composer;
   /** @type {readonly ScheduledMessage[] | undefined} */
   #messages;
-  #signature = "";
-  /** @type {HTMLElement[]} */
+  /** @type {Tree[]} */
   #rows = [];
 
   /**
@@ -34,16 +35,11 @@ export class ScheduledRows {
     this.#composer = composer;
   }
 
-  /** Returns the rows. They are reused until the list changes, which preserves the focus. */
+  /** Returns the rows. They are cached until the list changes, because previews can be slow. */
   render() {
     const { scheduled } = this.#state;
     if (scheduled === this.#messages) return this.#rows;
     this.#messages = scheduled;
-    const signature = JSON.stringify(
-      scheduled.map((message) => [message.id, this.#canEdit(message)]),
-    );
-    if (signature === this.#signature) return this.#rows;
-    this.#signature = signature;
 
     const { length } = scheduled;
     const heading =
@@ -54,7 +50,8 @@ export class ScheduledRows {
       .toSorted((a, b) => Number(this.#canEdit(b)) - Number(this.#canEdit(a)))
       .slice(0, MAX_ROWS)
       .map((message) => this.#renderRow(message));
-    this.#rows = length ? [el("li", { class: "divider" }, el("span", {}, heading)), ...rows] : [];
+    const divider = h("li", { key: "scheduled", class: "divider" }, h("span", {}, heading));
+    this.#rows = length ? [divider, ...rows] : [];
     return this.#rows;
   }
 
@@ -67,22 +64,22 @@ export class ScheduledRows {
   #renderRow(message) {
     const cancel = () => this.#actions.messages.cancelScheduled(message.id);
     const edit = () => cancel().then(() => this.#composer.editScheduled(message));
-    const buttons = el(
+    const buttons = h(
       "span",
       { class: "actions" },
-      linkButton("Edit", edit),
-      linkButton("Cancel", cancel),
+      textButton("Edit", edit),
+      textButton("Cancel", cancel),
     );
     const preview = singleLine(sanitize(message).data, MAX_PREVIEW_LENGTH);
     const date = formatDate(message.at);
-    const day = date !== formatDate(Date.now()) && el("span", { class: "day" }, date);
-    return el(
+    const day = date !== formatDate(Date.now()) && h("span", { class: "day" }, date);
+    return h(
       "li",
-      { class: "message scheduled", tabindex: -1 },
-      el("span", { class: "sender" }, message.from),
+      { key: message.id, class: "message scheduled", tabindex: -1 },
+      h("span", { class: "sender" }, message.from),
       icon("clock", "Scheduled", "status-icon"),
-      el("div", { class: "content" }, preview, day, this.#canEdit(message) && buttons),
-      el("time", { datetime: message.at }, formatTime(message.at)),
+      h("div", { class: "content" }, preview, day, this.#canEdit(message) && buttons),
+      h("time", { datetime: message.at }, formatTime(message.at)),
     );
   }
 }
