@@ -1,7 +1,7 @@
 //! Cluster options: name, secrets, seed addresses and the peer listen address.
 
-use super::values::{ParseResult, format_list};
-use super::{MaybeDefault, Resolver, format_path, is_external, values};
+use super::values::ParseResult;
+use super::{MaybeDefault, Resolver, is_external, options};
 use hubbub_cluster::config::{ClusterConfig, JoinAddr, MIN_SECRET_CHARS, Secret};
 use hubbub_shared::names::quote;
 use std::fs::File;
@@ -24,26 +24,15 @@ const MAX_HOST_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
 
 impl Resolver {
-    /// Resolves only the cluster name, which `status` and `shutdown` also need.
-    pub(super) fn cluster_name(&mut self) -> MaybeDefault<String> {
-        self.resolve_maybe_default(
-            "cluster",
-            DEFAULT_CLUSTER.to_owned(),
-            values::name,
-            String::clone,
-        )
-    }
-
+    /// Returns the cluster's settings and the peer listen address.
     pub(super) fn cluster(
         &mut self,
-        run_dir: MaybeDefault<PathBuf>,
+        run_dir: PathBuf,
     ) -> (ClusterConfig, MaybeDefault<SocketAddr>) {
-        let name = self.cluster_name().value;
-        let join = self.resolve("join", Vec::new(), parse_join_addrs, |addrs| {
-            format_list(addrs)
-        });
+        let name = self.get(options::CLUSTER);
+        let join = self.get_optional(options::JOIN).unwrap_or_default();
         let secrets = self.secrets();
-        let lan = self.flag("lan");
+        let lan = self.get(options::LAN);
         let has_remote_peers = lan || join.iter().any(JoinAddr::is_remote);
 
         // Peers on other machines must be able to connect back to this server.
@@ -52,9 +41,10 @@ impl Resolver {
         } else {
             Ipv4Addr::LOCALHOST
         };
-        let peer_listen = self.address("peer-listen", SocketAddr::from((ip, DEFAULT_PEER_PORT)));
+        let default = SocketAddr::from((ip, DEFAULT_PEER_PORT));
+        let peer_listen = self.get_maybe_default(options::PEER_LISTEN, default);
         if has_remote_peers && !is_external(peer_listen.value) {
-            self.raw.warnings.push(format!(
+            self.warn(format!(
                 "peer-listen is {}, which servers on other machines cannot reach; use 0.0.0.0:{} \
                  instead",
                 peer_listen.value,
@@ -66,45 +56,37 @@ impl Resolver {
             join,
             secrets,
             lan,
-            run_dir: run_dir.value,
+            run_dir,
         };
         (config, peer_listen)
     }
 
     fn secrets(&mut self) -> Vec<Secret> {
-        let from_file = self.resolve(
-            "cluster-secret-file",
-            None,
-            |text| {
-                let path = values::path(text)?;
-                read_secrets(&path).map(|secrets| Some((path, secrets)))
-            },
-            |file| {
-                file.as_ref()
-                    .map_or_else(|| "none".into(), |(path, _)| format_path(path))
-            },
-        );
-        let redact =
-            |secret: &Option<Secret>| if secret.is_some() { "(set)" } else { "none" }.to_owned();
-        let from_option = self.resolve(
-            "cluster-secret",
-            None,
-            |text| Secret::parse(text).map(Some),
-            redact,
-        );
-        match (from_file, from_option) {
+        match (
+            self.secret_file(),
+            self.get_optional(options::CLUSTER_SECRET),
+        ) {
             (Some(_), Some(_)) => {
                 let message = "conflicts with --cluster-secret-file; set only one of the two";
-                self.reject("cluster-secret", message.into());
+                self.reject(options::CLUSTER_SECRET, message);
                 Vec::new()
             }
-            (Some((_, secrets)), None) => secrets,
+            (Some(secrets), None) => secrets,
             (None, from_option) => from_option.into_iter().collect(),
         }
     }
+
+    /// Returns the secrets in `--cluster-secret-file`, if it is set and valid.
+    fn secret_file(&mut self) -> Option<Vec<Secret>> {
+        let secrets = read_secrets(&self.get_optional(options::CLUSTER_SECRET_FILE)?);
+        if let Err(message) = &secrets {
+            self.reject(options::CLUSTER_SECRET_FILE, message);
+        }
+        secrets.ok()
+    }
 }
 
-fn parse_join_addrs(text: &str) -> ParseResult<Vec<JoinAddr>> {
+pub(super) fn parse_join_addrs(text: &str) -> ParseResult<Vec<JoinAddr>> {
     let addrs = text
         .split(',')
         .map(|item| parse_join_addr(item.trim()))
@@ -235,6 +217,7 @@ fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::config::values::format_list;
     use proptest::prelude::*;
     use std::fs;
     use std::os::unix::fs::PermissionsExt;

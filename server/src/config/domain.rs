@@ -1,7 +1,7 @@
 //! The `--domain` option, and the defaults that it changes.
 
 use super::values::ParseResult;
-use super::{Config, Resolver, StoreConfig};
+use super::{Config, Resolver, StoreConfig, options};
 use hubbub_acme::{AcmeConfig, DEFAULT_DIRECTORY};
 use hubbub_shared::names::quote;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -11,13 +11,8 @@ const DEFAULT_CLIENT_PORT: u16 = 7411;
 impl Resolver {
     /// Resolves the options of the automatic certificate. Returns `None` without `--domain`.
     pub(super) fn acme(&mut self) -> Option<AcmeConfig> {
-        let domains = self.list("domain", Vec::new(), parse_domain);
-        let directory = self.resolve(
-            "acme-directory",
-            DEFAULT_DIRECTORY.to_owned(),
-            parse_directory,
-            String::clone,
-        );
+        let domains = self.get(options::DOMAIN);
+        let directory = self.get(options::ACME_DIRECTORY);
         (!domains.is_empty()).then_some(AcmeConfig { domains, directory })
     }
 
@@ -32,17 +27,17 @@ impl Resolver {
             StoreConfig::Memory | StoreConfig::MemoryCluster
         ) {
             let message = "needs a database to keep the certificate; remove --store memory";
-            self.reject("domain", message.into());
+            self.reject(options::DOMAIN, message);
         }
         if config.insecure {
             let message = "conflicts with --domain, because anyone could take over the hub";
-            self.reject("insecure", message.into());
+            self.reject(options::INSECURE, message);
         }
         let url = config.web.base_url.as_deref().unwrap_or_default();
         let host = config.web.host().unwrap_or_default();
         if !url.starts_with("https://") || !host.eq_ignore_ascii_case(domain) {
             let message = format!("with --domain, expected https://{domain}, with any port");
-            self.reject("base-url", message);
+            self.reject(options::BASE_URL, &message);
         }
     }
 }
@@ -72,7 +67,7 @@ pub(super) fn public_addr(mut listen: SocketAddr, port: u16) -> SocketAddr {
 }
 
 /// Parses a host name (RFC 1123) that has at least two labels and is not an IP address.
-fn parse_domain(text: &str) -> ParseResult<String> {
+pub(super) fn parse_domain(text: &str) -> ParseResult<String> {
     let domain = text.to_ascii_lowercase();
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
@@ -91,7 +86,7 @@ fn parse_domain(text: &str) -> ParseResult<String> {
     Ok(domain)
 }
 
-fn parse_directory(text: &str) -> ParseResult<String> {
+pub(super) fn parse_directory(text: &str) -> ParseResult<String> {
     let url = text.trim();
     if !url.starts_with("https://") || !url.chars().all(|c| c.is_ascii_graphic()) {
         return Err(format!(

@@ -1,7 +1,7 @@
 //! The `--legacy` option, which enables listeners for legacy protocols.
 
 use super::values::{self, ParseResult, format_list};
-use super::{Resolver, is_external};
+use super::{Resolver, is_external, options};
 use hubbub_shared::legacy::{LEGACY_PROTOCOLS, LegacyProtocol};
 use hubbub_shared::names::quote;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,7 +11,7 @@ pub(super) type Listeners = Vec<(&'static LegacyProtocol, SocketAddr)>;
 
 impl Resolver {
     pub(super) fn legacy(&mut self, insecure: bool) -> Listeners {
-        let listeners = self.resolve("legacy", Vec::new(), parse_listeners, format_listeners);
+        let listeners = self.get(options::LEGACY);
         for (protocol, addr) in &listeners {
             if is_external(*addr) && !insecure {
                 let message = format!(
@@ -20,7 +20,7 @@ impl Resolver {
                      is trusted",
                     protocol.name
                 );
-                self.reject("legacy", message);
+                self.reject(options::LEGACY, &message);
             }
         }
         listeners
@@ -29,7 +29,7 @@ impl Resolver {
 
 /// Parses a comma-separated list of `NAME[=ADDR]`. The keyword `all` also enables every protocol
 /// that is not in the list, at its default address.
-fn parse_listeners(text: &str) -> ParseResult<Listeners> {
+pub(super) fn parse_listeners(text: &str) -> ParseResult<Listeners> {
     let mut listeners = Listeners::new();
     let mut all = false;
     let is_listed = |listeners: &Listeners, name: &str| {
@@ -84,7 +84,7 @@ fn parse_listener(text: &str) -> ParseResult<(&'static LegacyProtocol, SocketAdd
     Ok((protocol, addr))
 }
 
-fn format_listeners(listeners: &Listeners) -> String {
+pub(super) fn format_listeners(listeners: &Listeners) -> String {
     let items: Vec<_> = listeners
         .iter()
         .map(|(protocol, addr)| format!("{}={addr}", protocol.name))

@@ -1,8 +1,9 @@
 //! Server configuration.
 //!
 //! Loading has two stages: [`sources`] collects raw strings from flags, environment variables and
-//! the configuration file, and [`Resolver`] parses and validates them, collecting all errors. Facts
-//! about the machine are passed in as [`HostInfo`].
+//! the configuration file, and [`Resolver`] parses them as [`options`] declares, collecting all
+//! errors. The other modules check how related options combine. Facts about the machine are passed
+//! in as [`HostInfo`].
 
 mod cluster;
 mod domain;
@@ -11,6 +12,7 @@ mod oidc;
 mod options;
 mod paths;
 mod ports;
+mod resolver;
 mod sources;
 mod store;
 mod tls;
@@ -25,45 +27,27 @@ pub use store::StoreConfig;
 pub use tls::TlsConfig;
 
 use hubbub_acme::AcmeConfig;
-use hubbub_cluster::config::{ClusterConfig, DEFAULT_PEER_TIMEOUT};
+use hubbub_cluster::config::ClusterConfig;
 use hubbub_http::WebConfig;
 use hubbub_runtime::logging::LogFormat;
 
 use clap::ArgMatches;
+use hubbub_hub::Retention;
 use hubbub_hub::quota::TenantLimits;
-use hubbub_hub::{Retention, retention};
 use hubbub_shared::names::Pattern;
-use hubbub_shared::protocol::limits::{Limits, MAX_DURATION};
+use hubbub_shared::protocol::limits::Limits;
 use log::LevelFilter;
-use sources::RawConfig;
+use resolver::Resolver;
 use std::ffi::OsString;
-use std::fmt::Display;
 use std::net::SocketAddr;
-use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
+use std::path::PathBuf;
 use std::time::Duration;
-use values::{ParseResult, format_bytes, format_duration};
+use values::format_bytes;
 
 /// File descriptors reserved for listeners, the log, files and the runtime.
 pub const RESERVED_FDS: u64 = 64;
 /// The upper bound of `--max-clients`, and its default if file descriptors are unlimited.
 const MAX_CLIENTS: usize = 1 << 20;
-
-/// The upper bound of `--max-fibonacci`, which limits the legacy `fibonacci` service. The Fibonacci
-/// number at this index has two million digits, takes several seconds to compute, and fills a
-/// quarter of a client's outbox.
-const MAX_FIBONACCI: u64 = 10_000_000;
-
-const LOG_LEVELS: &[(&str, LevelFilter)] = &[
-    ("off", LevelFilter::Off),
-    ("error", LevelFilter::Error),
-    ("warn", LevelFilter::Warn),
-    ("info", LevelFilter::Info),
-    ("debug", LevelFilter::Debug),
-    ("trace", LevelFilter::Trace),
-];
-const LOG_FORMATS: &[(&str, LogFormat)] = &[("text", LogFormat::Text), ("json", LogFormat::Json)];
 
 /// An option value that records whether it is the default. At startup, the server may adjust a
 /// default to avoid conflicts with other servers, but it never changes a configured value.
@@ -192,9 +176,8 @@ pub struct ConfigErrors(pub Vec<String>);
 
 /// Loads and validates the configuration.
 pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, ConfigErrors> {
-    let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
-    let mut resolver = Resolver::new(raw);
-    let mut config = resolver.resolve_all(host);
+    let mut resolver = Resolver::new(matches, host)?;
+    let mut config = resolver.config(host);
     resolver.check_domain(&config);
     if config.is_drill {
         // Even with the real hub's configuration, a drill finds no other server and is found by none.
@@ -205,163 +188,24 @@ pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, Confi
         if let Some(tls) = &mut config.tls {
             tls.acme = None;
         }
-        let warning = "this is a drill: the hub sends nothing and pages nobody";
-        resolver.raw.warnings.push(warning.to_owned());
+        resolver.warn("this is a drill: the hub sends nothing and pages nobody");
     }
-    if !resolver.errors.is_empty() {
-        return Err(ConfigErrors(resolver.errors));
-    }
-    let mut settings = resolver.settings;
-    settings.sort_by_key(|setting| {
-        OPTIONS
-            .iter()
-            .position(|option| option.name == setting.name)
-    });
     Ok(LoadedConfig {
+        temporary_dir: paths::temporary_dir(&config.data_dir, host),
         config,
-        settings,
-        warnings: resolver.raw.warnings,
-        temporary_dir: resolver.temporary_dir,
+        settings: resolver.settings(),
+        warnings: resolver.finish()?,
     })
 }
 
-/// Parses raw option values, accumulating the effective settings and any errors.
-struct Resolver {
-    raw: RawConfig,
-    settings: Vec<Setting>,
-    errors: Vec<String>,
-    temporary_dir: Option<PathBuf>,
-}
-
 impl Resolver {
-    fn new(raw: RawConfig) -> Resolver {
-        Resolver {
-            raw,
-            settings: Vec::new(),
-            errors: Vec::new(),
-            temporary_dir: None,
-        }
-    }
-
-    /// Returns the parsed value of an option, or `default` if it is unset. If the value is invalid,
-    /// records the error and returns `default`, so that the remaining options are still validated.
-    fn resolve<T>(
-        &mut self,
-        name: &'static str,
-        default: T,
-        parse: impl Fn(&str) -> ParseResult<T>,
-        display: impl Fn(&T) -> String,
-    ) -> T {
-        let (value, source) = match self.raw.values.get(name) {
-            None => (default, OptionSource::Default),
-            Some(raw) => match parse(&raw.text) {
-                Ok(value) => (value, raw.source.clone()),
-                Err(message) => {
-                    self.errors
-                        .push(format!("{}: {message}", raw.location(name)));
-                    (default, OptionSource::Default)
-                }
-            },
+    /// Reads all options. Errors are reported in the order of reading.
+    fn config(&mut self, host: &HostInfo) -> Config {
+        let listen = MaybeDefault {
+            value: self.get(options::LISTEN),
+            is_default: !self.is_set(options::LISTEN),
         };
-        self.settings.push(Setting {
-            name,
-            value: display(&value),
-            source,
-        });
-        value
-    }
-
-    /// Like [`Resolver::resolve`], but also records whether the default was used.
-    fn resolve_maybe_default<T>(
-        &mut self,
-        name: &'static str,
-        default: T,
-        parse: impl Fn(&str) -> ParseResult<T>,
-        display: impl Fn(&T) -> String,
-    ) -> MaybeDefault<T> {
-        let value = self.resolve(name, default, parse, display);
-        MaybeDefault {
-            value,
-            is_default: !self.is_set(name),
-        }
-    }
-
-    fn is_set(&self, name: &str) -> bool {
-        self.raw.values.contains_key(name)
-    }
-
-    /// Resolves a switch, which is off by default.
-    fn flag(&mut self, name: &'static str) -> bool {
-        self.resolve(name, false, values::boolean, bool::to_string)
-    }
-
-    fn count<T>(&mut self, name: &'static str, default: T, bounds: RangeInclusive<T>) -> T
-    where
-        T: FromStr + PartialOrd + Display,
-    {
-        self.resolve(name, default, values::count(bounds), T::to_string)
-    }
-
-    /// Resolves a size in bytes.
-    fn size(&mut self, name: &'static str, default: usize, bounds: RangeInclusive<usize>) -> usize {
-        self.resolve(name, default, values::bytes(bounds), format_bytes)
-    }
-
-    /// Resolves a duration of whole seconds.
-    fn seconds(&mut self, name: &'static str, default: u64, bounds: RangeInclusive<u64>) -> u64 {
-        let display = |seconds: &u64| format_duration(&Duration::from_secs(*seconds));
-        self.resolve(name, default, values::seconds(bounds), display)
-    }
-
-    /// Resolves a comma-separated list, whose items `parse` accepts.
-    fn list<T: ToString>(
-        &mut self,
-        name: &'static str,
-        default: Vec<T>,
-        parse: fn(&str) -> ParseResult<T>,
-    ) -> Vec<T> {
-        let parse = |text: &str| values::split_list(text).map(parse).collect();
-        self.resolve(name, default, parse, |items| values::format_list(items))
-    }
-
-    /// Resolves one of a fixed set of keywords.
-    fn keyword<T: Copy + PartialEq>(
-        &mut self,
-        name: &'static str,
-        default: T,
-        words: &'static [(&'static str, T)],
-    ) -> T {
-        self.resolve(name, default, values::one_of(words), |value| {
-            let entry = words.iter().find(|(_, candidate)| candidate == value);
-            entry.map_or("", |(word, _)| word).to_owned()
-        })
-    }
-
-    /// Resolves an address to listen on.
-    fn address(&mut self, name: &'static str, default: SocketAddr) -> MaybeDefault<SocketAddr> {
-        let parse = values::listen(default.port());
-        self.resolve_maybe_default(name, default, parse, SocketAddr::to_string)
-    }
-
-    /// Resolves an optional path.
-    fn resolve_path(&mut self, name: &'static str) -> Option<PathBuf> {
-        let display =
-            |path: &Option<PathBuf>| path.as_deref().map_or_else(|| "none".into(), format_path);
-        self.resolve(name, None, |text| values::path(text).map(Some), display)
-    }
-
-    /// Records a validation error for an option, prefixed with where the option was set.
-    fn reject(&mut self, name: &'static str, message: String) {
-        let location = match self.raw.values.get(name) {
-            Some(raw) => raw.location(name),
-            None => format!("--{name}"),
-        };
-        self.errors.push(format!("{location}: {message}"));
-    }
-
-    fn resolve_all(&mut self, host: &HostInfo) -> Config {
-        let listen = self.address("listen", SocketAddr::from(([127, 0, 0, 1], 7411)));
-        let insecure = self.flag("insecure");
+        let insecure = self.get(options::INSECURE);
         let acme = self.acme();
         let tls = self.tls(acme.clone());
         let default_http = acme
@@ -373,61 +217,50 @@ impl Resolver {
         }
         let domains = acme.map(|acme| acme.domains).unwrap_or_default();
         let web = self.web(&domains, listen.value);
-        let proxy_protocol = self.list("proxy-protocol", Vec::new(), web::parse_network);
-        let watchdog = self.watchdog();
+        let proxy_protocol = self.get(options::PROXY_PROTOCOL);
+        let watchdog = self.get(options::WATCHDOG);
         let legacy = self.legacy(insecure);
         let oidc = self.oidc();
-        let allow_shutdown = self.flag("allow-shutdown");
-        let until_stdin_ends = self.flag("until-stdin-ends");
+        let allow_shutdown = self.get(options::ALLOW_SHUTDOWN);
+        let until_stdin_ends = self.get(options::UNTIL_STDIN_ENDS);
 
-        let threads = self.count("threads", 1, 1..=256);
+        let threads = self.get(options::THREADS);
         // Leave one core for the executor.
         let spare_cores = host.cores.saturating_sub(1).clamp(1, 256);
-        let workers = self.count("workers", spare_cores, 1..=256);
+        let workers = self.get_or(options::WORKERS, spare_cores);
 
         let paths = self.paths(host);
-        let run_dir = self.run_dir(host);
-        let (cluster, peer_listen) = self.cluster(run_dir);
-        let ready_file = self.resolve_path("ready-file");
+        let (cluster, peer_listen) = self.cluster(paths.run_dir.value);
+        let ready_file = self.get_optional(options::READY_FILE);
 
-        let log_level = self.keyword("log-level", LevelFilter::Info, LOG_LEVELS);
+        let log_level = self.get(options::LOG_LEVEL);
         let default_format = if host.prefers_text_logs {
             LogFormat::Text
         } else {
             LogFormat::Json
         };
-        let log_format = self.keyword("log-format", default_format, LOG_FORMATS);
+        let log_format = self.get_or(options::LOG_FORMAT, default_format);
 
         let store = self.store(&cluster, &peer_listen, &host.environment);
         let database_dir = paths::database_dir(&paths.data_dir, &cluster.name, host);
-        // `--keep` sets the retention of durable channels.
-        let retention_rules = self.resolve("keep", Vec::new(), retention::parse_rules, |rules| {
-            retention::format_rules(rules)
-        });
+        let retention_rules = self.get(options::KEEP);
         let limits = self.limits(host);
         let tenant_limits = TenantLimits {
-            connections: self.count("user-connections", 0, 0..=1_000_000_000),
-            messages: self.count("user-messages", 0, 0..=1_000_000_000),
-            bytes: self.size("user-bytes", 0, 0..=1 << 40) as u64,
+            connections: self.get(options::USER_CONNECTIONS),
+            messages: self.get(options::USER_MESSAGES),
+            bytes: self.get(options::USER_BYTES) as u64,
         };
-
-        let parse = values::duration(Duration::ZERO..=Duration::from_secs(3600));
-        let default = Duration::from_secs(5);
-        let drain_deadline = self.resolve("drain-deadline", default, parse, format_duration);
-        let parse = values::duration(Duration::from_millis(100)..=Duration::from_secs(20));
-        let peer_timeout =
-            self.resolve("peer-timeout", DEFAULT_PEER_TIMEOUT, parse, format_duration);
+        let drain_deadline = self.get(options::DRAIN_DEADLINE);
+        let peer_timeout = self.get(options::PEER_TIMEOUT);
 
         if is_external(listen.value) && !insecure && tls.is_none() {
-            self.reject(
-                "listen",
-                format!(
-                    "{} is reachable from other machines, which requires TLS and authentication. \
-                     Add --domain NAME for a public certificate, --tls self-signed,required for a \
-                     private one, or --insecure if the whole network is trusted",
-                    listen.value
-                ),
+            let message = format!(
+                "{} is reachable from other machines, which requires TLS and authentication. Add \
+                 --domain NAME for a public certificate, --tls self-signed,required for a private \
+                 one, or --insecure if the whole network is trusted",
+                listen.value
             );
+            self.reject(options::LISTEN, &message);
         }
 
         Config {
@@ -449,7 +282,7 @@ impl Resolver {
             oidc,
             proxy_protocol,
             watchdog,
-            is_drill: self.flag("drill"),
+            is_drill: self.get(options::DRILL),
             ports,
             store,
             database_dir,
@@ -460,43 +293,34 @@ impl Resolver {
             log_format,
             drain_deadline,
             peer_timeout,
-            explicit: self.raw.values.keys().copied().collect(),
+            explicit: self.explicit(),
         }
     }
 
-    /// Resolves the limits. The bounds are wide, and only meant to catch mistakes such as a missing
-    /// unit or an extra digit.
     fn limits(&mut self, host: &HostInfo) -> Limits {
-        const KIB: usize = 1 << 10;
-        const MIB: usize = 1 << 20;
-        const GIB: usize = 1 << 30;
-        const TIB: usize = 1 << 40;
         let defaults = Limits::default();
         let fd_capacity = max_clients_for_fd_limit(host.fd_limit);
 
-        let max_memory = self.size("max-memory", host.memory / 4, 32 * MIB..=TIB);
-        let max_clients = self.count("max-clients", fd_capacity, 1..=MAX_CLIENTS);
-        // The minimum of 128 bytes is enough for an `operator` command and its token. Frames must
-        // stay below 144 MiB, because protocol detection requires the first byte of a frame's
-        // length prefix to be at most 8.
-        let max_line = self.size("max-line", defaults.max_line, 128..=64 * MIB);
-        let max_frame = self.size("max-frame", defaults.max_frame, 128..=128 * MIB);
+        let max_memory = self.get_or(options::MAX_MEMORY, host.memory / 4);
+        let max_clients = self.get_or(options::MAX_CLIENTS, fd_capacity);
+        let max_line = self.get(options::MAX_LINE);
+        let max_frame = self.get(options::MAX_FRAME);
         // A custom `max-frame` also applies to MQTT.
         let max_packet = if max_frame == defaults.max_frame {
             defaults.max_packet
         } else {
             max_frame
         };
-        let max_queue = self.size("max-queue", defaults.max_queue, KIB..=4 * GIB);
+        let max_queue = self.get(options::MAX_QUEUE);
 
         if max_clients > fd_capacity {
-            self.raw.warnings.push(format!(
+            self.warn(format!(
                 "max-clients is {max_clients}, but the open file limit allows only \
                      {fd_capacity}; raise it with `ulimit -Hn` or LimitNOFILE= in systemd"
             ));
         }
         if max_queue < max_frame.max(max_line) {
-            self.raw.warnings.push(format!(
+            self.warn(format!(
                 "max-queue ({}) is smaller than the largest message allowed by max-frame ({}) and \
                  max-line ({}); messages larger than half of max-queue are rejected",
                 format_bytes(&max_queue),
@@ -507,7 +331,6 @@ impl Resolver {
 
         // Cap the history cache so that a small machine still has memory for large messages.
         let default_total = defaults.history_total_bytes.min(max_memory / 8);
-        let default_age_s = defaults.history_age_s as u64;
         Limits {
             max_memory,
             max_clients,
@@ -515,36 +338,19 @@ impl Resolver {
             max_frame,
             max_packet,
             max_queue,
-            stall_timeout_s: self.seconds("stall-timeout", defaults.stall_timeout_s, 1..=3600),
-            idle_timeout_s: self.seconds("idle-timeout", defaults.idle_timeout_s, 1..=86_400),
-            persistent_timeout_s: self.seconds(
-                "persistent-timeout",
-                defaults.persistent_timeout_s,
-                1..=86_400,
-            ),
-            max_subscriptions: self.count(
-                "max-subscriptions",
-                defaults.max_subscriptions,
-                1..=10_000_000,
-            ),
-            max_channels: self.count("max-channels", defaults.max_channels, 1..=100_000_000),
-            max_job_bytes: self.size("max-job-bytes", defaults.max_job_bytes, 1..=64 * TIB),
-            history_messages: self.count(
-                "history-messages",
-                defaults.history_messages,
-                0..=10_000_000,
-            ),
-            history_bytes: self.size("history-bytes", defaults.history_bytes, 0..=64 * GIB),
-            history_age_s: self.seconds("history-age", default_age_s, 1..=MAX_DURATION.as_secs())
-                as usize,
-            history_disk_bytes: self.size(
-                "history-disk-bytes",
-                defaults.history_disk_bytes,
-                0..=64 * TIB,
-            ),
-            history_total_bytes: self.size("history-total-bytes", default_total, 0..=TIB),
-            max_factor_bits: self.count("max-factor-bits", defaults.max_factor_bits, 1..=64),
-            max_fibonacci: self.count("max-fibonacci", defaults.max_fibonacci, 0..=MAX_FIBONACCI),
+            stall_timeout_s: self.get(options::STALL_TIMEOUT),
+            idle_timeout_s: self.get(options::IDLE_TIMEOUT),
+            persistent_timeout_s: self.get(options::PERSISTENT_TIMEOUT),
+            max_subscriptions: self.get(options::MAX_SUBSCRIPTIONS),
+            max_channels: self.get(options::MAX_CHANNELS),
+            max_job_bytes: self.get(options::MAX_JOB_BYTES),
+            history_messages: self.get(options::HISTORY_MESSAGES),
+            history_bytes: self.get(options::HISTORY_BYTES),
+            history_age_s: self.get(options::HISTORY_AGE) as usize,
+            history_disk_bytes: self.get(options::HISTORY_DISK_BYTES),
+            history_total_bytes: self.get_or(options::HISTORY_TOTAL_BYTES, default_total),
+            max_factor_bits: self.get(options::MAX_FACTOR_BITS),
+            max_fibonacci: self.get(options::MAX_FIBONACCI),
         }
     }
 }
@@ -562,10 +368,6 @@ fn max_clients_for_fd_limit(fd_limit: Option<u64>) -> usize {
 /// Returns `true` if `addr` is not a loopback address.
 fn is_external(addr: SocketAddr) -> bool {
     !addr.ip().to_canonical().is_loopback()
-}
-
-fn format_path(path: &Path) -> String {
-    path.display().to_string()
 }
 
 #[cfg(test)]

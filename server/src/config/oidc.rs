@@ -1,29 +1,31 @@
 //! The options of single sign-on.
 
 use super::Resolver;
-use super::values::format_optional;
+use super::options::{self, Key};
+use super::values::ParseResult;
 use hubbub_core::{OidcConfig, check_oidc_url};
 
 impl Resolver {
     /// Returns `None` unless an identity provider is configured.
     pub(super) fn oidc(&mut self) -> Option<OidcConfig> {
-        let parse = |text: &str| check_oidc_url(text).map(|()| Some(text.to_owned()));
-        let issuer = self.resolve("oidc-issuer", None, parse, format_optional);
-        let client_id = self.oidc_text("oidc-client-id", None);
-        let client_secret = self.oidc_text("oidc-client-secret", None);
-        let admin_group = self.oidc_text("oidc-admin-group", None);
-        let member_group = self.oidc_text("oidc-member-group", None);
-        let groups_claim = self.oidc_text("oidc-groups-claim", Some("groups"));
-        let scopes = self.oidc_text("oidc-scopes", None);
+        let issuer = self.get_optional(options::OIDC_ISSUER);
+        let client_id = self.oidc_text(options::OIDC_CLIENT_ID);
+        let client_secret = self.oidc_text(options::OIDC_CLIENT_SECRET);
+        let admin_group = self.oidc_text(options::OIDC_ADMIN_GROUP);
+        let member_group = self.oidc_text(options::OIDC_MEMBER_GROUP);
+        let groups_claim = self.oidc_text(options::OIDC_GROUPS_CLAIM);
+        let scopes = self.oidc_text(options::OIDC_SCOPES);
 
         let issuer = issuer?;
-        if !self.is_set("oidc-client-id") || !self.is_set("oidc-client-secret") {
+        if !self.is_set(options::OIDC_CLIENT_ID) || !self.is_set(options::OIDC_CLIENT_SECRET) {
             let message = "requires --oidc-client-id and --oidc-client-secret, from the provider";
-            self.reject("oidc-issuer", message.to_owned());
-        } else if !self.is_set("oidc-member-group") && !self.is_set("oidc-admin-group") {
+            self.reject(options::OIDC_ISSUER, message);
+        } else if !self.is_set(options::OIDC_MEMBER_GROUP)
+            && !self.is_set(options::OIDC_ADMIN_GROUP)
+        {
             let message = "requires --oidc-member-group, which is * for everybody at the provider, \
                            or --oidc-admin-group";
-            self.reject("oidc-issuer", message.to_owned());
+            self.reject(options::OIDC_ISSUER, message);
         }
         Some(OidcConfig {
             issuer,
@@ -36,22 +38,20 @@ impl Resolver {
         })
     }
 
-    /// Resolves an option that requires `--oidc-issuer`.
-    fn oidc_text(&mut self, name: &'static str, default: Option<&str>) -> Option<String> {
-        let has_issuer = self.is_set("oidc-issuer");
-        let parse = |text: &str| {
-            if !has_issuer {
-                Err("requires --oidc-issuer".to_owned())
-            } else if text.is_empty() {
-                Err("must not be empty".to_owned())
-            } else {
-                Ok(Some(text.to_owned()))
-            }
-        };
-        let display = |value: &Option<String>| match value {
-            Some(_) if name == "oidc-client-secret" => "(set)".to_owned(),
-            value => format_optional(value),
-        };
-        self.resolve(name, default.map(str::to_owned), parse, display)
+    /// Returns the value or the default of an option that requires `--oidc-issuer`.
+    fn oidc_text(&mut self, key: Key<String>) -> Option<String> {
+        if self.is_set(key) && !self.is_set(options::OIDC_ISSUER) {
+            self.reject(key, "requires --oidc-issuer");
+            return None;
+        }
+        match key.default {
+            "none" => self.get_optional(key),
+            _ => Some(self.get(key)),
+        }
     }
+}
+
+pub(super) fn parse_issuer(text: &str) -> ParseResult<String> {
+    check_oidc_url(text)?;
+    Ok(text.to_owned())
 }

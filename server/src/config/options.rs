@@ -1,9 +1,27 @@
 //! The option table and the command line generated from it.
 //!
-//! Each row defines an option's flag, environment variable, configuration file key and help text.
+//! Each row declares an option: its flag, environment variable, configuration file key, default,
+//! type, valid values and help text. [`Resolver`](super::Resolver) returns its value.
 
+use super::cluster::{self, DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
+use super::legacy::{self, Listeners};
+use super::values::*;
+use super::{domain, oidc, ports, tls, web};
 use clap::{Arg, ArgAction, Command};
+use hubbub_acme::DEFAULT_DIRECTORY;
+use hubbub_cluster::config::{JoinAddr, Secret};
+use hubbub_core::WatchdogUrl;
+use hubbub_hub::Retention;
+use hubbub_runtime::logging::LogFormat;
+use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::text::wrap_words;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::limits::MAX_DURATION;
+use ipnet::IpNet;
+use log::LevelFilter;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
 
 /// The definition of one option.
 pub struct OptionSpec {
@@ -33,7 +51,24 @@ impl OptionSpec {
 
     /// Returns `true` if the option exists for the legacy protocols.
     pub fn is_legacy(&self) -> bool {
-        self.heading == LEGACY
+        self.heading == LEGACY_PROTOCOLS
+    }
+}
+
+/// The key with which the [`Resolver`](super::Resolver) looks up an option's value of type `T`.
+pub(super) struct Key<T> {
+    pub name: &'static str,
+    /// The default as in `--help`: a value, `none`, or a description of how it is computed.
+    pub default: &'static str,
+    pub syntax: fn() -> Syntax<T>,
+}
+
+// Not derived, because that would require `T: Copy`.
+impl<T> Copy for Key<T> {}
+
+impl<T> Clone for Key<T> {
+    fn clone(&self) -> Self {
+        *self
     }
 }
 
@@ -47,12 +82,30 @@ pub(super) const CONFIG: &str = "config";
 
 /// The heading of the only options that `-h` shows.
 const COMMON: &str = "Common options";
-const LEGACY: &str = "Legacy protocols";
+const LEGACY_PROTOCOLS: &str = "Legacy protocols";
 /// The heading of the options that tests and other programs need. Only the reference lists them.
 const INTERNAL: &str = "Internal options";
 
-/// Defines [`OPTIONS`] from lines of the form `# heading;`, each followed by rows of the form
-/// `name placeholder [default] (tags) help;`. The tags are `selector` and `many` (repeatable).
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+const GIB: usize = 1 << 30;
+const TIB: usize = 1 << 40;
+
+const LOG_LEVELS: &[(&str, LevelFilter)] = &[
+    ("off", LevelFilter::Off),
+    ("error", LevelFilter::Error),
+    ("warn", LevelFilter::Warn),
+    ("info", LevelFilter::Info),
+    ("debug", LevelFilter::Debug),
+    ("trace", LevelFilter::Trace),
+];
+const LOG_FORMATS: &[(&str, LogFormat)] = &[("text", LogFormat::Text), ("json", LogFormat::Json)];
+
+/// Defines [`OPTIONS`], and a [`Key`] for each option, from lines of the form `# heading;`, each
+/// followed by rows of the form `name placeholder [default] (tags) KEY: Type = syntax, help;`. The
+/// tags are `selector` and `many` (repeatable).
+///
+/// The compiler reports the key of an option that nothing reads as unused.
 macro_rules! options {
     (@has $tag:ident) => { false };
     (@has selector selector $($rest:ident)*) => { true };
@@ -60,8 +113,17 @@ macro_rules! options {
     (@has $tag:ident $other:ident $($rest:ident)*) => { options!(@has $tag $($rest)*) };
     ($(
         # $heading:expr;
-        $($name:literal $value:literal [$default:literal] $(($($tag:ident)+))? $about:literal;)*
+        $(
+            $name:literal $value:literal [$default:expr] $(($($tag:ident)+))?
+            $key:ident: $type:ty = $syntax:expr, $about:literal;
+        )*
     )*) => {
+        $($(pub(super) const $key: Key<$type> = Key {
+            name: $name,
+            default: $default,
+            syntax: || $syntax,
+        };)*)*
+
         /// All options, in the order of `--help`.
         pub const OPTIONS: &[OptionSpec] = &[$($(OptionSpec {
             name: $name,
@@ -75,218 +137,239 @@ macro_rules! options {
     };
 }
 
+// The bounds are wide, and only meant to catch mistakes such as a missing unit or an extra digit.
 options! {
     # COMMON;
-    "domain" "NAME" ["none"] (many)
+    "domain" "NAME" ["none"] (many) DOMAIN: Vec<String> = list(domain::parse_domain),
         "Serve HTTPS at this public DNS name, with a certificate from Let's Encrypt. The server \
          listens on ports 443 and 80, requires TLS from other machines, and sets --base-url. This \
          accepts the terms of the certificate authority. Further names, such as a former one, keep \
          working";
-    "listen" "ADDR" ["127.0.0.1:7411"]
+    "listen" "ADDR" [DEFAULT_CLIENT_ADDR] LISTEN: SocketAddr = scalar(listen(7411)),
         "IP address and port to listen on for clients; port 0 picks a free port. If the default \
          port is in use, the server tries 7413, 7415 and so on. With --domain, any port but 7411 \
          replaces port 443";
-    "base-url" "URL" ["none"]
+    "base-url" "URL" ["none"] BASE_URL: String = scalar(web::parse_origin),
         "Public URL behind a reverse proxy, such as https://hub.example.org";
     "data-dir" "PATH" ["$XDG_DATA_HOME/hubbub, or ~/.local/share/hubbub"] (selector)
+        DATA_DIR: PathBuf = path(),
         "Directory for this server's data, such as the operator token. Each server needs its own \
          directory. If --name is set or another server is running, the default is a subdirectory \
          named after the server";
-    "store" "URL" ["hubbub.db"]
+    "store" "URL" ["hubbub.db"] STORE: String = text(),
         "Database: hubbub.db (SQLite), a postgres:// URL, or memory. The servers on one machine \
          share hubbub.db, several machines need PostgreSQL, and memory is lost on restart. The URL \
          has the form postgres://hubbub@db.example.org/hubbub. Flags are visible to all \
          local users, so put a URL with a password in the configuration file or the environment";
-    "log-level" "LEVEL" ["info"]
+    "log-level" "LEVEL" ["info"] LOG_LEVEL: LevelFilter = one_of(LOG_LEVELS),
         "Log level: off, error, warn, info, debug or trace";
 
     # "Access";
-    "insecure" "BOOL" ["false"]
+    "insecure" "BOOL" ["false"] INSECURE: bool = scalar(boolean),
         "Accept clients from other machines without authentication. For trusted networks only";
     "default-channels" "CHANNEL" ["general"] (many)
+        DEFAULT_CHANNELS: Vec<String> = whole_list(hubbub_core::parse_channels),
         "Channels that an invited person starts with, unless the invitation names others";
     "allow-origin" "URL" ["none"] (many)
+        ALLOW_ORIGIN: Vec<String> = list(web::parse_allowed_origin),
         "Origins whose web pages may use the hub without logging in, such as \
          https://status.example.org; * allows all";
     "trusted-proxy" "NETWORK" ["127.0.0.1/32,::1/128"] (many)
+        TRUSTED_PROXY: Vec<IpNet> = list(web::parse_network),
         "Reverse proxies whose X-Forwarded-For header is trusted: an IP address, a network such as \
          10.0.0.0/24, or none";
     "proxy-protocol" "NETWORK" ["none"] (many)
+        PROXY_PROTOCOL: Vec<IpNet> = list(web::parse_network),
         "TCP proxies that start each connection with a PROXY protocol header, version 1 or 2: an \
          IP address, or a network such as 10.0.0.0/24. Their connections are rejected without it";
 
     # "Single sign-on";
-    "oidc-issuer" "URL" ["none"]
+    "oidc-issuer" "URL" ["none"] OIDC_ISSUER: String = scalar(oidc::parse_issuer),
         "OpenID Connect provider for single sign-on, such as https://login.example.org. Register \
          BASE_URL/v1/sso/callback there as the redirect URI";
-    "oidc-client-id" "TEXT" ["none"]
+    "oidc-client-id" "TEXT" ["none"] OIDC_CLIENT_ID: String = scalar(non_empty),
         "The hub's client ID at the provider";
-    "oidc-client-secret" "TEXT" ["none"]
+    "oidc-client-secret" "TEXT" ["none"] OIDC_CLIENT_SECRET: String = secret(non_empty),
         "The hub's client secret. Set it in the configuration file, because flags are visible to \
          all local users";
-    "oidc-admin-group" "GROUP" ["none"]
+    "oidc-admin-group" "GROUP" ["none"] OIDC_ADMIN_GROUP: String = scalar(non_empty),
         "Group at the provider whose people are admins";
-    "oidc-member-group" "GROUP" ["none"]
+    "oidc-member-group" "GROUP" ["none"] OIDC_MEMBER_GROUP: String = scalar(non_empty),
         "Group that others need in order to log in, or * for everybody. Without it, only admins can";
-    "oidc-groups-claim" "CLAIM" ["groups"]
+    "oidc-groups-claim" "CLAIM" ["groups"] OIDC_GROUPS_CLAIM: String = scalar(non_empty),
         "Claim that lists a person's groups, or a path such as realm_access.roles";
-    "oidc-scopes" "SCOPES" ["none"] (many)
+    "oidc-scopes" "SCOPES" ["none"] (many) OIDC_SCOPES: String = scalar(non_empty),
         "Scopes to ask for besides openid. Without it, those of profile, email and groups that the \
          provider lists";
 
     # "TLS";
-    "tls" "SETTINGS" ["none"] (many)
+    "tls" "SETTINGS" ["none"] (many) TLS: Vec<&str> = list(tls::parse_keyword),
         "Comma-separated TLS settings: 'self-signed' generates a certificate in the data \
          directory; 'required' rejects unencrypted clients from other machines; 'nats-first' \
          expects NATS clients to begin with the TLS handshake";
-    "tls-cert" "FILE" ["none"]
+    "tls-cert" "FILE" ["none"] TLS_CERT: PathBuf = path(),
         "TLS certificate chain in PEM format. Reloaded when the file changes";
-    "tls-key" "FILE" ["none"]
+    "tls-key" "FILE" ["none"] TLS_KEY: PathBuf = path(),
         "TLS private key in PEM format, if it is not in the certificate file";
-    "tls-client-ca" "FILE" ["none"]
+    "tls-client-ca" "FILE" ["none"] TLS_CLIENT_CA: PathBuf = path(),
         "CA certificates for authenticating clients by certificate, in PEM format";
-    "acme-directory" "URL" ["https://acme-v02.api.letsencrypt.org/directory"]
+    "acme-directory" "URL" [DEFAULT_DIRECTORY]
+        ACME_DIRECTORY: String = scalar(domain::parse_directory),
         "ACME directory of the certificate authority for --domain";
 
     # "More listeners";
-    "http" "ADDR" ["none"] (many)
+    "http" "ADDR" ["none"] (many) HTTP: Vec<SocketAddr> = list(listen(80)),
         "Additional HTTP listener, such as 0.0.0.0:80. The client port also accepts HTTP. With \
          --domain, it replaces port 80, and only redirects and answers ACME challenges";
-    "mqtt" "ADDR" ["none"] (many)
+    "mqtt" "ADDR" ["none"] (many) MQTT: Vec<SocketAddr> = list(listen(1883)),
         "Additional MQTT listener, such as 127.0.0.1:1883. The client port also accepts MQTT";
-    "nats" "ADDR" ["none"] (many)
+    "nats" "ADDR" ["none"] (many) NATS: Vec<SocketAddr> = list(listen(4222)),
         "NATS listener, such as 127.0.0.1:4222";
-    "smtp" "ADDR" ["none"] (many)
+    "smtp" "ADDR" ["none"] (many) SMTP: Vec<SocketAddr> = whole_list(ports::parse_smtp),
         "Listener for inbound mail, such as 127.0.0.1:2525. It offers STARTTLS if TLS is enabled";
 
     # "Retention";
-    "keep" "CHANNEL=TIME" ["none"] (many)
+    "keep" "CHANNEL=TIME" ["none"] (many) KEEP: Vec<(Pattern, Retention)> = retention_rules(),
         "Durable channels and their retention, such as alerts.>=30d or audit=forever/1GiB. Their \
          messages are committed to disk before they are acknowledged";
-    "history-age" "TIME" ["30days"]
+    "history-age" "TIME" ["30days"] HISTORY_AGE: u64 = seconds(1..=MAX_DURATION.as_secs()),
         "Maximum age of messages in the history of non-durable channels";
-    "history-messages" "N" ["10000"]
+    "history-messages" "N" ["10000"] HISTORY_MESSAGES: usize = count(0..=10_000_000),
         "Maximum number of messages in the history of each non-durable channel; 0 disables history";
-    "history-bytes" "BYTES" ["4MiB"]
+    "history-bytes" "BYTES" ["4MiB"] HISTORY_BYTES: usize = bytes(0..=64 * GIB),
         "Maximum size of the history of each non-durable channel; 0 disables history";
-    "history-disk-bytes" "BYTES" ["1GiB"]
+    "history-disk-bytes" "BYTES" ["1GiB"] HISTORY_DISK_BYTES: usize = bytes(0..=64 * TIB),
         "Total disk space for channels, except those that an admin or --keep has made durable. \
          Above the limit, the oldest messages of the largest channels are deleted";
-    "files" "BYTES" ["1GiB"]
+    "files" "BYTES" ["1GiB"] FILES: usize = bytes(0..=1024 * TIB),
         "Total size of attachments in the database. A user's oldest attachments are evicted \
          first; 0 disables attachments";
-    "max-job-bytes" "BYTES" ["1GiB"]
+    "max-job-bytes" "BYTES" ["1GiB"] MAX_JOB_BYTES: usize = bytes(1..=64 * TIB),
         "Maximum size of an account's queued jobs, divided equally among its consumer groups. \
          Above the limit, the oldest jobs become dead letters. Admins are exempt";
 
     # "Running as a service";
-    "watchdog" "URL" ["none"]
+    "watchdog" "URL" ["none"] WATCHDOG: Option<WatchdogUrl> = optional(web::parse_watchdog),
         "Ping URL of an outside monitor, such as Healthchecks or another hub. It gets a request \
          every minute while this hub can page. Set it in the configuration file, because flags \
          are visible to all local users";
-    "drill" "BOOL" ["false"]
+    "drill" "BOOL" ["false"] DRILL: bool = scalar(boolean),
         "Try out a copy of a backup: send nothing, order no certificate and join no other server. \
          Pages wait for a start without this option";
     "log-format" "FORMAT" ["text for a terminal or the systemd journal, otherwise json"]
+        LOG_FORMAT: LogFormat = one_of(LOG_FORMATS),
         "Format of the log on standard output: text or json";
-    "pid-file" "PATH" ["hubbubd.pid in the data directory"] (selector)
+    "pid-file" "PATH" ["hubbubd.pid in the data directory"] (selector) PID_FILE: PathBuf = path(),
         "File to write the process ID to. It is locked while the server runs";
-    "ready-file" "PATH" ["none"]
+    "ready-file" "PATH" ["none"] READY_FILE: PathBuf = path(),
         "File to create when the server is ready. It contains the server's addresses as JSON";
     "run-dir" "PATH"
         ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
+        RUN_DIR: PathBuf = path(),
         "Runtime directory through which a user's servers on this machine discover each other";
 
     # "Cluster";
-    "name" "NAME" ["the host name"] (selector)
+    "name" "NAME" ["the host name"] (selector) NAME: String = scalar(name),
         "Server name: 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ |. If the default name \
          is in use, a number is appended";
-    "cluster" "NAME" ["hubbub"] (selector)
+    "cluster" "NAME" [DEFAULT_CLUSTER] (selector) CLUSTER: String = scalar(name),
         "Name of the cluster to join. Servers of other clusters are ignored";
     "peer-listen" "ADDR" ["127.0.0.1:7412"]
+        PEER_LISTEN: SocketAddr = scalar(listen(DEFAULT_PEER_PORT)),
         "Address to listen on for other servers, over TCP and UDP. If the default port is in use, \
          the server tries 7414, 7416 and so on. With --lan or a remote --join, the default is to \
          listen on all interfaces";
+    // The default is about a hundred times a typical round trip between machines.
     "peer-timeout" "DURATION" ["1s"]
+        PEER_TIMEOUT: Duration = duration(Duration::from_millis(100)..=Duration::from_secs(20)),
         "How long a command waits for responses from other servers; a new subscription waits a \
          quarter of this time. Increase it if a round trip between servers can exceed 250 ms";
-    "join" "ADDR" ["none"] (many)
+    "join" "ADDR" ["none"] (many) JOIN: Vec<JoinAddr> = whole_list(cluster::parse_join_addrs),
         "Address of a cluster member on another machine, as HOST or HOST:PORT. Repeat the option \
          or separate addresses with commas. Only needed with --store memory";
-    "lan" "BOOL" ["false"]
+    "lan" "BOOL" ["false"] LAN: bool = scalar(boolean),
         "Discover cluster members on the local network by multicast";
-    "cluster-secret-file" "PATH" ["none"]
+    "cluster-secret-file" "PATH" ["none"] CLUSTER_SECRET_FILE: PathBuf = path(),
         "File of cluster secrets for --store memory, one per line and readable only by its owner. \
          The first secret encrypts traffic between servers; all are accepted for decryption";
 
     # "Limits";
     "max-memory" "BYTES" ["a quarter of the system's memory"]
+        MAX_MEMORY: usize = bytes(32 * MIB..=TIB),
         "Memory limit. Near the limit, the server evicts unused channels and cached history, and \
          denies more memory to the clients that use the most";
     "max-clients" "N" ["the open file limit minus 64"]
+        MAX_CLIENTS: usize = count(1..=super::MAX_CLIENTS),
         "Maximum number of connected clients. Further clients receive an error and are \
          disconnected";
-    "max-frame" "BYTES" ["1MiB"]
+    // Frames must stay below 144 MiB, because protocol detection requires the first byte of a
+    // frame's length prefix to be at most 8.
+    "max-frame" "BYTES" ["1MiB"] MAX_FRAME: usize = bytes(128..=128 * MIB),
         "Maximum size of a JSON line or frame. Clients that exceed it are disconnected. Any value \
          but the default also replaces the limit of 4 MiB for MQTT packets";
-    "max-queue" "BYTES" ["8MiB"]
+    "max-queue" "BYTES" ["8MiB"] MAX_QUEUE: usize = bytes(KIB..=4 * GIB),
         "Maximum output queued for one client before it is disconnected as a slow consumer. The \
          limit shrinks when memory is low";
-    "user-connections" "N" ["0"]
+    "user-connections" "N" ["0"] USER_CONNECTIONS: u32 = count(0..=1_000_000_000),
         "Maximum number of connections per user (an account or an anonymous IP address); 0 means a \
          fair share of --max-clients";
-    "user-messages" "N" ["0"]
+    "user-messages" "N" ["0"] USER_MESSAGES: u64 = count(0..=1_000_000_000),
         "Maximum messages per second per user, with bursts of five seconds' worth; 0 means \
          unlimited";
-    "user-bytes" "BYTES" ["0"]
+    "user-bytes" "BYTES" ["0"] USER_BYTES: usize = bytes(0..=TIB),
         "Maximum bytes per second per user, including headers and attachments, with bursts of five \
          seconds' worth; 0 means unlimited";
-    "threads" "N" ["1"]
+    "threads" "N" ["1"] THREADS: usize = count(1..=256),
         "Number of threads that serve clients. One is fastest for most workloads; more only help \
          if cores are idle";
-    "workers" "N" ["the number of cores minus one, at least 1"]
+    "workers" "N" ["the number of cores minus one, at least 1"] WORKERS: usize = count(1..=256),
         "Number of additional low-priority threads for CPU-intensive requests. Using more threads \
          than cores has no benefit";
 
-    # LEGACY;
+    # LEGACY_PROTOCOLS;
     "legacy" "NAME[=ADDR]" ["none"] (many)
+        LEGACY: Listeners = Syntax::new(legacy::parse_listeners, legacy::format_listeners),
         "Listen for a legacy protocol (blob, fleet, points or all), at its default address or at \
          ADDR. Repeat the option or separate protocols with commas";
-    "allow-shutdown" "BOOL" ["false"]
+    "allow-shutdown" "BOOL" ["false"] ALLOW_SHUTDOWN: bool = scalar(boolean),
         "Allow any local client to shut down the server through the persistent protocol";
-    "persistent-timeout" "DURATION" ["60s"]
+    "persistent-timeout" "DURATION" ["60s"] PERSISTENT_TIMEOUT: u64 = seconds(1..=86_400),
         "Idle timeout for clients of the persistent protocol. Must be longer than their ping \
          interval";
-    "max-factor-bits" "N" ["64"]
+    "max-factor-bits" "N" ["64"] MAX_FACTOR_BITS: u32 = count(1..=64),
         "Maximum size, in bits, of a number that the factor service accepts";
-    "max-fibonacci" "N" ["1000000"]
+    // At the upper bound, the result has two million digits, and fills a quarter of an outbox.
+    "max-fibonacci" "N" ["1000000"] MAX_FIBONACCI: u64 = count(0..=10_000_000),
         "Maximum index that the fibonacci service accepts. Large indexes produce long replies, and \
          ten million occupies a worker for several seconds";
 
     # INTERNAL;
-    "cluster-secret" "TEXT" ["none"]
+    "cluster-secret" "TEXT" ["none"] CLUSTER_SECRET: Secret = secret(Secret::parse),
         "Cluster secret. Prefer --cluster-secret-file, because flags are visible to all local \
          users";
-    "until-stdin-ends" "BOOL" ["false"]
+    "until-stdin-ends" "BOOL" ["false"] UNTIL_STDIN_ENDS: bool = scalar(boolean),
         "Stop when standard input is closed, so that a server started by another program does not \
          outlive it";
-    "max-line" "BYTES" ["64KiB"]
+    // The minimum is enough for an `operator` command and its token.
+    "max-line" "BYTES" ["64KiB"] MAX_LINE: usize = bytes(128..=64 * MIB),
         "Maximum length of a text line. Clients that exceed it are disconnected. A higher limit \
          lets each client use more memory";
-    "max-subscriptions" "N" ["10000"]
+    "max-subscriptions" "N" ["10000"] MAX_SUBSCRIPTIONS: usize = count(1..=10_000_000),
         "Maximum number of subscriptions per client";
-    "max-channels" "N" ["1048576"]
+    "max-channels" "N" ["1048576"] MAX_CHANNELS: usize = count(1..=100_000_000),
         "Maximum number of channels. At the limit, unused channels are evicted, longest idle first";
     "history-total-bytes" "BYTES" ["256MiB, at most an eighth of --max-memory"]
+        HISTORY_TOTAL_BYTES: usize = bytes(0..=TIB),
         "Total memory for the history cache. Above the limit, busy channels lose messages that \
          have not been saved yet";
-    "stall-timeout" "DURATION" ["10s"]
+    "stall-timeout" "DURATION" ["10s"] STALL_TIMEOUT: u64 = seconds(1..=3600),
         "How long a client may leave queued output unread before it is disconnected as a slow \
          consumer";
-    "idle-timeout" "DURATION" ["60s"]
+    "idle-timeout" "DURATION" ["60s"] IDLE_TIMEOUT: u64 = seconds(1..=86_400),
         "How long the server waits before it disconnects a client that has sent no command or has \
          no permissions";
     "drain-deadline" "DURATION" ["5s"]
+        DRAIN_DEADLINE: Duration = duration(Duration::ZERO..=Duration::from_secs(3600)),
         "How long a stopping server waits for clients to receive their queued output";
 }
 
@@ -350,7 +433,7 @@ pub fn command() -> Command {
                     Arg::new("file")
                         .value_name("FILE")
                         .required(true)
-                        .value_parser(clap::value_parser!(std::path::PathBuf))
+                        .value_parser(clap::value_parser!(PathBuf))
                         .help("Destination file, which must not exist"),
                 )
                 .args(option_args(|option| option.is_selector)),
@@ -370,7 +453,7 @@ pub fn command() -> Command {
                         .value_name("DIRECTORY")
                         .num_args(0..)
                         .conflicts_with("to")
-                        .value_parser(clap::value_parser!(std::path::PathBuf))
+                        .value_parser(clap::value_parser!(PathBuf))
                         .help(
                             "With --from, the data directories of the other servers [default: this \
                              user's default directories]",
@@ -427,7 +510,7 @@ pub fn command() -> Command {
                     Arg::new("timeout")
                         .long("timeout")
                         .value_name("DURATION")
-                        .value_parser(|text: &str| super::values::unbounded_duration(text))
+                        .value_parser(unbounded_duration)
                         .default_value("15s")
                         .help("How long to wait for each server to exit"),
                 )

@@ -3,7 +3,7 @@
 //! At startup, the server may adjust the defaults to avoid conflicts with other running servers.
 
 use super::cluster::DEFAULT_CLUSTER;
-use super::{ConfigErrors, HostInfo, MaybeDefault, Resolver, format_path, sources, values};
+use super::{ConfigErrors, HostInfo, MaybeDefault, Resolver, options};
 use clap::ArgMatches;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::run_file;
@@ -32,12 +32,13 @@ pub struct ServerSelector {
     pub run_dir: MaybeDefault<PathBuf>,
 }
 
-/// The server's name and the paths that depend on it.
+/// The server's name and its paths.
 pub(super) struct Paths {
     pub name: MaybeDefault<String>,
     pub data_dir: MaybeDefault<PathBuf>,
     /// The value of `--pid-file`, if set.
     pub pid_file: Option<PathBuf>,
+    pub run_dir: MaybeDefault<PathBuf>,
 }
 
 /// Loads only the options that select a server.
@@ -45,18 +46,15 @@ pub fn load_selector(
     matches: &ArgMatches,
     host: &HostInfo,
 ) -> Result<ServerSelector, ConfigErrors> {
-    let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
-    let mut resolver = Resolver::new(raw);
+    let mut resolver = Resolver::new(matches, host)?;
     let Paths {
         name,
         data_dir,
         pid_file,
+        run_dir,
     } = resolver.paths(host);
-    let run_dir = resolver.run_dir(host);
-    let cluster = resolver.cluster_name();
-    if !resolver.errors.is_empty() {
-        return Err(ConfigErrors(resolver.errors));
-    }
+    let cluster = resolver.get_maybe_default(options::CLUSTER, DEFAULT_CLUSTER.to_owned());
+    resolver.finish()?;
     Ok(ServerSelector {
         database_dir: database_dir(&data_dir, &cluster.value, host),
         has_explicit_path: pid_file.is_some() || !data_dir.is_default,
@@ -69,25 +67,15 @@ pub fn load_selector(
 }
 
 impl Resolver {
-    fn path_or(&mut self, name: &'static str, default: PathBuf) -> MaybeDefault<PathBuf> {
-        self.resolve_maybe_default(name, default, values::path, |path| format_path(path))
-    }
-
     pub(super) fn paths(&mut self, host: &HostInfo) -> Paths {
-        let name = self.resolve_maybe_default(
-            "name",
-            server_name(&host.host_name),
-            values::name,
-            String::clone,
-        );
+        let name = self.get_maybe_default(options::NAME, server_name(&host.host_name));
         let (base, is_temporary) = default_data_dir(host);
-        if is_temporary && !self.is_set("data-dir") {
-            self.raw.warnings.push(format!(
+        if is_temporary && !self.is_set(options::DATA_DIR) {
+            self.warn(format!(
                 "neither XDG_DATA_HOME nor HOME is set; using the data directory {}, which may be \
                  deleted on reboot. Choose another with --data-dir",
                 base.display()
             ));
-            self.temporary_dir = Some(base.clone());
         }
 
         // A named server gets its own subdirectory, so that it finds its data regardless of the
@@ -97,21 +85,23 @@ impl Resolver {
         } else {
             base.join(&name.value)
         };
-        let data_dir = self.path_or("data-dir", default_dir);
-        let in_data_dir = data_dir.value.join(PID_FILE);
-        let pid_file = self.path_or("pid-file", in_data_dir);
+        let data_dir = self.get_maybe_default(options::DATA_DIR, default_dir);
+        let pid_file = self.get_maybe_default(options::PID_FILE, data_dir.value.join(PID_FILE));
+        let default_run_dir =
+            run_file::default_runtime_dir(host.runtime_dir.as_deref(), &host.temp_dir, host.uid);
         Paths {
             name,
             data_dir,
             pid_file: (!pid_file.is_default).then_some(pid_file.value),
+            run_dir: self.get_maybe_default(options::RUN_DIR, default_run_dir),
         }
     }
+}
 
-    pub(super) fn run_dir(&mut self, host: &HostInfo) -> MaybeDefault<PathBuf> {
-        let default_dir =
-            run_file::default_runtime_dir(host.runtime_dir.as_deref(), &host.temp_dir, host.uid);
-        self.path_or("run-dir", default_dir)
-    }
+/// Returns the default data directory, if it is used and inside the system's temporary directory.
+pub(super) fn temporary_dir(data_dir: &MaybeDefault<PathBuf>, host: &HostInfo) -> Option<PathBuf> {
+    let (base, is_temporary) = default_data_dir(host);
+    (is_temporary && data_dir.is_default).then_some(base)
 }
 
 /// Returns the default directory of a cluster's SQLite file, or `None` if `--data-dir` is set. The

@@ -1,11 +1,8 @@
 //! Options for additional listeners that each serve only HTTP, MQTT, NATS or SMTP.
 
-use super::values::{format_list, split_list};
-use super::{Resolver, is_external, values};
+use super::values::{ParseResult, listen, split_list};
+use super::{Resolver, is_external, options};
 use std::net::SocketAddr;
-
-/// Each protocol's option name and well-known port.
-const PROTOCOLS: &[(&str, u16)] = &[("http", 80), ("mqtt", 1883), ("nats", 4222), ("smtp", 25)];
 
 impl Resolver {
     /// Resolves the dedicated listeners. Non-loopback addresses are rejected unless
@@ -16,25 +13,13 @@ impl Resolver {
         default_http: Option<SocketAddr>,
     ) -> Vec<(&'static str, SocketAddr)> {
         let mut ports = Vec::new();
-        for &(protocol, well_known_port) in PROTOCOLS {
-            let parse = |text: &str| {
-                // The URL is not repeated, because it may contain a password.
-                if protocol == "smtp" && text.contains("://") {
-                    let message = "expected an address on which to receive mail, not a URL; to \
-                                   send mail through a relay, run `hubbub provider set mail`";
-                    return Err(message.to_owned());
-                }
-                split_list(text)
-                    .map(values::listen(well_known_port))
-                    .collect()
-            };
-            let default = if protocol == "http" {
-                Vec::from_iter(default_http)
-            } else {
-                Vec::new()
-            };
-            let addrs: Vec<SocketAddr> =
-                self.resolve(protocol, default, parse, |addrs| format_list(addrs));
+        for (key, default) in [
+            (options::HTTP, default_http),
+            (options::MQTT, None),
+            (options::NATS, None),
+            (options::SMTP, None),
+        ] {
+            let addrs = self.get_or(key, Vec::from_iter(default));
             if let Some(addr) = addrs
                 .iter()
                 .find(|addr| is_external(**addr) && !allow_external)
@@ -42,10 +27,20 @@ impl Resolver {
                 let message = format!(
                     "{addr} is reachable from other machines; add --tls self-signed or --insecure"
                 );
-                self.reject(protocol, message);
+                self.reject(key, &message);
             }
-            ports.extend(addrs.into_iter().map(|addr| (protocol, addr)));
+            ports.extend(addrs.into_iter().map(|addr| (key.name, addr)));
         }
         ports
     }
+}
+
+/// Parses the addresses of `--smtp`. A URL is not repeated, because it may contain a password.
+pub(super) fn parse_smtp(text: &str) -> ParseResult<Vec<SocketAddr>> {
+    if text.contains("://") {
+        let message = "expected an address on which to receive mail, not a URL; to send mail \
+                       through a relay, run `hubbub provider set mail`";
+        return Err(message.to_owned());
+    }
+    split_list(text).map(listen(25)).collect()
 }

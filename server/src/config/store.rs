@@ -1,6 +1,6 @@
 //! The `--store` option and its validation against the cluster options.
 
-use super::{ClusterConfig, MaybeDefault, Resolver, is_external};
+use super::{ClusterConfig, MaybeDefault, Resolver, is_external, options};
 use hubbub_store::PostgresUrl;
 use std::ffi::OsString;
 use std::fmt;
@@ -61,30 +61,15 @@ impl Resolver {
         peer_listen: &MaybeDefault<SocketAddr>,
         environment: &[(OsString, OsString)],
     ) -> StoreConfig {
-        let store = self.resolve(
-            "store",
-            StoreConfig::Sqlite,
-            |text| StoreConfig::parse(text, environment),
-            StoreConfig::to_string,
-        );
-
-        // The options that imply that there are peers on other machines, each with the reason.
-        let mut remote_options = Vec::new();
-        if !peer_listen.is_default && is_external(peer_listen.value) {
-            remote_options.push((
-                "peer-listen",
-                format!("{} is reachable from other machines", peer_listen.value),
-            ));
-        }
-        if let Some(addr) = cluster.join.iter().find(|addr| addr.is_remote()) {
-            remote_options.push(("join", format!("{addr} is on another machine")));
-        }
-        if cluster.lan {
-            remote_options.push((
-                "lan",
-                "multicast discovers servers on other machines".to_owned(),
-            ));
-        }
+        let store = match StoreConfig::parse(&self.get(options::STORE), environment) {
+            Ok(store) => store,
+            Err(message) => {
+                self.reject(options::STORE, &message);
+                StoreConfig::Sqlite
+            }
+        };
+        // The configured URL may contain a password.
+        self.print_as(options::STORE, store.to_string());
 
         let has_secret = !cluster.secrets.is_empty();
         let problem = match store {
@@ -99,9 +84,20 @@ impl Resolver {
             ),
             _ => None,
         };
-        for (option, reason) in &remote_options {
-            if let Some(problem) = problem {
-                self.reject(option, format!("{reason}, {problem}"));
+        let is_reachable = !peer_listen.is_default && is_external(peer_listen.value);
+        if let Some(problem) = problem {
+            if is_reachable {
+                let addr = peer_listen.value;
+                let message = format!("{addr} is reachable from other machines, {problem}");
+                self.reject(options::PEER_LISTEN, &message);
+            }
+            if let Some(addr) = cluster.join.iter().find(|addr| addr.is_remote()) {
+                let message = format!("{addr} is on another machine, {problem}");
+                self.reject(options::JOIN, &message);
+            }
+            if cluster.lan {
+                let message = format!("multicast discovers servers on other machines, {problem}");
+                self.reject(options::LAN, &message);
             }
         }
 
@@ -109,17 +105,17 @@ impl Resolver {
             if has_secret {
                 let warning = "ignoring the cluster secret: servers with a database use the secret \
                                stored there";
-                self.raw.warnings.push(warning.to_owned());
+                self.warn(warning);
             }
             return store;
         }
-        if !has_secret && remote_options.is_empty() && cluster.join.is_empty() {
+        if !has_secret && !is_reachable && !cluster.lan && cluster.join.is_empty() {
             return store;
         }
-        if self.is_set("keep") {
+        if self.is_set(options::KEEP) {
             let reason =
                 "a cluster with --store memory has no durable channels: use --store postgres://…";
-            self.reject("keep", reason.to_owned());
+            self.reject(options::KEEP, reason);
         }
         StoreConfig::MemoryCluster
     }

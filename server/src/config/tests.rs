@@ -4,6 +4,7 @@
 use super::*;
 use hubbub_cluster::config::JoinAddr;
 use std::fs;
+use std::path::Path;
 
 fn host_info(variables: &[(&str, &str)]) -> HostInfo {
     HostInfo {

@@ -1,7 +1,7 @@
 //! TLS options.
 
-use super::Resolver;
 use super::values::ParseResult;
+use super::{Resolver, options};
 use hubbub_acme::AcmeConfig;
 use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_shared::names::quote;
@@ -31,40 +31,36 @@ pub struct TlsConfig {
 impl Resolver {
     /// Resolves the TLS options. Returns `None` if TLS is disabled.
     pub(super) fn tls(&mut self, acme: Option<AcmeConfig>) -> Option<TlsConfig> {
-        let keywords = self.list("tls", Vec::new(), parse_keyword);
-        let certificate = self.resolve_path("tls-cert");
-        let key = self.resolve_path("tls-key");
-        let client_ca = self.resolve_path("tls-client-ca");
+        let keywords = self.get(options::TLS);
+        let certificate = self.get_optional(options::TLS_CERT);
+        let key = self.get_optional(options::TLS_KEY);
+        let client_ca = self.get_optional(options::TLS_CLIENT_CA);
         let is_self_signed = keywords.contains(&SELF_SIGNED);
         let is_required = keywords.contains(&REQUIRED) || acme.is_some();
         let is_nats_first = keywords.contains(&NATS_FIRST);
 
         if is_self_signed && certificate.is_some() {
             self.reject(
-                "tls",
-                "self-signed conflicts with --tls-cert; choose one".into(),
+                options::TLS,
+                "self-signed conflicts with --tls-cert; choose one",
             );
         }
         if acme.is_some() && certificate.is_some() {
-            self.reject("domain", "conflicts with --tls-cert; choose one".into());
+            self.reject(options::DOMAIN, "conflicts with --tls-cert; choose one");
         }
         if key.is_some() && certificate.is_none() {
             self.reject(
-                "tls-key",
-                "requires a certificate; add --tls-cert FILE".into(),
+                options::TLS_KEY,
+                "requires a certificate; add --tls-cert FILE",
             );
         }
         if certificate.is_none() && !is_self_signed && acme.is_none() {
-            for (name, is_set) in [
-                ("tls-client-ca", client_ca.is_some()),
-                ("tls", is_required || is_nats_first),
-            ] {
-                if is_set {
-                    self.reject(
-                        name,
-                        "requires a certificate; add --tls-cert FILE or --tls self-signed".into(),
-                    );
-                }
+            let message = "requires a certificate; add --tls-cert FILE or --tls self-signed";
+            if client_ca.is_some() {
+                self.reject(options::TLS_CLIENT_CA, message);
+            }
+            if is_required || is_nats_first {
+                self.reject(options::TLS, message);
             }
             return None;
         }
@@ -85,7 +81,7 @@ impl Resolver {
     }
 }
 
-fn parse_keyword(word: &str) -> ParseResult<&'static str> {
+pub(super) fn parse_keyword(word: &str) -> ParseResult<&'static str> {
     let keywords = [SELF_SIGNED, REQUIRED, NATS_FIRST];
     let known = keywords.into_iter().find(|known| *known == word);
     known.ok_or_else(|| {

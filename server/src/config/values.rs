@@ -4,8 +4,9 @@
 //! was set.
 
 use bytesize::ByteSize;
+use hubbub_hub::{Retention, retention};
 use hubbub_shared::duration;
-use hubbub_shared::names::{ClientName, closest_match, quote};
+use hubbub_shared::names::{ClientName, Pattern, closest_match, quote};
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -16,79 +17,171 @@ use std::time::Duration;
 /// A parsed value, or an error message for the user.
 pub(super) type ParseResult<T> = Result<T, String>;
 
-/// Returns a parser for integers within `bounds`.
-pub(super) fn count<T: FromStr + PartialOrd + Display>(
-    bounds: RangeInclusive<T>,
-) -> impl Fn(&str) -> ParseResult<T> {
-    move |text| {
-        let invalid = || {
-            format!(
-                "{}: expected an integer from {} to {}",
-                quote(text),
-                bounds.start(),
-                bounds.end()
-            )
-        };
-        text.trim()
-            .parse()
-            .ok()
-            .filter(|n| bounds.contains(n))
-            .ok_or_else(invalid)
-    }
+type Parser<T> = Box<dyn Fn(&str) -> ParseResult<T>>;
+
+/// How the values of an option are parsed, and how `hubbubd check` prints them.
+pub(super) struct Syntax<T> {
+    parse: Parser<T>,
+    format: Box<dyn Fn(&T) -> String>,
 }
 
-/// Returns a parser for byte sizes within `bounds`, such as `65536`, `64KiB` or `64 kB`.
-pub(super) fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
-    move |text| {
-        let expected = || {
-            let min = format_bytes(bounds.start());
-            let max = format_bytes(bounds.end());
-            format!(
-                "expected a size from {min} to {max}, such as 65536, 64KiB (65,536 bytes) or 64kB \
-                 (64,000 bytes)"
-            )
-        };
-        let size: ByteSize = text
-            .trim()
-            .parse()
-            .map_err(|_| format!("{}: {}", quote(text), expected()))?;
-        usize::try_from(size.as_u64())
-            .ok()
-            .filter(|n| bounds.contains(n))
-            .ok_or_else(|| format!("{} is out of range: {}", quote(text), expected()))
-    }
-}
-
-/// Returns a parser for durations within `bounds`, such as `10s`, `500ms` or `1h 30m`.
-pub(super) fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResult<Duration> {
-    move |text| {
-        let time = unbounded_duration(text)?;
-        if bounds.contains(&time) {
-            return Ok(time);
+impl<T> Syntax<T> {
+    pub(super) fn new(
+        parse: impl Fn(&str) -> ParseResult<T> + 'static,
+        format: impl Fn(&T) -> String + 'static,
+    ) -> Self {
+        Syntax {
+            parse: Box::new(parse),
+            format: Box::new(format),
         }
-        let min = format_duration(bounds.start());
-        let max = format_duration(bounds.end());
-        Err(format!(
-            "{} is out of range: expected a duration from {min} to {max}",
-            quote(text)
-        ))
+    }
+
+    pub(super) fn parse(&self, text: &str) -> ParseResult<T> {
+        (self.parse)(text)
+    }
+
+    pub(super) fn format(&self, value: &T) -> String {
+        (self.format)(value)
     }
 }
 
-/// Returns a parser for durations of whole seconds within `bounds`.
-pub(super) fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64> {
-    let parse = duration(Duration::from_secs(*bounds.start())..=Duration::from_secs(*bounds.end()));
-    move |text| {
-        let time = parse(text)?;
-        let seconds = (time.subsec_nanos() == 0).then_some(time.as_secs());
-        seconds.ok_or_else(|| {
-            format!(
-                "{}: expected whole seconds, such as {}s",
-                quote(text),
-                time.as_secs() + 1
-            )
-        })
+/// A single value that is printed with [`Display`].
+pub(super) fn scalar<T: Display>(parse: impl Fn(&str) -> ParseResult<T> + 'static) -> Syntax<T> {
+    Syntax::new(parse, |value| value.to_string())
+}
+
+/// A single value, or `none`.
+pub(super) fn optional<T: Display + 'static>(
+    parse: fn(&str) -> ParseResult<T>,
+) -> Syntax<Option<T>> {
+    Syntax::new(
+        move |text| match text {
+            "none" => Ok(None),
+            text => parse(text).map(Some),
+        },
+        |value| format_list(value.as_slice()),
+    )
+}
+
+/// A value that is never printed.
+pub(super) fn secret<T: 'static>(parse: fn(&str) -> ParseResult<T>) -> Syntax<T> {
+    Syntax::new(parse, |_| "(set)".to_owned())
+}
+
+/// A comma-separated list, whose items `parse` accepts.
+pub(super) fn list<T: Display>(parse: impl Fn(&str) -> ParseResult<T> + 'static) -> Syntax<Vec<T>> {
+    whole_list(move |text| split_list(text).map(&parse).collect())
+}
+
+/// A comma-separated list, which `parse` accepts as a whole.
+pub(super) fn whole_list<T: Display>(
+    parse: impl Fn(&str) -> ParseResult<Vec<T>> + 'static,
+) -> Syntax<Vec<T>> {
+    Syntax::new(parse, |items| format_list(items))
+}
+
+/// Any text.
+pub(super) fn text() -> Syntax<String> {
+    scalar(|text| Ok(text.to_owned()))
+}
+
+/// An integer within `bounds`.
+pub(super) fn count<T>(bounds: RangeInclusive<T>) -> Syntax<T>
+where
+    T: FromStr + PartialOrd + Display + 'static,
+{
+    scalar(move |text| match text.trim().parse() {
+        Ok(number) if bounds.contains(&number) => Ok(number),
+        _ => Err(format!(
+            "{}: expected an integer from {} to {}",
+            quote(text),
+            bounds.start(),
+            bounds.end()
+        )),
+    })
+}
+
+/// A size in bytes within `bounds`, such as `65536`, `64KiB` or `64 kB`.
+pub(super) fn bytes(bounds: RangeInclusive<usize>) -> Syntax<usize> {
+    Syntax::new(move |text| parse_bytes(text, &bounds), format_bytes)
+}
+
+/// A duration within `bounds`, such as `10s`, `500ms` or `1h 30m`.
+pub(super) fn duration(bounds: RangeInclusive<Duration>) -> Syntax<Duration> {
+    Syntax::new(move |text| parse_duration(text, &bounds), format_duration)
+}
+
+/// A duration of whole seconds within `bounds`.
+pub(super) fn seconds(bounds: RangeInclusive<u64>) -> Syntax<u64> {
+    Syntax::new(
+        move |text| parse_seconds(text, &bounds),
+        |seconds| format_duration(&Duration::from_secs(*seconds)),
+    )
+}
+
+/// A path. A leading `~/` is rejected, because only a shell expands it.
+pub(super) fn path() -> Syntax<PathBuf> {
+    Syntax::new(parse_path, |path| path.display().to_string())
+}
+
+/// One of a fixed set of keywords, in any case.
+pub(super) fn one_of<T: Copy + PartialEq>(words: &'static [(&'static str, T)]) -> Syntax<T> {
+    Syntax::new(
+        move |text| parse_keyword(text, words),
+        move |value| {
+            let entry = words.iter().find(|(_, candidate)| candidate == value);
+            entry.map_or("", |(word, _)| word).to_owned()
+        },
+    )
+}
+
+/// A comma-separated list of `CHANNEL=TIME`.
+pub(super) fn retention_rules() -> Syntax<Vec<(Pattern, Retention)>> {
+    Syntax::new(retention::parse_rules, |rules| {
+        retention::format_rules(rules)
+    })
+}
+
+fn parse_bytes(text: &str, bounds: &RangeInclusive<usize>) -> ParseResult<usize> {
+    let min = format_bytes(bounds.start());
+    let max = format_bytes(bounds.end());
+    let expected = format!(
+        "expected a size from {min} to {max}, such as 65536, 64KiB (65,536 bytes) or 64kB (64,000 \
+         bytes)"
+    );
+    let Ok(ByteSize(size)) = text.trim().parse() else {
+        return Err(format!("{}: {expected}", quote(text)));
+    };
+    match usize::try_from(size) {
+        Ok(size) if bounds.contains(&size) => Ok(size),
+        _ => Err(format!("{} is out of range: {expected}", quote(text))),
     }
+}
+
+fn parse_duration(text: &str, bounds: &RangeInclusive<Duration>) -> ParseResult<Duration> {
+    let time = unbounded_duration(text)?;
+    if bounds.contains(&time) {
+        return Ok(time);
+    }
+    let min = format_duration(bounds.start());
+    let max = format_duration(bounds.end());
+    Err(format!(
+        "{} is out of range: expected a duration from {min} to {max}",
+        quote(text)
+    ))
+}
+
+fn parse_seconds(text: &str, bounds: &RangeInclusive<u64>) -> ParseResult<u64> {
+    let bounds = Duration::from_secs(*bounds.start())..=Duration::from_secs(*bounds.end());
+    let time = parse_duration(text, &bounds)?;
+    if time.subsec_nanos() != 0 {
+        return Err(format!(
+            "{}: expected whole seconds, such as {}s",
+            quote(text),
+            time.as_secs() + 1
+        ));
+    }
+    Ok(time.as_secs())
 }
 
 pub(super) fn unbounded_duration(text: &str) -> ParseResult<Duration> {
@@ -134,8 +227,15 @@ pub(super) fn name(text: &str) -> ParseResult<String> {
         .map_err(|error| error.message.into())
 }
 
-/// Parses a path. Rejects a leading `~/`, because only a shell expands it.
-pub(super) fn path(text: &str) -> ParseResult<PathBuf> {
+/// Parses any text but the empty one.
+pub(super) fn non_empty(text: &str) -> ParseResult<String> {
+    if text.is_empty() {
+        return Err("must not be empty".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+fn parse_path(text: &str) -> ParseResult<PathBuf> {
     if text.starts_with("~/") {
         return Err(format!(
             "{}: ~ is not expanded here; use the full path",
@@ -157,29 +257,21 @@ pub(super) fn boolean(text: &str) -> ParseResult<bool> {
     }
 }
 
-/// Returns a case-insensitive parser for a fixed set of keywords.
-pub(super) fn one_of<T: Copy>(
-    words: &'static [(&'static str, T)],
-) -> impl Fn(&str) -> ParseResult<T> {
-    move |text| {
-        let input = text.trim();
-        words
-            .iter()
-            .find(|(word, _)| word.eq_ignore_ascii_case(input))
-            .map(|(_, value)| *value)
-            .ok_or_else(|| {
-                let choices: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-                let suggestion = closest_match(input, choices.iter().copied());
-                let suggestion = suggestion
-                    .map(|word| format!("; did you mean {word}?"))
-                    .unwrap_or_default();
-                format!(
-                    "{}: expected one of {}{suggestion}",
-                    quote(text),
-                    choices.join(", ")
-                )
-            })
+fn parse_keyword<T: Copy>(text: &str, words: &[(&'static str, T)]) -> ParseResult<T> {
+    let input = text.trim();
+    if let Some((_, value)) = words
+        .iter()
+        .find(|(word, _)| word.eq_ignore_ascii_case(input))
+    {
+        return Ok(*value);
     }
+
+    let choices: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+    let mut message = format!("{}: expected one of {}", quote(text), choices.join(", "));
+    if let Some(word) = closest_match(input, choices) {
+        message += &format!("; did you mean {word}?");
+    }
+    Err(message)
 }
 
 /// Splits a comma-separated list. `none` stands for the empty list.
@@ -198,11 +290,6 @@ pub(super) fn format_list(list: &[impl ToString]) -> String {
     items.join(",")
 }
 
-/// Formats a value that may be unset.
-pub(super) fn format_optional<T: ToString>(value: &Option<T>) -> String {
-    format_list(value.as_slice())
-}
-
 /// Formats a size in the largest unit that represents it exactly.
 pub(super) fn format_bytes(bytes: &usize) -> String {
     let units = [(1usize << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
@@ -216,7 +303,7 @@ pub(super) fn format_bytes(bytes: &usize) -> String {
 }
 
 /// Formats a duration in the syntax that [`duration()`] accepts.
-pub(super) fn format_duration(time: &Duration) -> String {
+fn format_duration(time: &Duration) -> String {
     humantime::format_duration(*time).to_string()
 }
 
@@ -237,7 +324,7 @@ mod tests {
             ("64KiB", 65_536),
             ("1.5KiB", 1_536),
         ] {
-            assert_eq!(size(text), Ok(value), "{text}");
+            assert_eq!(size.parse(text), Ok(value), "{text}");
         }
         for text in [
             "",
@@ -250,14 +337,14 @@ mod tests {
             "∞",
             "0x10",
         ] {
-            assert!(size(text).unwrap_err().contains("64KiB"), "{text}");
+            assert!(size.parse(text).unwrap_err().contains("64KiB"), "{text}");
         }
-        let error = bytes(1024..=4096)("5KiB").unwrap_err();
+        let error = bytes(1024..=4096).parse("5KiB").unwrap_err();
         assert!(
             error.starts_with("\"5KiB\" is out of range: expected a size from 1KiB to 4KiB"),
             "{error}"
         );
-        assert!(bytes(1..=10)("99999999999999999999999YiB").is_err());
+        assert!(bytes(1..=10).parse("99999999999999999999999YiB").is_err());
     }
 
     #[test]
@@ -275,15 +362,16 @@ mod tests {
         );
         assert!(unbounded_duration("-1s").is_err());
         assert!(unbounded_duration("99999999999999999999s").is_err());
-        let parse = seconds(1..=60);
-        assert_eq!(parse("1m"), Ok(60));
+        let syntax = seconds(1..=60);
+        assert_eq!(syntax.parse("1m"), Ok(60));
         assert!(
-            parse("1500ms")
+            syntax
+                .parse("1500ms")
                 .unwrap_err()
                 .contains("whole seconds, such as 2s")
         );
-        assert!(parse("61s").unwrap_err().contains("from 1s to 1m"));
-        assert!(parse("0s").is_err());
+        assert!(syntax.parse("61s").unwrap_err().contains("from 1s to 1m"));
+        assert!(syntax.parse("0s").is_err());
     }
 
     #[test]
@@ -313,34 +401,41 @@ mod tests {
     #[test]
     fn parses_keywords_integers_booleans_paths_and_names() {
         let word = one_of(&[("text", 1), ("json", 2)]);
-        assert_eq!(word("JSON"), Ok(2));
+        assert_eq!(word.parse("JSON"), Ok(2));
         assert_eq!(
-            word("jsn").unwrap_err(),
+            word.parse("jsn").unwrap_err(),
             "\"jsn\": expected one of text, json; did you mean json?"
         );
         assert_eq!(
-            word("xml").unwrap_err(),
+            word.parse("xml").unwrap_err(),
             "\"xml\": expected one of text, json"
         );
         assert_eq!(
-            count(1..=9)("10").unwrap_err(),
+            count(1..=9).parse("10").unwrap_err(),
             "\"10\": expected an integer from 1 to 9"
         );
         assert!(
-            count(0..=9)("-1").is_err()
-                && count(0..=9)("1.0").is_err()
-                && count(0..=9)("").is_err()
+            count(0..=9).parse("-1").is_err()
+                && count(0..=9).parse("1.0").is_err()
+                && count(0..=9).parse("").is_err()
         );
         assert_eq!((boolean("On"), boolean("0")), (Ok(true), Ok(false)));
         assert!(boolean("maybe").is_err());
-        assert!(path("~/hub").is_err() && path("").is_err() && path("a b").is_ok());
+        assert!(
+            path().parse("~/hub").is_err()
+                && path().parse("").is_err()
+                && path().parse("a b").is_ok()
+        );
         assert!(name("my hub").unwrap_err().contains("1 to 32"));
     }
 
     #[test]
     fn formatted_values_round_trip() {
         for value in [1, 1000, 1024, 65_536, 8 << 20, 3 << 30, (1 << 20) + 1] {
-            assert_eq!(bytes(0..=usize::MAX)(&format_bytes(&value)), Ok(value));
+            assert_eq!(
+                bytes(0..=usize::MAX).parse(&format_bytes(&value)),
+                Ok(value)
+            );
         }
         assert_eq!(format_bytes(&0), "0");
         assert_eq!(

@@ -1,58 +1,43 @@
 //! HTTP options: the public URL, the channels of invitation links, allowed origins, trusted proxies
 //! and the storage limit for attachments.
 
-use super::values::{ParseResult, format_list, format_optional};
-use super::{Resolver, domain};
-use hubbub_core::{WatchdogUrl, parse_channels};
+use super::values::ParseResult;
+use super::{Resolver, domain, options};
+use hubbub_core::WatchdogUrl;
 use hubbub_http::WebConfig;
 use hubbub_notify::Invalid;
 use hubbub_shared::names::quote;
 use ipnet::IpNet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 impl Resolver {
-    /// Returns the ping URL of the outside monitor, unless it is `none`.
-    pub(super) fn watchdog(&mut self) -> Option<WatchdogUrl> {
-        let parse = |text: &str| match text {
-            "none" => Ok(None),
-            text => text.parse().map(Some).map_err(|Invalid(error)| error),
-        };
-        self.resolve("watchdog", None, parse, format_optional)
-    }
-
     /// Resolves the HTTP options. `domains` are the names of `--domain`.
     pub(super) fn web(&mut self, domains: &[String], listen: SocketAddr) -> WebConfig {
-        let base_url = self.resolve(
-            "base-url",
-            domains.first().map(|it| domain::base_url(it, listen)),
-            |text| parse_origin(text).map(Some),
-            format_optional,
-        );
-        let default_channels = self.resolve(
-            "default-channels",
-            vec!["general".to_owned()],
-            parse_channels,
-            |items: &Vec<String>| format_list(items),
-        );
-        let allow_origin = self.list("allow-origin", Vec::new(), |item| match item {
-            "*" => Ok(item.to_owned()),
-            _ => parse_origin(item),
-        });
-        let loopback = [
-            IpAddr::V4(Ipv4Addr::LOCALHOST),
-            IpAddr::V6(Ipv6Addr::LOCALHOST),
-        ]
-        .map(IpNet::from);
-        let trusted_proxies = self.list("trusted-proxy", loopback.to_vec(), parse_network);
+        let base_url = match domains.first() {
+            Some(name) => Some(self.get_or(options::BASE_URL, domain::base_url(name, listen))),
+            None => self.get_optional(options::BASE_URL),
+        };
         WebConfig {
             base_url,
             other_hosts: domains.iter().skip(1).cloned().collect(),
             redirects_http: !domains.is_empty(),
-            default_channels,
-            allow_origin,
-            trusted_proxies,
-            max_attachment_bytes: self.size("files", 1 << 30, 0..=1 << 50),
+            default_channels: self.get(options::DEFAULT_CHANNELS),
+            allow_origin: self.get(options::ALLOW_ORIGIN),
+            trusted_proxies: self.get(options::TRUSTED_PROXY),
+            max_attachment_bytes: self.get(options::FILES),
         }
+    }
+}
+
+pub(super) fn parse_watchdog(text: &str) -> ParseResult<WatchdogUrl> {
+    text.parse().map_err(|Invalid(error)| error)
+}
+
+/// Parses an origin, or `*` for all.
+pub(super) fn parse_allowed_origin(text: &str) -> ParseResult<String> {
+    match text {
+        "*" => Ok(text.to_owned()),
+        _ => parse_origin(text),
     }
 }
 
@@ -70,7 +55,7 @@ pub(super) fn parse_network(text: &str) -> ParseResult<IpNet> {
 }
 
 /// Parses a URL that has no path. ntfy clients do not accept a base URL with a path.
-fn parse_origin(text: &str) -> ParseResult<String> {
+pub(super) fn parse_origin(text: &str) -> ParseResult<String> {
     let bare = text.trim().trim_end_matches('/');
     let host = bare
         .strip_prefix("https://")

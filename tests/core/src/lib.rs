@@ -6,11 +6,11 @@ pub use inert::inert_server;
 
 use hubbub_auth::AccessControl;
 use hubbub_cluster::LocalServer;
-use hubbub_cluster::config::DEFAULT_PEER_TIMEOUT;
 use hubbub_core::{Server, ServerConfig};
 use hubbub_hub::Now;
 use hubbub_store::Sqlite;
 use std::sync::Arc;
+use std::time::Duration;
 use uuid::Uuid;
 
 /// Returns the configuration of a server that admits anonymous clients and shares no database.
@@ -23,7 +23,7 @@ pub fn config(name: &str) -> ServerConfig {
             client_addr: ([127, 0, 0, 1], 7411).into(),
             nats_addr: None,
             tls: None,
-            peer_timeout: DEFAULT_PEER_TIMEOUT,
+            peer_timeout: Duration::from_secs(1),
         },
         access: AccessControl::allow_all(),
         limits: Default::default(),

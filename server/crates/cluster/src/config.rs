@@ -9,9 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// The default of `--peer-timeout`. It is about a hundred times a typical round trip between
-/// machines.
-pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum length of a secret. Sixteen random letters are enough to resist brute force.
 pub const MIN_SECRET_CHARS: usize = 16;
 
