@@ -17,6 +17,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use hubbub_console::connect::Globals;
 use hubbub_console::credentials;
 use hubbub_console::exit::{self, Exit, Failure};
+use hubbub_console::ping::PingArgs;
 use std::ffi::OsString;
 
 const EXAMPLES: &str = "\
@@ -272,7 +273,7 @@ Examples:
   hubbub ping
   hubbub ping --count 1 --timeout 1s && echo alive
   hubbub ping --json --count 100 --interval 0 | jq .rtt_us")]
-    Ping(ping::PingArgs),
+    Ping(PingArgs),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
     /// Import messages exported with history --export

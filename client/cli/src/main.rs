@@ -3,7 +3,6 @@
 mod cli;
 mod commands;
 mod legacy;
-mod progress;
 mod text_args;
 
 use std::process::ExitCode;

@@ -7,6 +7,8 @@ use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::persistent::status_code;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 
 /// The process exit code. Scripts rely on these values, which are ordered by severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,5 +135,14 @@ impl From<io::Error> for Failure {
             io::ErrorKind::BrokenPipe => Failure::silent(Exit::Success),
             _ => Failure::usage(format!("cannot write to standard output: {error}")),
         }
+    }
+}
+
+/// Formats a child process's exit status as `exit code 3` or `signal 9`.
+pub fn describe_status(status: ExitStatus) -> String {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit code {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => status.to_string(),
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::ansi::plain_text;
 use crate::exit::Failure;
+use crate::render::missing_servers_warning;
 use crate::style::Style;
 use hubbub_shared::encoding::escape::{
     escape_text, is_printable_ascii, needs_escape, push_escaped,
@@ -171,6 +172,13 @@ pub fn print_error(message: &str) {
             style.error("hubbub:"),
             escape_text(line)
         );
+    }
+}
+
+/// Warns about servers that did not respond. A partial list does not fail the command.
+pub fn warn_missing_servers(servers: &[String]) {
+    if let Some(warning) = missing_servers_warning(servers) {
+        print_error(&warning);
     }
 }
 

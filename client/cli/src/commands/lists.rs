@@ -7,7 +7,7 @@ use hubbub_client::reply::{
 };
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_error, print_notice};
+use hubbub_console::output::{Output, print_notice, warn_missing_servers};
 use hubbub_console::render;
 use hubbub_console::table::Table;
 use hubbub_shared::Op;
@@ -259,13 +259,6 @@ pub(crate) fn print_list<T>(
         print_notice("list truncated; use a pattern to narrow it");
     }
     report_empty(table.is_empty(), empty_notice)
-}
-
-/// Warns about servers that did not respond. A partial list does not fail the command.
-pub(crate) fn warn_missing_servers(servers: &[String]) {
-    if let Some(warning) = render::missing_servers_warning(servers) {
-        print_error(&warning);
-    }
 }
 
 /// Prints `empty_notice` if the list is empty and standard output is a terminal. Scripts get no

@@ -1,13 +1,13 @@
 //! `hubbub legacy persistent`: a client for the legacy "persistent" protocol, which sends many
 //! requests over one connection. Messages are plain JSON, or Python's jsonpickle format.
 
-use crate::commands::bench::report::{Latencies, round};
-use crate::commands::ping::PingArgs;
 use clap::{Args, Subcommand, ValueEnum};
 use hubbub_client::legacy::persistent::{Error, PersistentClient, PersistentOptions};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
+use hubbub_console::latency::{Latencies, round};
 use hubbub_console::output::{Output, print_result};
+use hubbub_console::ping::PingArgs;
 use hubbub_console::units::{format_count, parse_count};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
@@ -188,7 +188,7 @@ async fn bench(
 ) -> Result<(), Failure> {
     let connection = connect.open(globals).await?;
     let request = json!({ "title": "x".repeat(args.size as usize) });
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::default();
     let mut stalls = 0_u64;
 
     let start = clock::now();

@@ -1,15 +1,12 @@
 //! Helpers shared by the benchmarks.
 
 use super::stamp;
-use crate::progress::{self, REFRESH_INTERVAL};
 use async_io::Timer;
-use futures::{FutureExt, pin_mut, select_biased};
 use hubbub_client::Client;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_shared::clock;
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The default of `--timeout` for benchmarks.
@@ -53,26 +50,6 @@ pub(crate) fn spawn<T: Send + 'static>(
 ) -> impl Future<Output = T> {
     // The client library uses the same executor.
     async_std::task::spawn(work)
-}
-
-/// Awaits `work` while displaying a progress bar. `completed` counts how many of the `total` items
-/// are complete.
-pub(crate) async fn with_progress<T>(
-    work: impl Future<Output = T>,
-    total: u64,
-    completed: &AtomicU64,
-) -> T {
-    let bar = progress::bar(total, "{human_pos} of {human_len}, {per_sec:0}");
-    let work = work.fuse();
-    pin_mut!(work);
-    loop {
-        select_biased! {
-            output = work => return output,
-            _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {
-                bar.set_position(completed.load(Ordering::Relaxed).min(total));
-            }
-        }
-    }
 }
 
 /// Sleeps until `deadline`, returning immediately if it has passed.

@@ -2,10 +2,10 @@
 //!
 //! The results are measured at the clients, so they include the overhead of this process.
 
-pub(crate) mod common;
+mod common;
 mod publish;
 mod receiver;
-pub(crate) mod report;
+mod report;
 mod request;
 mod schedule;
 mod stamp;

@@ -1,10 +1,8 @@
 //! `hubbub bench pub`: runs publishers, and optionally subscribers that verify delivery.
 
-use super::common::{
-    DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
-};
+use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn};
 use super::receiver::{Arrival, BenchSubscriber};
-use super::report::{BenchReport, Latencies, RoleTotals};
+use super::report::{BenchReport, RoleTotals};
 use super::schedule::{SendSchedule, client_share};
 use super::stamp::{self, Stamp};
 use super::tally::Tally;
@@ -16,6 +14,8 @@ use futures::{FutureExt, StreamExt, pin_mut, select_biased};
 use hubbub_client::{Client, Error, Event, Events};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::latency::Latencies;
+use hubbub_console::progress::with_progress;
 use hubbub_console::units::{format_count, parse_count};
 use hubbub_shared::clock;
 use std::sync::Arc;
@@ -153,7 +153,7 @@ async fn publish(
     let args = &bench.args;
     let mut events = client.events();
     let mut text = stamp::blank_payload(args.size);
-    let mut ack_latencies = Latencies::new();
+    let mut ack_latencies = Latencies::default();
     // Messages numbered below `limit` may be sent without consulting the window again.
     let mut limit = 0;
     for number in 0..client_share(args.msgs, args.pubs, index) {
@@ -285,7 +285,7 @@ async fn receive(
 ) -> DeliveryStats {
     let mut gaps = 0;
     let mut last_arrival = Duration::ZERO;
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::default();
     let mut idle_periods = 0;
     while !tally.is_complete() {
         match receiver.next().await {

@@ -1,95 +1,13 @@
 //! Benchmark results, printed as tables or as one line of JSON.
 
-use hdrhistogram::Histogram;
 use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::latency::{Latencies, format_rate, latency_columns, per_second, round};
 use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Table, or_dash};
-use hubbub_console::units::{format_count, format_latency};
+use hubbub_console::units::format_count;
 use serde_json::{Map, Value, json};
-use std::iter::Sum;
 use std::time::Duration;
-
-/// The largest recordable latency: one hour. Values are recorded with three significant digits.
-const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
-/// The reported percentiles, with their column titles and JSON keys.
-const PERCENTILES: [(f64, &str, &str); 4] = [
-    (50.0, "P50", "p50"),
-    (90.0, "P90", "p90"),
-    (99.0, "P99", "p99"),
-    (99.9, "P99.9", "p99_9"),
-];
-
-/// A latency histogram.
-#[derive(Debug, Clone)]
-pub(crate) struct Latencies(Histogram<u64>);
-
-impl Latencies {
-    pub(crate) fn new() -> Self {
-        Latencies(
-            Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("histogram bounds are valid"),
-        )
-    }
-
-    pub(crate) fn record(&mut self, latency: Duration) {
-        self.0
-            .saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
-    }
-
-    /// Returns the latency at a percentile between 0 and 100.
-    pub(crate) fn percentile(&self, percentile: f64) -> Duration {
-        Duration::from_nanos(self.0.value_at_percentile(percentile).min(self.0.max()))
-    }
-
-    /// Returns the percentiles and the maximum as table cells, or `-` if the histogram is empty.
-    pub(crate) fn cells(&self) -> [String; 5] {
-        let [p50, p90, p99, p99_9] =
-            PERCENTILES.map(|(percentile, ..)| self.percentile(percentile));
-        [p50, p90, p99, p99_9, self.max()].map(|latency| match self.count() {
-            0 => "-".to_owned(),
-            _ => format_latency(latency),
-        })
-    }
-
-    /// Returns the percentiles and the maximum in microseconds, as JSON fields.
-    pub(crate) fn json(&self) -> Map<String, Value> {
-        let percentiles =
-            PERCENTILES.map(|(percentile, _, key)| (key, self.percentile(percentile)));
-        let to_micros = |latency: Duration| round(latency.as_nanos() as f64 / 1e3, 1).into();
-        percentiles
-            .into_iter()
-            .chain([("max", self.max())])
-            .map(|(key, latency)| (key.to_owned(), to_micros(latency)))
-            .collect()
-    }
-
-    pub(crate) fn max(&self) -> Duration {
-        Duration::from_nanos(self.0.max())
-    }
-
-    /// Returns the number of samples.
-    pub(crate) fn count(&self) -> u64 {
-        self.0.len()
-    }
-
-    /// Returns the recorded latencies in ascending order, each with its cumulative sample count.
-    pub(crate) fn cumulative_counts(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
-        self.0.iter_recorded().scan(0, |sum, step| {
-            *sum += step.count_at_value();
-            Some((Duration::from_nanos(step.value_iterated_to()), *sum))
-        })
-    }
-}
-
-impl<'a> Sum<&'a Latencies> for Latencies {
-    fn sum<I: Iterator<Item = &'a Latencies>>(parts: I) -> Self {
-        let mut sum = Latencies::new();
-        for part in parts {
-            sum.0.add(&part.0).expect("histograms have the same bounds");
-        }
-        sum
-    }
-}
 
 /// The combined totals of the clients in one role, such as the publishers.
 #[derive(Debug)]
@@ -225,36 +143,8 @@ impl BenchReport {
     }
 }
 
-/// Returns the rate per second, or `None` if `time` is zero.
-pub(crate) fn per_second(count: u64, time: Duration) -> Option<f64> {
-    (!time.is_zero()).then(|| count as f64 / time.as_secs_f64())
-}
-
-/// Formats the rate per second as a table cell.
-pub(crate) fn format_rate(count: u64, time: Duration) -> String {
-    or_dash(per_second(count, time).map(|rate| format_count(rate.round() as u64)))
-}
-
-/// Adds columns for the percentiles and the maximum of each row's `latencies`.
-pub(crate) fn latency_columns<T>(
-    mut table: Table<'_, T>,
-    latencies: fn(&T) -> &Latencies,
-) -> Table<'_, T> {
-    let titles = PERCENTILES.iter().map(|(_, title, _)| *title);
-    for (index, title) in titles.chain(["MAX"]).enumerate() {
-        table = table.right(title, |row| latencies(row).cells()[index].clone());
-    }
-    table
-}
-
 fn mib_per_second(bytes: u64, time: Duration) -> Option<f64> {
     per_second(bytes, time).map(|rate| rate / f64::from(1 << 20))
-}
-
-/// Rounds `value` to `digits` decimal places.
-pub(crate) fn round(value: f64, digits: i32) -> f64 {
-    let scale = 10f64.powi(digits);
-    (value * scale).round() / scale
 }
 
 #[cfg(test)]
@@ -262,7 +152,7 @@ mod tests {
     use super::*;
 
     fn report() -> BenchReport {
-        let mut latencies = Latencies::new();
+        let mut latencies = Latencies::default();
         for us in 1..=1000u64 {
             latencies.record(Duration::from_micros(us));
         }

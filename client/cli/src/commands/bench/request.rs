@@ -1,10 +1,8 @@
 //! `hubbub bench request`: runs clients that call a service. With `--serve`, also provides that
 //! service, which echoes each request.
 
-use super::common::{
-    DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
-};
-use super::report::{BenchReport, Latencies, RoleTotals};
+use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn};
+use super::report::{BenchReport, RoleTotals};
 use super::schedule::SendSchedule;
 use super::stamp::{self, Stamp};
 use clap::Args;
@@ -13,6 +11,8 @@ use futures::future::try_join_all;
 use hubbub_client::{Client, Error, Requests};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
+use hubbub_console::latency::Latencies;
+use hubbub_console::progress::with_progress;
 use hubbub_console::units::{format_count, parse_count};
 use hubbub_shared::clock;
 use parking_lot::Mutex;
@@ -147,7 +147,7 @@ async fn echo(requests: Requests) {
 
 /// Sends requests sequentially until none remain or too many have failed.
 async fn send_requests(bench: Arc<RequestBenchmark>, client: Client) -> Result<Latencies, Failure> {
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::default();
     let mut text = stamp::blank_payload(bench.args.size);
     loop {
         let number = bench.next_number.fetch_add(1, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! `hubbub bench sub`: runs subscribers that count the messages published by other processes.
 
-use super::common::{MAX_CLIENTS, spawn, with_progress};
+use super::common::{MAX_CLIENTS, spawn};
 use super::receiver::{Arrival, BenchSubscriber};
 use super::report::{BenchReport, RoleTotals};
 use clap::Args;
@@ -8,6 +8,7 @@ use futures::future::join_all;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
+use hubbub_console::progress::with_progress;
 use hubbub_console::units::{format_count, parse_count};
 use hubbub_shared::clock;
 use std::sync::Arc;

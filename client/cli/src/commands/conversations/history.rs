@@ -1,6 +1,6 @@
 //! `hubbub history`: prints the stored messages of a channel or direct conversation.
 
-use crate::commands::lists::{report_empty, warn_missing_servers};
+use crate::commands::lists::report_empty;
 use crate::commands::messaging::transfer;
 use crate::commands::runner::{Runner, TokenUse};
 use crate::commands::target;
@@ -10,7 +10,9 @@ use hubbub_client::reply::HistoryReply;
 use hubbub_client::{Code, Error, Message};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, OutputFormat, print_notice, print_result};
+use hubbub_console::output::{
+    Output, OutputFormat, print_notice, print_result, warn_missing_servers,
+};
 use hubbub_console::render;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;

@@ -3,13 +3,13 @@
 //! This module retries the initial connection and shows the status on a terminal. After that, the
 //! client library reconnects and resends unacknowledged commands.
 
-use crate::progress::StatusLine;
 use futures::{FutureExt, StreamExt, pin_mut, select_biased};
 use hubbub_client::{Client, Code, Error, Event, Events, Options, ProtocolError};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::known_servers;
 use hubbub_console::output::print_notice;
+use hubbub_console::progress::StatusLine;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use std::future::Future;

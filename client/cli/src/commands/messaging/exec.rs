@@ -183,16 +183,6 @@ fn last_line(bytes: &[u8]) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Formats an exit status as `exit code 3` or `signal 9`.
-pub(crate) fn describe_status(status: ExitStatus) -> String {
-    use std::os::unix::process::ExitStatusExt;
-    match (status.code(), status.signal()) {
-        (Some(code), _) => format!("exit code {code}"),
-        (None, Some(signal)) => format!("signal {signal}"),
-        (None, None) => status.to_string(),
-    }
-}
-
 /// Kills a process group on drop, unless disarmed.
 struct KillGuard(Option<Pid>);
 
@@ -217,6 +207,7 @@ impl Drop for KillGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_console::exit::describe_status;
     use hubbub_shared::clock;
 
     fn sh(command: &str, input: &str, timeout: Option<Duration>) -> Result<ExecOutput, ExecError> {

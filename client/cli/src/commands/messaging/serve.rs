@@ -2,7 +2,7 @@
 //!
 //! Requests beyond the `--parallel` limit wait in the client library's queue.
 
-use crate::commands::messaging::exec::{self, ExecOutput, ShellCommand, describe_status};
+use crate::commands::messaging::exec::{self, ExecOutput, ShellCommand};
 use async_io::Timer;
 use async_signal::{Signal, Signals};
 use clap::Args;
@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use hubbub_client::{Error, IncomingRequest, Requests};
 use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
+use hubbub_console::exit::{Failure, describe_status};
 use hubbub_console::output::{print_notice, raw_payload};
 use hubbub_console::render;
 use hubbub_console::units::parse_positive;

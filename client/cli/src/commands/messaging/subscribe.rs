@@ -7,7 +7,7 @@
 //! acknowledged within the ack timeout.
 
 use crate::commands::messaging::checkpoint::{self, Checkpoint, Continuity};
-use crate::commands::messaging::exec::{self, ShellCommand, describe_status};
+use crate::commands::messaging::exec::{self, ShellCommand};
 use crate::commands::target;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
@@ -19,7 +19,7 @@ use hubbub_client::{
     Client, ConsumerConfig, Delivery, Direct, Event, Events, Gap, Message, Since, Subscription,
 };
 use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
+use hubbub_console::exit::{Failure, describe_status};
 use hubbub_console::output::{Output, OutputFormat, print_notice, raw_payload};
 use hubbub_console::render;
 use hubbub_console::units::parse_positive;

@@ -1,7 +1,6 @@
 //! `hubbub history --export` and `hubbub import`, which transfer channel history as JSON Lines.
 
 use crate::commands::target;
-use crate::progress::MessageCounter;
 use chrono::DateTime;
 use clap::Args;
 use hubbub_client::reply::{HistoryReply, ImportReply};
@@ -9,6 +8,7 @@ use hubbub_client::{Client, Code, Error};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_result, push_json};
+use hubbub_console::progress::MessageCounter;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::pluralize;

@@ -5,15 +5,15 @@
 //! published results are printed for comparison.
 
 use super::wire::{BlobEndpoint, Framing};
-use crate::commands::bench::common::with_progress;
-use crate::commands::bench::report::{Latencies, format_rate, per_second, round};
 use crate::legacy::connection::raise_fd_limit;
 use async_process::{Command, Stdio};
 use clap::Args;
 use futures::stream::{FuturesUnordered, StreamExt};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::latency::{Latencies, format_rate, per_second, round};
 use hubbub_console::output::{Output, print_result};
+use hubbub_console::progress::with_progress;
 use hubbub_console::style::Style;
 use hubbub_console::table::Table;
 use hubbub_console::units::format_count;
@@ -122,8 +122,8 @@ pub(super) async fn run(
         clients: args.clients,
         processes: args.processes,
         elapsed: Duration::ZERO,
-        request_latencies: Latencies::new(),
-        completion_times: Latencies::new(),
+        request_latencies: Latencies::default(),
+        completion_times: Latencies::default(),
         succeeded: 0,
         failures: Vec::new(),
     };
@@ -347,7 +347,7 @@ mod tests {
     use super::*;
 
     fn sample_report(succeeded: u64, failures: Vec<(u8, String)>) -> BusyReport {
-        let mut request_latencies = Latencies::new();
+        let mut request_latencies = Latencies::default();
         for ms in 1..=100 {
             request_latencies.record(Duration::from_millis(ms));
         }

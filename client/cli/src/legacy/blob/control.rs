@@ -5,7 +5,6 @@
 //! pid file while it runs. `shutdown` stops a server only if `hubbub legacy blob start` launched
 //! it.
 
-use crate::progress::StatusLine;
 use async_io::Timer;
 use chrono::{DateTime, Local};
 use futures::{FutureExt, pin_mut, select_biased};
@@ -13,6 +12,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::local_servers::{LiveServer, run_files};
 use hubbub_console::output::{Output, print_result};
+use hubbub_console::progress::StatusLine;
 use hubbub_console::table::format_seconds;
 use hubbub_shared::run_file::RunFile;
 use hubbub_shared::{clock, legacy};

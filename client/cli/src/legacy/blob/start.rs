@@ -11,7 +11,7 @@ use crate::legacy::hubbubd::{
 use async_process::{Command, Stdio};
 use clap::Args;
 use hubbub_console::connect::{Globals, default_data_dir};
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::{Exit, Failure, describe_status};
 use hubbub_console::output::{print_notice, print_result};
 use hubbub_console::private_file::{create_private_dir, open_private};
 use hubbub_shared::run_file::ReadyInfo;
@@ -157,7 +157,7 @@ pub(super) async fn run(
     let failure = match wait_until_ready(&mut child, &ready_file, timeout).await {
         Ok(info) => return print_started(globals, &info, &log_path),
         Err(Some(status)) => {
-            let exit_status = crate::commands::messaging::exec::describe_status(status);
+            let exit_status = describe_status(status);
             Failure::new(
                 Exit::Rejected,
                 format!("{PROGRAM} exited during startup with {exit_status}"),

@@ -8,9 +8,6 @@ use super::plan::Plan;
 use super::reports;
 use super::work_dir::WorkDir;
 use crate::legacy::hubbubd::{find_program, last_log_lines, wait_until_ready};
-use crate::progress::{
-    REFRESH_INTERVAL, draw_target, elapsed_fraction, fraction_bar, set_fraction,
-};
 use async_io::Timer;
 use async_process::{Child, Command, Stdio};
 use async_signal::Signals;
@@ -20,8 +17,11 @@ use futures::future::join_all;
 use futures::{AsyncReadExt, FutureExt, StreamExt, select_biased};
 use hubbub_client::{Delivery, Options, Subscription};
 use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::{Exit, Failure, describe_status};
 use hubbub_console::output::{Output, print_error, print_notice};
+use hubbub_console::progress::{
+    REFRESH_INTERVAL, draw_target, elapsed_fraction, fraction_bar, set_fraction,
+};
 use hubbub_console::units::parse_timeout;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
@@ -299,7 +299,7 @@ async fn start_hub(
         let last_line = last_line.map_or("its log is empty".to_owned(), |line| {
             format!("last log line: {}", escape_text(&line))
         });
-        let exit_status = crate::commands::messaging::exec::describe_status(status);
+        let exit_status = describe_status(status);
         local_error(format!(
             "the hub {} exited during startup with {exit_status}; {last_line}",
             program.display()

@@ -1,13 +1,12 @@
 //! `hubbub legacy fleet report` and `hubbub legacy fleet runs`, which read the reports of finished
 //! test runs from the hub's history.
 
-use crate::commands::lists::warn_missing_servers;
 use clap::Args;
 use hubbub_client::Error;
 use hubbub_client::reply::HistoryReply;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, print_result};
+use hubbub_console::output::{Output, print_result, warn_missing_servers};
 use hubbub_console::table::{Table, format_seconds};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::fleet::{FleetReport, REPORTS_CHANNEL};

@@ -10,6 +10,7 @@ use super::writer::ACK_BYTE;
 use async_process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use async_std::future::timeout;
 use futures::AsyncWriteExt;
+use hubbub_console::exit::describe_status;
 use hubbub_console::output::print_error;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -110,10 +111,7 @@ impl WriterProcess {
                 })?;
             let Some(line) = line else {
                 let status = self.child.status().await;
-                let exit_status = status.map_or_else(
-                    |e| e.to_string(),
-                    crate::commands::messaging::exec::describe_status,
-                );
+                let exit_status = status.map_or_else(|e| e.to_string(), describe_status);
                 return Err(local_error(format!(
                     "the writer terminated unexpectedly with {exit_status}"
                 )));

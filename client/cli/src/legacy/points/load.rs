@@ -2,9 +2,9 @@
 //! thread and classifies their results.
 
 use super::response::fetch_points;
-use crate::commands::bench::report::Latencies;
 use crate::legacy::connection::{CLOSED_MESSAGE, RequestError};
 use futures::stream::{FuturesUnordered, StreamExt};
+use hubbub_console::latency::Latencies;
 use hubbub_shared::clock;
 use std::cell::Cell;
 use std::io;
@@ -58,7 +58,7 @@ impl LoadResult {
     fn new(clients: u64) -> Self {
         LoadResult {
             clients,
-            latencies: Latencies::new(),
+            latencies: Latencies::default(),
             failed: [0; FAILURE_KIND_COUNT],
             first_failure: None,
             peak_concurrency: 0,

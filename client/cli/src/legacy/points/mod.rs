@@ -12,12 +12,12 @@ mod report;
 mod response;
 
 use super::connection::{at_help, raise_fd_limit, select_address};
-use crate::commands::bench::common::with_progress;
 use blocking::{BACKLOG, BlockingServer};
 use clap::Args;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_result;
+use hubbub_console::progress::with_progress;
 use hubbub_shared::legacy::POINTS;
 use load::{LoadResult, run_load};
 use report::{LoadReport, ServerResult};

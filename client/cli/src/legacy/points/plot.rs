@@ -174,7 +174,7 @@ fn escape_xml(text: &str) -> String {
 mod tests {
     use super::super::report::tests::example;
     use super::*;
-    use crate::commands::bench::report::Latencies;
+    use hubbub_console::latency::Latencies;
 
     #[test]
     fn each_line_ends_at_served_fraction() {
@@ -211,7 +211,7 @@ mod tests {
     fn plot_handles_zero_served_clients() {
         let mut report = example();
         for server in &mut report.servers {
-            server.result.latencies = Latencies::new();
+            server.result.latencies = Latencies::default();
         }
         assert!(draw(&report).contains(": 0 served"));
     }

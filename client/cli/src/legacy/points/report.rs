@@ -2,8 +2,8 @@
 
 use super::blocking::BACKLOG;
 use super::load::{FAILURE_KINDS, FailureKind, LoadResult};
-use crate::commands::bench::report::{latency_columns, round};
 use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::latency::{latency_columns, round};
 use hubbub_console::style::Style;
 use hubbub_console::table::Table;
 use hubbub_console::units::format_count;
@@ -125,12 +125,12 @@ impl LoadReport {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::commands::bench::report::Latencies;
+    use hubbub_console::latency::Latencies;
 
     /// Returns a report for 1,000 clients, five of which time out on the blocking server.
     pub(crate) fn example() -> LoadReport {
         let result = |scale: u64, served: u64| {
-            let mut latencies = Latencies::new();
+            let mut latencies = Latencies::default();
             for n in 1..=served {
                 latencies.record(Duration::from_micros(n * scale));
             }

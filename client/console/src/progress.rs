@@ -2,44 +2,66 @@
 //!
 //! Each bar is erased when it is dropped.
 
+use async_io::Timer;
 use console::{Term, measure_text_width};
+use futures::{FutureExt, pin_mut, select_biased};
 use hubbub_shared::clock;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The interval between updates of a bar that is driven by a timer.
-pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+pub const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_REDRAWS_PER_SECOND: u8 = 10;
 /// The number of steps in a [`fraction_bar`].
 const FRACTION_STEPS: u64 = 1000;
 
+/// Awaits `work` while displaying a progress bar. `completed` counts how many of the `total` items
+/// are complete.
+pub async fn with_progress<T>(
+    work: impl Future<Output = T>,
+    total: u64,
+    completed: &AtomicU64,
+) -> T {
+    let bar = bar(total, "{human_pos} of {human_len}, {per_sec:0}");
+    let work = work.fuse();
+    pin_mut!(work);
+    loop {
+        select_biased! {
+            output = work => return output,
+            _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {
+                bar.set_position(completed.load(Ordering::Relaxed).min(total));
+            }
+        }
+    }
+}
+
 /// Returns a bar with `len` steps. `details` is an indicatif template for the text after the bar.
-pub(crate) fn bar(len: u64, details: &str) -> ProgressBar {
+fn bar(len: u64, details: &str) -> ProgressBar {
     let template = format!("{{prefix}}[{{bar:24}}] {{percent:>3}} %  {details}");
     with_template(Some(len), &template)
 }
 
 /// Returns a bar to update with [`set_fraction`].
-pub(crate) fn fraction_bar() -> ProgressBar {
+pub fn fraction_bar() -> ProgressBar {
     bar(FRACTION_STEPS, "{wide_msg}")
 }
 
 /// Sets the completed fraction, between 0 and 1, and the message of a [`fraction_bar`].
-pub(crate) fn set_fraction(bar: &ProgressBar, fraction: f64, message: String) {
+pub fn set_fraction(bar: &ProgressBar, fraction: f64, message: String) {
     let position = (fraction * FRACTION_STEPS as f64) as u64;
     // `set_position` would draw an extra frame with the previous message.
     bar.clone().with_position(position).set_message(message);
 }
 
 /// Returns `elapsed / total`, avoiding a division by zero.
-pub(crate) fn elapsed_fraction(elapsed: Duration, total: Duration) -> f64 {
+pub fn elapsed_fraction(elapsed: Duration, total: Duration) -> f64 {
     elapsed.as_secs_f64() / total.as_secs_f64().max(1e-9)
 }
 
 /// Returns a target that draws to standard error, or a hidden target if that is not a terminal.
-pub(crate) fn draw_target() -> ProgressDrawTarget {
+pub fn draw_target() -> ProgressDrawTarget {
     let term = Term::buffered_stderr();
     if term.is_term() {
         let terminal = Terminal {
@@ -54,22 +76,22 @@ pub(crate) fn draw_target() -> ProgressDrawTarget {
 
 /// A line of text that is redrawn in place.
 #[derive(Default)]
-pub(crate) struct StatusLine(Option<ProgressBar>);
+pub struct StatusLine(Option<ProgressBar>);
 
 impl StatusLine {
     /// Replaces the text, truncating it to the width of the terminal.
-    pub(crate) fn show(&mut self, text: String) {
+    pub fn show(&mut self, text: String) {
         self.0.get_or_insert_with(text_only_bar).set_message(text);
     }
 
     /// Erases the line.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.0 = None;
     }
 }
 
 /// A message counter that appears once an operation has run for a second.
-pub(crate) struct MessageCounter {
+pub struct MessageCounter {
     enabled: bool,
     started: Instant,
     bar: Option<ProgressBar>,
@@ -78,7 +100,7 @@ pub(crate) struct MessageCounter {
 impl MessageCounter {
     const INITIAL_DELAY: Duration = Duration::from_secs(1);
 
-    pub(crate) fn new(enabled: bool) -> Self {
+    pub fn new(enabled: bool) -> Self {
         MessageCounter {
             enabled,
             started: clock::now(),
@@ -87,7 +109,7 @@ impl MessageCounter {
     }
 
     /// Updates the message count. If the completed `fraction` is known, also shows a bar.
-    pub(crate) fn tick(&mut self, messages: u64, fraction: Option<f64>) {
+    pub fn tick(&mut self, messages: u64, fraction: Option<f64>) {
         let elapsed = clock::since(self.started);
         if !self.enabled || elapsed < Self::INITIAL_DELAY {
             return;
@@ -107,7 +129,7 @@ impl MessageCounter {
     }
 
     /// Erases the counter.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.bar = None;
     }
 }
