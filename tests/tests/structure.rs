@@ -211,6 +211,7 @@ fn crate_roots() -> Vec<PathBuf> {
         "client/src/lib.rs",
         "client/cli/src/main.rs",
         "client/console/src/lib.rs",
+        "client/legacy/src/lib.rs",
         "client/tui/src/lib.rs",
     ];
     server_crates

@@ -9,8 +9,7 @@ use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
 use crate::commands::people::{directory, invite, private, signup};
 use crate::commands::{bench, docs, lists, login, ping, properties};
-use crate::legacy::LegacyCommand;
-use crate::{legacy, text_args};
+use crate::text_args;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -18,6 +17,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::credentials;
 use hubbub_console::exit::{self, Exit, Failure};
 use hubbub_console::ping::PingArgs;
+use hubbub_legacy_client::LegacyCommand;
 use std::ffi::OsString;
 
 const EXAMPLES: &str = "\
@@ -584,7 +584,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Completions(args) => docs::completions(Cli::command(), args),
         CliCommand::Man(args) => docs::man(Cli::command(), args),
         CliCommand::Legacy(command) | CliCommand::LegacyAlias(command) => {
-            return legacy::run(globals, command).await;
+            return hubbub_legacy_client::run(globals, command).await;
         }
     }?;
     Ok(Exit::Success)

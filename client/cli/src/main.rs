@@ -2,7 +2,6 @@
 
 mod cli;
 mod commands;
-mod legacy;
 mod text_args;
 
 use std::process::ExitCode;

@@ -1,5 +1,5 @@
-//! Support code shared by the `hubbub` command and its terminal UI: connection options, saved
-//! credentials, exit codes and output formatting.
+//! Support code shared by the `hubbub` command, its terminal UI and its legacy clients: connection
+//! options, saved credentials, exit codes, progress bars and output formatting.
 //!
 //! This crate is internal. Programs that connect to a hub use `hubbub-client`.
 

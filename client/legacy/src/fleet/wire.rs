@@ -1,7 +1,7 @@
 //! A fleet test client's line-based connection to the coordinator, the server that runs the test.
 
 use super::abort::{Abort, interruptible};
-use crate::legacy::connection::{RequestError, resolve, with_timeout};
+use crate::connection::{RequestError, resolve, with_timeout};
 use async_signal::Signals;
 use async_std::net::TcpStream;
 use futures::{AsyncRead, AsyncReadExt, AsyncWriteExt};

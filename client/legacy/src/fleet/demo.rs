@@ -7,7 +7,7 @@ use super::abort::{Abort, interruptible, local_error, register_stop_signals};
 use super::plan::Plan;
 use super::reports;
 use super::work_dir::WorkDir;
-use crate::legacy::hubbubd::{find_program, last_log_lines, wait_until_ready};
+use crate::hubbubd::{find_program, last_log_lines, wait_until_ready};
 use async_io::Timer;
 use async_process::{Child, Command, Stdio};
 use async_signal::Signals;

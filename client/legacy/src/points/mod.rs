@@ -51,7 +51,7 @@ Examples:
 With --clients, runs a load test with up to --at-once concurrent clients: first against the server, then \
 for comparison against an in-process blocking server that serves one client at a time. A client counts as \
 served once it has received the whole response, and as failed after --timeout (30s by default).")]
-pub(crate) struct PointsArgs {
+pub struct PointsArgs {
     #[arg(long, value_name = "ADDR", help = at_help(&POINTS))]
     at: Option<String>,
     /// Run a load test with this many clients

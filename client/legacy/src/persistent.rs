@@ -34,7 +34,7 @@ Examples:
   hubbub legacy persistent bench --msgs 100k
 
 The server accepts this protocol on its client port.")]
-pub(crate) struct PersistentArgs {
+pub struct PersistentArgs {
     #[command(subcommand)]
     command: PersistentCommand,
     #[command(flatten)]

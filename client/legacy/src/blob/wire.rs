@@ -3,7 +3,7 @@
 //! Each connection carries one request and one response. The response decoder performs no I/O;
 //! [`BlobStream`] owns the socket.
 
-use crate::legacy::connection::{RequestError, with_timeout};
+use crate::connection::{RequestError, with_timeout};
 use async_io::Async;
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_console::exit::{Exit, Failure};

@@ -32,8 +32,7 @@ async fn send_logged(
     json: bool,
     out: &mut Output,
 ) -> Result<String, Failure> {
-    let into_failure =
-        |error: crate::legacy::connection::RequestError| error.into_failure(server.addr);
+    let into_failure = |error: crate::connection::RequestError| error.into_failure(server.addr);
     let mut connection = server.connect().await.map_err(into_failure)?;
     connection.send(request).await.map_err(into_failure)?;
     // Flush each line so that it appears as the event happens.

@@ -5,7 +5,7 @@
 //! published results are printed for comparison.
 
 use super::wire::{BlobEndpoint, Framing};
-use crate::legacy::connection::raise_fd_limit;
+use crate::connection::raise_fd_limit;
 use async_process::{Command, Stdio};
 use clap::Args;
 use futures::stream::{FuturesUnordered, StreamExt};

@@ -39,7 +39,7 @@ Examples:
   hubbub legacy blob status && hubbub legacy blob shutdown
 
 Each request uses a separate connection.")]
-pub(crate) struct BlobArgs {
+pub struct BlobArgs {
     #[arg(long, global = true, value_name = "ADDR", help = at_help(&BLOB))]
     at: Option<String>,
     /// Send JSON without a length prefix

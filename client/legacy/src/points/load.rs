@@ -2,7 +2,7 @@
 //! thread and classifies their results.
 
 use super::response::fetch_points;
-use crate::legacy::connection::{CLOSED_MESSAGE, RequestError};
+use crate::connection::{CLOSED_MESSAGE, RequestError};
 use futures::stream::{FuturesUnordered, StreamExt};
 use hubbub_console::latency::Latencies;
 use hubbub_shared::clock;

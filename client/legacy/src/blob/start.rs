@@ -4,10 +4,8 @@
 //! Only one instance runs at a time.
 
 use super::control::{BLOB, BlobServer, find_servers};
-use crate::legacy::connection::{RequestError, with_timeout};
-use crate::legacy::hubbubd::{
-    PROGRAM, find_program, last_log_lines, path_failure, wait_until_ready,
-};
+use crate::connection::{RequestError, with_timeout};
+use crate::hubbubd::{PROGRAM, find_program, last_log_lines, path_failure, wait_until_ready};
 use async_process::{Command, Stdio};
 use clap::Args;
 use hubbub_console::connect::{Globals, default_data_dir};

@@ -1,7 +1,7 @@
 //! Fetches and parses the response of a points server: 81 bytes of fixed text and random data,
 //! which encodes two points.
 
-use crate::legacy::connection::{RequestError, with_timeout};
+use crate::connection::{RequestError, with_timeout};
 use async_io::Async;
 use futures::AsyncReadExt;
 use hubbub_shared::legacy::points::{

@@ -16,7 +16,7 @@ use hubbub_console::exit::{Exit, Failure};
 
 /// The subcommands of `hubbub legacy`, one per protocol.
 #[derive(Debug, Subcommand)]
-pub(crate) enum LegacyCommand {
+pub enum LegacyCommand {
     Blob(blob::BlobArgs),
     Fleet(fleet::FleetArgs),
     Persistent(persistent::PersistentArgs),
@@ -24,7 +24,7 @@ pub(crate) enum LegacyCommand {
 }
 
 /// Runs `hubbub legacy`.
-pub(crate) async fn run(globals: &Globals, command: LegacyCommand) -> Result<Exit, Failure> {
+pub async fn run(globals: &Globals, command: LegacyCommand) -> Result<Exit, Failure> {
     match command {
         LegacyCommand::Blob(args) => return blob::run(globals, args).await,
         LegacyCommand::Fleet(args) => fleet::run(globals, args).await,

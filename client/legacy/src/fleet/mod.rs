@@ -33,7 +33,7 @@ Examples:
 
 The coordinator is part of the server: hubbubd --legacy fleet. Five clients run concurrently and the rest \
 wait in a queue. A run ends when all of its clients have disconnected.")]
-pub(crate) struct FleetArgs {
+pub struct FleetArgs {
     #[arg(long, global = true, value_name = "ADDR", help = at_help(&FLEET))]
     at: Option<String>,
     #[command(subcommand)]
