@@ -10,11 +10,11 @@ use hubbub_server::app::reload::Reloader;
 use hubbub_server::app::{self, systemd};
 use hubbub_server::config::{self, HostInfo, LoadedConfig, RESERVED_FDS, ServerSelector};
 use hubbub_server::control;
+use hubbub_shared::host;
 use log::LevelFilter;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 use std::alloc::System;
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -276,24 +276,6 @@ fn preallocate_fd_table(clients: usize) {
     );
 }
 
-/// Returns `$XDG_RUNTIME_DIR` if it is a directory owned by this user. After `su`, it may belong to
-/// another user.
-fn runtime_dir() -> Option<PathBuf> {
-    let path = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
-    let metadata = std::fs::metadata(&path).ok()?;
-    (path.is_absolute() && metadata.is_dir() && metadata.uid() == getuid().as_raw()).then_some(path)
-}
-
-/// Returns the user's base directory for data, according to the XDG Base Directory Specification.
-fn data_home() -> Option<PathBuf> {
-    let absolute = |key| {
-        std::env::var_os(key)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute())
-    };
-    absolute("XDG_DATA_HOME").or_else(|| Some(absolute("HOME")?.join(".local/share")))
-}
-
 fn host_info(fd_limit: Option<u64>) -> HostInfo {
     HostInfo {
         environment: std::env::vars_os().collect(),
@@ -302,8 +284,8 @@ fn host_info(fd_limit: Option<u64>) -> HostInfo {
             .to_string_lossy()
             .into_owned(),
         temp_dir: std::env::temp_dir(),
-        data_home: data_home(),
-        runtime_dir: runtime_dir(),
+        data_home: host::data_home(),
+        runtime_dir: host::runtime_dir(getuid().as_raw()),
         uid: getuid().as_raw(),
         prefers_text_logs: io::stdout().is_terminal() || logging::is_journal(io::stdout()),
         fd_limit,

@@ -12,6 +12,8 @@ pub mod datetime;
 pub mod duration;
 pub mod encoding;
 pub mod fingerprint;
+#[cfg(unix)]
+pub mod host;
 pub mod legacy;
 pub mod message;
 pub mod names;

@@ -107,6 +107,8 @@ fn to_json_line(value: &impl Serialize) -> Vec<u8> {
 /// The name of the file in the data directory that holds the operator token, which grants admin
 /// access.
 pub const TOKEN_FILE: &str = "operator.token";
+/// The default name of the pid file, in the data directory.
+pub const PID_FILE: &str = "hubbubd.pid";
 /// The data directory of the service installed by the Debian package. Command-line tools also
 /// search it.
 pub const SERVICE_DATA_DIR: &str = "/var/lib/hubbub";

@@ -10,9 +10,9 @@ use crate::units::parse_timeout;
 use crate::{credentials, known_servers, link};
 use clap::Args;
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
-use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::run_file::TOKEN_FILE;
+use hubbub_shared::{DEFAULT_CLIENT_ADDR, host};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::io::ErrorKind;
@@ -500,28 +500,17 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 /// Returns the server's default data directory according to the XDG Base Directory Specification.
 /// Relative paths in the environment are ignored, as the specification requires.
 pub fn default_data_dir() -> Option<PathBuf> {
-    xdg_dir("XDG_DATA_HOME", ".local/share")
+    Some(host::data_home()?.join("hubbub"))
 }
 
 /// Returns the directory for state that persists between invocations.
 pub fn state_dir() -> Option<PathBuf> {
-    xdg_dir("XDG_STATE_HOME", ".local/state")
+    Some(host::xdg_dir("XDG_STATE_HOME", ".local/state")?.join("hubbub"))
 }
 
 /// Returns the user's `hubbub` configuration directory.
 pub fn config_dir() -> Option<PathBuf> {
-    xdg_dir("XDG_CONFIG_HOME", ".config")
-}
-
-/// Returns `hubbub` in the XDG base directory `variable`, which defaults to `default` in `HOME`.
-fn xdg_dir(variable: &str, default: &str) -> Option<PathBuf> {
-    let absolute = |key| {
-        std::env::var_os(key)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute())
-    };
-    let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(default)));
-    Some(base?.join("hubbub"))
+    Some(host::xdg_dir("XDG_CONFIG_HOME", ".config")?.join("hubbub"))
 }
 
 #[cfg(test)]

@@ -3,8 +3,9 @@
 //! Each server registers by writing a *run file* to the runtime directory. The file holds the
 //! server's addresses, data directory and pid file path.
 
+use hubbub_shared::host::{self, canonical};
 use hubbub_shared::run_file::{
-    MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile, SERVICE_DATA_DIR,
+    MAX_RUN_FILE_BYTES, MAX_RUN_FILES, PID_FILE, RUN_FILE_SUFFIX, RunFile, SERVICE_DATA_DIR,
     default_runtime_dir,
 };
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
@@ -12,21 +13,15 @@ use rustix::io::Errno;
 use rustix::process::geteuid;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Returns the default runtime directory.
 pub fn runtime_dir() -> PathBuf {
     let uid = geteuid().as_raw();
-    let xdg_runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-    // After `su`, the variable may point to another user's directory, which must be ignored.
-    let is_owned_by_user = |path: &PathBuf| {
-        path.is_absolute()
-            && fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == uid)
-    };
     default_runtime_dir(
-        xdg_runtime_dir.filter(is_owned_by_user).as_deref(),
+        host::runtime_dir(uid).as_deref(),
         &std::env::temp_dir(),
         uid,
     )
@@ -35,21 +30,18 @@ pub fn runtime_dir() -> PathBuf {
 /// The maximum number of bytes read from a pid file. A process ID has at most ten digits.
 const MAX_PID_FILE_BYTES: u64 = 64;
 
-/// The default name of the pid file in a server's data directory. Must match the name that the
-/// server uses.
-const PID_FILE: &str = "hubbubd.pid";
-
 /// Returns the data directory of the server at the other end of a connection, if the current user
-/// runs that server on this machine. `addrs` holds the local and the remote address.
+/// runs that server on this machine. The last argument holds the local and the remote address.
 ///
 /// Any program could bind the port and impersonate a server, so this checks in `/proc` which
 /// process owns the remote socket.
 pub fn data_dir_of_connected_server(
     runtime_dir: &Path,
     default_dir: Option<PathBuf>,
-    addrs: (SocketAddr, SocketAddr),
+    (local, peer): (SocketAddr, SocketAddr),
 ) -> Option<PathBuf> {
-    let socket = remote_socket_name(addrs)?;
+    let socket = host::tcp_sockets()
+        .find(|socket| socket.local == canonical(peer) && socket.remote == canonical(local))?;
     let registered = run_files(runtime_dir)
         .into_iter()
         .map(|run_file| (run_file.data_dir, run_file.pid_file));
@@ -59,54 +51,9 @@ pub fn data_dir_of_connected_server(
     let mut servers = registered.chain(default_dirs.map(|dir| (dir.clone(), dir.join(PID_FILE))));
     servers
         .find(|(_, pid_file)| {
-            LiveServer::from_pid_file(pid_file).is_some_and(|server| server.owns_socket(&socket))
+            LiveServer::from_pid_file(pid_file).is_some_and(|server| socket.is_held_by(server.pid))
         })
         .map(|(dir, _)| dir)
-}
-
-/// Returns the name of the socket at the other end of a local connection, in the form
-/// `socket:[INODE]` that `/proc/PID/fd` uses. Works only on Linux.
-fn remote_socket_name((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
-    // A server that listens on [::] sees IPv4 clients at mapped IPv6 addresses.
-    let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
-    let expected = Some((canonical(peer), canonical(local)));
-    ["/proc/net/tcp", "/proc/net/tcp6"]
-        .iter()
-        .find_map(|table| {
-            let table = fs::read_to_string(table).ok()?;
-            let mut rows = table
-                .lines()
-                .map(|row| row.split_ascii_whitespace().collect::<Vec<_>>());
-            let row = rows.find(|row| match row[..] {
-                [_, local, remote, ..] => {
-                    parse_proc_addr(local).zip(parse_proc_addr(remote)) == expected
-                }
-                _ => false,
-            })?;
-            // The tenth column is the inode.
-            Some(format!("socket:[{}]", row.get(9)?))
-        })
-}
-
-/// Parses an address in `/proc/net/tcp`: 32-bit words in native byte order followed by the port,
-/// all in hexadecimal.
-fn parse_proc_addr(text: &str) -> Option<SocketAddr> {
-    let (ip, port) = text.split_once(':')?;
-    let word = |offset: usize| {
-        Some(
-            u32::from_str_radix(ip.get(offset..offset + 8)?, 16)
-                .ok()?
-                .to_ne_bytes(),
-        )
-    };
-    let ip = match ip.len() {
-        8 => IpAddr::from(word(0)?),
-        _ => {
-            let bytes = [word(0)?, word(8)?, word(16)?, word(24)?].concat();
-            IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical()
-        }
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// Reads the run files in `runtime_dir`. A file may belong to a server that has exited; use
@@ -165,16 +112,6 @@ impl LiveServer {
             pid: text.trim_ascii().parse().ok()?,
             pid_file,
         })
-    }
-
-    /// Returns `true` if the process has `socket` open.
-    fn owns_socket(&self, socket: &str) -> bool {
-        let Ok(files) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else {
-            return false;
-        };
-        files
-            .flatten()
-            .any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == socket))
     }
 
     /// Blocks until the process exits.

@@ -21,7 +21,7 @@ mod web;
 
 pub use cluster::{DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
 pub use options::{OPTIONS, command, example};
-pub use paths::{PID_FILE, ServerSelector, load_selector};
+pub use paths::{ServerSelector, load_selector};
 pub use sources::OptionSource;
 pub use store::StoreConfig;
 pub use tls::TlsConfig;
@@ -79,7 +79,7 @@ pub struct Config {
     /// The maximum number of threads for CPU-intensive requests.
     pub workers: usize,
     pub data_dir: MaybeDefault<PathBuf>,
-    /// The pid file, if configured. Defaults to [`PID_FILE`] in the data directory.
+    /// The pid file, if configured. Defaults to `hubbubd.pid` in the data directory.
     pub pid_file: Option<PathBuf>,
     pub ready_file: Option<PathBuf>,
     /// Whether to accept connections from other machines without authentication.

@@ -6,11 +6,8 @@ use super::cluster::DEFAULT_CLUSTER;
 use super::{ConfigErrors, HostInfo, MaybeDefault, Resolver, options};
 use clap::ArgMatches;
 use hubbub_shared::names::ClientName;
-use hubbub_shared::run_file;
+use hubbub_shared::run_file::{self, PID_FILE};
 use std::path::PathBuf;
-
-/// The name of the pid file in the data directory.
-pub const PID_FILE: &str = "hubbubd.pid";
 
 /// The options that select a server for `status`, `shutdown` and the database subcommands. Loaded
 /// separately from [`super::Config`], so that these commands work even if other options are

@@ -4,11 +4,11 @@
 //! the servers registered in the runtime directory, and the system service.
 
 use super::pid_file::{self, PidFileState};
-use crate::config::{PID_FILE, ServerSelector, StoreConfig};
+use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
 use hubbub_cluster::discovery::runtime_dir::RuntimeDir;
 use hubbub_runtime::files::data_dir::Marker;
-use hubbub_shared::run_file::{ReadyInfo, RunFile, SERVICE_DATA_DIR};
+use hubbub_shared::run_file::{PID_FILE, ReadyInfo, RunFile, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 
 /// The error for a database subcommand on a hub that has no database file.

@@ -10,7 +10,7 @@ mod locate;
 pub(crate) use database::{load_retention, with_recovery_hint};
 
 use super::Resources;
-use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
+use crate::config::{Config, MaybeDefault, TlsConfig};
 use crate::control::{PidFile, ReadyInfo, describe_port_owner};
 use anyhow::{Context, bail};
 use hubbub_auth::operator::OperatorToken;
@@ -24,7 +24,7 @@ use hubbub_net::tls::certificates::{self, TlsFiles};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
-use hubbub_shared::run_file::RunFile;
+use hubbub_shared::run_file::{PID_FILE, RunFile};
 use rustix::io::Errno;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
