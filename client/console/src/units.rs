@@ -86,15 +86,7 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
 
 /// Formats a number with thousands separators: `1,234,567`.
 pub fn format_count(number: u64) -> String {
-    let digits = number.to_string();
-    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
+    indicatif::HumanCount(number).to_string()
 }
 
 /// Formats a size with a decimal prefix: `12 B`, `900 kB`, `2.4 MB`.

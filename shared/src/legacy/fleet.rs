@@ -3,6 +3,7 @@
 //! The fleet protocol coordinates a *test run*, in which test clients write files and report
 //! statistics. The server acts as the coordinator.
 
+use crate::encoding::text::pluralize;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// The channel that retains the reports of all test runs.
@@ -159,11 +160,13 @@ const TEXT_COLUMNS: [usize; 2] = [1, 8];
 impl FleetReport {
     /// Returns a one-line summary.
     pub fn headline(&self) -> String {
-        let count = self.clients.len();
-        let clients = if count == 1 { "client" } else { "clients" };
         format!(
-            "Fleet run {}: {count} {clients}, {} passed, {} aborted, {:.1} s",
-            self.run, self.passed, self.aborted, self.seconds
+            "Fleet run {}: {}, {} passed, {} aborted, {:.1} s",
+            self.run,
+            pluralize(self.clients.len(), "client"),
+            self.passed,
+            self.aborted,
+            self.seconds
         )
     }
 

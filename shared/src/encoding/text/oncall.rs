@@ -7,7 +7,7 @@ use super::rows::{RowWriter, field, list_summary, pluralize, quoted, with_omissi
 use crate::duration::whole_months;
 use crate::protocol::oncall::{
     ContactInfo, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyInfo, PolicyReply,
-    RecipientInfo, RotationInfo, RotationReply, RotationsReply, StepInfo,
+    RecipientInfo, RotationInfo, RotationReply, RotationsReply, ShiftInfo, StepInfo,
 };
 
 /// Returns the warning about a rotation that is [unused](RotationInfo::unused).
@@ -82,6 +82,14 @@ pub fn recipient_summary(info: &RecipientInfo) -> String {
         })
         .collect();
     format!("{who} by {}", methods.join(", "))
+}
+
+/// Says how the person on call is paged, such as `by mail, sms`.
+pub fn reached_by(shift: &ShiftInfo) -> String {
+    match &shift.methods[..] {
+        [] => "cannot be paged".to_owned(),
+        methods => format!("by {}", methods.join(", ")),
+    }
 }
 
 /// Describes a rotation's order and times, such as `rotation ops: ann bob every=7d from=…`. The
@@ -166,10 +174,7 @@ pub(super) fn rotations(list: &RotationsReply, rows: &mut RowWriter<'_>) -> Stri
 fn rotation_rows(rotation: &RotationInfo, rows: &mut RowWriter<'_>) {
     rows.row(&(rotation_heading(rotation) + &field("applies", rotation.applies_at.as_ref())));
     for shift in &rotation.shifts {
-        let methods = match &shift.methods[..] {
-            [] => "cannot be paged".to_owned(),
-            methods => format!("by {}", methods.join(", ")),
-        };
+        let methods = reached_by(shift);
         let origin = field("override", shift.override_id);
         rows.row(&format!(
             "  {} to {} {} {methods}{origin}",

@@ -5,12 +5,12 @@ use crate::commands::runner::{Runner, TokenUse};
 use chrono::{DateTime, NaiveDateTime};
 use clap::Args;
 use console::measure_text_width;
-use hubbub_client::oncall::{Impact, Obstacle, OncallReply, PolicyInfo, RotationInfo, ShiftInfo};
+use hubbub_client::oncall::{Impact, Obstacle, OncallReply, PolicyInfo, RotationInfo};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, print_warning};
 use hubbub_shared::encoding::text::oncall::{
-    policy_heading, recipient_summary, step_start, unused_warnings,
+    policy_heading, reached_by, recipient_summary, step_start, unused_warnings,
 };
 use hubbub_shared::{Op, clock, datetime};
 use jiff::Timestamp;
@@ -133,14 +133,6 @@ fn first_page(policy: &PolicyInfo) -> String {
         }
     }
     format!("policy {} pages nobody", policy.name)
-}
-
-/// Describes how the person of a shift is paged, such as `by webpush, sms`.
-pub(super) fn reached_by(shift: &ShiftInfo) -> String {
-    match &shift.methods[..] {
-        [] => "cannot be paged".to_owned(),
-        methods => format!("by {}", methods.join(", ")),
-    }
 }
 
 /// Rewrites the times in a sentence of the hub, such as `2027-01-04T08:00Z`, in the user's zone.

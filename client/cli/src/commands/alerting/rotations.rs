@@ -1,8 +1,6 @@
 //! `hubbub rotation`: manages the schedules in which people take turns being on call.
 
-use super::oncall::{
-    local_time, localize, parse_local_time, print_problems, print_wrapped, reached_by,
-};
+use super::oncall::{local_time, localize, parse_local_time, print_problems, print_wrapped};
 use super::{confirm_deletion, parse_duration_argument, parse_interval, require_new};
 use crate::commands::lists::report_empty;
 use crate::commands::runner::{Runner, TokenUse};
@@ -12,7 +10,9 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::table::Table;
-use hubbub_shared::encoding::text::oncall::{change_summary, rotation_heading, unused_warnings};
+use hubbub_shared::encoding::text::oncall::{
+    change_summary, reached_by, rotation_heading, unused_warnings,
+};
 use hubbub_shared::{Op, duration};
 use serde::Serialize;
 

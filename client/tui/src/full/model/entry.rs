@@ -280,10 +280,7 @@ fn truncate_affix(text: &str) -> &str {
 
 /// Encodes `text` as a JSON string payload.
 pub(crate) fn text_payload(text: &str) -> Box<RawValue> {
-    let mut raw = Vec::with_capacity(text.len() + 2);
-    hubbub_shared::encoding::escape::push_json_string(text, &mut raw);
-    let raw = String::from_utf8(raw).expect("escaping preserves UTF-8");
-    RawValue::from_string(raw).expect("an escaped string is valid JSON")
+    to_raw_value(text).expect("a string is valid JSON")
 }
 
 /// Parses an RFC 3339 timestamp into Unix milliseconds, or returns 0 if it is invalid.

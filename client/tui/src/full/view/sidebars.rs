@@ -5,6 +5,7 @@ use crate::full::app::App;
 use crate::full::input::picker::window;
 use crate::full::model::conversation::Conversation;
 use crate::full::text::sanitize::{sanitize_line, truncate, width};
+use hubbub_shared::encoding::text::pluralize;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
@@ -102,8 +103,7 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
         // A joined channel always has at least one member, so an empty list means that the members
         // have not been loaded yet.
         0 => String::new(),
-        1 => " 1 member".to_owned(),
-        n => format!(" {n} members"),
+        n => format!(" {}", pluralize(n, "member")),
     };
     let mut rows = vec![vec![(pad_or_truncate(&count, columns), app.theme.dim)]];
     for member in members.iter().take(height.saturating_sub(1)) {

@@ -7,6 +7,7 @@
 mod lexer;
 
 use super::sanitize::{sanitize, sanitize_line, truncate, width};
+use hubbub_shared::encoding::text::pluralize;
 use lexer::{Lexer, TokenKind, escape_unprintable, is_space, render_string};
 use serde_json::value::RawValue;
 use std::ops::Range;
@@ -153,7 +154,7 @@ pub(crate) fn expanded(raw: &str) -> HighlightedText {
     {
         out.text.push('\n');
         out.push(
-            &format!("… {more} more line{}", if more == 1 { "" } else { "s" }),
+            &format!("… {}", pluralize(more, "more line")),
             Highlight::Punctuation,
         );
     }
