@@ -59,6 +59,16 @@ impl Failure {
         Failure::new(Exit::Usage, message)
     }
 
+    /// Creates a failure for an error from the server or a service, or an unexpected response.
+    pub fn rejected(message: impl Into<String>) -> Self {
+        Failure::new(Exit::Rejected, message)
+    }
+
+    /// Creates a failure for a connection that could not be opened or was lost.
+    pub fn no_connection(message: impl Into<String>) -> Self {
+        Failure::new(Exit::NoConnection, message)
+    }
+
     pub fn timeout(message: impl Into<String>) -> Self {
         Failure::new(Exit::Timeout, message)
     }
@@ -67,7 +77,7 @@ impl Failure {
     /// by the hub, or `None` if the connection closed.
     pub fn stream_ended(error: Option<ProtocolError>) -> Self {
         error.map_or_else(
-            || Failure::new(Exit::NoConnection, "connection closed"),
+            || Failure::no_connection("connection closed"),
             Failure::from,
         )
     }
@@ -122,7 +132,7 @@ impl From<persistent::Error> for Failure {
             persistent::Error::Rejected { code, .. } if code == status_code(Code::Timeout) => {
                 Failure::timeout(escape_text(&error.to_string()))
             }
-            _ => Failure::new(Exit::Rejected, escape_text(&error.to_string())),
+            _ => Failure::rejected(escape_text(&error.to_string())),
         }
     }
 }

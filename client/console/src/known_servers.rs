@@ -4,7 +4,7 @@
 //! Like `ssh`, the client asks the user to confirm a fingerprint once and then saves it.
 
 use crate::connect::config_dir;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::private_file::{create_private_dir, replace_synced};
 use hubbub_client::{Error, Fingerprint};
 use hubbub_shared::encoding::escape::escape_text;
@@ -99,7 +99,7 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
              {fingerprint}\nIf the certificate was replaced on purpose, accept it with\n  \
              {command}"
         );
-        return Err(Failure::new(Exit::NoConnection, message));
+        return Err(Failure::no_connection(message));
     }
 
     // A proxy presents its own certificate, which `hubbubd status` cannot show.
@@ -116,7 +116,7 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
             "the certificate of {addr} is not signed by a trusted CA; its fingerprint is \
              {fingerprint}.\n{verify_hint} If it matches, accept it with\n  {command}\n{ca_hint}"
         );
-        return Err(Failure::new(Exit::NoConnection, message));
+        return Err(Failure::no_connection(message));
     }
 
     let mut answer = String::new();
@@ -130,8 +130,7 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
         save(&addr, *fingerprint);
         return Ok(true);
     }
-    Err(Failure::new(
-        Exit::NoConnection,
-        format!("not connected: the certificate of {addr} was not accepted"),
-    ))
+    Err(Failure::no_connection(format!(
+        "not connected: the certificate of {addr} was not accepted"
+    )))
 }

@@ -3,7 +3,7 @@
 
 use async_io::Async;
 use hubbub_console::connect::with_default_port;
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::LegacyProtocol;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -37,21 +37,18 @@ impl RequestError {
     /// Converts the error into a command failure that names the server's address.
     pub(super) fn into_failure(self, addr: impl std::fmt::Display) -> Failure {
         match self {
-            RequestError::Io(error) => Failure::new(Exit::NoConnection, format!("{addr}: {error}")),
+            RequestError::Io(error) => Failure::no_connection(format!("{addr}: {error}")),
             RequestError::Timeout(timeout) => Failure::timeout(format!(
                 "no response from {addr} within {}",
                 humantime::format_duration(timeout)
             )),
-            RequestError::Closed => Failure::new(
-                Exit::NoConnection,
-                format!("{addr}: {CLOSED_MESSAGE}; the server may be at its connection limit"),
-            ),
+            RequestError::Closed => Failure::no_connection(format!(
+                "{addr}: {CLOSED_MESSAGE}; the server may be at its connection limit"
+            )),
             RequestError::Truncated(message) => {
-                Failure::new(Exit::NoConnection, format!("{addr}: {message}"))
+                Failure::no_connection(format!("{addr}: {message}"))
             }
-            RequestError::Protocol(message) => {
-                Failure::new(Exit::Rejected, format!("{addr}: {message}"))
-            }
+            RequestError::Protocol(message) => Failure::rejected(format!("{addr}: {message}")),
         }
     }
 }
@@ -123,10 +120,10 @@ pub(super) async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAdd
 
 fn resolution_failure(at: &str, reason: &str) -> Failure {
     let hint = "expected HOST, HOST:PORT or a local port, such as 127.0.0.1:9500 or 9500";
-    Failure::new(
-        Exit::NoConnection,
-        format!("cannot resolve {}: {reason}; {hint}", escape_text(at)),
-    )
+    Failure::no_connection(format!(
+        "cannot resolve {}: {reason}; {hint}",
+        escape_text(at)
+    ))
 }
 
 /// Raises the soft file descriptor limit to the hard limit, and fails if that is too low for
@@ -167,6 +164,7 @@ fn fd_limit_message(connections: u64, needed: u64, limit: Rlimit) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_console::exit::Exit;
     use hubbub_shared::legacy::BLOB;
 
     #[test]

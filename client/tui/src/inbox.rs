@@ -10,7 +10,7 @@ use hubbub_client::{
     Client, Delivery, Error, Event, Events, Gap, IncomingRequest, Message, MessageId, Notice,
     Requests, Subscription,
 };
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
@@ -147,7 +147,7 @@ impl Inbox {
             .as_ref()
             .map(|error| format!(": {error}"))
             .unwrap_or_default();
-        Failure::new(Exit::NoConnection, format!("connection closed{reason}"))
+        Failure::no_connection(format!("connection closed{reason}"))
     }
 
     /// Returns `true` if the session is subscribed to exactly this pattern.

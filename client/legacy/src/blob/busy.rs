@@ -189,7 +189,7 @@ async fn run_client(server: &BlobEndpoint) -> ClientResult {
             let message = format!(
                 "{request}: {actual} instead of {prefix}{suffix} ({bytes} bytes, expected {length})"
             );
-            Err(Failure::new(Exit::Rejected, message))
+            Err(Failure::rejected(message))
         });
         match checked {
             Ok(()) => result.latencies_us.push(latency.as_nanos() as f64 / 1e3),

@@ -189,7 +189,7 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
         let message = servers
             .first()
             .map_or_else(not_running, BlobServer::unmanaged_message);
-        return Err(Failure::new(Exit::Rejected, message));
+        return Err(Failure::rejected(message));
     };
 
     let pid = server.run_file.ready.pid;

@@ -9,7 +9,7 @@ use crate::hubbubd::{PROGRAM, find_program, last_log_lines, path_failure, wait_u
 use async_process::{Command, Stdio};
 use clap::Args;
 use hubbub_console::connect::{Globals, default_data_dir};
-use hubbub_console::exit::{Exit, Failure, describe_status};
+use hubbub_console::exit::{Failure, describe_status};
 use hubbub_console::output::{print_notice, print_result};
 use hubbub_console::private_file::{create_private_dir, open_private};
 use hubbub_shared::run_file::ReadyInfo;
@@ -156,10 +156,9 @@ pub(super) async fn run(
         Ok(info) => return print_started(globals, &info, &log_path),
         Err(Some(status)) => {
             let exit_status = describe_status(status);
-            Failure::new(
-                Exit::Rejected,
-                format!("{PROGRAM} exited during startup with {exit_status}"),
-            )
+            Failure::rejected(format!(
+                "{PROGRAM} exited during startup with {exit_status}"
+            ))
         }
         Err(None) => {
             let _ = child.kill();
@@ -180,10 +179,9 @@ pub(super) async fn run(
 
 fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), Failure> {
     let Some(addr) = info.legacy.get(BLOB) else {
-        return Err(Failure::new(
-            Exit::Rejected,
-            format!("this {PROGRAM} does not support the blob protocol"),
-        ));
+        return Err(Failure::rejected(format!(
+            "this {PROGRAM} does not support the blob protocol"
+        )));
     };
     let result = json!({ "pid": info.pid, "address": addr, "log": log });
     print_result(globals.json, &result, |out| {
@@ -238,10 +236,7 @@ fn already_running_failure(server: &BlobServer) -> Failure {
     } else {
         format!(" (the hub {})", server.run_file.ready.name)
     };
-    Failure::new(
-        Exit::Rejected,
-        format!("already running: {location}{suffix}"),
-    )
+    Failure::rejected(format!("already running: {location}{suffix}"))
 }
 
 /// Takes an exclusive lock on `path`, waiting for any other `start` command. Closing the returned

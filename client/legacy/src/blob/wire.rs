@@ -6,7 +6,7 @@
 use crate::connection::{RequestError, with_timeout};
 use async_io::Async;
 use futures::{AsyncReadExt, AsyncWriteExt};
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::net::{SocketAddr, TcpStream};
@@ -169,7 +169,7 @@ pub(super) fn parse_error(response: &str) -> Option<Failure> {
         return None;
     }
     let parsed: ErrorResponse = serde_json::from_str(response).ok()?;
-    Some(Failure::new(Exit::Rejected, parsed.error))
+    Some(Failure::rejected(parsed.error))
 }
 
 /// The address of a blob server and the settings for connecting to it.
@@ -249,6 +249,7 @@ impl BlobStream {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_console::exit::Exit;
     use proptest::collection::vec;
     use proptest::prelude::*;
 

@@ -3,7 +3,7 @@
 use async_signal::{Signal, Signals};
 use futures::StreamExt;
 use futures::future::{Either, select};
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::output::print_error;
 use std::future::Future;
 
@@ -41,7 +41,7 @@ impl Abort {
 /// Creates an error for a local problem, such as invalid arguments, a disk error or a failed child
 /// process.
 pub(super) fn local_error(message: impl Into<String>) -> Abort {
-    Abort::Failure(Failure::new(Exit::Usage, message))
+    Abort::Failure(Failure::usage(message))
 }
 
 /// Registers handlers for the signals that stop a command.

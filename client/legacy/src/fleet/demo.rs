@@ -17,7 +17,7 @@ use futures::future::join_all;
 use futures::{AsyncReadExt, FutureExt, StreamExt, select_biased};
 use hubbub_client::{Delivery, Options, Subscription};
 use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure, describe_status};
+use hubbub_console::exit::{Failure, describe_status};
 use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::progress::{
     REFRESH_INTERVAL, draw_target, elapsed_fraction, fraction_bar, set_fraction,
@@ -97,10 +97,10 @@ pub(super) async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> 
     }
     out.flush()?;
     if report.aborted > 0 {
-        return Err(Failure::new(Exit::Rejected, "a client was aborted").into());
+        return Err(Failure::rejected("a client was aborted").into());
     }
     if report.clients.len() < CLIENTS.len() {
-        return Err(Failure::new(Exit::Rejected, "not all clients ran").into());
+        return Err(Failure::rejected("not all clients ran").into());
     }
     Ok(())
 }
@@ -357,8 +357,7 @@ impl RunMonitor {
                 Ok(())
             }
             Some(Delivery::Gap(_) | Delivery::Reconnected) => Ok(()),
-            Some(Delivery::Disconnected) | None => Err(Failure::new(
-                Exit::NoConnection,
+            Some(Delivery::Disconnected) | None => Err(Failure::no_connection(
                 "lost the connection to the coordinator",
             )),
         }

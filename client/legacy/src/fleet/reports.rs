@@ -5,7 +5,7 @@ use clap::Args;
 use hubbub_client::Error;
 use hubbub_client::reply::HistoryReply;
 use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_result, warn_missing_servers};
 use hubbub_console::table::{Table, format_seconds};
 use hubbub_shared::encoding::escape::escape_text;
@@ -45,18 +45,15 @@ pub(super) async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Fa
             .find(|(_, report)| report.run == *run),
     };
     let Some((raw, report)) = found else {
-        return Err(Failure::new(
-            Exit::Rejected,
-            match &args.run {
-                Some(run) => {
-                    format!(
-                        "no report for run {}; list the runs with `hubbub legacy fleet runs`",
-                        escape_text(run)
-                    )
-                }
-                None => "this hub has no reports of finished fleet runs".to_owned(),
-            },
-        ));
+        return Err(Failure::rejected(match &args.run {
+            Some(run) => {
+                format!(
+                    "no report for run {}; list the runs with `hubbub legacy fleet runs`",
+                    escape_text(run)
+                )
+            }
+            None => "this hub has no reports of finished fleet runs".to_owned(),
+        }));
     };
 
     print_result(globals.json, &raw, |out| out.text(&format_report(&report)))

@@ -6,7 +6,7 @@ use async_signal::Signals;
 use async_std::net::TcpStream;
 use futures::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use hubbub_console::connect::with_default_port;
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::FLEET;
 use std::io;
@@ -52,10 +52,9 @@ impl CoordinatorLink {
             |at| with_default_port(at, FLEET.port),
         );
         let connect_failure = |reason: String| {
-            Failure::new(
-                Exit::NoConnection,
-                format!("no coordinator at {at}: {reason}; {START_COORDINATOR_HINT}"),
-            )
+            Failure::no_connection(format!(
+                "no coordinator at {at}: {reason}; {START_COORDINATOR_HINT}"
+            ))
         };
         let addrs = resolve(at, timeout).await?;
         let connecting = with_timeout(timeout, async { Ok(TcpStream::connect(&*addrs).await?) });
@@ -96,7 +95,7 @@ impl CoordinatorLink {
             self.addr,
             escape_text(response)
         );
-        Failure::new(Exit::NoConnection, message).into()
+        Failure::no_connection(message).into()
     }
 
     fn connection_lost_error(&self, reason: &str) -> Abort {
@@ -123,7 +122,7 @@ impl CoordinatorLink {
                 )
             }
         };
-        Failure::new(Exit::NoConnection, message).into()
+        Failure::no_connection(message).into()
     }
 }
 

@@ -182,7 +182,7 @@ pub(crate) async fn list_tokens(globals: &Globals, account: Option<&str>) -> Res
                 "account {} not found; see hubbub account list",
                 escape_text(name)
             );
-            return Err(Failure::new(Exit::Rejected, message));
+            return Err(Failure::rejected(message));
         }
         tokens.retain(|token| token.account.eq_ignore_ascii_case(name));
     }

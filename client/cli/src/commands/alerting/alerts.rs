@@ -234,7 +234,7 @@ async fn select(
             selected.push(occurrence(&alert));
         } else {
             let message = format!("found no alert {}; see hubbub alerts", quote(name));
-            return Err(Failure::new(Exit::Rejected, message));
+            return Err(Failure::rejected(message));
         }
     }
     Ok(selected)
@@ -255,7 +255,7 @@ fn only_one(open: &[&AlertInfo], is_truncated: bool) -> Result<Value, Failure> {
         let row = format!("{} {}: {}", alert.channel, alert.key, text_cell(alert));
         message += &format!("\n  {}", escape_text(&row));
     }
-    Err(Failure::new(Exit::Rejected, message))
+    Err(Failure::rejected(message))
 }
 
 async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(), Failure> {
@@ -308,7 +308,7 @@ async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Re
     };
     let Some(alert) = client.find_alert(channel, &key).await? else {
         let message = format!("{channel} has no alert {key}; see hubbub alerts --all");
-        return Err(Failure::new(Exit::Rejected, escape_text(&message)));
+        return Err(Failure::rejected(escape_text(&message)));
     };
 
     print_result(globals.json, &alert, |out| {
@@ -331,7 +331,7 @@ async fn only_unresolved_key(client: &Client, channel: &str) -> Result<String, F
     };
     let message =
         format!("{channel} has {count} unresolved alerts; pass a KEY from hubbub alerts --all");
-    Err(Failure::new(Exit::Rejected, escape_text(&message)))
+    Err(Failure::rejected(escape_text(&message)))
 }
 
 fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {

@@ -16,7 +16,7 @@ mod targets;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::Runner;
 use hubbub_client::reply::Done;
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::table::or_dash;
 use hubbub_console::units::parse_period;
 use hubbub_shared::Op;
@@ -56,7 +56,7 @@ async fn require_new(hub: &Runner<'_>, list: Op, noun: &str, name: &str) -> Resu
     let mut rows = reply[list.spec().name].as_array().into_iter().flatten();
     if rows.any(|row| row["name"] == name) {
         let message = format!("{noun} {name} already exists; change it with hubbub {noun} set");
-        return Err(Failure::new(Exit::Rejected, message));
+        return Err(Failure::rejected(message));
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use crate::commands::runner::Runner;
 use clap::Args;
 use hubbub_client::delivery::{TargetStatus, TestReply};
 use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, print_result};
 use hubbub_console::prompt;
 use hubbub_console::table::Table;
@@ -96,5 +96,5 @@ pub(super) async fn test(
             pluralize(total, "target")
         ),
     };
-    Err(Failure::new(Exit::Rejected, message))
+    Err(Failure::rejected(message))
 }

@@ -13,7 +13,7 @@ use futures::future::{join_all, try_join_all};
 use futures::{FutureExt, StreamExt, pin_mut, select_biased};
 use hubbub_client::{Client, Error, Event, Events};
 use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::latency::Latencies;
 use hubbub_console::progress::with_progress;
 use hubbub_console::units::{format_count, parse_count};
@@ -243,7 +243,7 @@ async fn wait_for_window(
                 let message = format!(
                     "a subscriber received none of the {size} messages in flight within {waited}"
                 );
-                return Err(Failure::new(Exit::Rejected, message));
+                return Err(Failure::rejected(message));
             }
         }
     }
@@ -261,7 +261,7 @@ fn check_event(event: Option<Event>) -> Result<(), Failure> {
     match event {
         Some(Event::Rejected(error)) => Err(error.into()),
         Some(Event::Disconnected { reason }) => Err(Error::Disconnected { reason }.into()),
-        None => Err(Failure::new(Exit::NoConnection, "connection closed")),
+        None => Err(Failure::no_connection("connection closed")),
         Some(_) => Ok(()),
     }
 }

@@ -1,6 +1,6 @@
 //! Benchmark results, printed as tables or as one line of JSON.
 
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::latency::{Latencies, format_rate, latency_columns, per_second, round};
 use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
@@ -47,7 +47,7 @@ impl BenchReport {
         print_result(json, &self.json(), |out| out.text(&self.text(out.style)))?;
         match self.error.as_str() {
             "" => Ok(()),
-            error => Err(Failure::new(Exit::Rejected, error)),
+            error => Err(Failure::rejected(error)),
         }
     }
 

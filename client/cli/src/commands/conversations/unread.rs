@@ -8,7 +8,7 @@ use clap::Args;
 use hubbub_client::conversation::{ConversationInfo, ConversationsReply};
 use hubbub_client::{Client, DenialReason};
 use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, OutputFormat, print_result};
 use hubbub_console::render;
 use hubbub_console::table::Table;
@@ -93,7 +93,7 @@ pub(crate) async fn read(globals: &Globals, args: ReadArgs) -> Result<(), Failur
             "{} is not one of your conversations; see hubbub unread --all",
             escape_text(&args.channel)
         );
-        return Err(Failure::new(Exit::Rejected, message));
+        return Err(Failure::rejected(message));
     };
 
     if args.quiet {
@@ -126,7 +126,7 @@ async fn print_unread(
 
         // The marker must not pass messages that a server has failed to return.
         if let Some(warning) = render::missing_servers_warning(&page.missing) {
-            return Err(Failure::new(Exit::Rejected, warning));
+            return Err(Failure::rejected(warning));
         }
         if let Some(last) = page.messages.last().and_then(|message| message.id) {
             client.mark_read(channel, Some(last)).await?;
@@ -146,7 +146,7 @@ async fn conversations(
         let message = "read markers require an account, and a token that is not restricted";
         return Err(Failure {
             denial: Some(DenialReason::LoginRequired),
-            ..Failure::new(Exit::Rejected, message)
+            ..Failure::rejected(message)
         });
     }
     Ok(list)

@@ -7,7 +7,7 @@
 
 use hubbub_client::{Cursor, Gap, Message, Since};
 use hubbub_console::connect::state_dir;
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
 use hubbub_console::private_file;
 use hubbub_shared::clock;
@@ -341,10 +341,7 @@ fn backup_path(path: &Path) -> PathBuf {
 
 /// Returns the failure for a hub that is too old to provide message IDs.
 pub(crate) fn unsupported_hub() -> Failure {
-    Failure::new(
-        Exit::Rejected,
-        "this hub does not support --resume; upgrade it",
-    )
+    Failure::rejected("this hub does not support --resume; upgrade it")
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use futures::{FutureExt, StreamExt, pin_mut, select_biased};
 use hubbub_client::{Client, Code, Error, Event, Events, Options, ProtocolError};
 use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::known_servers;
 use hubbub_console::output::print_notice;
 use hubbub_console::progress::StatusLine;
@@ -139,7 +139,7 @@ impl RetryingConnection {
                     escape_text(reason),
                     self.timeout
                 );
-                Err(Failure::new(Exit::NoConnection, message))
+                Err(Failure::no_connection(message))
             }
             (result, _) => Ok(result?),
         }
@@ -153,7 +153,7 @@ impl RetryingConnection {
             }
             match self.events.next().await {
                 Some(event) => self.handle_event(event),
-                None => return Failure::new(Exit::NoConnection, "connection closed"),
+                None => return Failure::no_connection("connection closed"),
             }
         }
     }

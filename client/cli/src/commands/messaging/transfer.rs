@@ -6,7 +6,7 @@ use clap::Args;
 use hubbub_client::reply::{HistoryReply, ImportReply};
 use hubbub_client::{Client, Code, Error};
 use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_result, push_json};
 use hubbub_console::progress::MessageCounter;
 use hubbub_shared::clock;
@@ -106,13 +106,10 @@ pub(crate) async fn export(
         .iter()
         .map(|name| escape_text(name))
         .collect();
-    Err(Failure::new(
-        Exit::Rejected,
-        format!(
-            "no response from {}; the export is incomplete",
-            names.join(", ")
-        ),
-    ))
+    Err(Failure::rejected(format!(
+        "no response from {}; the export is incomplete",
+        names.join(", ")
+    )))
 }
 
 /// Import messages exported with history --export
