@@ -6,7 +6,7 @@
 use crate::exit::Failure;
 use async_channel::{Receiver, Sender};
 use hubbub_shared::encoding::lossy;
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 
 /// The maximum line length. The hub accepts no larger payload in any encoding.
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -31,99 +31,58 @@ pub fn stdin_lines() -> Receiver<LineBatch> {
 pub fn read_stdin() -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let result = std::io::stdin().read_to_end(&mut bytes);
-    result.map_err(|e| Failure::usage(format!("cannot read standard input: {e}")))?;
+    result.map_err(read_failure)?;
     Ok(lossy::decode(&bytes).into_owned())
 }
 
-fn read_lines(mut input: impl Read, sender: &Sender<LineBatch>) {
-    let mut splitter = LineSplitter::default();
-    let mut buffer = vec![0; READ_SIZE];
-    loop {
-        let (batch, is_last) = match input.read(&mut buffer) {
-            Ok(0) => (Ok(splitter.finish()), true),
-            Ok(n) => (splitter.push(&buffer[..n]), false),
-            Err(e) if e.kind() == std::io::ErrorKind::Interrupted => continue,
-            Err(e) => (
-                Err(Failure::usage(format!("cannot read standard input: {e}"))),
-                true,
-            ),
+fn read_lines(input: impl Read, sender: &Sender<LineBatch>) {
+    let mut input = BufReader::with_capacity(READ_SIZE, input);
+    let mut batch = Vec::new();
+    for number in 1.. {
+        let line = match read_line(&mut input, number) {
+            Ok(line) if line.is_empty() => return,
+            Ok(line) => line,
+            Err(failure) => {
+                let _ = sender.send_blocking(Err(failure));
+                return;
+            }
         };
-        let (lines, failure) = match batch {
-            Ok(lines) => (lines, None),
-            Err(failure) => (std::mem::take(&mut splitter.lines), Some(failure)),
-        };
+        let text = line.strip_suffix(b"\n").unwrap_or(&line);
+        let text = text.strip_suffix(b"\r").unwrap_or(text);
+        batch.push(lossy::decode(text).into_owned());
 
-        if !lines.is_empty() && sender.send_blocking(Ok(lines)).is_err() {
-            return;
-        }
-        if let Some(failure) = failure {
-            let _ = sender.send_blocking(Err(failure));
-            return;
-        }
-        if is_last {
-            return;
+        // Only a line that is not buffered yet can block or fail, so the batch is sent before it.
+        if !input.buffer().contains(&b'\n') {
+            let sent = sender.send_blocking(Ok(std::mem::take(&mut batch)));
+            if sent.is_err() || !line.ends_with(b"\n") {
+                return;
+            }
         }
     }
 }
 
-/// An incremental line splitter.
-#[derive(Default)]
-struct LineSplitter {
-    partial: Vec<u8>,
-    lines: Vec<String>,
-    line_count: u64,
+/// Reads the line with this number, including its terminator, which is missing only at EOF.
+fn read_line(input: impl BufRead, number: u64) -> Result<Vec<u8>, Failure> {
+    let mut line = Vec::new();
+    let mut input = input.take(MAX_LINE_BYTES as u64 + 1);
+    input.read_until(b'\n', &mut line).map_err(read_failure)?;
+    if line.len() > MAX_LINE_BYTES && !line.ends_with(b"\n") {
+        return Err(Failure::usage(format!(
+            "line {number} of standard input is longer than {MAX_LINE_BYTES} bytes"
+        )));
+    }
+    Ok(line)
 }
 
-impl LineSplitter {
-    /// Consumes `bytes` and returns the lines they complete. On error, the preceding complete lines
-    /// remain in `self.lines`.
-    fn push(&mut self, bytes: &[u8]) -> LineBatch {
-        let mut pieces = bytes.split(|b| *b == b'\n');
-        let last = pieces.next_back().unwrap_or_default();
-        for piece in pieces {
-            self.append(piece)?;
-            self.finish_line();
-        }
-        self.append(last)?;
-        Ok(std::mem::take(&mut self.lines))
-    }
-
-    /// Returns the remaining lines, including an unterminated last one.
-    fn finish(&mut self) -> Vec<String> {
-        if !self.partial.is_empty() {
-            self.finish_line();
-        }
-        std::mem::take(&mut self.lines)
-    }
-
-    fn append(&mut self, piece: &[u8]) -> Result<(), Failure> {
-        if self.partial.len() + piece.len() > MAX_LINE_BYTES {
-            let line = self.line_count + 1;
-            let message =
-                format!("line {line} of standard input is longer than {MAX_LINE_BYTES} bytes");
-            return Err(Failure::usage(message));
-        }
-        self.partial.extend_from_slice(piece);
-        Ok(())
-    }
-
-    fn finish_line(&mut self) {
-        self.line_count += 1;
-        let mut line = std::mem::take(&mut self.partial);
-        if line.last() == Some(&b'\r') {
-            line.pop();
-        }
-        let line =
-            String::from_utf8(line).unwrap_or_else(|e| lossy::decode(e.as_bytes()).into_owned());
-        self.lines.push(line);
-    }
+fn read_failure(error: std::io::Error) -> Failure {
+    Failure::usage(format!("cannot read standard input: {error}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(input: &[u8]) -> (Vec<String>, Option<String>) {
+    fn read(input: impl Read) -> (Vec<String>, Option<String>) {
         let (sender, receiver) = async_channel::unbounded();
         read_lines(input, &sender);
         drop(sender);
@@ -140,19 +99,18 @@ mod tests {
 
     #[test]
     fn lines_end_at_lf_crlf_or_eof() {
-        assert_eq!(read(b"a\r\n\nb\r\rc").0, ["a", "", "b\r\rc"]);
-        assert_eq!(read(b"").0.len(), 0);
-        assert_eq!(read(b"a\n").0, ["a"]);
+        assert_eq!(read("a\r\n\nb\r\rc".as_bytes()).0, ["a", "", "b\r\rc"]);
+        assert_eq!(read("".as_bytes()).0.len(), 0);
+        assert_eq!(read("a\n".as_bytes()).0, ["a"]);
     }
 
     #[test]
     fn lines_are_reassembled_across_reads() {
-        let mut splitter = LineSplitter::default();
-        let mut lines = Vec::new();
-        for byte in "grüße\r\nzwei\n".as_bytes() {
-            lines.extend(splitter.push(&[*byte]).expect("valid lines"));
+        let mut input: Box<dyn Read> = Box::new(std::io::empty());
+        for byte in "grüße\r\nzwei\n".as_bytes().chunks(1) {
+            input = Box::new(input.chain(byte));
         }
-        assert_eq!(lines, ["grüße", "zwei"]);
+        assert_eq!(read(input), (vec!["grüße".into(), "zwei".into()], None));
     }
 
     #[test]
