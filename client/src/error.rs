@@ -77,6 +77,13 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn connect(addr: &str, source: std::io::Error) -> Self {
+        Error::Connect {
+            addr: addr.to_owned(),
+            source,
+        }
+    }
+
     pub(crate) fn disconnected(reason: impl Into<String>) -> Self {
         Error::Disconnected {
             reason: reason.into(),

@@ -4,6 +4,7 @@ use crate::client::consumer::GroupMembership;
 use crate::client::since::Since;
 use crate::connection::login::LoginIdentity;
 use crate::error::Error;
+use crate::options::Options;
 use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::names::Pattern;
 use serde::Serialize;
@@ -20,6 +21,8 @@ pub(crate) const RESUME_SUFFIX: &[u8] = b",\"resume\":true}\n";
 pub(crate) const MAX_RESEND_OVERHEAD: usize =
     r#","id":18446744073709551615"#.len() + REPEAT_SUFFIX.len();
 
+/// How the client describes itself in `hello`, unless [`Options::agent`] is set.
+const DEFAULT_AGENT: &str = concat!("hubbub-client/", env!("CARGO_PKG_VERSION"));
 /// The maximum number of channels with their own idempotency key counter.
 const MAX_KEY_COUNTERS: usize = 1_000;
 
@@ -242,29 +245,15 @@ impl KeyCounters {
     }
 }
 
-/// Connection options sent in `hello`.
-#[derive(Clone, Copy)]
-pub(crate) struct HelloOptions {
-    /// Whether the client receives its own messages.
-    pub(crate) echo: bool,
-    /// Whether the client accepts direct messages.
-    pub(crate) direct: bool,
-    /// The heartbeat interval in seconds.
-    pub(crate) heartbeat: Option<u64>,
-    /// Whether the hub, after one durable publish fails, rejects all later ones until the client
-    /// retries. This preserves their order.
-    pub(crate) ordered: bool,
-}
-
 /// Encodes the `hello` command that opens a connection.
 pub(crate) fn hello(
     identity: LoginIdentity<'_>,
-    agent: &str,
-    options: HelloOptions,
+    options: &Options,
     follow_redirects: bool,
 ) -> Vec<u8> {
+    let agent = options.agent.as_deref().unwrap_or(DEFAULT_AGENT);
     let mut line = identity.add_to(CommandLine::new("hello").text("client", agent));
-    for (name, value) in [("echo", options.echo), ("direct", options.direct)] {
+    for (name, value) in [("echo", options.echo), ("direct", options.direct_messages)] {
         if !value {
             line = line.flag(name, false);
         }
@@ -272,7 +261,9 @@ pub(crate) fn hello(
     if let Some(seconds) = options.heartbeat {
         line = line.number("heartbeat", seconds);
     }
-    if options.ordered {
+    // After one durable publish fails, the hub then rejects all later ones until the client
+    // retries. This preserves their order.
+    if options.reconnect {
         line = line.flag("ordered", true);
     }
     line.flag("follow", follow_redirects)
@@ -402,13 +393,11 @@ mod tests {
         assert_eq!(
             text(hello(
                 bob,
-                "test",
-                HelloOptions {
-                    echo: false,
-                    direct: true,
-                    heartbeat: Some(30),
-                    ordered: false
-                },
+                &Options::new("")
+                    .agent("test")
+                    .echo(false)
+                    .heartbeat(Some(30))
+                    .reconnect(false),
                 true
             )),
             "{\"op\":\"hello\",\"client\":\"test\",\"name\":\"bob\",\"echo\":false,\

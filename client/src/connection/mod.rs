@@ -12,7 +12,7 @@ pub(crate) mod send_buffer;
 pub(crate) mod supervisor;
 
 use crate::client::ClientShared;
-use crate::connection::line::{CommandLine, HelloOptions};
+use crate::connection::line::CommandLine;
 use crate::connection::login::{LoginIdentity, LoginSecret};
 use crate::connection::send_buffer::{AdoptionChange, SendBuffer};
 use crate::error::Error;
@@ -265,22 +265,8 @@ async fn handshake(
     options: &Options,
     follow_redirects: bool,
 ) -> Result<HelloReply, ConnectFailure> {
-    let connect_error = |source: io::Error| Error::Connect {
-        addr: addr.to_owned(),
-        source,
-    };
-    let agent = options
-        .agent
-        .as_deref()
-        .unwrap_or(concat!("hubbub-client/", env!("CARGO_PKG_VERSION")));
-    let hello_options = HelloOptions {
-        echo: options.echo,
-        direct: options.direct_messages,
-        heartbeat: options.heartbeat,
-        ordered: options.reconnect,
-    };
-
-    let hello = line::hello(identity, agent, hello_options, follow_redirects);
+    let connect_error = |source: io::Error| Error::connect(addr, source);
+    let hello = line::hello(identity, options, follow_redirects);
     stream.write_all(&hello).await.map_err(connect_error)?;
     stream.flush().await.map_err(connect_error)?;
 

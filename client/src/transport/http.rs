@@ -38,10 +38,7 @@ pub(crate) async fn upgrade(stream: &HubStream, addr: &str) -> Result<Vec<u8>, E
         let source = io::Error::other(format!(
             "the WebSocket handshake failed: wrong or missing {field}"
         ));
-        return Err(Error::Connect {
-            addr: addr.to_owned(),
-            source,
-        });
+        return Err(Error::connect(addr, source));
     }
     Ok(response.body)
 }
@@ -202,10 +199,7 @@ impl HttpResponse {
                     "HTTP status {} from a server that is not a hub",
                     self.status
                 ));
-                Error::Connect {
-                    addr: addr.to_owned(),
-                    source,
-                }
+                Error::connect(addr, source)
             }
         }
     }
@@ -230,10 +224,7 @@ async fn exchange(
         Either::Left((_, receive)) => receive.await,
         Either::Right((response, _)) => response,
     };
-    response.map_err(|source| Error::Connect {
-        addr: addr.to_owned(),
-        source,
-    })
+    response.map_err(|source| Error::connect(addr, source))
 }
 
 async fn read_response(mut stream: &HubStream) -> io::Result<HttpResponse> {

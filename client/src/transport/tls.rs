@@ -248,10 +248,7 @@ pub(crate) async fn connect_socket(
     configured: &[String],
     settings: &TlsSettings,
 ) -> Result<HubStream, Error> {
-    let connect_error = |source: io::Error| Error::Connect {
-        addr: url.to_owned(),
-        source,
-    };
+    let connect_error = |source: io::Error| Error::connect(url, source);
     let Some(addr) = tls_authority(url) else {
         return rt::connect(url.strip_prefix(HTTP).unwrap_or(url))
             .await

@@ -37,9 +37,8 @@ use crate::transport::addresses::{TLS, has_port};
 use crate::{Error as ClientError, rt};
 use framed::Framed;
 use futures::channel::oneshot;
-use futures::future::{Either, select};
+use futures::future::{FutureExt, select};
 use futures::lock::Mutex;
-use futures::pin_mut;
 use hubbub_shared::legacy::persistent::classes::{DEFAULT_MODULE_PREFIX, is_module_prefix};
 use hubbub_shared::legacy::persistent::{CLOSE, Dialect, OPEN, PING, RESERVED_NAMES, SHUTDOWN};
 use hubbub_shared::names::quote;
@@ -198,10 +197,7 @@ impl PersistentOptions {
         let timeout = self.connect_timeout;
         let opening = async {
             let connected = rt::connect(&self.addr).await;
-            let stream = connected.map_err(|source| ClientError::Connect {
-                addr: self.addr.clone(),
-                source,
-            })?;
+            let stream = connected.map_err(|source| ClientError::connect(&self.addr, source))?;
             let mut framed = Framed::new(stream, self.dialect, self.module_prefix.clone());
             let opened: OpenResponse = framed.exchange(OPEN, &()).await?;
             if opened.status != "OK" {
@@ -224,11 +220,8 @@ impl PersistentOptions {
         let (stop_tx, stop_rx) = oneshot::channel();
         if let Some(interval) = self.keep_alive {
             // The task is detached, and stops when the connection is dropped.
-            drop(rt::spawn(keep_alive(
-                Arc::downgrade(&shared),
-                interval,
-                stop_rx,
-            )));
+            let pinging = Box::pin(keep_alive(Arc::downgrade(&shared), interval));
+            drop(rt::spawn(select(stop_rx, pinging).map(drop)));
         }
         Ok(PersistentClient {
             shared,
@@ -387,43 +380,21 @@ impl SharedConnection {
     }
 }
 
-/// Sends a ping after each idle interval, until the connection is dropped or lost.
-async fn keep_alive(
-    shared: Weak<SharedConnection>,
-    interval: Duration,
-    mut stop_rx: oneshot::Receiver<()>,
-) {
-    loop {
-        let Some(due) = shared
-            .upgrade()
-            .map(|shared| *shared.last_used.lock() + interval)
-        else {
-            return;
-        };
-        let remaining = due.saturating_duration_since(clock::now());
-        if remaining.is_zero() {
-            let Some(shared) = shared.upgrade() else {
-                return;
-            };
-            let ping = shared.exchange::<_, IgnoredAny>(PING, &());
-            pin_mut!(ping);
-            match select(&mut stop_rx, ping).await {
-                Either::Right((Ok(_), _)) => {}
-                // These errors leave the connection usable.
-                Either::Right((Err(Error::Rejected { .. }), _)) => {}
-                Either::Right((
-                    Err(Error::Client(ClientError::BadReply(_) | ClientError::Timeout { .. })),
-                    _,
-                )) => {}
-                // The next request reports the error.
-                Either::Right((Err(_), _)) | Either::Left(_) => return,
-            }
-        } else {
-            let sleep = rt::sleep(remaining);
-            pin_mut!(sleep);
-            if let Either::Left(_) = select(&mut stop_rx, sleep).await {
-                return;
-            }
+/// Pings whenever the connection has been idle for `interval`, until it fails or is dropped.
+async fn keep_alive(connection: Weak<SharedConnection>, interval: Duration) {
+    while let Some(shared) = connection.upgrade() {
+        let remaining = interval.saturating_sub(clock::since(*shared.last_used.lock()));
+        if !remaining.is_zero() {
+            drop(shared);
+            rt::sleep(remaining).await;
+            continue;
+        }
+        match shared.exchange::<_, IgnoredAny>(PING, &()).await {
+            // These errors leave the connection usable.
+            Ok(_) | Err(Error::Rejected { .. }) => {}
+            Err(Error::Client(ClientError::BadReply(_) | ClientError::Timeout { .. })) => {}
+            // The next request reports the error.
+            Err(_) => return,
         }
     }
 }
