@@ -1,7 +1,7 @@
 //! Formats incoming items for the line-based front ends.
 
 use crate::alerts::page_lines;
-use crate::inbox::{InboxItem, ServiceRequest};
+use crate::inbox::InboxItem;
 use hubbub_client::conversation::ConversationChange;
 use hubbub_client::{Event, Message};
 use hubbub_console::output::{OutputFormat, push_json};
@@ -9,6 +9,7 @@ use hubbub_console::render;
 use hubbub_console::style::Style;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::{Payload, json, text};
+use hubbub_shared::protocol::event::Request;
 
 const BELL: u8 = 7;
 
@@ -70,7 +71,7 @@ fn push_notice(code: &str, message: &str, format: OutputFormat, style: Style, ou
     out.push(b'\n');
 }
 
-fn push_request(request: &ServiceRequest, format: OutputFormat, out: &mut Vec<u8>) {
+fn push_request(request: &Request, format: OutputFormat, out: &mut Vec<u8>) {
     let payload = Payload::Json(request.data.get());
     let [id, service, from] =
         [&request.request_id, &request.service, &request.from].map(|s| escape_text(s));

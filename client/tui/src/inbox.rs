@@ -13,7 +13,7 @@ use hubbub_client::{
 use hubbub_console::exit::Failure;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::names::Pattern;
-use serde_json::value::RawValue;
+use hubbub_shared::protocol::event::Request;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
@@ -43,23 +43,11 @@ pub(crate) enum InboxItem {
     /// The result of the [`Inbox::replay`] with this serial number.
     Replayed(u64, Result<Vec<Message>, String>),
     /// A request to a service that this session provides.
-    Request(ServiceRequest),
+    Request(Request),
     /// The subscription to this pattern has ended, because the hub rejected it after a reconnect.
     Unsubscribed(Pattern),
     /// The connection is permanently closed. Always the last item.
     Closed,
-}
-
-/// The displayable fields of an incoming request.
-#[derive(Debug)]
-pub(crate) struct ServiceRequest {
-    /// The ID to pass to `/respond`.
-    pub request_id: String,
-    pub service: String,
-    /// The caller's name.
-    pub from: String,
-    /// The request payload.
-    pub data: Box<RawValue>,
 }
 
 /// A merged stream of everything that a session receives.
@@ -365,10 +353,10 @@ impl Inbox {
         true
     }
 
-    fn poll_services(&mut self, cx: &mut Context<'_>) -> Poll<ServiceRequest> {
+    fn poll_services(&mut self, cx: &mut Context<'_>) -> Poll<Request> {
         for (_, requests) in &mut self.services {
             if let Poll::Ready(Some(request)) = requests.poll_next_unpin(cx) {
-                let summary = ServiceRequest {
+                let summary = Request {
                     request_id: request.request_id.clone(),
                     service: request.service.clone(),
                     from: request.from.clone(),

@@ -6,7 +6,7 @@ use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::{ChatMessage, parse_timestamp, text_payload};
 use crate::full::text::mention;
-use crate::inbox::{InboxItem, ServiceRequest};
+use crate::inbox::InboxItem;
 use crate::session::SentDirect;
 use hubbub_client::conversation::{NotifyLevel, PageEvent};
 use hubbub_client::direct::is_direct_channel;
@@ -19,7 +19,7 @@ use hubbub_shared::encoding::{Payload, json as wire};
 use hubbub_shared::message::alert;
 use hubbub_shared::message::mentions;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
-use hubbub_shared::protocol::event::Direct;
+use hubbub_shared::protocol::event::{Direct, Request};
 
 /// How long after the last input the user is presumed to be watching the screen, unless the
 /// terminal reports that it lost focus.
@@ -283,7 +283,7 @@ impl App {
         }
     }
 
-    fn handle_request(&mut self, request: &ServiceRequest) {
+    fn handle_request(&mut self, request: &Request) {
         let text = wire::parse_string(request.data.get()).unwrap_or(request.data.get().into());
         let notice = format!(
             "request from {} to {}: {text}\nreply with /respond {} TEXT",

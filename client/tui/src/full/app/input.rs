@@ -65,11 +65,18 @@ impl App {
         if let Mode::Completion(_) = self.mode {
             self.accept_completion();
         }
-        match &mut self.mode {
-            Mode::Switcher(switcher) => switcher.edit(|query| query.push(c)),
-            Mode::HistorySearch(picker) => picker.insert(c.encode_utf8(&mut [0; 4])),
-            Mode::Search(_) => self.edit_search(|text| text.push(c)),
+        match self.mode {
             Mode::Typing => self.insert(c.encode_utf8(&mut [0; 4])),
+            _ => self.edit_query(|query| query.push(c)),
+        }
+    }
+
+    /// Changes the query of the switcher or of a search, if one is open.
+    fn edit_query(&mut self, edit: impl FnOnce(&mut String)) {
+        match &mut self.mode {
+            Mode::Switcher(switcher) => switcher.edit(edit),
+            Mode::HistorySearch(picker) => picker.edit(edit),
+            Mode::Search(_) => self.edit_search(edit),
             _ => {}
         }
     }
@@ -104,9 +111,9 @@ impl App {
         }
         let first_line = text.lines().next().unwrap_or_default().to_owned();
         match &mut self.mode {
-            Mode::Switcher(switcher) => switcher.edit(|query| query.push_str(&first_line)),
-            Mode::HistorySearch(picker) => picker.insert(&first_line),
-            Mode::Search(_) => self.edit_search(|search| search.push_str(&first_line)),
+            Mode::Switcher(_) | Mode::HistorySearch(_) | Mode::Search(_) => {
+                self.edit_query(|query| query.push_str(&first_line))
+            }
             Mode::Password(prompt) => prompt.password.push_str(&first_line),
             Mode::Typing => self.insert(text),
             _ => self.flash("cannot paste here; press Esc first"),
@@ -236,16 +243,12 @@ impl App {
             KeyAction::ListUp => self.move_list_selection(false),
             KeyAction::ListDown => self.move_list_selection(true),
             KeyAction::ListAccept => self.accept_list_selection(key),
-            KeyAction::ListErase => self.erase_in_list(false),
-            KeyAction::ListEraseAll => self.erase_in_list(true),
+            KeyAction::ListErase | KeyAction::SearchErase => self.erase(false),
+            KeyAction::ListEraseAll | KeyAction::SearchEraseAll => self.erase(true),
             KeyAction::ListClose => self.close_list(),
 
             KeyAction::SearchOlder => self.find_next(true),
             KeyAction::SearchNewer => self.find_next(false),
-            KeyAction::SearchErase => self.edit_search(|text| {
-                text.pop();
-            }),
-            KeyAction::SearchEraseAll => self.edit_search(String::clear),
             KeyAction::SearchClose => self.mode = Mode::Typing,
 
             KeyAction::CopyUp => self.step_copy_cursor(false),
@@ -396,25 +399,20 @@ impl App {
         }
     }
 
-    /// Deletes the last typed character, or all typed text, while a popup list is open.
-    fn erase_in_list(&mut self, all: bool) {
-        match &mut self.mode {
-            Mode::Completion(_) => {
-                self.accept_completion();
-                let editor = self.active_mut().draft.editor_mut();
-                if all {
-                    editor.delete_line_by_head();
-                } else {
-                    editor.delete_char();
-                }
+    /// Deletes the last typed character, or all typed text, while a list or a search is open.
+    fn erase(&mut self, all: bool) {
+        if let Mode::Completion(_) = self.mode {
+            self.accept_completion();
+            let editor = self.active_mut().draft.editor_mut();
+            if all {
+                editor.delete_line_by_head();
+            } else {
+                editor.delete_char();
             }
-            Mode::Switcher(switcher) if all => switcher.edit(String::clear),
-            Mode::Switcher(switcher) => switcher.edit(|query| {
-                query.pop();
-            }),
-            Mode::HistorySearch(picker) if all => picker.clear(),
-            Mode::HistorySearch(picker) => picker.backspace(),
-            _ => {}
+        } else if all {
+            self.edit_query(String::clear);
+        } else {
+            self.edit_query(|query| _ = query.pop());
         }
     }
 

@@ -173,8 +173,6 @@ impl Theme {
     fn colored(light: bool, name_palette: NamePalette) -> Theme {
         let plain = Style::new();
         let bold = plain.add_modifier(Modifier::BOLD);
-        let dim = plain.add_modifier(Modifier::DIM);
-        let reversed = plain.add_modifier(Modifier::REVERSED);
         // Bright colors, yellow and cyan are unreadable on white.
         let by_background = |on_light, on_dark| plain.fg(if light { on_light } else { on_dark });
         // Eight-color terminals have no bright colors, but render bold as bright.
@@ -188,9 +186,6 @@ impl Theme {
             })
         };
         Theme {
-            text: plain,
-            dim,
-            time: dim,
             own: bold,
             notice: by_background(Color::Blue, Color::Cyan),
             gap: by_background(Color::Magenta, Color::Yellow),
@@ -199,24 +194,18 @@ impl Theme {
                 .fg(white)
                 .bg(Color::Magenta)
                 .add_modifier(Modifier::BOLD),
-            selected: reversed,
-            unread: bold,
             unread_mention: bright_if_readable(Color::Magenta, Color::LightMagenta)
                 .add_modifier(Modifier::BOLD),
-            muted: dim,
             title: plain.fg(white).bg(Color::Blue),
-            border: dim,
             status: plain.fg(white).bg(Color::Blue),
             status_warning: plain.fg(white).bg(Color::Red).add_modifier(Modifier::BOLD),
             json_key: by_background(Color::Blue, Color::Cyan),
             json_string: plain.fg(Color::Green),
             json_number: bright_if_readable(Color::Magenta, Color::LightMagenta),
             json_literal: by_background(Color::Red, Color::Yellow),
-            json_punctuation: dim,
             search_match: plain.fg(Color::Black).bg(Color::Yellow),
-            popup: plain,
-            popup_selected: reversed,
             name_palette,
+            ..Theme::monochrome()
         }
     }
 }

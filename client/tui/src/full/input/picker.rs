@@ -79,26 +79,11 @@ impl Picker {
         &self.query
     }
 
-    /// Appends `text` to the query, ignoring whitespace and control characters.
-    pub(crate) fn insert(&mut self, text: &str) {
-        let remaining = MAX_QUERY_CHARS.saturating_sub(self.query.chars().count());
-        self.query.extend(
-            text.chars()
-                .filter(|c| !c.is_whitespace() && !c.is_control())
-                .take(remaining),
-        );
-        self.refilter();
-    }
-
-    /// Deletes the last character of the query.
-    pub(crate) fn backspace(&mut self) {
-        self.query.pop();
-        self.refilter();
-    }
-
-    /// Clears the query.
-    pub(crate) fn clear(&mut self) {
-        self.query.clear();
+    /// Changes the query, and removes whitespace and control characters from it.
+    pub(crate) fn edit(&mut self, edit: impl FnOnce(&mut String)) {
+        edit(&mut self.query);
+        self.query.retain(|c| !c.is_whitespace() && !c.is_control());
+        self.query = self.query.chars().take(MAX_QUERY_CHARS).collect();
         self.refilter();
     }
 
@@ -220,13 +205,13 @@ mod tests {
         picker.down();
         picker.down();
         assert_eq!(picker.selected_item(), Some("build.ops"));
-        picker.insert(" b");
-        picker.insert("o\n\u{1b}");
+        picker.edit(|query| query.push_str(" b"));
+        picker.edit(|query| query.push_str("o\n\u{1b}"));
         assert_eq!(
             (picker.query(), picker.selected_item(), picker.selected()),
             ("bo", Some("bob"), Some(2))
         );
-        picker.insert("zzz");
+        picker.edit(|query| query.push_str("zzz"));
         assert!(
             picker.is_empty()
                 && picker.selected_item().is_none()
@@ -235,11 +220,11 @@ mod tests {
         picker.up();
         picker.down();
         assert_eq!(picker.selected(), None);
-        picker.backspace();
+        picker.edit(|query| _ = query.pop());
         assert_eq!(picker.query(), "bozz");
-        picker.clear();
+        picker.edit(String::clear);
         assert_eq!((picker.len(), picker.selected_item()), (4, Some("ops")));
-        picker.insert(&"a".repeat(1000));
+        picker.edit(|query| query.push_str(&"a".repeat(1000)));
         assert_eq!(picker.query().len(), MAX_QUERY_CHARS);
     }
 
@@ -295,9 +280,9 @@ mod tests {
                 match step {
                     0 => picker.up(),
                     1 => picker.down(),
-                    2 => picker.insert("o"),
-                    3 => picker.backspace(),
-                    _ => picker.clear(),
+                    2 => picker.edit(|query| query.push('o')),
+                    3 => picker.edit(|query| _ = query.pop()),
+                    _ => picker.edit(String::clear),
                 }
                 prop_assert_eq!(picker.selected().is_some(), !picker.is_empty());
                 let visible = picker.rows(height).filter(|(_, _, selected)| *selected).count();
