@@ -92,11 +92,8 @@ pub(super) async fn select_address(
 
     let mut last_failure = resolution_failure(&at, "no addresses found");
     for addr in addrs {
-        match with_timeout(timeout, async {
-            Ok(Async::<TcpStream>::connect(addr).await?)
-        })
-        .await
-        {
+        let connect = async { Ok(Async::<TcpStream>::connect(addr).await?) };
+        match with_timeout(timeout, connect).await {
             Ok(_) => return Ok(addr),
             Err(error) => last_failure = error.into_failure(addr),
         }

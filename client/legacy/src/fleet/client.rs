@@ -9,7 +9,9 @@ use super::monitor::{ProcessMonitor, Sample};
 use super::plan::{MB, Plan};
 use super::wire::{CoordinatorLink, FleetStage};
 use super::work_dir::{self, WorkDir};
-use super::writer_process::{Progress, WRITER_GRACE_PERIOD, WriterProcess, hang_error};
+use super::writer_process::{
+    Progress, WRITER_GRACE_PERIOD, WriterProcess, hang_error, monitor_error,
+};
 use async_io::Timer;
 use async_signal::Signals;
 use async_std::future;
@@ -17,6 +19,7 @@ use clap::Args;
 use futures::{FutureExt, select_biased};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
+use hubbub_console::latency::round;
 use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::progress::{REFRESH_INTERVAL, elapsed_fraction, fraction_bar, set_fraction};
 use hubbub_console::units::parse_timeout;
@@ -108,12 +111,7 @@ pub(super) async fn run(
 
 /// Creates a temporary directory in `parent` and checks that there is space for two files.
 fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abort> {
-    let write_error = |error: std::io::Error| {
-        local_error(format!(
-            "cannot write in {}: {error}; choose another directory with --dir",
-            parent.display()
-        ))
-    };
+    let write_error = |error| work_dir::write_error(parent, error);
     let dir = WorkDir::create(parent, work_dir::PREFIX).map_err(write_error)?;
     let free = work_dir::available_space(dir.path()).map_err(write_error)?;
     if free < plan.required_space() {
@@ -160,7 +158,6 @@ impl TestSummary {
     }
 
     fn json(&self) -> serde_json::Value {
-        let round = |value: f64| (value * 1000.0).round() / 1000.0;
         // Hubbub assigns numeric ids, but another coordinator might not.
         let id = self
             .id
@@ -168,11 +165,11 @@ impl TestSummary {
             .map_or_else(|_| self.id.clone().into(), serde_json::Value::from);
         serde_json::json!({
             "id": id,
-            "ran_s": round(self.elapsed.as_secs_f64()),
+            "ran_s": round(self.elapsed.as_secs_f64(), 3),
             "files": self.files,
             "bytes": self.bytes,
-            "cpu_percent": round(self.cpu),
-            "memory_percent": round(self.mean_memory()),
+            "cpu_percent": round(self.cpu, 3),
+            "memory_percent": round(self.mean_memory(), 3),
         })
     }
 }
@@ -494,10 +491,6 @@ enum FleetInput {
 async fn timeout_at<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
     let remaining = deadline.saturating_duration_since(clock::now());
     future::timeout(remaining, work).await.ok()
-}
-
-fn monitor_error(error: std::io::Error) -> Abort {
-    local_error(format!("cannot read the writer's resource usage: {error}"))
 }
 
 fn unexpected_line_message(line: &str) -> String {

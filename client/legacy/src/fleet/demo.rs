@@ -6,7 +6,7 @@
 use super::abort::{Abort, interruptible, local_error, register_stop_signals};
 use super::plan::Plan;
 use super::reports;
-use super::work_dir::WorkDir;
+use super::work_dir::{self, WorkDir};
 use crate::hubbubd::{find_program, last_log_lines, wait_until_ready};
 use async_io::Timer;
 use async_process::{Child, Command, Stdio};
@@ -73,12 +73,7 @@ pub(super) async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> 
     // The path must be absolute because the hub runs with a different working directory.
     let created = std::path::absolute(&parent)
         .and_then(|absolute| WorkDir::create(&absolute, "hubbub-fleet-demo"));
-    let dir = created.map_err(|error| {
-        local_error(format!(
-            "cannot write in {}: {error}; choose another directory with --dir",
-            parent.display()
-        ))
-    })?;
+    let dir = created.map_err(|error| work_dir::write_error(&parent, error))?;
 
     let mut children = Vec::new();
     let result = run_demo(&args, dir.path(), &mut children, &mut signals).await;

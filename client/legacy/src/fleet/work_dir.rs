@@ -3,6 +3,7 @@
 //! The client normally removes the directory itself. If the client is killed, its child process,
 //! which does the writing, removes the directory instead.
 
+use super::abort::{Abort, local_error};
 use rustix::process::geteuid;
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -70,6 +71,14 @@ pub(super) fn remove(path: &Path) {
             Err(_) => std::thread::sleep(Duration::from_millis(5)),
         }
     }
+}
+
+/// Returns the error for a directory, selected by `--dir`, that cannot be written.
+pub(super) fn write_error(parent: &Path, error: io::Error) -> Abort {
+    local_error(format!(
+        "cannot write in {}: {error}; choose another directory with --dir",
+        parent.display()
+    ))
 }
 
 /// Returns the bytes available to unprivileged users on the file system that contains `path`.

@@ -87,9 +87,7 @@ impl WriterProcess {
 
     /// Signals the writer to start writing, and returns a monitor for its resource usage.
     pub(super) async fn start_writing(&mut self) -> Result<ProcessMonitor, Abort> {
-        let monitor = ProcessMonitor::new(self.child.id()).map_err(|error| {
-            local_error(format!("cannot read the writer's resource usage: {error}"))
-        })?;
+        let monitor = ProcessMonitor::new(self.child.id()).map_err(monitor_error)?;
         if let Some(stdin) = &mut self.stdin {
             let sent = async {
                 stdin.write_all(b"go\n").await?;
@@ -180,4 +178,8 @@ pub(super) fn hang_error(event: &str) -> Abort {
     local_error(format!(
         "the writer did not stop within {seconds} s after {event}; the disk may be unresponsive"
     ))
+}
+
+pub(super) fn monitor_error(error: std::io::Error) -> Abort {
+    local_error(format!("cannot read the writer's resource usage: {error}"))
 }

@@ -3,9 +3,8 @@
 //! Like the protocol's original server, it uses blocking I/O and serves one client at a time.
 
 use hubbub_shared::legacy::points::{RANDOM_LEN, encode_response};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 use std::io::{self, Write};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -26,7 +25,9 @@ pub(super) struct BlockingServer {
 impl BlockingServer {
     /// Starts the server on a free loopback port.
     pub(super) fn start() -> io::Result<BlockingServer> {
-        let listener = listen_with_backlog(BACKLOG)?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        // Listening again replaces the standard library's backlog.
+        rustix::net::listen(&listener, BACKLOG)?;
         let addr = listener.local_addr()?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
@@ -70,20 +71,6 @@ fn serve(mut client: TcpStream) -> io::Result<()> {
     let mut random = [0; RANDOM_LEN];
     getrandom::fill(&mut random).map_err(io::Error::other)?;
     client.write_all(&encode_response(&random))
-}
-
-/// Binds a listener with an explicit backlog, which `TcpListener::bind` does not support.
-fn listen_with_backlog(backlog: i32) -> io::Result<TcpListener> {
-    let socket = socket_with(
-        AddressFamily::INET,
-        SocketType::STREAM,
-        SocketFlags::CLOEXEC,
-        None,
-    )?;
-    sockopt::set_socket_reuseaddr(&socket, true)?;
-    bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0))?;
-    listen(&socket, backlog)?;
-    Ok(TcpListener::from(socket))
 }
 
 #[cfg(test)]

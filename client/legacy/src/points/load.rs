@@ -27,26 +27,24 @@ pub(super) enum FailureKind {
     Other,
 }
 
-pub(super) const FAILURE_KIND_COUNT: usize = 6;
-
-/// Each failure kind with its table heading and its JSON key.
-pub(super) const FAILURE_KINDS: [(FailureKind, &str, &str); FAILURE_KIND_COUNT] = [
-    (FailureKind::Refused, "REFUSED", "refused"),
-    (FailureKind::Reset, "RESET", "reset"),
-    (FailureKind::Closed, "CLOSED", "closed"),
-    (FailureKind::TimedOut, "TIMED OUT", "timed_out"),
-    (FailureKind::WrongBytes, "WRONG BYTES", "wrong_bytes"),
-    (FailureKind::Other, "OTHER", "other"),
+/// The table heading and the JSON key of each [`FailureKind`], in the order of its variants.
+pub(super) const FAILURE_KINDS: [(&str, &str); 6] = [
+    ("REFUSED", "refused"),
+    ("RESET", "reset"),
+    ("CLOSED", "closed"),
+    ("TIMED OUT", "timed_out"),
+    ("WRONG BYTES", "wrong_bytes"),
+    ("OTHER", "other"),
 ];
 
 /// The result of a load test against one server.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LoadResult {
     pub clients: u64,
     /// The time from connecting to the end of the response, for each served client.
     pub latencies: Latencies,
     /// Failure counts, in the order of [`FAILURE_KINDS`].
-    pub failed: [u64; FAILURE_KIND_COUNT],
+    pub failed: [u64; FAILURE_KINDS.len()],
     /// The message of the first failure.
     pub first_failure: Option<String>,
     /// The peak number of clients that were connecting or connected.
@@ -55,17 +53,6 @@ pub(super) struct LoadResult {
 }
 
 impl LoadResult {
-    fn new(clients: u64) -> Self {
-        LoadResult {
-            clients,
-            latencies: Latencies::default(),
-            failed: [0; FAILURE_KIND_COUNT],
-            first_failure: None,
-            peak_concurrency: 0,
-            elapsed: Duration::ZERO,
-        }
-    }
-
     /// Returns the number of clients that were served.
     pub(super) fn served(&self) -> u64 {
         self.latencies.count()
@@ -73,20 +60,11 @@ impl LoadResult {
 
     /// Returns the number of clients that failed with `kind`.
     pub(super) fn failure_count(&self, kind: FailureKind) -> u64 {
-        FAILURE_KINDS
-            .iter()
-            .zip(self.failed)
-            .find(|((candidate, ..), _)| *candidate == kind)
-            .map_or(0, |(_, count)| count)
+        self.failed[kind as usize]
     }
 
     fn record_failure(&mut self, error: RequestError) {
-        let kind = classify(&error);
-        for ((candidate, ..), count) in FAILURE_KINDS.iter().zip(&mut self.failed) {
-            if *candidate == kind {
-                *count += 1;
-            }
-        }
+        self.failed[classify(&error) as usize] += 1;
         self.first_failure.get_or_insert_with(|| match error {
             RequestError::Io(error) => error.to_string(),
             RequestError::Timeout(timeout) => {
@@ -115,23 +93,6 @@ fn classify(error: &RequestError) -> FailureKind {
     }
 }
 
-/// Counts a client as in flight until dropped.
-struct InFlightGuard<'a>(&'a Cell<u64>);
-
-impl<'a> InFlightGuard<'a> {
-    fn new(in_flight: &'a Cell<u64>, peak: &Cell<u64>) -> Self {
-        in_flight.set(in_flight.get() + 1);
-        peak.set(peak.get().max(in_flight.get()));
-        InFlightGuard(in_flight)
-    }
-}
-
-impl Drop for InFlightGuard<'_> {
-    fn drop(&mut self) {
-        self.0.set(self.0.get() - 1);
-    }
-}
-
 /// Runs `clients` clients, at most `concurrency` at a time, and increments `completed` as each one
 /// finishes.
 pub(super) async fn run_load(
@@ -145,13 +106,17 @@ pub(super) async fn run_load(
     let peak = Cell::new(0);
     let run_client = || async {
         let start = clock::now();
-        let _guard = InFlightGuard::new(&in_flight, &peak);
-        fetch_points(addr, timeout)
-            .await
-            .map(|_| clock::since(start))
+        in_flight.set(in_flight.get() + 1);
+        peak.set(peak.get().max(in_flight.get()));
+        let fetched = fetch_points(addr, timeout).await;
+        in_flight.set(in_flight.get() - 1);
+        fetched.map(|_| clock::since(start))
     };
 
-    let mut result = LoadResult::new(clients);
+    let mut result = LoadResult {
+        clients,
+        ..LoadResult::default()
+    };
     let start = clock::now();
     let mut running: FuturesUnordered<_> = (0..concurrency.min(clients))
         .map(|_| run_client())
@@ -212,7 +177,7 @@ mod tests {
         let result = run_test(addr, 50, 7, TIMEOUT);
         assert_eq!(
             (result.served(), result.failed),
-            (50, [0; FAILURE_KIND_COUNT])
+            (50, [0; FAILURE_KINDS.len()])
         );
         assert!(
             (1..=7).contains(&result.peak_concurrency),

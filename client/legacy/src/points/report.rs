@@ -41,7 +41,7 @@ impl LoadReport {
         let mut table = Table::new(&self.servers)
             .left("", |server| &server.name)
             .right("SERVED", |server| format_count(server.result.served()));
-        for (index, (_, title, _)) in FAILURE_KINDS.iter().enumerate() {
+        for (index, (title, _)) in FAILURE_KINDS.iter().enumerate() {
             table = table.right(title, |server| format_count(server.result.failed[index]));
         }
         let table = table
@@ -79,7 +79,7 @@ impl LoadReport {
         for (key, ServerResult { name, result }) in JSON_KEYS.iter().zip(&self.servers) {
             let counts = FAILURE_KINDS.iter().zip(result.failed);
             let failed: Map<String, Value> = counts
-                .map(|((_, _, key), count)| ((*key).to_owned(), count.into()))
+                .map(|((_, key), count)| ((*key).to_owned(), count.into()))
                 .collect();
             let server = json!({
                 "name": name,
