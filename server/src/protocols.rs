@@ -119,7 +119,7 @@ impl Protocols {
         let (format, factory): (&'static Format, ProtocolFactory) = match name {
             "https" => return Some(self.client_port()),
             "http" => (
-                &hubbub_http::BEFORE_HANDSHAKE,
+                &hubbub_http::FORMAT,
                 Box::new(move |client, _| {
                     Box::new(HttpConnection::on_http_port(&http_context, client))
                 }),

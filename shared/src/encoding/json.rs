@@ -458,7 +458,7 @@ pub fn push_ok(id: &str, reply: &Reply, out: &mut Vec<u8>) {
     out.extend_from_slice(id.as_bytes());
     out.extend_from_slice(br#","ok":"#);
     let at = out.len();
-    serde_json::to_writer(&mut *out, reply).expect("replies have only string keys");
+    push_reply(reply, out);
     // Payloads from other servers may contain line feeds between tokens, which a client would parse
     // as the start of a new event.
     for byte in &mut out[at..] {
@@ -467,6 +467,11 @@ pub fn push_ok(id: &str, reply: &Reply, out: &mut Vec<u8>) {
         }
     }
     out.push(b'}');
+}
+
+/// Appends the result of a command as a JSON object, without an envelope.
+pub fn push_reply(reply: &Reply, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, reply).expect("replies have only string keys");
 }
 
 /// Appends an error reply. `re` is null if the command had no id.

@@ -2,7 +2,7 @@
 //! or switches protocols.
 
 use super::request::MAX_HEAD;
-use super::response::{REPLY_FORMAT, Response};
+use super::response::Response;
 use super::session::{HttpContext, HttpSession, Successor};
 use super::transport::{HttpActivity, SharedSocket, Transport};
 use futures::future::{BoxFuture, FutureExt};
@@ -40,11 +40,11 @@ pub struct HttpConnection {
 }
 
 impl HttpConnection {
-    /// Creates the protocol and redirects the client's output to an in-memory pipe. Response bodies
+    /// Creates the protocol and redirects the client's output to an in-memory pipe. Message streams
     /// are read from that pipe.
     pub fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
         let pipe = client.redirect();
-        client.set_format(&REPLY_FORMAT);
+        client.set_format(&crate::FORMAT);
         HttpConnection {
             shared: shared.clone(),
             client: client.clone(),

@@ -2,14 +2,14 @@
 
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::borrow::Cow;
 
 /// The code of a database failure.
 const STORAGE: u32 = 50701;
 
 /// The body of an error response.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Error")]
 pub(crate) struct ErrorBody<'a> {
     /// The HTTP status followed by two digits, such as 40301, as in ntfy's API.
@@ -17,7 +17,7 @@ pub(crate) struct ErrorBody<'a> {
     /// The HTTP status.
     http: u32,
     /// A human-readable explanation.
-    error: Cow<'a, str>,
+    error: &'a str,
 }
 
 /// An error that is returned to the client as an HTTP response.
@@ -40,20 +40,12 @@ impl HttpError {
         }
     }
 
-    /// Parses the output of [`HttpError::to_json`]. Anything else becomes an internal error.
-    pub(crate) fn from_json(body: &[u8]) -> HttpError {
-        match serde_json::from_slice::<ErrorBody<'_>>(body) {
-            Ok(body) => HttpError::new(body.code, body.error.into_owned()),
-            Err(_) => HttpError::new(50001, "the command failed"),
-        }
-    }
-
     /// Returns the HTTP status code.
-    pub(crate) fn status(&self) -> u32 {
+    pub(crate) fn status(&self) -> u16 {
         match self.code {
             // Senders such as curl do not retry after 507.
             STORAGE => 503,
-            code => code / 100,
+            code => (code / 100) as u16,
         }
     }
 
@@ -65,16 +57,13 @@ impl HttpError {
         }
     }
 
-    /// Serializes the response body, with a trailing newline.
-    pub(crate) fn to_json(&self) -> Vec<u8> {
-        let body = ErrorBody {
+    /// Returns the body of the response.
+    pub(crate) fn body(&self) -> ErrorBody<'_> {
+        ErrorBody {
             code: self.code,
-            http: self.status(),
-            error: Cow::Borrowed(&self.message),
-        };
-        let mut out = serde_json::to_vec(&body).expect("plain fields serialize to JSON");
-        out.push(b'\n');
-        out
+            http: self.status().into(),
+            error: &self.message,
+        }
     }
 
     /// Turns the status 429 into 503, because Alertmanager retries only after a 5xx status.
@@ -86,8 +75,8 @@ impl HttpError {
     }
 }
 
-impl From<&ProtocolError> for HttpError {
-    fn from(error: &ProtocolError) -> HttpError {
+impl From<ProtocolError> for HttpError {
+    fn from(error: ProtocolError) -> HttpError {
         let code = match error.code {
             Code::BadArgument | Code::BadName | Code::NotSubscribed | Code::SlowConsumer => 40000,
             Code::BadChannel => 40009,
@@ -110,18 +99,12 @@ impl From<&ProtocolError> for HttpError {
         // A script has no login, so tell it what to send instead.
         let message = match error.message.strip_suffix("log in first") {
             Some(denial) => format!("{denial}send the header 'Authorization: Bearer TOKEN'").into(),
-            None => error.message.clone(),
+            None => error.message,
         };
         HttpError {
             code,
             message,
             retry_after_s,
         }
-    }
-}
-
-impl From<ProtocolError> for HttpError {
-    fn from(error: ProtocolError) -> HttpError {
-        HttpError::from(&error)
     }
 }

@@ -1,8 +1,8 @@
 //! The HTTP/1.1 server, which shares the client port with the other protocols.
 //!
-//! hyper parses requests and frames responses. Each connection is still a hub client with quotas
-//! and an outbox, but its outbox is written to a [`hubbub_hub::Pipe`] instead of the socket.
-//! Handlers read command replies and streamed response bodies from that pipe.
+//! hyper parses requests and frames responses. Each connection is still a hub client with quotas.
+//! Handlers receive the replies to their commands as values. A message stream passes through the
+//! client's outbox, which is written to a [`hubbub_hub::Pipe`] instead of the socket.
 
 mod body;
 mod config;
@@ -25,7 +25,6 @@ pub use session::HttpContext;
 
 use hubbub_hub::Format;
 
-/// The output format of a client on the HTTP port before its first request. It encodes nothing, so
-/// if the hub rejects the client at this stage, it closes the connection without sending a
-/// response.
-pub static BEFORE_HANDSHAKE: Format = Format::replies_only("http", |_, _| {});
+/// The output format of an HTTP client that is not streaming. It encodes nothing, so if the hub
+/// closes the client between requests, no response is sent.
+pub static FORMAT: Format = Format::replies_only("http", |_, _| {});

@@ -32,6 +32,7 @@ pub use client::admission::Admission;
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
 pub use client::pending::{CommitCallback, CommitReceipt, PendingCommand};
 pub use client::principal::{AccountId, Credential, Principal};
+pub use client::reply::{CommandResult, HttpReply};
 pub use client::{
     ChannelFilter, Client, ClientSubscription, Handler, HandlerAction, Login, MemberConfig, Owner,
 };
@@ -261,15 +262,21 @@ impl Hub {
             self.channels.remove_subscription(client, subscription);
         }
 
+        let closing = match &reason {
+            CloseReason::Silent(_) => None,
+            CloseReason::Error(error) => Some(Outgoing::Closing(error, 0, &[])),
+            CloseReason::Reconnect(error, retry_ms, servers) => {
+                Some(Outgoing::Closing(error, *retry_ms, servers))
+            }
+        };
+        if let Some(closing) = &closing
+            && client.is_plain_http()
+        {
+            client.put_reply(closing, turn);
+        }
+
         let trailer = closed.trailer.take();
         let push = client.outbox.close(is_slow_consumer, |out| {
-            let closing = match &reason {
-                CloseReason::Silent(_) => None,
-                CloseReason::Error(error) => Some(Outgoing::Closing(error, 0, &[])),
-                CloseReason::Reconnect(error, retry_ms, servers) => {
-                    Some(Outgoing::Closing(error, *retry_ms, servers))
-                }
-            };
             match (closing, &closed.close_frame) {
                 (None, _) => {}
                 (Some(_), Some(frame)) => out.extend_from_slice(frame),
@@ -457,7 +464,8 @@ impl Hub {
             .add(std::mem::take(&mut turn.messages_out));
     }
 
-    /// Encodes `output` in the client's format and queues it. Returns `true` if it was queued.
+    /// Encodes `output` in the client's format and queues it, or keeps it for
+    /// [`Client::take_reply`] if the client uses HTTP. Returns `true` if it was accepted.
     ///
     /// `messages` is added to the number of messages that the client has received.
     pub fn send(
@@ -467,6 +475,9 @@ impl Hub {
         messages: u64,
         turn: &mut TurnContext,
     ) -> bool {
+        if client.is_plain_http() {
+            return client.put_reply(output, turn);
+        }
         turn.write(client, messages, |out| client.encode(output, out))
     }
 

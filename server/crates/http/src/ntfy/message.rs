@@ -1,6 +1,8 @@
 //! Encodes messages and stream events in ntfy's JSON format, in which a channel is called a
 //! *topic*.
 
+use super::publication::Publication;
+use hubbub_hub::HttpReply;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::id::MessageId;
@@ -37,7 +39,41 @@ pub(crate) struct JsonEvent<'a> {
     content: Content<'a>,
 }
 
-/// The event fields that are known before publishing.
+impl<'a> JsonEvent<'a> {
+    /// Returns the response to a publish, which echoes the message.
+    pub(crate) fn echo(reply: &HttpReply, message: &'a Publication<'_>) -> Self {
+        let (id, time) = id_and_time(reply);
+        let payload = Payload::Text(&message.text);
+        let content = Content {
+            warning: message.warning,
+            ..Content::from_message(&message.channel, &message.headers, payload)
+        };
+        JsonEvent { id, time, content }
+    }
+
+    fn push(&self, out: &mut Vec<u8>) {
+        serde_json::to_writer(out, self).expect("plain fields serialize to JSON");
+    }
+}
+
+/// The response of the Matrix push gateway to a notification that it has published.
+#[derive(Serialize)]
+pub(crate) struct MatrixResponse {
+    id: MessageId,
+    time: i64,
+    /// The push keys that are invalid.
+    rejected: [String; 0],
+}
+
+impl MatrixResponse {
+    pub(crate) fn new(reply: &HttpReply) -> Self {
+        let (id, time) = id_and_time(reply);
+        let rejected = [];
+        MatrixResponse { id, time, rejected }
+    }
+}
+
+/// The fields of an event besides its id and time.
 #[derive(Default, Serialize, JsonSchema)]
 struct Content<'a> {
     /// The type of the event. `gap` means that messages may be missing, and `error` means that the
@@ -121,16 +157,13 @@ impl<'a> Content<'a> {
 
 /// Appends a message as a JSON object.
 pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    let at = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default();
-    push_id_and_time(message.id.unwrap_or_default(), at.timestamp_millis(), out);
     let headers = Headers::trusted(message.headers);
-    push_remaining_fields(message.channel, &headers, message.payload, None, out);
-}
-
-/// Returns the timestamp embedded in `id`, in Unix milliseconds. It is capped at the current time,
-/// because the clock that generates ids may run ahead of the system clock.
-pub(crate) fn published_at_ms(id: MessageId) -> i64 {
-    id.unix_ms().min(clock::unix_ms())
+    let event = JsonEvent {
+        id: message.id.unwrap_or_default(),
+        time: unix_seconds(message.at),
+        content: Content::from_message(message.channel, &headers, message.payload),
+    };
+    event.push(out);
 }
 
 /// A stream event other than a message.
@@ -178,34 +211,25 @@ impl<'a> NtfyEvent<'a> {
         };
         let id = self.cursor.unwrap_or_default();
         let time = clock::unix_ms() / 1000;
-        push_json(&JsonEvent { id, time, content }, out);
+        JsonEvent { id, time, content }.push(out);
     }
 }
 
-/// Appends the start of a message object, with the `id` and `time` fields. `at_ms` is when the
-/// message was or will be published.
-pub(crate) fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
-    out.extend_from_slice(br#"{"id":""#);
-    out.extend_from_slice(&id.to_text());
-    out.extend_from_slice(br#"","time":"#);
-    out.extend_from_slice(itoa::Buffer::new().format(at_ms / 1000).as_bytes());
+/// Returns the id of the message that `reply` confirms, and when it was or will be published, in
+/// Unix seconds.
+fn id_and_time(reply: &HttpReply) -> (MessageId, i64) {
+    let now_ms = clock::unix_ms();
+    match reply {
+        // The clock that generates ids may run ahead of the system clock.
+        HttpReply::Published(reply) => (reply.id, reply.id.unix_ms().min(now_ms) / 1000),
+        HttpReply::Scheduled(reply) => (reply.id, unix_seconds(&reply.at)),
+        // A scheduled message was canceled, and nothing was published.
+        HttpReply::Json(_) => (MessageId::last_before(now_ms), now_ms / 1000),
+    }
 }
 
-/// Appends the remainder of a message object started by [`push_id_and_time`].
-pub(crate) fn push_remaining_fields(
-    topic: &str,
-    headers: &Headers<'_>,
-    payload: Payload<'_>,
-    warning: Option<&str>,
-    out: &mut Vec<u8>,
-) {
-    let opening_brace = out.len();
-    let mut content = Content::from_message(topic, headers, payload);
-    content.warning = warning;
-    push_json(&content, out);
-    out[opening_brace] = b',';
-}
-
-fn push_json(value: &impl Serialize, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, value).expect("plain fields serialize to JSON");
+/// Converts an RFC 3339 time to Unix seconds, or to 0 if it is invalid.
+fn unix_seconds(time: &str) -> i64 {
+    let time = chrono::DateTime::parse_from_rfc3339(time).unwrap_or_default();
+    time.timestamp_millis() / 1000
 }

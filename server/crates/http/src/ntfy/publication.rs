@@ -39,9 +39,8 @@ pub(crate) struct Publication<'a> {
     pub due: Option<DueTime>,
     /// Whether the message is delivered only to live subscribers (`Cache: no`).
     pub is_transient: bool,
-    /// Pre-encoded fields to respond with, instead of echoing the message. Used by the Matrix
-    /// gateway.
-    pub reply: Option<&'static str>,
+    /// Whether the response is that of a Matrix push gateway, instead of an echo of the message.
+    pub is_matrix: bool,
     /// Tells the sender about an option that had no effect.
     pub warning: Option<&'static str>,
     /// The file name, if the request body is an attachment. The name may be empty.
@@ -511,7 +510,7 @@ pub(crate) fn from_matrix<'a>(
     Ok(Ok(Publication {
         channel,
         text,
-        reply: Some(r#","rejected":[]}"#),
+        is_matrix: true,
         ..Publication::default()
     }))
 }

@@ -24,22 +24,21 @@ use super::body::RequestBody;
 use super::endpoint::{Endpoint, PingCredential, WebhookFormat};
 use super::error::HttpError;
 use super::request::{HttpRequest, MAX_HEAD};
-use super::response::{self, JSON, REPLY_FORMAT, Response, ResponseExt, TEXT};
+use super::response::{self, JSON, Response, ResponseExt, TEXT};
 use super::session::credentials::Credentials;
 use super::session::{HttpContext, HttpSession};
 use super::web;
+use crate::ntfy::account;
+use crate::ntfy::message::{JsonEvent, MatrixResponse};
 use crate::ntfy::publication::{self, MAX_TEXT, Publication, PublishDraft};
 use crate::ntfy::stream::{self, StreamRequest};
-use crate::ntfy::{account, message};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use hubbub_core::{BlockingTask, Call, Outcome, RequestContext};
-use hubbub_engine::attachments::RETENTION_MS;
-use hubbub_hub::{DeliveryScope, Now, TurnContext};
+use hubbub_engine::attachments::{RETENTION_MS, Upload};
+use hubbub_hub::{CommandResult, DeliveryScope, HttpReply, Now, TurnContext};
 use hubbub_net::connection_handler::{Protocol, wait_until};
 use hubbub_runtime::rt;
-use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::Headers;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
@@ -50,6 +49,7 @@ use hubbub_shared::{Op, clock};
 use hyper::body::Incoming;
 use hyper::{StatusCode, header};
 use serde_json::json;
+use std::sync::Arc;
 
 /// Parsing a body of at least this size counts as long-running work. It is estimated to take 0.1 ms
 /// or more.
@@ -118,7 +118,7 @@ impl HttpSession {
 
         // A handler that changed the output format without setting a completion has started an
         // open-ended stream. Such a stream lasts until the connection closes.
-        should_close |= self.completion.is_none() && *self.client.format() != REPLY_FORMAT;
+        should_close |= self.completion.is_none() && *self.client.format() != crate::FORMAT;
         if should_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response = response.with_header(header::CONNECTION, "close");
         } else if !should_close && self.completion.is_none() {
@@ -188,7 +188,7 @@ impl HttpSession {
         if let ("PUT" | "POST", [topic]) = (request.method, &request.path[..])
             && self.may_only_push(topic)
         {
-            return Box::pin(self.push(topic, None, request, body)).await;
+            return Box::pin(self.push(topic, false, request, body)).await;
         }
         self.authorize_path(request)?;
         let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
@@ -221,7 +221,7 @@ impl HttpSession {
             draft.set_sequence_id(sequence_id);
         }
         let publication = self.finish_draft(draft).await?;
-        response::into_result(self.publish(publication, request, body).await?).await
+        Ok(self.publish(publication, request, body).await??)
     }
 
     fn max_body(&self) -> usize {
@@ -351,8 +351,8 @@ impl HttpSession {
                     .header("host")
                     .and_then(|it| shared.web.other_url(it));
                 match publication::from_matrix(body, &url.unwrap_or(self.base_url(request)))? {
-                    Ok(Publication { channel, reply, .. }) if self.may_only_push(&channel) => {
-                        return Box::pin(self.push(&channel, reply, request, raw_body)).await;
+                    Ok(Publication { channel, .. }) if self.may_only_push(&channel) => {
+                        return Box::pin(self.push(&channel, true, request, raw_body)).await;
                     }
                     Ok(publication) => publication,
                     Err(pushkey) => return Ok(response::json(&json!({"rejected": [pushkey]}))),
@@ -383,7 +383,7 @@ impl HttpSession {
             }
             _ => return Err(not_found()),
         };
-        response::into_result(self.publish(publication, request, raw_body).await?).await
+        Ok(self.publish(publication, request, raw_body).await??)
     }
 
     /// Routes a request under `/v1`.
@@ -585,7 +585,7 @@ impl HttpSession {
 
     /// Returns the server's statistics, if the caller is permitted to read them.
     async fn stats(&mut self) -> Result<StatsReply, HttpError> {
-        let command = build_command(Op::Stats, None, &[]);
+        let command = build_command(Op::Stats, &[]);
         self.run_turn(|Self { shared, caller, .. }, turn| {
             match hubbub_core::run(Call {
                 server: &shared.server,
@@ -628,85 +628,38 @@ impl HttpSession {
 
     /// Publishes or schedules a message, and echoes it in the response. If the publication has an
     /// attached file, the file's content is read from `body`.
+    ///
+    /// The two errors are those of [`HttpSession::execute`].
     async fn publish(
         &mut self,
-        publication: Publication<'_>,
+        mut publication: Publication<'_>,
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
-    ) -> Result<Response, HttpError> {
-        let Publication {
-            channel,
-            text,
-            mut headers,
-            due,
-            is_transient,
-            warning,
-            filename,
-            reply,
-        } = publication;
-        let scope = if is_transient {
+    ) -> Result<Result<Response, ProtocolError>, HttpError> {
+        let mut file = None;
+        if publication.filename.is_some() {
+            file = Some(Box::pin(self.attach_file(&mut publication, request, body)).await?);
+        }
+
+        let due = publication.due.take();
+        let scope = if publication.is_transient {
             DeliveryScope::Transient
         } else {
             DeliveryScope::Cluster
         };
-        let mut file = None;
-        if let Some(name) = &filename {
-            if due
-                .as_ref()
-                .is_some_and(|due| due.at_ms >= clock::unix_ms() + RETENTION_MS)
-            {
-                return Err(HttpError::new(
-                    40015,
-                    "the attachment would expire before the message is published; attachments \
-                     expire after 7 days",
-                ));
-            }
-            let grant =
-                self.shared
-                    .server
-                    .authorize_publish(&self.caller, &channel, Now::read())?;
-            let message_bytes = text.len() + headers.byte_len();
-            let new_file = NewFile {
-                name,
-                kind: SubjectKind::Channel,
-                subject: grant.name(),
-                message_bytes,
-            };
-            let (stored, upload) = Box::pin(self.store_file(new_file, request, body)).await?;
-            file = Some(upload);
-            headers.set(
-                "attachment",
-                &serde_json::to_string(&stored).unwrap_or_default(),
-            );
-        }
-
-        let sequence_id = headers.get("sequence");
-        let response_fields = reply.map_or_else(
-            || encode_response_fields(&channel, &headers, &text, warning),
-            str::to_owned,
-        );
-
-        let published = self.execute(Some(&response_fields), |server, caller, turn| {
-            let arguments = [
-                ("channel", Some(Value::Text(&channel))),
-                ("key", sequence_id.as_deref().map(Value::Text)),
-                ("data", Some(Value::Text(&text))),
-                ("headers", headers.as_json().map(Value::Json)),
-            ];
-            let command = build_command(
-                if due.is_some() {
-                    Op::Schedule
-                } else {
-                    Op::Publish
-                },
-                Some(&response_fields),
-                &arguments,
-            );
+        let published = self.execute(|server, caller, turn| {
             if file.is_some() {
                 // The rate limit was already charged before the upload, so disable it for this
                 // command. It is restored before the connection's next command.
                 caller.rate = None;
             }
+            let sequence_id = publication.headers.get("sequence");
+            let op = if due.is_some() {
+                Op::Schedule
+            } else {
+                Op::Publish
+            };
+            let command = publish_command(op, &publication, sequence_id.as_deref());
             match due {
                 Some(due) => hubbub_core::schedule_notification(
                     Call {
@@ -724,37 +677,62 @@ impl HttpSession {
 
         // A 4xx status means that the message was rejected, so its file can be dropped. After any
         // other failure, the message may have been delivered.
-        let status = result.as_ref().map_or_else(HttpError::status, |response| {
-            response.status().as_u16().into()
-        });
+        let status = match &result {
+            Ok(Ok(_)) => 200,
+            Ok(Err(error)) => HttpError::from(error.clone()).status(),
+            Err(error) => error.status(),
+        };
         if let Some(upload) = file
             && !(400..500).contains(&status)
         {
             Box::pin(self.wait_for(upload.accept())).await;
         }
-        result
+        Ok(result?.map(|reply| echo(&reply, &publication)))
+    }
+
+    /// Stores `body` as the file of `publication`, and describes it in the header `attachment`.
+    async fn attach_file(
+        &mut self,
+        publication: &mut Publication<'_>,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
+    ) -> Result<Upload, HttpError> {
+        if let Some(due) = &publication.due
+            && due.at_ms >= clock::unix_ms() + RETENTION_MS
+        {
+            let message = "the attachment would expire before the message is published; \
+                           attachments expire after 7 days";
+            return Err(HttpError::new(40015, message));
+        }
+
+        let server = &self.shared.server;
+        let grant = server.authorize_publish(&self.caller, &publication.channel, Now::read())?;
+        let file = NewFile {
+            name: publication.filename.as_deref().unwrap_or_default(),
+            kind: SubjectKind::Channel,
+            subject: grant.name(),
+            message_bytes: publication.text.len() + publication.headers.byte_len(),
+        };
+        let (attachment, upload) = self.store_file(file, request, body).await?;
+        let attachment = serde_json::to_string(&attachment).unwrap_or_default();
+        publication.headers.set("attachment", &attachment);
+        Ok(upload)
     }
 
     /// Cancels any scheduled message with the given sequence id. Then publishes an event that makes
     /// subscribers remove the notification.
     async fn delete(&mut self, topic: &str, sequence_id: &str) -> Result<Response, HttpError> {
-        let Publication {
-            channel,
-            text,
-            headers,
-            ..
-        } = publication::control_message(topic, "message_delete", sequence_id)?;
-        let response_fields = encode_response_fields(&channel, &headers, &text, None);
+        let event = Arc::new(publication::control_message(
+            topic,
+            "message_delete",
+            sequence_id,
+        )?);
+        let publication = event.clone();
         let publish = move |context: RequestContext<'_>, was_never_published| {
             if was_never_published {
                 return hubbub_core::reply_done("");
             }
-            let arguments = [
-                ("channel", Some(Value::Text(&channel))),
-                ("data", Some(Value::Text(&text))),
-                ("headers", headers.as_json().map(Value::Json)),
-            ];
-            let command = build_command(Op::Publish, context.id, &arguments);
+            let command = publish_command(Op::Publish, &publication, None);
             hubbub_core::publish_one(
                 context.server,
                 context.caller,
@@ -764,21 +742,23 @@ impl HttpSession {
             )
         };
 
-        let id = Some(response_fields.as_str());
-        self.execute(id, |server, caller, turn| {
+        let deleted = self.execute(|server, caller, turn| {
             hubbub_core::cancel_notification(
                 RequestContext {
                     server,
                     caller,
-                    id,
+                    id: None,
                     turn,
                 },
                 topic,
                 sequence_id,
                 publish,
             )
+        });
+        Ok(match deleted.await? {
+            Ok(reply) => echo(&reply, &event),
+            Err(error) => response::error(&error.into()),
         })
-        .await
     }
 
     /// Returns the hub's base URL as seen by the sender of `request`.
@@ -811,12 +791,12 @@ impl HttpSession {
                 format!("send a POST request to change the {}", spec.name),
             ));
         }
-        self.execute_command(command).await
+        Ok(response::reply(self.execute_command(command).await?))
     }
 
-    /// Runs a command as the caller, and returns its reply in the JSON encoding.
-    async fn execute_command(&mut self, command: &Command<'_>) -> Result<Response, HttpError> {
-        self.execute(None, |server, caller, turn| match command.spec.op {
+    /// Runs a command as the caller, like [`HttpSession::execute`].
+    async fn execute_command(&mut self, command: &Command<'_>) -> Result<CommandResult, HttpError> {
+        self.execute(|server, caller, turn| match command.spec.op {
             Op::Publish => {
                 hubbub_core::publish_one(server, caller, command, DeliveryScope::Cluster, turn)
             }
@@ -903,17 +883,10 @@ fn is_publish(request: &hyper::http::request::Parts) -> bool {
 }
 
 /// Builds the command `op`, ignoring any `arguments` that this command does not accept.
-///
-/// `response_fields` comes from [`encode_response_fields`]. If present, it is passed as the
-/// command's id, from which [`REPLY_FORMAT`] builds an ntfy-style response.
-fn build_command<'a>(
-    op: Op,
-    response_fields: Option<&'a str>,
-    arguments: &[(&str, Option<Value<'a>>)],
-) -> Command<'a> {
+fn build_command<'a>(op: Op, arguments: &[(&str, Option<Value<'a>>)]) -> Command<'a> {
     let mut command = Command {
         spec: op.spec(),
-        id: response_fields,
+        id: None,
         values: [None; MAX_ARGS],
     };
     for (name, value) in arguments {
@@ -924,20 +897,22 @@ fn build_command<'a>(
     command
 }
 
-/// Encodes the fields of an ntfy response that follow `id` and `time`.
-fn encode_response_fields(
-    channel: &str,
-    headers: &Headers<'_>,
-    text: &str,
-    warning: Option<&str>,
-) -> String {
-    let mut response_fields = Vec::new();
-    message::push_remaining_fields(
-        channel,
-        headers,
-        Payload::Text(text),
-        warning,
-        &mut response_fields,
-    );
-    String::from_utf8(response_fields).unwrap_or_default()
+/// Builds the command `publish` or `schedule` for a message. `key` identifies a schedule.
+fn publish_command<'a>(op: Op, message: &'a Publication<'_>, key: Option<&'a str>) -> Command<'a> {
+    let arguments = [
+        ("channel", Some(Value::Text(&message.channel))),
+        ("key", key.map(Value::Text)),
+        ("data", Some(Value::Text(&message.text))),
+        ("headers", message.headers.as_json().map(Value::Json)),
+    ];
+    build_command(op, &arguments)
+}
+
+/// Returns the response to a successful publish.
+fn echo(reply: &HttpReply, publication: &Publication<'_>) -> Response {
+    if publication.is_matrix {
+        response::json(&MatrixResponse::new(reply))
+    } else {
+        response::json(&JsonEvent::echo(reply, publication))
+    }
 }

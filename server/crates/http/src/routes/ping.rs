@@ -139,7 +139,7 @@ impl HttpSession {
             headers,
             reply: None,
         };
-        let published = self.execute(None, |server, caller, turn| {
+        let published = self.execute(|server, caller, turn| {
             let published = server.publish_ping(caller, channel, owner, has_key, &message, turn)?;
             let ctx = RequestContext {
                 server,
@@ -151,7 +151,7 @@ impl HttpSession {
                 result.and_then(|_| reply_done(""))
             })
         });
-        response::into_result(published.await?).await?;
+        published.await??;
 
         upload?;
         Ok(response::ok(TEXT, "OK")
@@ -174,9 +174,9 @@ impl HttpSession {
             .chain(DEFAULT_OPTIONS)
             .map(|(name, value)| (name, Some(Value::Text(value))))
             .collect();
-        let command = &build_command(Op::Monitor, None, &arguments);
-        let created = self.execute_command(command);
-        response::into_result(created.await?).await.map(drop)
+        let command = build_command(Op::Monitor, &arguments);
+        self.execute_command(&command).await??;
+        Ok(())
     }
 }
 

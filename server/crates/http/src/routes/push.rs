@@ -4,7 +4,7 @@ use crate::body::RequestBody;
 use crate::error::HttpError;
 use crate::ntfy::publication::Publication;
 use crate::request::HttpRequest;
-use crate::response::Response;
+use crate::response::{self, Response};
 use crate::session::{HttpSession, origin};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_PUSH_BYTES;
@@ -16,12 +16,12 @@ impl HttpSession {
         self.shared.server.access.may_only_push(login, channel)
     }
 
-    /// Publishes the body verbatim, and ignores the request's options. `reply` is as in
-    /// [`Publication::reply`]. Fails with 413 above [`MAX_PUSH_BYTES`].
+    /// Publishes the body verbatim, and ignores the request's options. `is_matrix` is as in
+    /// [`Publication::is_matrix`]. Fails with 413 above [`MAX_PUSH_BYTES`].
     pub(super) async fn push(
         &mut self,
         channel: &str,
-        reply: Option<&'static str>,
+        is_matrix: bool,
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
@@ -35,7 +35,7 @@ impl HttpSession {
         let bytes = self.after_read(bytes).await?;
         let mut publication = Publication {
             channel: channel.into(),
-            reply,
+            is_matrix,
             ..Publication::default()
         };
         publication.set_verbatim(&bytes);
@@ -43,6 +43,6 @@ impl HttpSession {
         self.caller.is_pushing = true;
         let result = self.publish(publication, request, body).await;
         self.caller.is_pushing = false;
-        result
+        Ok(result?.unwrap_or_else(|error| response::error(&error.into())))
     }
 }

@@ -32,10 +32,10 @@ impl HttpSession {
                 let response = serde_json::from_slice(body).map_err(|_| {
                     HttpError::new(40024, "expected JSON with a code, a state and a verifier")
                 })?;
-                let finished = self.execute(None, |server, caller, turn| {
+                let finished = self.execute(|server, caller, turn| {
                     hubbub_core::finish_sso(server, caller, turn, response, redirect_uri)
                 });
-                finished.await?
+                response::reply(finished.await?)
             }
             _ => return Err(not_found()),
         };

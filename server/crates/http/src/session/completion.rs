@@ -7,7 +7,7 @@ use super::HttpSession;
 use crate::error::HttpError;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use hubbub_hub::{FlowControl, Stream, TurnContext};
+use hubbub_hub::{Stream, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol, wait_until};
 use std::net::Shutdown;
 
@@ -30,10 +30,7 @@ impl HttpSession {
         start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<BoxFuture<'static, ()>, HttpError> {
         let (sender, sent) = oneshot::channel();
-        self.completion = Some(ResponseTask::NtfyPoll(
-            self.start_protocol(FlowControl::Bounded, start).await?,
-            sender,
-        ));
+        self.completion = Some(ResponseTask::NtfyPoll(self.run_turn(start).await?, sender));
         Ok(Box::pin(async {
             if sent.await.is_err() {
                 // The hub closed the client. Never resolve, so that the body ends only when the
@@ -65,7 +62,6 @@ impl HttpSession {
                 }
                 let _ = sent_tx.send(());
                 self.client.end_stream();
-                self.pipe.set_flow(FlowControl::Unbounded);
             }
             ResponseTask::Download(dropped) => drop(dropped.await),
         }

@@ -9,7 +9,6 @@ use self::completion::ResponseTask;
 use self::credentials::Credentials;
 use super::error::HttpError;
 use super::request::HttpRequest;
-use super::response::{self, Response};
 use super::routes::metrics::Metrics;
 use super::transport::HttpActivity;
 use hubbub_shared::clock;
@@ -17,7 +16,9 @@ use hubbub_shared::clock;
 use crate::WebConfig;
 use hubbub_core::{Caller, CommandSlot, Outcome, PendingLogin, Server};
 use hubbub_engine::attachments::Attachments;
-use hubbub_hub::{ANONYMOUS_PREFIX, Client, FlowControl, Now, PendingCommand, Pipe, TurnContext};
+use hubbub_hub::{
+    ANONYMOUS_PREFIX, Client, CommandResult, FlowControl, Now, PendingCommand, Pipe, TurnContext,
+};
 use hubbub_net::connection_handler::{PUBLISHER_PAUSE, Protocol, wait_until};
 use hubbub_net::listener::ProtocolFactory;
 use hubbub_net::writer::Writer;
@@ -25,7 +26,6 @@ use hubbub_runtime::rt;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;
-use std::future::{Future, poll_fn};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,7 +62,7 @@ pub(super) struct HttpSession {
     pub shared: Arc<HttpContext>,
     pub client: Arc<Client>,
     pub caller: Caller,
-    /// The in-memory pipe that receives the client's output: command replies and streamed bodies.
+    /// The in-memory pipe that receives the client's message stream, if it has one.
     pub pipe: Arc<Pipe>,
     pub activity: Arc<Mutex<HttpActivity>>,
     /// Whether the current request body is large enough to fill subscribers' outboxes.
@@ -176,24 +176,23 @@ impl HttpSession {
         result
     }
 
-    /// Starts a command by calling `start`, drives it to completion, and returns its reply.
+    /// Starts a command by calling `start`, drives it to completion, and returns its result.
     ///
-    /// To get the reply in ntfy's format, pass that reply's pre-encoded fields as `id`. See
-    /// [`response::REPLY_FORMAT`].
+    /// The outer error means that `start` has refused the command, or that the client was closed
+    /// without a reason. The inner one is the command's reply.
     pub(super) async fn execute(
         &mut self,
-        id: Option<&str>,
         start: impl FnOnce(
             &Arc<Server>,
             &mut Caller,
             &mut TurnContext,
         ) -> Result<Outcome, ProtocolError>,
-    ) -> Result<Response, HttpError> {
+    ) -> Result<CommandResult, HttpError> {
         let client = self.client.clone();
         let mut command_slot = CommandSlot::default();
         self.run_turn(|Self { shared, caller, .. }, turn| {
             let outcome = start(&shared.server, caller, turn)?;
-            command_slot.handle_outcome(&client, id, outcome, &shared.server, turn);
+            command_slot.handle_outcome(&client, None, outcome, &shared.server, turn);
             Ok(())
         })
         .await?;
@@ -209,20 +208,9 @@ impl HttpSession {
         }
         drop(command_slot);
 
-        let mut received = Vec::new();
-        while let Some(Ok(bytes)) = poll_fn(|context| self.pipe.poll_take(context)).await {
-            received = if received.is_empty() {
-                bytes
-            } else {
-                [received, bytes].concat()
-            };
-            if let Some(response) = response::decode_reply(&mut received) {
-                // The next request must not overtake work still pending from this one.
-                wait_until(&client, || !client.is_waiting()).await;
-                return Ok(response);
-            }
-        }
-        Err(closed_error())
+        // The next request must not overtake work that is still pending from this one.
+        wait_until(&client, || client.has_reply() && !client.is_waiting()).await;
+        client.take_reply().ok_or_else(closed_error)
     }
 
     /// Awaits server-side work. In the meantime the connection does not time out, and a graceful
@@ -241,7 +229,9 @@ impl HttpSession {
         &mut self,
         start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<(), HttpError> {
-        let protocol = self.start_protocol(FlowControl::Paused, start).await?;
+        self.pipe.set_flow(FlowControl::Paused);
+        let protocol = self.run_turn(start).await;
+        let protocol = protocol.inspect_err(|_| self.pipe.set_flow(FlowControl::Bounded))?;
         *self.successor.lock() = Some(Successor::Upgrade(protocol));
         Ok(())
     }
@@ -251,21 +241,9 @@ impl HttpSession {
         &mut self,
         start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<(), HttpError> {
-        let protocol = self.start_protocol(FlowControl::Bounded, start).await?;
+        let protocol = self.run_turn(start).await?;
         *self.successor.lock() = Some(Successor::Body(protocol));
         Ok(())
-    }
-
-    /// Sets the pipe's flow control and runs `start`. On failure, flow control is reset.
-    pub(super) async fn start_protocol(
-        &mut self,
-        flow: FlowControl,
-        start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
-    ) -> Result<Box<dyn Protocol>, HttpError> {
-        self.pipe.set_flow(flow);
-        self.run_turn(start)
-            .await
-            .inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
     }
 
     /// Logs in with a request's `credentials`, or logs out if it has none, and checks the sender's

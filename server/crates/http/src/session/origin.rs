@@ -177,7 +177,7 @@ fn is_browser(request: &HttpRequest<'_>) -> bool {
 mod tests {
     use super::*;
 
-    fn status_for(web: &WebConfig, headers: &str) -> u32 {
+    fn status_for(web: &WebConfig, headers: &str) -> u16 {
         let text = format!("GET /ops/publish HTTP/1.1\r\n{headers}\r\n\r\n");
         let request = HttpRequest::parse(&text);
         check(web, &request, true).map_or_else(|error| error.status(), |()| 200)

@@ -4,9 +4,11 @@ pub(crate) mod admission;
 pub(crate) mod manager;
 pub(crate) mod pending;
 pub(crate) mod principal;
+pub(crate) mod reply;
 
 use crate::client::admission::Admission;
 use crate::client::principal::Principal;
+use crate::client::reply::ReplySlot;
 use crate::outbox::Outbox;
 use crate::outbox::format::Format;
 use crate::outbox::pipe::Pipe;
@@ -68,6 +70,8 @@ pub struct Client {
     stream: Option<Box<dyn Stream>>,
     /// Receives the output instead of `stream` while the HTTP library owns the socket.
     pipe: OnceLock<Arc<Pipe>>,
+    /// Receives the replies to an HTTP client's commands instead of `outbox`.
+    reply_slot: Mutex<ReplySlot>,
     /// The format used until the protocol is detected.
     initial_format: &'static Format,
     format: OnceLock<&'static Format>,
@@ -359,6 +363,7 @@ impl Client {
             has_input: AtomicBool::new(false),
             stream,
             pipe: OnceLock::new(),
+            reply_slot: Mutex::default(),
             initial_format,
             format: OnceLock::new(),
             stream_format: AtomicCell::new(None),
@@ -394,11 +399,16 @@ impl Client {
         }
     }
 
-    /// Returns `true` if this is an HTTP connection between requests.
-    pub fn is_idle_http(&self) -> bool {
+    /// Returns `true` if this is an HTTP connection that is neither streaming nor upgraded.
+    #[inline]
+    pub(crate) fn is_plain_http(&self) -> bool {
         self.pipe.get().is_some_and(|pipe| !pipe.is_detached())
             && self.stream_format.load().is_none()
-            && !self.is_waiting()
+    }
+
+    /// Returns `true` if this is an HTTP connection between requests.
+    pub fn is_idle_http(&self) -> bool {
+        self.is_plain_http() && !self.is_waiting()
     }
 
     /// Returns the current output format.
@@ -507,7 +517,8 @@ impl Client {
 
     /// Returns an upper bound on the output that has not been written to the socket, in bytes.
     pub fn unsent_bytes(&self) -> usize {
-        self.outbox.queued() + self.pipe.get().map_or(0, |pipe| pipe.unsent_bytes())
+        let pipe = self.pipe.get();
+        self.outbox.queued() + pipe.map_or(0, |pipe| pipe.unsent_bytes() + self.reply_bytes())
     }
 
     pub fn name(&self) -> ClientName {

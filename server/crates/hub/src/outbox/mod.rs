@@ -266,6 +266,12 @@ impl Outbox {
         push
     }
 
+    /// Returns `true` if the outbox is open, and `bytes` more would not overflow it.
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        let queue = self.queue.lock();
+        queue.open && queue.fits(bytes)
+    }
+
     /// Closes the outbox as if it had overflowed. Used when too much data is buffered for the
     /// client elsewhere.
     pub fn overflow(&self) -> PushResult {
@@ -390,22 +396,27 @@ impl OutboxQueue {
         if !self.open {
             return PushResult::Closed;
         }
-        let total = self.length + self.in_flight + bytes;
-        // Check the memory limit only when the size crosses a multiple of the interval. The XOR
-        // then has a bit set at or above the interval's bit.
-        let crossed_interval = (total ^ (total - bytes)) >= MEMORY_CHECK_INTERVAL;
-        if total > self.max
-            || crossed_interval && self.respects_memory_limit && !memory::may_hold(total)
-        {
+        if !self.fits(bytes) {
             self.open = false;
             self.overflowed = true;
             return PushResult::Overflow;
         }
 
-        *congested |= total > self.max / 2;
         self.messages += messages;
         self.length += bytes;
+        *congested |= self.length + self.in_flight > self.max / 2;
         self.schedule()
+    }
+
+    /// Returns `true` if `bytes` more are within the size limit and the memory limit.
+    #[inline]
+    fn fits(&self, bytes: usize) -> bool {
+        let total = self.length + self.in_flight + bytes;
+        // Check the memory limit only when the size crosses a multiple of the interval. The XOR
+        // then has a bit set at or above the interval's bit.
+        let crossed_interval = (total ^ (total - bytes)) >= MEMORY_CHECK_INTERVAL;
+        total <= self.max
+            && (!crossed_interval || !self.respects_memory_limit || memory::may_hold(total))
     }
 
     /// Marks the outbox as having a writer. If it had none, the caller becomes the writer.

@@ -34,10 +34,8 @@ pub struct Pipe {
 /// Limits how much a [`Pipe`] buffers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FlowControl {
-    /// No limit, for a reply that is needed in one piece. The outbox has already bounded its size.
-    #[default]
-    Unbounded,
     /// Buffers up to a fixed capacity ahead of the reader.
+    #[default]
     Bounded,
     /// Accepts nothing. Output remains in the outbox until [`Pipe::detach`].
     Paused,
@@ -59,7 +57,6 @@ struct PipeState {
 impl PipeState {
     fn free_capacity(&self) -> usize {
         let capacity = match self.flow {
-            FlowControl::Unbounded => usize::MAX,
             FlowControl::Bounded if memory::is_low() => SMALL_CAPACITY,
             FlowControl::Bounded => CAPACITY,
             FlowControl::Paused => 0,
@@ -111,6 +108,11 @@ impl Pipe {
     pub fn record_flush(&self) -> bool {
         let mut state = self.state.lock();
         state.bytes.is_empty() && std::mem::take(&mut state.unsent_bytes) > 0
+    }
+
+    /// Records that the library has been given `bytes` bytes that did not pass through the pipe.
+    pub(crate) fn record_unsent(&self, bytes: usize) {
+        self.state.lock().unsent_bytes += bytes;
     }
 
     pub(crate) fn unsent_bytes(&self) -> usize {

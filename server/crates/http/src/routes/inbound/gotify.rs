@@ -69,12 +69,12 @@ pub(crate) fn health(server: &Server) -> Response {
 
 /// Returns an error response with the fields that Gotify's clients expect.
 pub(crate) fn error_response(error: &HttpError) -> Response {
-    let status = StatusCode::from_u16(error.status() as u16).ok();
+    let status = StatusCode::from_u16(error.status()).ok();
     let body = Failed {
         error: status
             .and_then(|it| it.canonical_reason())
             .unwrap_or_default(),
-        error_code: error.status(),
+        error_code: error.status().into(),
         error_description: &error.message,
     };
     response::error_with_body(error, response::json(&body))

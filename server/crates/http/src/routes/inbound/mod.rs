@@ -120,16 +120,15 @@ impl HttpSession {
             publication.filename = Some(name.clone().into());
             // If the hub cannot store the file, the message still arrives.
             match self.publish(publication, request, body).await {
-                Ok(response) => published = Some(response),
+                Ok(result) => published = Some(result),
                 Err(error) => message.push_line(&format!("{name}: not stored: {}", error.message)),
             }
         }
         let publication = message.into_publication(channel);
-        let published = match published {
-            Some(response) => response,
-            None => self.publish(publication, request, body).await?,
+        let echo = match published {
+            Some(result) => result?,
+            None => self.publish(publication, request, body).await??,
         };
-        let echo = response::into_result(published).await?;
         Ok(converted.response.unwrap_or(echo))
     }
 
