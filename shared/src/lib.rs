@@ -19,6 +19,7 @@ pub mod message;
 pub mod names;
 pub mod protocol;
 pub mod run_file;
+pub mod token_bucket;
 mod topic;
 
 pub use encoding::Encoding;

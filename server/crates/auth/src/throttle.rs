@@ -19,6 +19,7 @@
 use super::secrets::{constant_time_eq, hash_token};
 use hubbub_hub::quota::network;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use std::collections::hash_map::{HashMap, RandomState};
 use std::hash::BuildHasher;
 use std::net::IpAddr;
@@ -69,20 +70,31 @@ enum Scope {
 }
 
 impl Scope {
-    /// Returns the number of failures at which the backoff starts, and the interval at which the
-    /// failure count decreases by one.
-    fn policy(self) -> (u32, Duration) {
+    /// Returns the number of failures at which the backoff starts.
+    fn threshold(self) -> u32 {
         match self {
-            Scope::Password | Scope::AddressAndName => (5, Duration::from_secs(600)),
-            Scope::Address => (20, Duration::from_secs(30)),
-            Scope::Site | Scope::Name => (50, Duration::from_secs(30)),
+            Scope::Password | Scope::AddressAndName => 5,
+            Scope::Address => 20,
+            Scope::Site | Scope::Name => 50,
+        }
+    }
+
+    /// Returns how many failures are counted at most, and how fast they are forgotten.
+    fn rate(self) -> Rate {
+        let seconds = match self {
+            Scope::Password | Scope::AddressAndName => 600,
+            Scope::Address | Scope::Site | Scope::Name => 30,
+        };
+        Rate {
+            burst: self.threshold() + MAX_DOUBLINGS,
+            interval: Duration::from_secs(seconds),
         }
     }
 }
 
-/// A leaky bucket of failures.
+/// The failures in one scope, each of which takes a token.
 struct Bucket {
-    empty_at: Instant,
+    tokens: TokenBucket,
     blocked_until: Instant,
 }
 
@@ -162,7 +174,7 @@ impl Throttle {
     /// and has not logged in from this address before.
     pub fn is_suspect(&self, attempt: &LoginAttempt, now: Instant) -> bool {
         !self.is_known_address(attempt)
-            && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.policy().0
+            && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.threshold()
     }
 
     fn is_known_address(&self, attempt: &LoginAttempt) -> bool {
@@ -199,7 +211,7 @@ impl Throttle {
     }
 
     fn record_failure(&mut self, attempt: &LoginAttempt, now: Instant) {
-        prune(&mut self.failures, |bucket| bucket.empty_at);
+        prune(&mut self.failures, |bucket| bucket.tokens.full_at);
         let is_repeated = self.failure_count(Scope::Password, attempt, now) > 0;
         self.add_to_bucket(Scope::Password, attempt, now);
         if is_repeated {
@@ -217,15 +229,13 @@ impl Throttle {
     }
 
     fn add_to_bucket(&mut self, scope: Scope, attempt: &LoginAttempt, now: Instant) -> &mut Bucket {
-        let (threshold, leak_interval) = scope.policy();
-        let excess = (self.failure_count(scope, attempt, now) + 1).checked_sub(threshold);
+        let excess = (self.failure_count(scope, attempt, now) + 1).checked_sub(scope.threshold());
         let key = self.key(scope, attempt);
         let bucket = self.failures.entry(key).or_insert(Bucket {
-            empty_at: now,
+            tokens: TokenBucket::new(now),
             blocked_until: now,
         });
-        bucket.empty_at = (bucket.empty_at.max(now) + leak_interval)
-            .min(now + leak_interval * (threshold + MAX_DOUBLINGS));
+        bucket.tokens.saturating_take(scope.rate(), now);
         if let Some(excess) = excess {
             bucket.blocked_until =
                 now + MAX_BACKOFF.min(Duration::from_secs(1 << excess.min(MAX_DOUBLINGS)));
@@ -236,11 +246,7 @@ impl Throttle {
     /// Returns the number of failures in a scope's bucket.
     fn failure_count(&self, scope: Scope, attempt: &LoginAttempt, now: Instant) -> u32 {
         let bucket = self.failures.get(&self.key(scope, attempt));
-        bucket.map_or(0, |bucket| {
-            (bucket.empty_at - now)
-                .div_duration_f64(scope.policy().1)
-                .ceil() as u32
-        })
+        bucket.map_or(0, |bucket| bucket.tokens.used(scope.rate(), now))
     }
 
     fn key(&self, scope: Scope, attempt: &LoginAttempt) -> u64 {

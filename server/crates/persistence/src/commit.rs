@@ -6,13 +6,16 @@ use hubbub_hub::CommitReceipt;
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use hubbub_store::{BatchSize, Durability, Error, ErrorKind, Replication, Urgency, WriteIntent};
 use std::time::{Duration, Instant};
 
-/// Background work uses small batches while synchronous commits are more frequent than this.
-const BUSY_INTERVAL: Duration = Duration::from_millis(200);
-/// The number of such commits in a burst that does not count as busy.
-const QUIET_BURST: u32 = 10;
+/// Background work uses small batches while synchronous commits have used more than half of a token
+/// bucket with this rate.
+const COMMIT_RATE: Rate = Rate {
+    burst: 20,
+    interval: Duration::from_millis(200),
+};
 /// The time after which a flush stops using small batches. Slow commits between them would otherwise
 /// keep the callers of [`super::Store::flush`] waiting until they time out.
 const MAX_SMALL_BATCH_TIME: Duration = Duration::from_millis(200);
@@ -20,8 +23,8 @@ const MAX_SMALL_BATCH_TIME: Duration = Duration::from_millis(200);
 impl StoreShared {
     /// Returns how much the next transaction of background work may do.
     pub(super) fn batch_size(&self) -> BatchSize {
-        let burst_end = clock::now() + BUSY_INTERVAL * QUIET_BURST;
-        if *self.commits_paced_until.lock() > Some(burst_end) {
+        let commits = *self.commits.lock();
+        if commits.is_some_and(|it| it.used(COMMIT_RATE, clock::now()) > COMMIT_RATE.burst / 2) {
             BatchSize::Small
         } else {
             BatchSize::Large
@@ -31,9 +34,9 @@ impl StoreShared {
     /// Counts a synchronous commit.
     fn record_commit(&self) {
         let now = clock::now();
-        let mut paced_until = self.commits_paced_until.lock();
-        let next = paced_until.map_or(now, |at| at.max(now)) + BUSY_INTERVAL;
-        *paced_until = Some(next.min(now + 2 * BUSY_INTERVAL * QUIET_BURST));
+        let mut commits = self.commits.lock();
+        let bucket = commits.get_or_insert(TokenBucket::new(now));
+        bucket.saturating_take(COMMIT_RATE, now);
     }
 }
 

@@ -14,6 +14,7 @@ use hubbub_hub::{Hub, Now, SysEvent};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use hubbub_store::repository::retention::cost;
 use hubbub_store::{
     BatchSize, Budget, ChannelPredicate, Database, Durability, Error, ErrorKind, Expiry,
@@ -27,8 +28,11 @@ use std::time::{Duration, Instant};
 /// history. Flushing more often would be costly at low traffic, because even a tiny commit writes
 /// several pages.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
-/// After an idle period, this many flushes may follow each other at the shorter [`BURST_INTERVAL`].
-const BURST_FLUSHES: u32 = 3;
+/// After an idle period, a burst of flushes may follow each other at the shorter [`BURST_INTERVAL`].
+const FLUSH_RATE: Rate = Rate {
+    burst: 3,
+    interval: FLUSH_INTERVAL,
+};
 const BURST_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time spent flushing before a pause.
 const TIME_SLICE: Duration = Duration::from_millis(20);
@@ -94,9 +98,8 @@ pub(super) struct Writer {
     pub last_error: Option<ErrorKind>,
     /// The earliest time for the next flush.
     next_flush: Instant,
-    /// Limits the average flush rate to one per [`FLUSH_INTERVAL`] while allowing short bursts.
-    /// This is the theoretical arrival time of the generic cell rate algorithm (GCRA).
-    paced_until: Instant,
+    /// Limits complete flushes to [`FLUSH_RATE`].
+    flushes: TokenBucket,
     flush_pacer: Pacer,
     /// `None` if the indexer has a thread of its own.
     pub indexer: Option<Indexer>,
@@ -155,7 +158,7 @@ impl Writer {
             yielded: Duration::ZERO,
             last_error: None,
             next_flush: clock::now(),
-            paced_until: clock::now(),
+            flushes: TokenBucket::new(clock::now()),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
             indexer: Some(Indexer::new()),
             next_sweep: clock::now(),
@@ -232,9 +235,8 @@ impl Writer {
                 next_check
             }
             Ok(true) => {
-                self.paced_until = self.paced_until.max(now) + FLUSH_INTERVAL;
-                let interval =
-                    (self.paced_until - now).saturating_sub(FLUSH_INTERVAL * (BURST_FLUSHES - 1));
+                self.flushes.take(FLUSH_RATE, now);
+                let interval = self.flushes.time_until_token(FLUSH_RATE, now);
                 next_check.max(now + interval.max(BURST_INTERVAL))
             }
         };

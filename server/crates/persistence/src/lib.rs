@@ -38,6 +38,7 @@ use hubbub_services::fair_queue::{FairQueue, Flow};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
+use hubbub_shared::token_bucket::TokenBucket;
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{
     Database, Durability, Error, ErrorKind, Reader, Replication, TimelineFence, Transaction,
@@ -205,9 +206,8 @@ struct StoreShared {
     saw_replica: AtomicBool,
     /// Whether the last transaction failed.
     is_failing: AtomicBool,
-    /// Measures the rate of synchronous commits. This is the theoretical arrival time of
-    /// the generic cell rate algorithm (GCRA).
-    commits_paced_until: Mutex<Option<Instant>>,
+    /// Measures the rate of synchronous commits. `None` before the first one.
+    commits: Mutex<Option<TokenBucket>>,
     /// The time before which the search index is not updated.
     indexing_deferred_until: Mutex<Option<Instant>>,
     commit_hook: OnceLock<Arc<dyn CommitHook>>,

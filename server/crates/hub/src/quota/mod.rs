@@ -4,8 +4,8 @@
 //! the connection uses. Dropping the lease releases the resource. Data in the database outlives the
 //! process, so it is stored with its [`Tenant`] instead of holding a lease.
 //!
-//! The server decides which tenant a connection belongs to; this module only counts. No other lock
-//! is acquired while one of its locks is held.
+//! The server decides which tenant a connection belongs to; this module only counts. No other
+//! module's lock is acquired while one of its locks is held.
 
 pub(crate) mod log_limit;
 pub mod memory;

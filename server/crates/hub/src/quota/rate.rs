@@ -1,8 +1,8 @@
-//! Rate limits on messages and bytes for each tenant (an account or an anonymous address), using
-//! the generic cell rate algorithm (GCRA).
+//! Rate limits on messages and bytes for each tenant (an account or an anonymous address).
 
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use std::sync::atomic::{AtomicU64, Ordering};
+use hubbub_shared::token_bucket::TokenBucket;
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// A tenant may send this many seconds' worth of traffic in one burst. Accommodates a script that
@@ -24,10 +24,8 @@ pub struct TenantLimits {
 #[derive(Debug)]
 pub struct RateLimiter {
     limits: TenantLimits,
-    created_at: Instant,
-    /// The GCRA theoretical arrival time, in nanoseconds since `created_at`.
-    messages_due: AtomicU64,
-    bytes_due: AtomicU64,
+    /// The buckets for messages and for bytes.
+    buckets: Mutex<[TokenBucket; 2]>,
 }
 
 impl RateLimiter {
@@ -35,9 +33,7 @@ impl RateLimiter {
     pub fn new(limits: TenantLimits, now: Instant) -> RateLimiter {
         RateLimiter {
             limits,
-            created_at: now,
-            messages_due: AtomicU64::new(0),
-            bytes_due: AtomicU64::new(0),
+            buckets: Mutex::new([TokenBucket::new(now); 2]),
         }
     }
 
@@ -54,9 +50,7 @@ impl RateLimiter {
 
     /// Returns `true` if the full burst is available, so that the limiter can be dropped.
     pub fn is_idle(&self, now: Instant) -> bool {
-        let now = self.elapsed(now);
-        let has_passed = |due: &AtomicU64| due.load(Ordering::Relaxed) <= now;
-        has_passed(&self.messages_due) && has_passed(&self.bytes_due)
+        self.buckets.lock().iter().all(|it| it.full_at <= now)
     }
 
     /// Charges for messages that are about to be sent. Fails with `rate-limited` if the burst is
@@ -67,53 +61,38 @@ impl RateLimiter {
         bytes: u64,
         now: Instant,
     ) -> Result<(), ProtocolError> {
-        let now = self.elapsed(now);
-        let TenantLimits {
-            messages: max_messages,
-            bytes: max_bytes,
-            ..
-        } = self.limits;
-        for (due, max, unit) in [
-            (&self.messages_due, max_messages, "messages"),
-            (&self.bytes_due, max_bytes, "bytes"),
+        let mut buckets = self.buckets.lock();
+        for (bucket, max, unit) in [
+            (buckets[0], self.limits.messages, "messages"),
+            (buckets[1], self.limits.bytes, "bytes"),
         ] {
-            let wait = due
-                .load(Ordering::Relaxed)
-                .saturating_sub(now + BURST.as_nanos() as u64);
-            if max > 0 && wait > 0 {
-                let wait = Duration::from_nanos(wait);
+            let wait = bucket.time_until_full(now).saturating_sub(BURST);
+            if !wait.is_zero() {
                 let message =
                     format!("rate limit of {max} {unit} per second exceeded; retry in {wait:.1?}");
                 return Err(ProtocolError::new(Code::RateLimited, message).retry_after(wait));
             }
         }
 
-        self.advance(messages, bytes, now);
+        self.take(&mut buckets, messages, bytes, now);
         Ok(())
     }
 
     /// Charges for messages even if the burst is exhausted.
     pub(super) fn charge(&self, messages: u64, bytes: u64, now: Instant) {
-        self.advance(messages, bytes, self.elapsed(now));
+        self.take(&mut self.buckets.lock(), messages, bytes, now);
     }
 
-    /// Advances the theoretical arrival times. `now` is in nanoseconds since `created_at`.
-    fn advance(&self, messages: u64, bytes: u64, now: u64) {
-        for (due, max, amount) in [
-            (&self.messages_due, self.limits.messages, messages),
-            (&self.bytes_due, self.limits.bytes, bytes),
-        ] {
-            if let Some(cost) = amount.saturating_mul(1_000_000_000).checked_div(max) {
-                let _ = due.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |due| {
-                    Some(due.max(now) + cost)
-                });
-            }
-        }
+    fn take(&self, buckets: &mut [TokenBucket; 2], messages: u64, bytes: u64, now: Instant) {
+        buckets[0].charge(cost(messages, self.limits.messages), now);
+        buckets[1].charge(cost(bytes, self.limits.bytes), now);
     }
+}
 
-    fn elapsed(&self, now: Instant) -> u64 {
-        now.saturating_duration_since(self.created_at).as_nanos() as u64
-    }
+/// Returns the time that `amount` takes at a rate of `per_second`, or zero if that is unlimited.
+fn cost(amount: u64, per_second: u64) -> Duration {
+    let nanos = amount.saturating_mul(1_000_000_000).checked_div(per_second);
+    Duration::from_nanos(nanos.unwrap_or(0))
 }
 
 #[cfg(test)]

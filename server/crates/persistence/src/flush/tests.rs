@@ -10,6 +10,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::token_bucket::TokenBucket;
 use hubbub_store::{BatchSize, Durability, Sqlite, Transaction};
 use parking_lot::Mutex;
 
@@ -43,7 +44,7 @@ fn stored(writer: &Writer, name: &str) -> u64 {
 /// Makes `writer` use small batches until the returned time.
 fn use_small_batches(writer: &mut Writer) -> Instant {
     let later = clock::now() + Duration::from_secs(600);
-    *writer.shared.commits_paced_until.lock() = Some(later);
+    *writer.shared.commits.lock() = Some(TokenBucket::new(later));
     writer.background_started = later;
     later
 }
@@ -284,7 +285,7 @@ fn retry_after_failure_between_parts_stores_each_message_once() {
 
     // The retry is one large batch, which includes the stored part.
     execute(&mut writer, "DROP TRIGGER fault");
-    *writer.shared.commits_paced_until.lock() = None;
+    *writer.shared.commits.lock() = None;
     assert!(writer.flush_until(later).unwrap());
     assert_eq!(stored(&writer, "log"), 250);
 }

@@ -6,14 +6,17 @@
 use super::queue::{self, ClaimLimits, Lease, NewJob};
 use super::{lock_hub, now_ms};
 use crate::{Error, Sql, SqlExt};
+use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use std::time::Duration;
 
 const TIMER_KEY: &str = "renewal";
 /// If a retry is overdue by this much, no server uses the certificate any more.
 const ABANDONED_MS: i64 = 600_000;
-/// Let's Encrypt allows this many failed validations, and then one per [`ORDER_INTERVAL_MS`].
-const ORDER_BURST: i64 = 5;
-const ORDER_INTERVAL_MS: i64 = 12 * 60_000;
+/// The rate of failed validations that Let's Encrypt allows.
+const ORDER_RATE: Rate = Rate {
+    burst: 5,
+    interval: Duration::from_secs(12 * 60),
+};
 
 /// The results of a certificate's orders.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -113,9 +116,7 @@ pub fn claim(
 
     let select = "SELECT account_key, allowed_ms FROM certificate WHERE name = $1";
     let row = sql.query_one(select, &[&name])?;
-    // A token bucket, which is full if `allowed_ms` is at least this far in the past.
-    let full_ms = now_ms(sql)? - (ORDER_BURST - 1) * ORDER_INTERVAL_MS;
-    let allowed_ms = full_ms.max(row.get(1)?) + ORDER_INTERVAL_MS;
+    let allowed_ms = count_order(row.get(1)?, now_ms(sql)?);
     let update = "UPDATE certificate SET allowed_ms = $2 WHERE name = $1";
     sql.execute(update, &[&name, &allowed_ms])?;
     Ok(Some(Renewal {
@@ -123,6 +124,15 @@ pub fn claim(
         attempts: timer.attempts,
         account_key: row.get(0)?,
     }))
+}
+
+/// Takes a token for an order, and returns the new `allowed_ms`: the time from which the bucket has
+/// a token.
+fn count_order(allowed_ms: i64, now_ms: i64) -> i64 {
+    let tolerance_ms = (ORDER_RATE.interval * (ORDER_RATE.burst - 1)).as_millis() as i64;
+    let mut bucket = TokenBucket::new(allowed_ms + tolerance_ms);
+    bucket.take(ORDER_RATE, now_ms);
+    bucket.full_at - tolerance_ms
 }
 
 /// Stores the response to an HTTP-01 challenge, in place of the previous one.

@@ -13,10 +13,12 @@ use crate::delivery::job::paged_alert;
 use hubbub_shared::protocol::limits::{
     MAX_CALLS_PER_WINDOW, MAX_SMS_PER_WINDOW, MIN_PAID_PAGE_INTERVAL, PAID_PAGE_WINDOW,
 };
+use hubbub_shared::token_bucket::TokenBucket;
 use hubbub_store::repository::alerts::{self, AlertId};
 use hubbub_store::repository::destinations;
 use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::{Error, Sql};
+use std::time::Duration;
 
 /// The interval at which a bucket regains one page.
 const REFILL_MS: i64 = 10_000;
@@ -56,12 +58,13 @@ pub(super) fn admit(
     } else {
         REFILL_MS
     };
-    let used_ms = match destinations::bucket_full_ms(sql, destination.id)? - now_ms {
+    let mut bucket = TokenBucket::new(destinations::bucket_full_ms(sql, destination.id)?);
+    if bucket.full_at > now_ms + capacity_ms(5) {
         // The clock was set back while the hub had no deadline, so nothing has reset the bucket.
-        used_ms if used_ms > capacity_ms(5) => 0,
-        used_ms => used_ms.max(0),
-    };
-    let left_ms = capacity_ms(priority) - used_ms - cost_ms;
+        bucket = TokenBucket::new(now_ms);
+    }
+    bucket.charge(Duration::from_millis(cost_ms as u64), now_ms);
+    let left_ms = now_ms + capacity_ms(priority) - bucket.full_at;
     let (competitors, senders) = destinations::count_due_pages(sql, destination.id, priority)?;
     let owner = if senders <= MAX_SENDERS {
         job.owner.as_deref()
@@ -70,7 +73,7 @@ pub(super) fn admit(
     };
 
     if left_ms >= 0 {
-        destinations::set_bucket_full_ms(sql, destination.id, now_ms + used_ms + cost_ms)?;
+        destinations::set_bucket_full_ms(sql, destination.id, bucket.full_at)?;
     } else if !is_overdue(sql, destination, job, priority, owner, now_ms)? {
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can count the others.

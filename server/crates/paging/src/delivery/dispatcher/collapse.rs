@@ -4,34 +4,36 @@
 //! swallow a direct message or a mention.
 
 use crate::delivery::job::{DeliveryJob, JobSubject, priority};
+use hubbub_shared::token_bucket::{Rate, Time, TokenBucket};
 use hubbub_store::repository::destinations::DestinationId;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{self, Job};
 use hubbub_store::{Error, Sql};
+use std::time::Duration;
 
-/// The number of notifications that a bucket allows in a burst.
-const BURST: i64 = 10;
-/// The interval at which a bucket regains one notification.
-const REFILL_MS: i64 = 10_000;
+/// The rate of notifications that each bucket allows.
+const RATE: Rate = Rate {
+    burst: 10,
+    interval: Duration::from_secs(10),
+};
 /// The maximum number of jobs that one transaction examines per destination.
 const MAX_JOBS: usize = 256;
 
-/// The token buckets of one destination. Each is stored as the time at which it is full again, in
-/// milliseconds since the Unix epoch.
+/// The token buckets of one destination.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Buckets([i64; 2]);
+pub(super) struct Buckets([TokenBucket<i64>; 2]);
 
 impl Buckets {
     /// Takes a token for the first attempt of a delivery.
     pub(super) fn charge(&mut self, subject: &JobSubject, now_ms: i64) {
         if let Some(index) = bucket_index(subject) {
-            self.0[index] = self.0[index].max(now_ms) + REFILL_MS;
+            self.0[index].take(RATE, now_ms);
         }
     }
 
     /// Returns `true` if the buckets are the same as new ones.
     pub(super) fn are_full(&self, now_ms: i64) -> bool {
-        self.0.iter().all(|full_ms| *full_ms <= now_ms)
+        self.0.iter().all(|bucket| bucket.full_at <= now_ms)
     }
 
     /// Merges the jobs of a destination that exceed the available tokens into one of them, which
@@ -55,9 +57,8 @@ impl Buckets {
         }
 
         let mut merged = 0;
-        for (full_ms, mut fresh) in self.0.into_iter().zip(fresh) {
-            let missing = ((full_ms - now_ms).max(0) as u64).div_ceil(REFILL_MS as u64);
-            let tokens = (BURST as u64).saturating_sub(missing) as usize;
+        for (bucket, mut fresh) in self.0.into_iter().zip(fresh) {
+            let tokens = RATE.burst.saturating_sub(bucket.used(RATE, now_ms)) as usize;
             if fresh.len() <= tokens {
                 continue;
             }
@@ -65,7 +66,7 @@ impl Buckets {
             fresh.sort_by_key(|(job, _)| job.lease.job);
             let excess = fresh.split_off(tokens.saturating_sub(1));
             merged += excess.len() - 1;
-            let due_ms = now_ms.max(full_ms - (BURST - 1) * REFILL_MS);
+            let due_ms = now_ms.plus(bucket.time_until_token(RATE, now_ms));
             merge(sql, destination, excess, due_ms)?;
         }
         Ok(jobs.len() < MAX_JOBS || merged == 0)
