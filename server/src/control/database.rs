@@ -7,6 +7,7 @@ use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
 use hubbub_hub::Timestamp;
 use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
+use hubbub_shared::encoding::escape::hex;
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
 use hubbub_store::{CheckReport, Database, Durability, Postgres, Sqlite, SqliteReader};
 use serde_json::json;
@@ -116,10 +117,7 @@ pub fn rotate_secret(
     let mut secret = [0_u8; 32];
     getrandom::fill(&mut secret).map_err(anyhow::Error::msg)?;
     let mut transaction = database.begin(Durability::Sync, &[])?;
-    peers::rotate_secret(
-        &mut *transaction,
-        &secret.map(|byte| format!("{byte:02x}")).concat(),
-    )?;
+    peers::rotate_secret(&mut *transaction, &hex(&secret))?;
     transaction.commit()?;
 
     let switch_after_s = ROTATION_DELAY.as_secs();

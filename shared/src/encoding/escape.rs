@@ -1,4 +1,4 @@
-//! Escaping of untrusted text for terminals and JSON.
+//! Escaping of untrusted text for terminals, JSON and HTML, and of bytes as hexadecimal.
 //!
 //! Text output escapes control characters and bidirectional overrides, so that a client cannot
 //! manipulate another client's terminal.
@@ -41,6 +41,20 @@ pub fn escape_char(ch: char) -> String {
         '\0'..='\x7f' => format!("\\x{:02x}", ch as u32),
         _ => format!("\\u{{{:x}}}", ch as u32),
     }
+}
+
+/// Escapes text for HTML or XML, in an element or a double-quoted attribute.
+pub fn escape_html(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
+}
+
+/// Returns two lowercase hexadecimal digits for each byte.
+pub fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, *byte]);
+    digits.map(|digit| char::from(hex_digit(digit))).collect()
 }
 
 /// Returns the hexadecimal digit for the low four bits of `byte`.

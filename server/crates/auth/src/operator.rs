@@ -4,6 +4,7 @@
 
 use super::secrets::constant_time_eq;
 use hubbub_runtime::files;
+use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::run_file::TOKEN_FILE;
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
@@ -40,9 +41,7 @@ impl OperatorToken {
     pub fn generate() -> io::Result<OperatorToken> {
         let mut random = [0u8; TOKEN_BYTES];
         getrandom::fill(&mut random).map_err(io::Error::other)?;
-        Ok(OperatorToken(
-            random.iter().map(|byte| format!("{byte:02x}")).collect(),
-        ))
+        Ok(OperatorToken(hex(&random)))
     }
 
     /// Compares `candidate` with the token in constant time. Ignores surrounding whitespace, such

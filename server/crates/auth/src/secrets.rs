@@ -7,6 +7,7 @@ use argon2::password_hash::phc::{Output, Salt};
 use argon2::password_hash::{self, try_generate_salt};
 use argon2::{Algorithm, Argon2, Params, PasswordHash, Version};
 use hubbub_hub::quota::memory;
+use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::protocol::access::{
     PING_KEY_PREFIX, SECRET_ALPHABET, SECRET_BYTES, TOKEN_PREFIX,
 };
@@ -40,10 +41,7 @@ pub fn new_ping_key() -> Result<String, ProtocolError> {
 
 /// Returns the SHA-256 hash of a token, in hexadecimal.
 pub(super) fn hash_token(token: &str) -> String {
-    Sha256::digest(token)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex(&Sha256::digest(token))
 }
 
 /// Derives an identifier of 32 hexadecimal digits from several strings, by truncated SHA-256.

@@ -2,6 +2,7 @@
 
 use crate::task::{Task, to_json};
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::legacy::points::RANDOM_LEN;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde::{Deserialize, Serialize};
@@ -35,7 +36,7 @@ pub(crate) fn points(task: &Task<'_>) -> Result<String, ProtocolError> {
     })?;
     let [a, b] = hubbub_shared::legacy::points::decode_points(&bytes);
     let response = PointsResponse {
-        bytes: bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
+        bytes: hex(&bytes),
         a,
         b,
     };

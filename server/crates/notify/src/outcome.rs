@@ -1,8 +1,8 @@
 //! The result of an attempt, and the redaction of secrets from it.
 
 use crate::Invalid;
+use crate::endpoint::percent_decode;
 use crate::notification::{single_line, truncate};
-use percent_encoding::percent_decode_str;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -132,7 +132,7 @@ fn unescape(text: &str) -> String {
         .replace("&#x2F;", "/")
         .replace("&amp;", "&");
     for _ in 0..3 {
-        text = percent_decode_str(&text).decode_utf8_lossy().into_owned();
+        text = percent_decode(&text);
     }
     text
 }

@@ -8,6 +8,7 @@
 //! such an escape has its `%` escaped: `%2F` becomes `%252F`.
 
 use super::is_printable;
+use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::names::{
     Pattern, SYSTEM_PREFIXES, token, validate_channel_name, validate_client_name,
 };
@@ -206,14 +207,10 @@ fn is_escaped_empty(text: &str) -> bool {
 /// Converts the name of a NATS queue group or an MQTT shared subscription to a valid hub group
 /// name, hashing it if necessary.
 pub fn group_name(name: &str) -> Arc<str> {
-    let hash = |_| {
-        Sha256::digest(name)[..16]
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect::<String>()
-            .into()
-    };
-    validate_client_name(name).map_or_else(hash, Arc::from)
+    match validate_client_name(name) {
+        Ok(name) => name.into(),
+        Err(_) => hex(&Sha256::digest(name)[..16]).into(),
+    }
 }
 
 #[cfg(test)]

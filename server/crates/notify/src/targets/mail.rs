@@ -5,6 +5,7 @@ use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
 use crate::{Invalid, OutboundMessage, SendOutcome};
+use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, MultiPart};
@@ -111,12 +112,4 @@ fn compose(
         format!("{}\n", text.trim_start()),
         html,
     ))
-}
-
-/// Escapes text for HTML or XML, in an element or a double-quoted attribute.
-pub(super) fn escape_html(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
 }

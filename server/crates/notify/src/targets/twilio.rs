@@ -1,10 +1,10 @@
 //! Text messages and calls, through the hub's Twilio account.
 
-use super::mail::escape_html;
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::sender::SendAttempt;
 use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome};
+use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::message::notification::shorten;
 use std::sync::Arc;
 

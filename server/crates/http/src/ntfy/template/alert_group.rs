@@ -4,6 +4,7 @@ use super::webhooks::{is_resolved, text, truncated_alerts};
 use crate::error::HttpError;
 use crate::ntfy::json;
 use crate::request::{MAX_JSON_TREE, check_json_size, json_tree_bytes};
+use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::encoding::tree;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::protocol::limits::MAX_ALERT_MEMBERS;
@@ -130,9 +131,5 @@ pub(crate) fn time_ms(time: &Value) -> i64 {
 
 /// Derives a key of 16 hexadecimal digits from a sender's identifier.
 pub(crate) fn hash_key(identifier: &str) -> String {
-    let digest = Sha256::digest(identifier);
-    digest[..8]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex(&Sha256::digest(identifier)[..8])
 }

@@ -7,6 +7,7 @@
 use super::sandbox::{charge, estimated_size};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use gtmpl_ng::{Func, FuncError, Number, NumberKind, Value, funcs};
+use hubbub_shared::encoding::escape::hex;
 use serde_json::Value as Json;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
@@ -364,14 +365,6 @@ fn printf(args: &[Value]) -> Result {
         *operand = operand.to_string().into();
     }
     funcs::printf(&args)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
 }
 
 /// Decodes Base64. As in Sprig, invalid input returns the error message as an ordinary result.

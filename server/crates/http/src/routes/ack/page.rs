@@ -6,6 +6,7 @@ use crate::web::DRILL_BANNER;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::{AckLink, LinkedAlert};
 use hubbub_shared::clock;
+use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::encoding::text::{approximate_duration, pluralize};
 use hubbub_shared::message::alert::AlertState;
@@ -61,11 +62,11 @@ pub(super) fn link(link: &AckLink, notice: &str, is_drill: bool) -> Response {
          <footer><p role=\"status\">{notice}</p>\n{form}{successor}\
          <a href=\"/?{query}\">Open in Hubbub</a></footer>",
         class = alert.state,
-        channel = escape(channel),
-        heading = escape(heading),
-        text = escape(text.trim()),
+        channel = escape_html(channel),
+        heading = escape_html(heading),
+        text = escape_html(text.trim()),
         timeline = timeline(alert, clock::unix_ms()),
-        notice = escape(notice),
+        notice = escape_html(notice),
         form = form(link),
         successor = successor_link(first),
     );
@@ -77,8 +78,8 @@ pub(super) fn error(heading: &str, explanation: &str, is_drill: bool) -> Respons
     let content = format!(
         "<h1>{}</h1>\n<p class=\"text\">{}</p>\n\
          <footer><a href=\"/?alerts\">Show all alerts in Hubbub</a></footer>",
-        escape(heading),
-        escape(explanation)
+        escape_html(heading),
+        escape_html(explanation)
     );
     page(heading, &content, is_drill)
 }
@@ -90,7 +91,7 @@ fn page(title: &str, content: &str, is_drill: bool) -> Response {
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta name=\"robots\" content=\"noindex\">\n\
          <title>{} · Hubbub</title>\n<style>{STYLE}</style>\n<main>\n{banner}{content}\n</main>\n</html>\n",
-        escape(title)
+        escape_html(title)
     );
     response::ok("text/html; charset=utf-8", html)
         .with_header(header::CONTENT_SECURITY_POLICY, &CONTENT_SECURITY_POLICY)
@@ -116,7 +117,7 @@ fn form(link: &AckLink) -> String {
     format!(
         "<form method=\"post\"><button>Acknowledge{what}</button>\
          <p>Stops repeats and escalation. Others see that {} has taken {pronoun}.</p></form>",
-        escape(&link.recipient)
+        escape_html(&link.recipient)
     )
 }
 
@@ -127,8 +128,8 @@ fn row(alert: &LinkedAlert) -> String {
         "<li><span class=\"state {}\">{}</span> {} ({}) {}</li>\n",
         info.state,
         state_label(info.state),
-        escape(&shorten(&alert_summary(info), MAX_ROW_BYTES)),
-        escape(display_name(&info.channel)),
+        escape_html(&shorten(&alert_summary(info), MAX_ROW_BYTES)),
+        escape_html(display_name(&info.channel)),
         successor_link(alert)
     )
 }
@@ -164,10 +165,10 @@ fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
         let Some(at) = at else {
             continue;
         };
-        let by = name.map(|name| format!(" by <b>{}</b>", escape(display_name(name))));
+        let by = name.map(|name| format!(" by <b>{}</b>", escape_html(display_name(name))));
         html += &format!(
             "<dt>{label}</dt><dd><time datetime=\"{0}\" title=\"{0}\">{1}</time>{2}</dd>",
-            escape(at),
+            escape_html(at),
             relative_time(at, now_ms),
             by.unwrap_or_default()
         );
@@ -185,12 +186,4 @@ fn relative_time(at: &str, now_ms: i64) -> String {
         -5000..60_000 => "just now".to_owned(),
         _ => format!("{span} ago"),
     }
-}
-
-/// Escapes text for an element's content or a double-quoted attribute.
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
 }
