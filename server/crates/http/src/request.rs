@@ -8,7 +8,7 @@ use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::alert;
 use hyper::http::request::Parts;
-use hyper::{Method, Version};
+use hyper::{HeaderMap, Method, Version, header};
 use std::borrow::Cow;
 
 /// The maximum size in bytes of a body that is converted from another character set.
@@ -35,7 +35,7 @@ pub(crate) struct HttpRequest<'a> {
     pub path: Vec<Cow<'a, str>>,
     pub has_trailing_slash: bool,
     query: &'a str,
-    headers: Vec<(&'a str, &'a [u8])>,
+    headers: &'a HeaderMap,
 }
 
 impl<'a> HttpRequest<'a> {
@@ -49,37 +49,25 @@ impl<'a> HttpRequest<'a> {
                 format!("a query may have at most {MAX_PARAMETERS} parameters"),
             ));
         }
-        let headers: Vec<_> = parts
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_bytes()))
-            .collect();
-        let values_of = |header| {
-            headers
-                .iter()
-                .filter(move |(name, _)| *name == header)
-                .map(|(_, value)| *value)
-        };
+        let headers = &parts.headers;
 
         // RFC 9112, section 3.2.
-        let host_count = values_of("host").count();
+        let host_count = headers.get_all(header::HOST).iter().count();
         let is_http_10 = parts.version == Version::HTTP_10;
         if host_count > 1 || host_count == 0 && !is_http_10 {
             return Err(HttpError::new(40000, "send exactly one Host header"));
         }
         // hyper decodes `chunked` but ignores any other transfer coding, as in `gzip, chunked`.
-        let mut codings = values_of("transfer-encoding");
-        if codings
-            .next()
-            .is_some_and(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
-            || codings.next().is_some()
-        {
+        let mut codings = headers
+            .get_all(header::TRANSFER_ENCODING)
+            .iter()
+            .enumerate();
+        if codings.any(|(index, it)| index > 0 || !it.as_bytes().eq_ignore_ascii_case(b"chunked")) {
             return Err(HttpError::new(
                 40000,
                 "unsupported Transfer-Encoding; expected chunked",
             ));
         }
-        drop(codings);
 
         let decode =
             |segment: &'a str| percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
@@ -136,44 +124,31 @@ impl<'a> HttpRequest<'a> {
 
     /// Returns the trimmed value of the first header called `name`, if it is valid UTF-8.
     pub(crate) fn header(&self, name: &str) -> Option<&'a str> {
-        std::str::from_utf8(self.raw_header(name)?)
-            .ok()
-            .map(str::trim)
-    }
-
-    /// Returns the value of the first header called `name`, as it was received.
-    fn raw_header(&self, name: &str) -> Option<&'a [u8]> {
-        let (_, value) = self
-            .headers
-            .iter()
-            .find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
-        Some(*value)
+        header_text(self.headers.get(name)?)
     }
 
     /// Returns the names of all headers, in lower case.
     pub(crate) fn header_names(&self) -> impl Iterator<Item = &str> {
-        self.headers.iter().map(|(name, _)| *name)
+        self.headers.keys().map(|name| name.as_str())
     }
 
     /// Like [`HttpRequest::header`], but returns the last occurrence.
     pub(crate) fn last_header(&self, name: &str) -> Option<&'a str> {
-        let (_, value) = self
-            .headers
-            .iter()
-            .rfind(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
-        std::str::from_utf8(value).ok().map(str::trim)
+        header_text(self.headers.get_all(name).iter().next_back()?)
     }
 
     /// Returns the first non-empty header or query parameter whose name is in `names`. Headers take
     /// precedence.
     pub(crate) fn parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
-        let header = |name: &&str| {
-            Some(decode_header(self.raw_header(name)?)).filter(|text| !text.is_empty())
-        };
-        names
-            .iter()
-            .find_map(header)
-            .or_else(|| self.query_parameter(names))
+        let in_header = self.decoded_headers(names).next();
+        in_header.or_else(|| self.query_parameter(names))
+    }
+
+    /// Returns the first value of each header in `names`, unless it is empty.
+    fn decoded_headers(&self, names: &[&str]) -> impl Iterator<Item = Cow<'a, str>> {
+        let values = names.iter().filter_map(|name| self.headers.get(*name));
+        let texts = values.map(|value| decode_header(value.as_bytes()));
+        texts.filter(|text| !text.is_empty())
     }
 
     /// Returns the priority parameter, ignoring the unrelated `Priority` header that browsers and
@@ -181,10 +156,7 @@ impl<'a> HttpRequest<'a> {
     pub(crate) fn priority(&self) -> Option<Cow<'a, str>> {
         let is_rfc_9218 = |text: &Cow<'_, str>| text.contains("u=") || text.trim() == "i";
         let names = ["x-priority", "priority", "prio", "p"];
-        let in_header = names.iter().find_map(|name| {
-            Some(decode_header(self.raw_header(name)?))
-                .filter(|text| !text.is_empty() && !is_rfc_9218(text))
-        });
+        let in_header = self.decoded_headers(&names).find(|text| !is_rfc_9218(text));
         in_header.or_else(|| self.query_parameter(&names))
     }
 
@@ -285,6 +257,11 @@ pub(crate) fn is_truthy(text: &str) -> bool {
     ["1", "yes", "true", "on"]
         .iter()
         .any(|truthy| text.eq_ignore_ascii_case(truthy))
+}
+
+/// Returns the trimmed value of a header, if it is valid UTF-8.
+fn header_text(value: &header::HeaderValue) -> Option<&str> {
+    Some(str::from_utf8(value.as_bytes()).ok()?.trim())
 }
 
 /// Decodes a header value sent as UTF-8, Latin-1 or RFC 2047 encoded words.
