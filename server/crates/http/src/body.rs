@@ -1,7 +1,7 @@
 //! Reads request bodies, whole or incrementally, within the client's memory quota.
 
 use super::error::HttpError;
-use super::transport::HttpActivity;
+use super::transport::SharedSocket;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hubbub_hub::Client;
@@ -10,7 +10,6 @@ use hubbub_net::connection_handler::lease_input;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hyper::body::{Body as _, Incoming};
-use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The number of body frames to read before yielding to other connections. Reading this many is
@@ -24,8 +23,7 @@ const FRAMES_PER_YIELD: usize = 128;
 /// buffer it.
 pub(super) struct RequestBody {
     incoming: Incoming,
-    client: Arc<Client>,
-    activity: Arc<Mutex<HttpActivity>>,
+    socket: Arc<SharedSocket>,
     /// Bytes received but not yet consumed.
     buffer: Bytes,
     /// The share of the client's memory quota that is reserved for `buffer`.
@@ -36,17 +34,12 @@ pub(super) struct RequestBody {
 }
 
 impl RequestBody {
-    pub(super) fn new(
-        incoming: Incoming,
-        client: &Arc<Client>,
-        activity: &Arc<Mutex<HttpActivity>>,
-    ) -> Self {
+    pub(super) fn new(incoming: Incoming, socket: &Arc<SharedSocket>) -> Self {
         Self {
             has_started_reading: false,
             is_fully_received: incoming.is_end_stream(),
             incoming,
-            client: client.clone(),
-            activity: activity.clone(),
+            socket: socket.clone(),
             buffer: Bytes::new(),
             lease: QuotaLease::default(),
             frames_read: 0,
@@ -117,7 +110,7 @@ impl RequestBody {
                 let capacity = (2 * buffer.capacity()).min(length).max(needed);
                 // Release the old reservation first, so that the buffer is not charged twice.
                 self.lease = QuotaLease::default();
-                self.lease = lease_buffer(&self.client, capacity)?;
+                self.lease = lease_buffer(&self.socket.client, capacity)?;
                 buffer.reserve_exact(capacity - buffer.len());
             }
             buffer.extend_from_slice(&data);
@@ -129,7 +122,7 @@ impl RequestBody {
 
     /// Restarts the idle timeout, and regularly yields to other connections.
     async fn record_frame(&mut self) {
-        self.activity.lock().last_progress = clock::now();
+        self.socket.activity.lock().last_progress = clock::now();
         self.frames_read += 1;
         if self.frames_read.is_multiple_of(FRAMES_PER_YIELD) {
             rt::acquire_time_slice().await;

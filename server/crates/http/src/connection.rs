@@ -6,7 +6,7 @@ use super::response::Response;
 use super::session::{HttpContext, HttpSession, Successor};
 use super::transport::{HttpActivity, SharedSocket, Transport};
 use futures::future::{BoxFuture, FutureExt};
-use hubbub_hub::{Client, Pipe, Stream, TurnContext};
+use hubbub_hub::{Client, Stream, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
 use hubbub_net::writer::{WriteTarget, Writer};
 use hubbub_runtime::{rt, supervisor};
@@ -33,9 +33,8 @@ const PIPELINE_BATCH: usize = 32;
 pub struct HttpConnection {
     shared: Arc<HttpContext>,
     client: Arc<Client>,
-    /// The in-memory pipe that receives the client's output. `None` once hyper has taken over the
-    /// connection.
-    pipe: Option<Arc<Pipe>>,
+    /// Whether hyper has taken over the connection.
+    is_finished: bool,
     is_redirecting: bool,
 }
 
@@ -43,12 +42,12 @@ impl HttpConnection {
     /// Creates the protocol and redirects the client's output to an in-memory pipe. Message streams
     /// are read from that pipe.
     pub fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
-        let pipe = client.redirect();
+        client.redirect();
         client.set_format(&crate::FORMAT);
         HttpConnection {
             shared: shared.clone(),
             client: client.clone(),
-            pipe: Some(pipe),
+            is_finished: false,
             is_redirecting: false,
         }
     }
@@ -68,7 +67,7 @@ impl Protocol for HttpConnection {
     }
 
     fn is_finished(&self) -> bool {
-        self.pipe.is_none()
+        self.is_finished
     }
 
     fn take_over(
@@ -76,22 +75,16 @@ impl Protocol for HttpConnection {
         writer: &Arc<Writer>,
         unread: &mut Vec<u8>,
     ) -> Option<BoxFuture<'static, TakeoverOutcome>> {
-        let pipe = self.pipe.take()?;
-        let client = &self.client;
-        let transport = Transport::new(
-            writer.hub.clone(),
-            client.clone(),
-            pipe.clone(),
-            std::mem::take(unread),
-        );
+        self.is_finished = true;
+        let unread = std::mem::take(unread);
+        let transport = Transport::new(writer.hub.clone(), self.client.clone(), unread);
         let socket = transport.socket.clone();
-        let activity = socket.activity.clone();
         let successor = Arc::default();
-        let session = HttpSession::new(&self.shared, writer, client, &pipe, &activity, &successor);
+        let session = HttpSession::new(&self.shared, &socket, &successor);
         let next_completion = Arc::<Mutex<_>>::default();
         let service = HttpService {
             session: Arc::new(futures::lock::Mutex::new(session)),
-            activity: activity.clone(),
+            socket: socket.clone(),
             completion: next_completion.clone(),
             is_redirecting: self.is_redirecting,
         };
@@ -107,16 +100,12 @@ impl Protocol for HttpConnection {
             .max_header_size(MAX_HEAD)
             .max_buf_size(MAX_BUFFER)
             .serve_connection(transport, service);
-        let writer = writer.clone();
-        let client = client.clone();
         let driver = Box::new(HttpDriver {
             http,
             result: None,
             socket,
-            writer,
-            client,
-            pipe,
-            activity,
+            writer: writer.clone(),
+            client: self.client.clone(),
             next_completion,
             completion: None,
             timer: rt::LazyTimer::default(),
@@ -132,7 +121,7 @@ struct HttpService {
     /// [`ResponseTask`](super::session::completion::ResponseTask) has finished. A completion is
     /// work that continues while the response body is being sent.
     session: Arc<futures::lock::Mutex<HttpSession>>,
-    activity: Arc<Mutex<HttpActivity>>,
+    socket: Arc<SharedSocket>,
     /// Passes a response's completion to the [`HttpDriver`].
     completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
     /// Whether the connection serves only redirects and ACME challenges.
@@ -145,7 +134,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for HttpService {
     type Future = BoxFuture<'static, Result<Response, Infallible>>;
 
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
-        let mut activity = self.activity.lock();
+        let mut activity = self.socket.activity.lock();
         activity.awaits_head = false;
         activity.last_progress = clock::now();
         let pipeline_index = activity.requests_since_read;
@@ -190,8 +179,6 @@ struct HttpDriver {
     socket: Arc<SharedSocket>,
     writer: Arc<Writer>,
     client: Arc<Client>,
-    pipe: Arc<Pipe>,
-    activity: Arc<Mutex<HttpActivity>>,
     /// The completion of the most recently started response, set by [`HttpService`].
     next_completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
     /// The completion of the response currently being sent.
@@ -245,9 +232,8 @@ impl HttpDriver {
             }
             (Some(Ok(())), Some(Successor::Upgrade(protocol))) => {
                 self.client.admission.lock().set_http_bytes(0);
-                let Self { http, pipe, .. } = *self;
-                let http1::Parts { read_buf, io, .. } = http.into_parts();
-                pipe.detach();
+                let http1::Parts { read_buf, io, .. } = self.http.into_parts();
+                io.socket.pipe.detach();
                 TakeoverOutcome::Switched(protocol, [read_buf, io.unread].concat())
             }
             (outcome, _) => TakeoverOutcome::Closed(self.close(outcome.unwrap_or(Ok(())))),
@@ -273,13 +259,13 @@ impl HttpDriver {
             .map_err(|_| "connection reset")?
             .is_ready();
         let Some(result) = self.result.take_if(|_| is_drained) else {
-            let bytes = self.activity.lock().memory_size();
+            let bytes = self.socket.activity.lock().memory_size();
             self.client.admission.lock().set_http_bytes(bytes);
             self.writer.charge(&self.client, 0);
             return self.poll_timeout(context, enforce_idle_timeout);
         };
 
-        Poll::Ready(match (result, self.activity.lock().failure) {
+        Poll::Ready(match (result, self.socket.activity.lock().failure) {
             (_, Some(failure)) => Err(failure),
             // After a parse error, hyper has already sent an error response.
             (Err(error), _) if error.is_parse() || error.is_incomplete_message() => {
@@ -313,7 +299,7 @@ impl HttpDriver {
                 mut last_progress,
                 is_write_blocked,
                 ..
-            } = *self.activity.lock();
+            } = *self.socket.activity.lock();
             if is_write_blocked && !self.client.outbox.is_open() {
                 last_progress = *self.last_progress_at_close.get_or_insert(last_progress);
             }
@@ -335,13 +321,13 @@ impl HttpDriver {
                 // Browsers open connections speculatively, so an idle timeout is not an error.
                 return Poll::Ready(Ok(()));
             }
-            self.activity.lock().last_progress = clock::now();
+            self.socket.activity.lock().last_progress = clock::now();
         }
     }
 
     /// Shuts down the socket and returns the close reason.
     fn close(&self, result: Result<(), &'static str>) -> &'static str {
-        self.pipe.shutdown(Shutdown::Both);
+        self.socket.pipe.shutdown(Shutdown::Both);
         if let Some(stream) = self.client.stream() {
             stream.shutdown(if result.is_ok() {
                 Shutdown::Write

@@ -80,10 +80,10 @@ pub(super) struct Transport {
 /// it delays responses while the next request is incomplete.
 pub(super) struct SharedSocket {
     hub: Arc<Hub>,
-    client: Arc<Client>,
-    /// The in-memory pipe through which the client's output reaches hyper.
-    pipe: Arc<Pipe>,
-    pub activity: Arc<Mutex<HttpActivity>>,
+    pub client: Arc<Client>,
+    /// The in-memory pipe through which the client's message stream reaches hyper.
+    pub pipe: Arc<Pipe>,
+    pub activity: Mutex<HttpActivity>,
     coalesced: Mutex<Coalesced>,
 }
 
@@ -96,12 +96,7 @@ struct Coalesced {
 
 impl Transport {
     /// Wraps a client's socket. `unread` holds the bytes already read during protocol detection.
-    pub(super) fn new(
-        hub: Arc<Hub>,
-        client: Arc<Client>,
-        pipe: Arc<Pipe>,
-        unread: Vec<u8>,
-    ) -> Transport {
+    pub(super) fn new(hub: Arc<Hub>, client: Arc<Client>, unread: Vec<u8>) -> Transport {
         let activity = HttpActivity {
             last_progress: clock::now(),
             is_write_blocked: false,
@@ -112,13 +107,12 @@ impl Transport {
             failure: None,
         };
         let unread = escape_target(&unread).unwrap_or(unread).into();
-        let activity = Arc::new(Mutex::new(activity));
         Transport {
             socket: Arc::new(SharedSocket {
                 hub,
+                pipe: client.redirect(),
                 client,
-                pipe,
-                activity,
+                activity: Mutex::new(activity),
                 coalesced: Mutex::default(),
             }),
             unread,

@@ -61,10 +61,10 @@ type ErrorFormat = fn(&HttpError) -> Response;
 impl HttpSession {
     /// Handles one request.
     pub(crate) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
-        self.writer.input_gate.wait().await;
+        self.shared.server.writer.input_gate.wait().await;
         let (parts, incoming) = request.into_parts();
         self.has_large_body = false;
-        let mut body = RequestBody::new(incoming, &self.client, &self.activity);
+        let mut body = RequestBody::new(incoming, &self.socket);
         let mut should_close = true;
         let mut error_response: ErrorFormat = response::error;
         let mut secret = None;
@@ -97,7 +97,7 @@ impl HttpSession {
             result
         }
         .await;
-        self.activity.lock().finish_request();
+        self.socket.activity.lock().finish_request();
 
         let mut response = result.unwrap_or_else(|error| {
             let server = &self.shared.server;
@@ -563,7 +563,7 @@ impl HttpSession {
             return Ok(response);
         }
 
-        let pipe = self.pipe.clone();
+        let pipe = self.socket.pipe.clone();
         let body =
             futures::stream::poll_fn(move |context| pipe.poll_take(context)).map_ok(Bytes::from);
         let response = if request.is_head {

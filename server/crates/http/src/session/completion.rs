@@ -56,7 +56,7 @@ impl HttpSession {
                     if protocol.has_work() {
                         // Omitting the final chunk lets the client detect that the response is
                         // truncated.
-                        self.pipe.shutdown(Shutdown::Both);
+                        self.socket.pipe.shutdown(Shutdown::Both);
                     }
                     return;
                 }

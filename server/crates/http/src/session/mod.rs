@@ -10,18 +10,17 @@ use self::credentials::Credentials;
 use super::error::HttpError;
 use super::request::HttpRequest;
 use super::routes::metrics::Metrics;
-use super::transport::HttpActivity;
+use super::transport::SharedSocket;
 use hubbub_shared::clock;
 
 use crate::WebConfig;
 use hubbub_core::{Caller, CommandSlot, Outcome, PendingLogin, Server};
 use hubbub_engine::attachments::Attachments;
 use hubbub_hub::{
-    ANONYMOUS_PREFIX, Client, CommandResult, FlowControl, Now, PendingCommand, Pipe, TurnContext,
+    ANONYMOUS_PREFIX, Client, CommandResult, FlowControl, Now, PendingCommand, TurnContext,
 };
 use hubbub_net::connection_handler::{PUBLISHER_PAUSE, Protocol, wait_until};
 use hubbub_net::listener::ProtocolFactory;
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -62,9 +61,7 @@ pub(super) struct HttpSession {
     pub shared: Arc<HttpContext>,
     pub client: Arc<Client>,
     pub caller: Caller,
-    /// The in-memory pipe that receives the client's message stream, if it has one.
-    pub pipe: Arc<Pipe>,
-    pub activity: Arc<Mutex<HttpActivity>>,
+    pub socket: Arc<SharedSocket>,
     /// Whether the current request body is large enough to fill subscribers' outboxes.
     pub has_large_body: bool,
     /// Whether the current request is pipelined and may skip the wait for its messages to be
@@ -72,7 +69,6 @@ pub(super) struct HttpSession {
     pub is_batched: bool,
     /// The remaining work for the current response.
     pub completion: Option<ResponseTask>,
-    pub writer: Arc<Writer>,
     successor: Arc<Mutex<Option<Successor>>>,
     /// The credentials of the last login. A proxy may send requests from many users over one
     /// connection.
@@ -89,25 +85,20 @@ pub(super) struct HttpSession {
 }
 
 impl HttpSession {
-    /// Creates the session of a client whose output goes to `pipe`.
+    /// Creates a session, which leaves the protocol that takes over from it in `successor`.
     pub(super) fn new(
         shared: &Arc<HttpContext>,
-        writer: &Arc<Writer>,
-        client: &Arc<Client>,
-        pipe: &Arc<Pipe>,
-        activity: &Arc<Mutex<HttpActivity>>,
+        socket: &Arc<SharedSocket>,
         successor: &Arc<Mutex<Option<Successor>>>,
     ) -> Self {
         Self {
             shared: shared.clone(),
-            client: client.clone(),
-            caller: Caller::new(client.clone()),
-            pipe: pipe.clone(),
-            activity: activity.clone(),
+            client: socket.client.clone(),
+            caller: Caller::new(socket.client.clone()),
+            socket: socket.clone(),
             has_large_body: false,
             is_batched: false,
             completion: None,
-            writer: writer.clone(),
             successor: successor.clone(),
             credentials: None,
             acl_version: 0,
@@ -144,13 +135,13 @@ impl HttpSession {
         &mut self,
         work: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<T, HttpError>,
     ) -> Result<T, HttpError> {
-        if self.has_large_body && self.writer.is_overloaded() {
+        let writer = self.shared.server.writer.clone();
+        if self.has_large_body && writer.is_overloaded() {
             rt::acquire_time_slice().await;
         }
         self.require_open()?;
         self.caller.refresh();
 
-        let writer = self.writer.clone();
         let mut turn = TurnContext::new(Now::read());
         turn.start_timing();
         let ((result, should_yield, has_output), flush) = writer.run_turn(turn, |turn| {
@@ -229,9 +220,9 @@ impl HttpSession {
         &mut self,
         start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<(), HttpError> {
-        self.pipe.set_flow(FlowControl::Paused);
+        self.socket.pipe.set_flow(FlowControl::Paused);
         let protocol = self.run_turn(start).await;
-        let protocol = protocol.inspect_err(|_| self.pipe.set_flow(FlowControl::Bounded))?;
+        let protocol = protocol.inspect_err(|_| self.socket.pipe.set_flow(FlowControl::Bounded))?;
         *self.successor.lock() = Some(Successor::Upgrade(protocol));
         Ok(())
     }
