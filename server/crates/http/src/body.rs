@@ -4,9 +4,8 @@ use super::error::HttpError;
 use super::transport::SharedSocket;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hubbub_hub::Client;
-use hubbub_hub::quota::{QuotaLease, memory};
-use hubbub_net::connection_handler::lease_input;
+use hubbub_hub::quota::QuotaLease;
+use hubbub_net::connection_handler::lease_buffer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hyper::body::{Body as _, Incoming};
@@ -154,13 +153,4 @@ pub(super) fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
         ));
     }
     Ok(())
-}
-
-/// Charges a buffer to the client's memory quota. Fails with 429 if the quota is exhausted or the
-/// server is low on memory.
-pub(super) fn lease_buffer(client: &Client, bytes: usize) -> Result<QuotaLease, HttpError> {
-    if !memory::may_hold(bytes) {
-        return Err(memory::exhausted_error().into());
-    }
-    Ok(lease_input(client, bytes)?)
 }

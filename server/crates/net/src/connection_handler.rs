@@ -637,6 +637,14 @@ pub fn lease_input(client: &Client, bytes: usize) -> Result<QuotaLease, Protocol
     client.lease_memory(bytes)
 }
 
+/// Like [`lease_input`], but also fails with `too-many` if the server is low on memory.
+pub fn lease_buffer(client: &Client, bytes: usize) -> Result<QuotaLease, ProtocolError> {
+    if !memory::may_hold(bytes) {
+        return Err(memory::exhausted_error());
+    }
+    lease_input(client, bytes)
+}
+
 /// Maps a read error to a close reason, or to `None` if the read can be retried. Logs failures of
 /// TLS, and records a rejected client certificate in the audit log.
 pub fn classify_read_error(error: &io::Error, client: &Client, hub: &Hub) -> Option<&'static str> {

@@ -2,8 +2,8 @@
 
 use hubbub_core::Result;
 use hubbub_hub::Client;
-use hubbub_hub::quota::{QuotaLease, memory};
-use hubbub_net::connection_handler::lease_input;
+use hubbub_hub::quota::QuotaLease;
+use hubbub_net::connection_handler::lease_buffer;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_MAIL_BYTES;
 
@@ -103,11 +103,8 @@ impl RawMail {
         check_size(length)?;
         if length > self.bytes.capacity() {
             let capacity = MAX_MAIL_BYTES.min(length + length / 2);
-            if !memory::may_hold(capacity) {
-                return Err(memory::exhausted_error());
-            }
             self.memory = QuotaLease::default();
-            self.memory = lease_input(client, capacity)?;
+            self.memory = lease_buffer(client, capacity)?;
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }
         self.bytes.extend_from_slice(piece);

@@ -13,7 +13,7 @@ use hubbub_engine::attachments::{
     UploadTarget,
 };
 use hubbub_hub::Now;
-use hubbub_net::connection_handler::wait_until;
+use hubbub_net::connection_handler::{lease_buffer, wait_until};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::notification::Attachment;
@@ -191,7 +191,7 @@ pub(crate) fn download(
     let Range { start, end } = requested_range.clone().unwrap_or(0..size);
     let client = session.client.clone();
     let guards = (
-        body::lease_buffer(&client, CHUNK_BYTES.min(size))?,
+        lease_buffer(&client, CHUNK_BYTES.min(size))?,
         session.begin_download(),
     );
     let chunks = futures::stream::try_unfold(start, move |offset| {
