@@ -40,6 +40,16 @@ impl HttpError {
         }
     }
 
+    /// Returns the error for a path that nothing serves.
+    pub(crate) fn not_found() -> HttpError {
+        HttpError::new(40401, "page not found")
+    }
+
+    /// Returns the error for a body that cannot be parsed as JSON.
+    pub(crate) fn not_json(error: serde_json::Error) -> HttpError {
+        HttpError::new(40024, format!("the body is not JSON: {error}"))
+    }
+
     /// Returns the HTTP status code.
     pub(crate) fn status(&self) -> u16 {
         match self.code {

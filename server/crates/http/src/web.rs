@@ -6,6 +6,7 @@
 //! The page refers to the other files as `/static/vVERSION/NAME`, where the version is a hash of all
 //! of them. Browsers keep those forever, and revalidate only the page.
 
+use super::error::HttpError;
 use super::request::HttpRequest;
 use super::response::{self, Response, ResponseExt};
 use bytes::Bytes;
@@ -39,21 +40,15 @@ static COMPRESSED: [OnceLock<(u64, Vec<u8>)>; FILES.len()] =
 static EMBEDDED_VERSION: LazyLock<u64> = LazyLock::new(|| hash(FILES));
 
 /// Serves the file at `path`, which may start with a version, or responds with 304 if the browser's
-/// copy is current. Returns `None` if there is no such file.
+/// copy is current. Fails with 404 if there is no such file.
 pub(super) async fn respond(
     path: &str,
     request: &HttpRequest<'_>,
     is_drill: bool,
-) -> Option<Response> {
+) -> Result<Response, HttpError> {
     let (requested_version, name) = split_version(path);
-    let media_type = media_type(name)?;
-    let (mut contents, version) = if cfg!(debug_assertions) {
-        let name = name.to_owned();
-        let dir = Path::new(SOURCE_DIR);
-        rt::unblock(move || Some((read_source(dir, &name)?, source_version(dir)))).await?
-    } else {
-        (embedded(name)?, *EMBEDDED_VERSION)
-    };
+    let media_type = media_type(name).ok_or_else(HttpError::not_found)?;
+    let (mut contents, version) = load(name).await.ok_or_else(HttpError::not_found)?;
     if name == "index.html" {
         contents = render_page(&String::from_utf8_lossy(&contents), version, is_drill).into();
     }
@@ -91,10 +86,19 @@ pub(super) async fn respond(
         .with_header(header::X_DNS_PREFETCH_CONTROL, "off");
     if name == "service-worker.js" {
         // Without this header, the worker's scope would be limited to `/static/`.
-        let allowed = header::HeaderName::from_static("service-worker-allowed");
-        return Some(response.with_header(allowed, "/"));
+        return Ok(response.with_header("service-worker-allowed", "/"));
     }
-    Some(response)
+    Ok(response)
+}
+
+/// Returns the contents of a file, and the version of the web client.
+async fn load(name: &str) -> Option<(Bytes, u64)> {
+    if !cfg!(debug_assertions) {
+        return Some((embedded(name)?, *EMBEDDED_VERSION));
+    }
+    let name = name.to_owned();
+    let dir = Path::new(SOURCE_DIR);
+    rt::unblock(move || Some((read_source(dir, &name)?, source_version(dir)))).await
 }
 
 /// Splits a path such as `v1f2e/lib/dom.js` into its version, if it has one, and the file's name.

@@ -172,7 +172,7 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
             ));
         }
         let invalid = |reason: String| HttpError::new(40024, reason);
-        let value = value.map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
+        let value = value.map_err(HttpError::not_json)?;
         let mut members =
             json::members(value).ok_or_else(|| invalid("the body is not a JSON object".into()))?;
 

@@ -25,8 +25,8 @@ use super::endpoint::{Endpoint, PingCredential, WebhookFormat};
 use super::error::HttpError;
 use super::request::{HttpRequest, MAX_HEAD};
 use super::response::{self, JSON, Response, ResponseExt, TEXT};
+use super::session::HttpSession;
 use super::session::credentials::Credentials;
-use super::session::{HttpContext, HttpSession};
 use super::web;
 use crate::ntfy::account;
 use crate::ntfy::message::{JsonEvent, MatrixResponse};
@@ -144,13 +144,10 @@ impl HttpSession {
     }
 
     fn readiness(&self) -> Result<(), &'static str> {
-        let reason = "this server has lost the database; try again or use another one";
-        self.shared
-            .server
-            .cluster
-            .is_ready()
-            .then_some(())
-            .ok_or(reason)
+        if !self.shared.server.cluster.is_ready() {
+            return Err("this server has lost the database; try again or use another one");
+        }
+        Ok(())
     }
 
     /// Handles an inbound webhook, a ping, an acknowledgment link or a calendar feed.
@@ -337,9 +334,7 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         raw_body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
-        let shared = self.shared.clone();
         let body = &request.to_utf8(self.read_body(raw_body).await?);
-        let not_found = || HttpError::new(40401, "page not found");
         let publication = match (request.method, path) {
             ("PUT" | "POST", []) => {
                 self.finish_draft(PublishDraft::from_json(request, body)?)
@@ -349,7 +344,7 @@ impl HttpSession {
                 // A phone's push key has the name under which it has registered.
                 let url = request
                     .header("host")
-                    .and_then(|it| shared.web.other_url(it));
+                    .and_then(|it| self.shared.web.other_url(it));
                 match publication::from_matrix(body, &url.unwrap_or(self.base_url(request)))? {
                     Ok(Publication { channel, .. }) if self.may_only_push(&channel) => {
                         return Box::pin(self.push(&channel, true, request, raw_body)).await;
@@ -370,18 +365,14 @@ impl HttpSession {
             (_, ["v1", rest @ ..]) if request.method != "GET" || !rest.is_empty() => {
                 return Box::pin(self.route_api(rest, request, body)).await;
             }
-            ("GET", _) => {
-                return Box::pin(self.route_get(&shared, path, request))
-                    .await?
-                    .ok_or_else(not_found);
-            }
+            ("GET", _) => return Box::pin(self.route_get(path, request)).await,
             ("PUT" | "POST", [topic, sequence_id, "clear" | "read"]) => {
                 publication::control_message(topic, "message_clear", sequence_id)?
             }
             ("DELETE", [topic, sequence_id]) => {
                 return Box::pin(self.delete(topic, sequence_id)).await;
             }
-            _ => return Err(not_found()),
+            _ => return Err(HttpError::not_found()),
         };
         Ok(self.publish(publication, request, raw_body).await??)
     }
@@ -425,20 +416,20 @@ impl HttpSession {
             }
             (_, ["sso", rest @ ..]) => self.route_sso(rest, request, body).await,
             (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
-            _ => Err(HttpError::new(40401, "page not found")),
+            _ => Err(HttpError::not_found()),
         }
     }
 
-    /// Routes a `GET` or `HEAD` request outside `/v1`. Returns `None` if no route matches.
+    /// Routes a `GET` or `HEAD` request outside `/v1`.
     async fn route_get(
         &mut self,
-        shared: &HttpContext,
         path: &[&str],
         request: &HttpRequest<'_>,
-    ) -> Result<Option<Response>, HttpError> {
+    ) -> Result<Response, HttpError> {
+        let shared = self.shared.clone();
         let server = &shared.server;
         let is_drill = server.is_drill();
-        let response = match path {
+        Ok(match path {
             [] | [_] if request.is_websocket_upgrade() => {
                 // Many clients are configured with only a host and port, so the root path selects
                 // the first protocol.
@@ -484,14 +475,12 @@ impl HttpSession {
                     .header("accept")
                     .is_some_and(|types| types.contains("text/html")) =>
             {
-                return Ok(web::respond("index.html", request, is_drill).await);
+                web::respond("index.html", request, is_drill).await?
             }
             ["version"] => gotify::version(),
             ["health"] => gotify::health(server),
             [] | [_] => response::ok(TEXT, format!("{PLAIN_TEXT_INDEX}{}\n", server.hub.name)),
-            ["static", file @ ..] => {
-                return Ok(web::respond(&file.join("/"), request, is_drill).await);
-            }
+            ["static", file @ ..] => web::respond(&file.join("/"), request, is_drill).await?,
             ["_matrix", "push", "v1", "notify"] => {
                 response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")
             }
@@ -514,11 +503,10 @@ impl HttpSession {
             }
             [topics, name] => match stream::STREAM_KINDS.iter().find(|kind| kind.name == *name) {
                 Some(kind) => self.subscribe(kind, topics, request).await?,
-                None => return Ok(None),
+                None => return Err(HttpError::not_found()),
             },
-            _ => return Ok(None),
-        };
-        Ok(Some(response))
+            _ => return Err(HttpError::not_found()),
+        })
     }
 
     /// Responds with a message stream.

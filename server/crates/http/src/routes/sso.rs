@@ -16,7 +16,6 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &[u8],
     ) -> Result<Response, HttpError> {
-        let not_found = || HttpError::new(40401, "page not found");
         let server = &self.shared.server;
         let redirect_uri = format!("{}/v1/sso/callback", self.base_url(request));
         let response = match (request.method, path) {
@@ -25,9 +24,7 @@ impl HttpSession {
                 response::json(&server.start_sso(&self.client, redirect_uri).await?)
             }
             // The web client reads the code from its URL, and posts it with the secret it has kept.
-            ("GET", ["callback"]) => web::respond("index.html", request, server.is_drill())
-                .await
-                .ok_or_else(not_found)?,
+            ("GET", ["callback"]) => web::respond("index.html", request, server.is_drill()).await?,
             ("POST", ["finish"]) => {
                 let response = serde_json::from_slice(body).map_err(|_| {
                     HttpError::new(40024, "expected JSON with a code, a state and a verifier")
@@ -37,7 +34,7 @@ impl HttpSession {
                 });
                 response::reply(finished.await?)
             }
-            _ => return Err(not_found()),
+            _ => return Err(HttpError::not_found()),
         };
         Ok(response.with_header(header::CACHE_CONTROL, "no-store"))
     }

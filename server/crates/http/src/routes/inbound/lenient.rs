@@ -72,9 +72,7 @@ pub(super) fn parse_json(body: &[u8]) -> Result<Value, HttpError> {
         check_json_size(repaired.as_bytes())?;
         parsed = json::parse(repaired.as_bytes()).or(parsed);
     }
-    parsed
-        .map(lowercase_keys)
-        .map_err(|error| HttpError::new(40024, format!("the body is not JSON: {error}")))
+    parsed.map(lowercase_keys).map_err(HttpError::not_json)
 }
 
 /// Returns a string as it is, nothing for `null`, and any other value as JSON.

@@ -284,14 +284,11 @@ impl InboundMessage {
 /// too many values.
 fn parse_object(body: &[u8]) -> Result<Value, HttpError> {
     check_json_size(body)?;
-    match json::parse(body) {
-        Ok(value) if value.is_object() => Ok(value),
-        Ok(_) => Err(HttpError::new(40024, "the body is not a JSON object")),
-        Err(error) => Err(HttpError::new(
-            40024,
-            format!("the body is not JSON: {error}"),
-        )),
+    let value = json::parse(body).map_err(HttpError::not_json)?;
+    if !value.is_object() {
+        return Err(HttpError::new(40024, "the body is not a JSON object"));
     }
+    Ok(value)
 }
 
 /// Returns `identifier` if it is a valid sequence id, and its hash otherwise.
