@@ -46,40 +46,16 @@ pub(crate) struct StreamKind {
 macro_rules! stream_format {
     ($name:literal, $message:expr, $event:expr) => {
         Format {
-            name: $name,
             encode_message: |message, filter_id, out| {
                 if matches_filter(filter_id, message) {
                     $message(message, out);
                 }
             },
-            encode_output: |outgoing, out| match outgoing {
-                // This reply is sent once all servers have confirmed the subscription.
-                Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
-                    $event(
-                        NtfyEvent::with_cursor(
-                            reply.id.unwrap_or_default(),
-                            "open",
-                            &reply.channels.join(","),
-                        ),
-                        out,
-                    );
-                }
-                // ntfy has an event for a deleted message, but an edit would ring again.
-                Outgoing::Amended(message) if message.deleted_by().is_some() => {
-                    $message(&message.to_ref(), out)
-                }
-                Outgoing::Notice("gap", text) => $event(NtfyEvent::warning("gap", text), out),
-                Outgoing::Error(_, error) => {
-                    $event(NtfyEvent::warning("error", &error.message), out)
-                }
-                _ => {}
-            },
-            encode_batch: None,
-            zero_copy: None,
             filter: Some(matches_filter),
-            receives_messages: false,
             has_ids: true,
-            with_ids: None,
+            ..Format::replies_only($name, |output, out| {
+                push_output(output, $message, $event, out)
+            })
         }
     };
 }
@@ -110,6 +86,30 @@ pub(crate) static STREAM_KINDS: [StreamKind; 4] = [
         push_event: push_frame_event,
     },
 ];
+
+/// Appends the event that corresponds to a reply or a notice, if there is one.
+fn push_output(
+    output: &Outgoing<'_>,
+    push_message: fn(&MessageRef<'_>, &mut Vec<u8>),
+    push_event: fn(NtfyEvent<'_>, &mut Vec<u8>),
+    out: &mut Vec<u8>,
+) {
+    match output {
+        // This reply is sent once all servers have confirmed the subscription.
+        Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
+            let cursor = reply.id.unwrap_or_default();
+            let topics = reply.channels.join(",");
+            push_event(NtfyEvent::with_cursor(cursor, "open", &topics), out);
+        }
+        // ntfy has an event for a deleted message, but an edit would ring again.
+        Outgoing::Amended(message) if message.deleted_by().is_some() => {
+            push_message(&message.to_ref(), out);
+        }
+        Outgoing::Notice("gap", text) => push_event(NtfyEvent::warning("gap", text), out),
+        Outgoing::Error(_, error) => push_event(NtfyEvent::warning("error", &error.message), out),
+        _ => {}
+    }
+}
 
 fn push_line(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_message(message, out);

@@ -29,39 +29,31 @@ const UPGRADE_DROPPED: &str = "a proxy does not forward WebSockets; it must use 
 
 static LOG_LIMIT: LazyLock<Mutex<LogLimit>> = LazyLock::new(Mutex::default);
 
-macro_rules! json_format {
-    (has_ids: $has_ids:literal, with_ids: $with_ids:expr) => {
-        Format {
-            name: "websocket",
-            encode_message: |message, _, out| {
-                push_text(out, |out| {
-                    without_newline(out, |out| Encoding::Json.push_message(message, out))
-                })
-            },
-            encode_output: |outgoing, out| {
-                push_text(out, |out| {
-                    without_newline(out, |out| Encoding::Json.push(outgoing, out))
-                })
-            },
-            encode_batch: None,
-            zero_copy: None,
-            filter: None,
-            receives_messages: true,
-            has_ids: $has_ids,
-            with_ids: $with_ids,
-        }
-    };
-}
-
 /// The output format of native clients on a WebSocket, without message ids.
-pub(crate) static JSON: Format = json_format!(has_ids: false, with_ids: Some(&WITH_IDS));
-/// The same format with message ids.
-static WITH_IDS: Format = json_format!(has_ids: true, with_ids: None);
+pub(crate) static JSON: Format = Format {
+    has_ids: false,
+    with_ids: Some(&WITH_IDS),
+    ..WITH_IDS
+};
 
-/// Calls `write` and removes the trailing newline, since the frame already delimits the object.
-fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    write(out);
-    out.pop_if(|last| *last == b'\n');
+/// The same format with message ids.
+static WITH_IDS: Format = Format {
+    encode_message: |message, _, out| {
+        push_object(out, |out| Encoding::Json.push_message(message, out))
+    },
+    receives_messages: true,
+    has_ids: true,
+    ..Format::replies_only("websocket", |outgoing, out| {
+        push_object(out, |out| Encoding::Json.push(outgoing, out))
+    })
+};
+
+/// Appends a text frame with the JSON line from `write`, without its newline.
+fn push_object(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    push_text(out, |out| {
+        write(out);
+        out.pop_if(|last| *last == b'\n');
+    });
 }
 
 /// Builds the response to a WebSocket handshake (RFC 6455 §4.2). Of the subprotocols that the
@@ -230,11 +222,9 @@ impl WebSocketTunnel {
         // Line breaks between JSON tokens are whitespace, so they can be replaced to fit the object
         // on one line.
         for byte in &mut self.pending[start..] {
-            *byte = if matches!(byte, b'\n' | b'\r') {
-                b' '
-            } else {
-                *byte
-            };
+            if matches!(byte, b'\n' | b'\r') {
+                *byte = b' ';
+            }
         }
         self.pending.push(b'\n');
         self.has_commands = true;
