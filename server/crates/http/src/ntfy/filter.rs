@@ -54,28 +54,17 @@ impl FilterHandle {
         request: &HttpRequest<'_>,
         client: &Client,
     ) -> Result<FilterHandle, HttpError> {
-        let parameter = |field: &str| {
-            request
-                .parameter(parameter_names(field))
-                .map(Cow::into_owned)
-        };
-        let split_list = |texts: Option<Cow<'_, str>>| {
-            let texts = texts.unwrap_or_default();
-            let texts = texts
-                .split(',')
-                .map(str::trim)
-                .filter(|text| !text.is_empty());
-            texts.map(str::to_owned).collect::<Vec<_>>()
-        };
+        let message = request.parameter(parameter_names("message"));
+        let title = request.parameter(parameter_names("title"));
+        let tags = request.parameter(parameter_names("tags"));
+        let priorities = request.priority().unwrap_or_default();
+        let priorities = split_list(&priorities).map(parse_priority);
         let filter = MessageFilter {
-            id: request.parameter(&["x-id", "id"]).map(Cow::into_owned),
-            message: parameter("message"),
-            title: parameter("title"),
-            priorities: split_list(request.priority())
-                .iter()
-                .map(|text| parse_priority(text))
-                .collect::<Result<_, _>>()?,
-            tags: split_list(parameter("tags").map(Cow::Owned)),
+            id: request.parameter(&["x-id", "id"]).map(String::from),
+            message: message.map(String::from),
+            title: title.map(String::from),
+            priorities: priorities.collect::<Result<_, _>>()?,
+            tags: Vec::from_iter(split_list(&tags.unwrap_or_default()).map(String::from)),
         };
         if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
             let message =
@@ -89,24 +78,16 @@ impl FilterHandle {
 
         let lease = client.lease_shared(Resource::Filters, &filter)?;
         let mut filters = FILTERS.write();
-        if let Some((filter_id, (_, ref_count))) = filters
-            .iter_mut()
-            .find(|(_, (existing, _))| *existing == filter)
-        {
-            *ref_count += 1;
-            return Ok(FilterHandle {
-                filter_id: *filter_id,
-                _lease: lease,
-            });
-        }
-        if filters.len() >= MAX_STREAM_FILTERS {
-            return Err(HttpError::new(
-                42903,
-                "too many different filters are in use on this server",
-            ));
-        }
-        let filter_id = filters.last_key_value().map_or(1, |(last, _)| last + 1);
-        filters.insert(filter_id, (filter, 1));
+        let filter_id = match filters.iter().find(|(_, (other, _))| *other == filter) {
+            Some((filter_id, _)) => *filter_id,
+            None if filters.len() >= MAX_STREAM_FILTERS => {
+                let message = "too many different filters are in use on this server";
+                return Err(HttpError::new(42903, message));
+            }
+            None => filters.last_key_value().map_or(1, |(last, _)| last + 1),
+        };
+        let (_, ref_count) = filters.entry(filter_id).or_insert((filter, 0));
+        *ref_count += 1;
         Ok(FilterHandle {
             filter_id,
             _lease: lease,
@@ -127,6 +108,11 @@ impl Drop for FilterHandle {
             }
         }
     }
+}
+
+/// Returns the trimmed items of a comma-separated list, except for empty ones.
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
 /// Returns `true` if `message` matches the filter with the given id. Id 0 matches every message.
