@@ -92,15 +92,8 @@ impl Builder {
         let names = path
             .split('/')
             .filter_map(|segment| Some(segment.strip_prefix('{')?.split_once('}')?.0));
-        let path_parameter = |name: &str| {
-            json!({
-                "name": name,
-                "in": "path",
-                "required": true,
-                "schema": {"type": "string"},
-            })
-        };
-        self.paths[path]["parameters"] = names.map(path_parameter).collect();
+        let parameters = names.map(|name| argument("path", name, true));
+        self.paths[path]["parameters"] = parameters.collect();
 
         if responses.get("default").is_none() {
             responses["default"] = json!({"$ref": "#/components/responses/Error"});
@@ -131,13 +124,10 @@ impl Builder {
             .map(|arg| arg.name)
             .collect();
         let object = json!({"type": "object", "properties": properties, "required": required});
-        self.add(
-            &format!("POST /v1/{name}"),
-            name,
-            spec.about,
-            success(reply.clone()),
-        )["requestBody"] =
-            json!({"required": !required.is_empty(), "content": {JSON: {"schema": object}}});
+        let route = format!("POST /v1/{name}");
+        let post = self.add(&route, name, spec.about, success(reply.clone()));
+        post["requestBody"] = content(JSON, object);
+        post["requestBody"]["required"] = (!required.is_empty()).into();
 
         if spec.semantics == Semantics::ReadOnly {
             // `GET /v1/stats` is also an ntfy endpoint, so its response has additional fields.
@@ -146,20 +136,11 @@ impl Builder {
             } else {
                 reply
             };
-            let parameter = |arg: &Arg| {
-                json!({
-                    "name": arg.name,
-                    "in": "query",
-                    "required": arg.required,
-                    "schema": {"type": "string"},
-                })
-            };
-            self.add(
-                &format!("GET /v1/{name}"),
-                &format!("{name}_get"),
-                spec.about,
-                success(reply),
-            )["parameters"] = spec.args.iter().map(parameter).collect();
+            let parameters = spec.args.iter();
+            let parameters = parameters.map(|arg| argument("query", arg.name, arg.required));
+            let route = format!("GET /v1/{name}");
+            let get = self.add(&route, &format!("{name}_get"), spec.about, success(reply));
+            get["parameters"] = parameters.collect();
         }
     }
 
@@ -215,27 +196,16 @@ impl Builder {
             header("Alert", "The alert's new state: open, acked or resolved."),
             header("Alert-For", "How long an acknowledgment lasts, such as 2h."),
         ]);
+        let publish = "publish a message (ntfy-compatible)";
+        let replace = "publish a message that replaces a notification";
         for (route, id, summary) in [
-            (
-                "PUT /{channel}",
-                "put",
-                "publish a message (ntfy-compatible)",
-            ),
-            (
-                "POST /{channel}",
-                "post",
-                "publish a message (ntfy-compatible)",
-            ),
-            (
-                "PUT /{channel}/{sequence_id}",
-                "replace",
-                "publish a message that replaces a notification",
-            ),
+            ("PUT /{channel}", "put", publish),
+            ("POST /{channel}", "post", publish),
+            ("PUT /{channel}/{sequence_id}", "replace", replace),
         ] {
             let operation = self.add_json::<JsonEvent<'_>>(route, id, summary);
             operation["parameters"] = headers.clone();
-            operation["requestBody"] =
-                json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
+            operation["requestBody"] = content("text/plain", string());
         }
 
         self.add_json::<JsonEvent<'_>>(
@@ -293,36 +263,21 @@ impl Builder {
         });
         let ok = json!({"200": text_response("text/plain", "The text `ok`.")});
 
-        for (path, id, sender, responses) in [
-            (
-                "alertmanager/{channel}",
-                "alertmanager",
-                "Alertmanager",
-                &message,
-            ),
-            ("grafana/{channel}", "grafana", "Grafana", &message),
-            ("pagerduty/{channel}", "pagerduty", "PagerDuty", &event),
-            (
-                "pagerduty/{channel}/v2/enqueue",
-                "pagerduty_enqueue",
-                "PagerDuty",
-                &event,
-            ),
-            ("slack/{channel}", "slack", "Slack", &ok),
-            ("slack/{channel}/{token}", "slack_token", "Slack", &ok),
-            (
-                "slack/{channel}/hooks/{token}",
-                "mattermost",
-                "Mattermost",
-                &ok,
-            ),
-        ] {
-            let summary = format!("publish a webhook in the format of {sender}");
-            let operation = self.add(&format!("POST /v1/{path}"), id, &summary, responses.clone());
-            operation["requestBody"] = json_request_body(&format!("As defined by {sender}."));
-            operation["parameters"] =
-                json!([query("priority", "Overrides the sender's severity.")]);
-        }
+        let alertmanager = [("alertmanager/{channel}", "alertmanager")];
+        self.add_webhook("Alertmanager", &alertmanager, &message);
+        self.add_webhook("Grafana", &[("grafana/{channel}", "grafana")], &message);
+        let pagerduty = [
+            ("pagerduty/{channel}", "pagerduty"),
+            ("pagerduty/{channel}/v2/enqueue", "pagerduty_enqueue"),
+        ];
+        self.add_webhook("PagerDuty", &pagerduty, &event);
+        let slack = [
+            ("slack/{channel}", "slack"),
+            ("slack/{channel}/{token}", "slack_token"),
+        ];
+        self.add_webhook("Slack", &slack, &ok);
+        let mattermost = [("slack/{channel}/hooks/{token}", "mattermost")];
+        self.add_webhook("Mattermost", &mattermost, &ok);
 
         let mut responses = success(self.schema::<gotify::Created<'_>>());
         responses["default"] = failure(self.schema::<gotify::Failed<'_>>());
@@ -332,6 +287,17 @@ impl Builder {
             "publish a message in the format of Gotify",
             responses,
         )["requestBody"] = json_request_body("As defined by Gotify.");
+    }
+
+    /// Adds the webhook of `sender`. Each of `routes` is a path below `/v1` and an operation ID.
+    fn add_webhook(&mut self, sender: &str, routes: &[(&str, &str)], responses: &Value) {
+        let summary = format!("publish a webhook in the format of {sender}");
+        let priority = query("priority", "Overrides the sender's severity.");
+        for (path, id) in routes {
+            let operation = self.add(&format!("POST /v1/{path}"), id, &summary, responses.clone());
+            operation["requestBody"] = json_request_body(&format!("As defined by {sender}."));
+            operation["parameters"] = json!([priority]);
+        }
     }
 
     fn add_pings(&mut self) {
@@ -361,8 +327,7 @@ impl Builder {
 
             let post = self.add(&format!("POST {path}"), id, summary, responses.clone());
             post["parameters"] = json!([create, run_id]);
-            post["requestBody"] =
-                json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
+            post["requestBody"] = content("text/plain", string());
         }
     }
 
@@ -392,8 +357,7 @@ impl Builder {
         let call = self.add("POST /v1/ack/{token}/call", "ack_call", summary, responses);
         let form = json!({"type": "object", "properties": {"Digits": {"type": "string"}}});
         call["security"] = json!([]);
-        call["requestBody"] =
-            json!({"content": {"application/x-www-form-urlencoded": {"schema": form}}});
+        call["requestBody"] = content("application/x-www-form-urlencoded", form);
     }
 
     fn add_calendar_feed(&mut self) {
@@ -415,30 +379,17 @@ impl Builder {
     fn add_stream(&mut self, kind: &stream::StreamKind) {
         let media_type = kind.media_type.split(';').next().unwrap_or_default();
         let event = self.schema::<JsonEvent<'_>>();
-        let (status, description, media_type, schema) = match kind.name {
-            "ws" => (
-                "101",
-                "A WebSocket with one event in each message.",
-                JSON,
-                event,
-            ),
-            "sse" => (
-                "200",
-                "Server-sent events, with one event in each `data` field.",
-                media_type,
-                event,
-            ),
-            "raw" => (
-                "200",
-                "One payload per line. Other events are empty lines.",
-                media_type,
-                json!({"type": "string"}),
-            ),
-            _ => ("200", "One event per line.", media_type, event),
+        let description = match kind.name {
+            "ws" => "A WebSocket with one event in each message.",
+            "sse" => "Server-sent events, with one event in each `data` field.",
+            "raw" => "One payload per line. Other events are empty lines.",
+            _ => "One event per line.",
         };
-        let responses = json!({
-            status: {"description": description, "content": {media_type: {"schema": schema}}},
-        });
+        let responses = match kind.name {
+            "ws" => json!({"101": json_response(description, event)}),
+            "raw" => json!({"200": text_response(media_type, description)}),
+            _ => json!({"200": described(description, media_type, event)}),
+        };
 
         let route = format!("GET /{{channel}}/{}", kind.name);
         let id = format!("subscribe_{}", kind.name);
@@ -470,11 +421,30 @@ fn failure(schema: Value) -> Value {
 }
 
 fn json_response(description: &str, schema: Value) -> Value {
-    json!({"description": description, "content": {JSON: {"schema": schema}}})
+    described(description, JSON, schema)
 }
 
 fn text_response(media_type: &str, description: &str) -> Value {
-    json!({"description": description, "content": {media_type: {"schema": {"type": "string"}}}})
+    described(description, media_type, string())
+}
+
+/// Returns a request body or a response with a description.
+fn described(description: &str, media_type: &str, schema: Value) -> Value {
+    json!({"description": description, "content": {media_type: {"schema": schema}}})
+}
+
+/// Returns a request body without a description.
+fn content(media_type: &str, schema: Value) -> Value {
+    json!({"content": {media_type: {"schema": schema}}})
+}
+
+fn string() -> Value {
+    json!({"type": "string"})
+}
+
+/// Returns a parameter without a description.
+fn argument(location: &str, name: &str, is_required: bool) -> Value {
+    json!({"name": name, "in": location, "required": is_required, "schema": string()})
 }
 
 fn query(name: &str, description: &str) -> Value {
@@ -486,7 +456,7 @@ fn header(name: &str, description: &str) -> Value {
 }
 
 fn parameter(location: &str, name: &str, description: &str) -> Value {
-    json!({"name": name, "in": location, "description": description, "schema": {"type": "string"}})
+    json!({"name": name, "in": location, "description": description, "schema": string()})
 }
 
 fn json_request_body(description: &str) -> Value {
@@ -501,7 +471,7 @@ fn argument_schema(arg: &Arg) -> Value {
     match arg.kind {
         ArgKind::Word => json!({"type": ["string", "number"]}),
         ArgKind::Flag => json!({"type": ["string", "number", "boolean"]}),
-        ArgKind::RestOfLine => json!({"type": "string"}),
+        ArgKind::RestOfLine => string(),
         ArgKind::Choice(words) => json!({"type": "string", "enum": words}),
         ArgKind::Words => json!({"type": ["string", "array"], "items": {"type": "string"}}),
         ArgKind::Data | ArgKind::JsonOnly => json!({}),
