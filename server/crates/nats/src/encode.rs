@@ -15,14 +15,7 @@ pub(super) fn push_message(
     out: &mut Vec<u8>,
 ) {
     if let Some(payload) = bare_payload(message) {
-        push_control_line_and_headers(
-            |out| push_address(message, sid, out),
-            "",
-            payload.len(),
-            out,
-        );
-        out.extend_from_slice(payload);
-        return out.extend_from_slice(b"\r\n");
+        return push_msg(|out| push_address(message, sid, out), "", payload, out);
     }
 
     let mut status = String::new();
@@ -50,14 +43,7 @@ pub(super) fn push_message(
         lines = format!("NATS/1.0{status}\r\n{lines}\r\n");
     }
 
-    push_control_line_and_headers(
-        |out| push_address(message, sid, out),
-        &lines,
-        payload.len(),
-        out,
-    );
-    out.extend_from_slice(&payload);
-    out.extend_from_slice(b"\r\n");
+    push_msg(|out| push_address(message, sid, out), &lines, &payload, out);
 }
 
 /// Returns the payload if the message can be sent as stored, without headers.
@@ -102,13 +88,19 @@ pub(super) fn push_hub_message(
     out: &mut Vec<u8>,
 ) {
     let payload = payload.to_text();
-    push_control_line_and_headers(
+    push_msg(
         |out| out.extend_from_slice(address.as_bytes()),
         headers,
-        payload.len(),
+        payload.as_bytes(),
         out,
     );
-    out.extend_from_slice(payload.as_bytes());
+}
+
+/// Appends a `MSG`, or an `HMSG` unless `headers` is empty.
+#[inline]
+fn push_msg(address: impl FnOnce(&mut Vec<u8>), headers: &str, payload: &[u8], out: &mut Vec<u8>) {
+    push_control_line_and_headers(address, headers, payload.len(), out);
+    out.extend_from_slice(payload);
     out.extend_from_slice(b"\r\n");
 }
 
@@ -135,16 +127,18 @@ fn push_control_line_and_headers(
     }
     out.extend_from_slice(b"MSG ");
     write_address(out);
-    for length in (!headers.is_empty())
-        .then_some(headers.len())
-        .into_iter()
-        .chain([headers.len() + payload_len])
-    {
-        out.push(b' ');
-        out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+    if !headers.is_empty() {
+        push_length(headers.len(), out);
     }
+    push_length(headers.len() + payload_len, out);
     out.extend_from_slice(b"\r\n");
     out.extend_from_slice(headers.as_bytes());
+}
+
+#[inline]
+fn push_length(length: usize, out: &mut Vec<u8>) {
+    out.push(b' ');
+    out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
 }
 
 /// Replaces line breaks with spaces.

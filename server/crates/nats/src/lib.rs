@@ -50,20 +50,12 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
         if is_websocket {
             client.begin_stream(&WEBSOCKET_FORMAT);
         }
+        let Server { hub, cluster, .. } = &*nats.server;
         if nats.is_lame_duck() {
-            nats.server.hub.close(
-                client,
-                CloseReason::Error(nats.server.hub.draining_error()),
-                turn,
-            );
+            hub.close(client, CloseReason::Error(hub.draining_error()), turn);
         }
-        let awaits_tls = !is_websocket
-            && nats
-                .server
-                .cluster
-                .tls
-                .as_ref()
-                .is_some_and(|tls| tls.nats_handshake_first);
+        let tls = cluster.tls.as_ref();
+        let awaits_tls = !is_websocket && tls.is_some_and(|tls| tls.nats_handshake_first);
         if !awaits_tls {
             nats.send_info(client, turn);
         }
@@ -139,6 +131,11 @@ impl NatsSession {
         self.nats.server.hub.counters.errors.add(1);
         self.nats.server.hub.log_failure(&self.client, error);
         send(&self.client, 0, turn, |out| push_error(error, out));
+    }
+
+    fn close(&self, error: ProtocolError, turn: &mut TurnContext) {
+        let reason = CloseReason::Error(error);
+        self.nats.server.hub.close(&self.client, reason, turn);
     }
 
     /// Executes one operation. An error closes the connection.
@@ -441,9 +438,7 @@ impl Protocol for NatsSession {
 
         self.flush(&mut batch, &server, turn);
         if let Err(error) = result {
-            server
-                .hub
-                .close(&self.client, CloseReason::Error(error), turn);
+            self.close(error, turn);
         }
         consumed
     }
@@ -473,25 +468,18 @@ impl Protocol for NatsSession {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let connect_timeout = Duration::from_secs(self.nats.server.hub.limits.idle_timeout_s);
-        Some(
-            self.last_activity
-                + if self.is_connected {
-                    PING_INTERVAL
-                } else {
-                    connect_timeout
-                },
-        )
+        let timeout = if self.is_connected {
+            PING_INTERVAL
+        } else {
+            Duration::from_secs(self.nats.server.hub.limits.idle_timeout_s)
+        };
+        Some(self.last_activity + timeout)
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         if !self.is_connected || self.pings_out == MAX_PINGS_OUT {
             let error = ProtocolError::new(Code::Timeout, "the client was idle for too long");
-            return self
-                .nats
-                .server
-                .hub
-                .close(&self.client, CloseReason::Error(error), turn);
+            return self.close(error, turn);
         }
         self.last_activity = turn.now.instant;
         self.pings_out += 1;
