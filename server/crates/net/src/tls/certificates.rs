@@ -1,6 +1,6 @@
 //! Loading and validation of TLS certificates, and generation of a self-signed one.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use hubbub_runtime::files::write_atomic;
 use hubbub_shared::clock;
 use hubbub_shared::fingerprint::Fingerprint;
@@ -46,7 +46,7 @@ pub struct TlsFiles {
 
 /// A TLS configuration loaded from [`TlsFiles`].
 pub struct LoadedTls {
-    pub config: ServerConfig,
+    pub config: Arc<ServerConfig>,
     /// The fingerprint of the leaf certificate.
     pub fingerprint: Fingerprint,
     /// When the leaf certificate is valid, unless it cannot be parsed.
@@ -114,33 +114,29 @@ impl TlsFiles {
 
         let mut config = builder
             .with_single_cert(chain, read_private_key(&self.key)?)
-            .map_err(|error| match error {
-                rustls::Error::InconsistentKeys(_) => {
-                    anyhow::anyhow!(
-                        "the private key in {} does not match the certificate in {}",
-                        self.key.display(),
-                        self.certificate.display()
-                    )
-                }
-                error => {
-                    anyhow::anyhow!(
-                        "{} and {}: {error}",
-                        self.certificate.display(),
-                        self.key.display()
-                    )
-                }
-            })?;
+            .map_err(|error| self.explain(error))?;
 
         // Disable session resumption so that client certificates are verified on every connection.
         // Connections are long-lived, so full handshakes cost little.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(LoadedTls {
-            config,
+            config: Arc::new(config),
             fingerprint,
             validity,
             warning,
         })
+    }
+
+    /// Explains why rustls has rejected the certificate or its key.
+    fn explain(&self, error: rustls::Error) -> anyhow::Error {
+        let certificate = self.certificate.display();
+        let key = self.key.display();
+        if let rustls::Error::InconsistentKeys(_) = error {
+            anyhow!("the private key in {key} does not match the certificate in {certificate}")
+        } else {
+            anyhow!("{certificate} and {key}: {error}")
+        }
     }
 }
 
@@ -160,9 +156,6 @@ pub fn self_signed(
         certificate: data_dir.join(SELF_SIGNED_CERT_FILE),
         key: data_dir.join(SELF_SIGNED_KEY_FILE),
         client_ca: None,
-    };
-    let write = |path: &Path, text: &[u8]| {
-        write_atomic(path, text, 0o600).with_context(|| format!("cannot write {}", path.display()))
     };
     let public_host = public_host.and_then(|host| ServerName::try_from(host).ok());
     names.extend(public_host.iter().map(|host| host.to_str().into_owned()));
@@ -216,8 +209,7 @@ pub fn ensure_placeholder(path: &Path, domain: &str) -> anyhow::Result<()> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = certificate_params(domain, vec![domain.to_owned()])?.self_signed(&key)?;
     let pem = key.serialize_pem() + &certificate.pem();
-    write_atomic(path, pem.as_bytes(), 0o600)
-        .with_context(|| format!("cannot write {}", path.display()))
+    write(path, pem.as_bytes())
 }
 
 /// Returns when the first certificate in `pem` is valid. Fails unless `pem` also has its key.
@@ -276,17 +268,9 @@ pub(crate) fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
     })
 }
 
-/// Returns the start of a certificate's validity, in seconds since the Unix epoch.
-pub(crate) fn not_before(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let certificate = Certificate::from_der(certificate).ok()?;
-    Some(
-        certificate
-            .tbs_certificate()
-            .validity()
-            .not_before
-            .to_unix_duration()
-            .as_secs(),
-    )
+/// Replaces a file with one that only its owner can read.
+fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
+    write_atomic(path, text, 0o600).with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
@@ -315,12 +299,12 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
         let path = path.display();
         if memchr::memmem::find(&bytes, b"ENCRYPTED").is_some() {
-            anyhow::anyhow!(
+            anyhow!(
                 "the private key in {path} is encrypted; decrypt it with `openssl pkey -in \
                  {path}`"
             )
         } else {
-            anyhow::anyhow!(
+            anyhow!(
                 "{path} contains no private key: expected a PEM file with -----BEGIN PRIVATE \
                  KEY----- ({error})"
             )
@@ -328,7 +312,8 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     })
 }
 
-fn validity(certificate: &CertificateDer<'_>) -> Option<Range<SystemTime>> {
+/// Returns when a certificate is valid, unless it cannot be parsed.
+pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Range<SystemTime>> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();
     Some(validity.not_before.to_system_time()..validity.not_after.to_system_time())

@@ -16,7 +16,7 @@ use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
-use rustls::{ServerConfig, ServerConnection};
+use rustls::ServerConnection;
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
@@ -25,7 +25,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The content type of a handshake record (RFC 8446 §5.1), which is the first byte of every TLS
 /// connection. No plaintext protocol on the client port starts with it.
@@ -51,10 +51,8 @@ pub struct TlsAcceptor {
     pub is_required: bool,
     /// Whether the NATS port sends `INFO` only after the handshake.
     pub nats_handshake_first: bool,
-    /// The configuration for new connections, and its certificate's fingerprint. Existing
-    /// connections are unaffected by a reload.
-    current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
-    validity: Mutex<Option<Range<SystemTime>>>,
+    /// The configuration for new connections. Existing ones are unaffected by a reload.
+    current: Mutex<LoadedTls>,
     /// The version of the files at the latest attempt to load them. Locked during a reload.
     loaded_version: Mutex<FileVersions>,
 }
@@ -67,22 +65,12 @@ impl TlsAcceptor {
         nats_handshake_first: bool,
     ) -> anyhow::Result<TlsAcceptor> {
         let version = files.version();
-        let LoadedTls {
-            config,
-            fingerprint,
-            validity,
-            warning,
-        } = files.load()?;
-        if let Some(warning) = warning {
-            log::warn!("{warning}");
-        }
-        let current = Mutex::new((Arc::new(config), fingerprint));
+        let current = Mutex::new(load(&files)?);
         Ok(TlsAcceptor {
             files,
             is_required,
             nats_handshake_first,
             current,
-            validity: Mutex::new(validity),
             loaded_version: Mutex::new(version),
         })
     }
@@ -94,12 +82,12 @@ impl TlsAcceptor {
 
     /// Returns the fingerprint of the current certificate.
     pub fn fingerprint(&self) -> Fingerprint {
-        self.current.lock().1
+        self.current.lock().fingerprint
     }
 
     /// Returns when the current certificate is valid, unless it cannot be parsed.
     pub fn validity(&self) -> Option<Range<SystemTime>> {
-        self.validity.lock().clone()
+        self.current.lock().validity.clone()
     }
 
     /// Loads the files, and uses them for new connections. Blocks on the disk. Fails if the files
@@ -107,13 +95,8 @@ impl TlsAcceptor {
     pub fn reload(&self) -> anyhow::Result<()> {
         let mut loaded_version = self.loaded_version.lock();
         *loaded_version = self.files.version();
-        let loaded = self.files.load()?;
-
-        *self.validity.lock() = loaded.validity;
-        *self.current.lock() = (Arc::new(loaded.config), loaded.fingerprint);
-        if let Some(warning) = loaded.warning {
-            log::warn!("{warning}");
-        }
+        let loaded = load(&self.files)?;
+        *self.current.lock() = loaded;
         Ok(())
     }
 
@@ -155,6 +138,15 @@ impl TlsAcceptor {
     }
 }
 
+/// Loads `files`, and logs a warning about them if there is one.
+fn load(files: &TlsFiles) -> anyhow::Result<LoadedTls> {
+    let loaded = files.load()?;
+    if let Some(warning) = &loaded.warning {
+        log::warn!("{warning}");
+    }
+    Ok(loaded)
+}
+
 /// A stream that is either plaintext or TLS, depending on its first byte.
 struct MaybeTlsStream {
     tcp: Tcp,
@@ -178,7 +170,7 @@ impl MaybeTlsStream {
         let first = self.tcp.peek()?;
         self.set_detects_tls(false);
         if first == Some(HANDSHAKE_RECORD) {
-            let config = self.tls.current.lock().0.clone();
+            let config = self.tls.current.lock().config.clone();
             let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
             tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
             let session = ServerTls {
@@ -311,7 +303,9 @@ impl Stream for MaybeTlsStream {
     fn peer_identity(&self) -> Option<(String, u64)> {
         let session = self.session()?.lock();
         let certificate = session.tls.peer_certificates()?.first()?;
-        certificates::subject_name(certificate).zip(certificates::not_before(certificate))
+        let not_before = certificates::validity(certificate)?.start;
+        let seconds = not_before.duration_since(UNIX_EPOCH).ok()?.as_secs();
+        Some((certificates::subject_name(certificate)?, seconds))
     }
 }
 
